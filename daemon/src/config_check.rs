@@ -91,7 +91,7 @@ pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
         drop(listener.load_tls()?);
     }
     if config.tier.is_configured() {
-        drop(config::tier::Client::unchecked(&config.tier)?);
+        drop(config.tier.locate()?);
     }
     config::transform::check_modules(config, choose_memory_and_shards(config).0)
 }

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 pub mod api;
+pub mod backoff;
 pub mod catalog;
 pub mod error;
 pub mod error_code;
@@ -20,6 +21,7 @@ pub mod limits;
 pub mod partitioner;
 pub mod primitive;
 pub mod producer;
+pub mod random;
 pub mod record_batch;
 pub mod sasl;
 pub mod shared_rate;

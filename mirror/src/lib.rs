@@ -28,7 +28,6 @@ macro_rules! planted {
     };
 }
 
-mod backoff;
 pub mod batching;
 pub mod bridge;
 mod dead_letter;
@@ -41,6 +40,7 @@ mod link;
 mod link_pool;
 pub mod mirror;
 mod naming;
+pub mod nat;
 pub mod options;
 pub mod origin;
 pub mod outcomes;
@@ -49,7 +49,6 @@ mod pace;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod progress;
-mod random;
 mod rate;
 mod receipt_check;
 mod schedule;
@@ -62,6 +61,8 @@ mod tail;
 pub mod time;
 pub mod verify;
 mod warnings;
+
+use kafka_lite::{backoff, random};
 
 pub use batching::{Batching, BuildFault, Built, Timestamps};
 pub use dead_letter::{DEAD_LETTER_SUFFIX, ERROR_HEADER};

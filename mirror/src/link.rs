@@ -39,7 +39,7 @@ mod silence;
 use authentication::{Logins, Session};
 use identity::Clusters;
 use metadata::{Metadata, Selection};
-use silence::Silence;
+use silence::{Activity, Silence};
 
 /// The name that we give ourselves.
 const CLIENT_ID: &str = "sluice-mirror";
@@ -116,6 +116,7 @@ struct Connection {
     /// Bytes of the next answer that have come and are counted.
     arrived_bytes: u64,
     session: Session,
+    activity: Activity,
 }
 
 /// One address that is or was dialled.
@@ -228,7 +229,8 @@ impl Link {
         let Some(connection) = self.connections.remove(&id) else {
             return Vec::new();
         };
-        let was_idle = connection.is_ready && connection.pending.is_empty();
+        self.silence.handle_closed(now, &connection);
+        let was_idle = connection.is_idle() || connection.is_forgotten(now);
         let fault = (!was_idle).then(|| format!("{}: {reason}", connection.address));
         if let Some(dial) = self.dials.get_mut(&connection.address) {
             dial.connection = None;
@@ -273,8 +275,8 @@ impl Link {
         self.received_bytes = self.received_bytes.saturating_add(bytes);
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.arrived_bytes = connection.arrived_bytes.saturating_add(bytes);
-            connection.deadline = Some(self.silence.deadline(now, &connection.pending));
             self.silence.handle_heard(now, connection.is_ready);
+            self.silence.set_deadline(now, connection);
         }
     }
 
@@ -350,8 +352,8 @@ impl Link {
             .ok_or("received a response without a request")?;
         let has_more = !connection.pending.is_empty();
         self.silence.handle_heard(now, connection.is_ready);
-        self.silence.handle_response(now, &pending);
-        connection.deadline = has_more.then(|| self.silence.deadline(now, &connection.pending));
+        self.silence.handle_response(now, &pending, connection);
+        self.silence.set_deadline(now, connection);
         if !has_more {
             connection.sending_until = Duration::ZERO;
         }
@@ -480,6 +482,7 @@ impl Link {
             deadline: Some(now.monotonic + CONNECT_TIMEOUT),
             sending_until: Duration::ZERO,
             session: Session::default(),
+            activity: Activity::default(),
         };
         self.connections.insert(id, connection);
         self.outputs.push_back(Output::Connect {
@@ -608,7 +611,7 @@ impl Link {
         });
         // A later request gives the first one no more time.
         if connection.pending.len() == 1 {
-            connection.deadline = Some(self.silence.deadline(now, &connection.pending));
+            self.silence.set_deadline(now, connection);
         }
         let size = u64::try_from(frame.byte_count()).unwrap_or(0);
         self.sent_bytes = self.sent_bytes.saturating_add(size);
@@ -630,20 +633,6 @@ impl Link {
     pub(crate) fn is_sending(&self, now: &Now) -> bool {
         let mut connections = self.connections.values();
         connections.any(|one| one.sending_until > now.monotonic)
-    }
-
-    /// Connections whose time is over; the caller closes them.
-    pub(crate) fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
-        let is_over = |connection: &Connection| {
-            let deadline = connection.deadline();
-            deadline.is_some_and(|deadline| deadline <= now.monotonic)
-        };
-        let all = self.connections.iter();
-        let overdue = all.filter(|(_, connection)| is_over(connection));
-        if overdue.clone().any(|(_, one)| !one.pending.is_empty()) {
-            self.silence.handle_timeout();
-        }
-        overdue.map(|(id, _)| *id).collect()
     }
 
     /// Every connection.

@@ -142,7 +142,7 @@ def test_doctor_uses_the_tls_and_sasl_settings_of_a_mirror_and_writes_nothing(tm
         assert "ssl.ca.location" in check("other.pem", "current")["advice"]
         assert "sasl.password.file" in check("authority.pem", "expired")["advice"]
         good = check("authority.pem", "current")
-        assert (good["status"], good["detail"][-12:]) == ("ok", "and create 1")
+        assert good["status"] == "ok" and "and create 1 (checked with " in good["detail"]
         assert not list(centre.data_dir.glob("logs/readings*"))
 
 

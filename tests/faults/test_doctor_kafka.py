@@ -24,7 +24,7 @@ def test_doctor_logs_in_with_every_mechanism_and_creates_nothing(tmp_path):
         admin.create_topics([NewTopic("old", 2)])["old"].result(PATIENCE_SECONDS)
         wait_until(lambda: "write to 1" in check("PLAIN")["detail"], "the topic's metadata")
         for mechanism in MECHANISMS:
-            assert check(mechanism)["detail"].endswith("may write to 1 topic and create 1")
+            assert "may write to 1 topic and create 1 (" in check(mechanism)["detail"]
         stranger = check("SCRAM-SHA-512", **{"sasl.username": "stranger"})
         assert "sasl.username" in stranger["advice"]
         assert [*admin.list_topics(timeout=PATIENCE_SECONDS).topics] == ["old"]

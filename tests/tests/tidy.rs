@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 28] = [
+const ARROWS: [(&str, &[&str]); 29] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("storage", &["kafka-lite"]),
@@ -45,9 +45,21 @@ const ARROWS: [(&str, &[&str]); 28] = [
         ],
     ),
     (
+        "daemon-outbound",
+        &[
+            "daemon-config",
+            "daemon-runtime",
+            "kafka-lite",
+            "mirror",
+            "schema",
+            "tier",
+        ],
+    ),
+    (
         "daemon-cli",
         &[
             "daemon-config",
+            "daemon-outbound",
             "daemon-runtime",
             "health",
             "kafka-lite",
@@ -106,6 +118,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "daemon-access",
             "daemon-config",
             "daemon-node",
+            "daemon-outbound",
             "daemon-runtime",
             "health",
             "kafka-lite",
@@ -121,6 +134,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "cluster",
             "daemon-config",
             "daemon-node",
+            "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
             "health",
@@ -148,6 +162,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "cluster",
             "daemon-config",
             "daemon-node",
+            "daemon-outbound",
             "daemon-runtime",
             "health",
             "kafka-lite",
@@ -227,6 +242,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "daemon-mirror",
             "daemon-mqtt",
             "daemon-node",
+            "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
             "daemon-tier",

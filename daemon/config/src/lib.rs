@@ -28,6 +28,7 @@ pub mod plan;
 pub mod profile;
 pub mod proxy;
 pub mod registry;
+pub mod route;
 pub mod security;
 mod shared;
 mod tables;

@@ -56,24 +56,3 @@ pub const SEEDS_MAX: usize = 16;
 /// Characters of a cluster's secret. Whoever reaches the RPC port can test guesses offline, so a
 /// shorter one is refused.
 pub const CLUSTER_SECRET_CHARS_MIN: usize = 16;
-
-/// Attempts of one request to the bucket. Callers back off for longer after that.
-pub const TIER_ATTEMPTS: u32 = 3;
-
-/// Pages without a key that one listing follows, past a million delete markers. Then it fails.
-pub const TIER_EMPTY_PAGES_MAX: usize = 10_000;
-
-/// About the pause after the first attempt; it grows with the square of their number.
-pub const TIER_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long the bucket may be silent during a request.
-pub const TIER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// An upload over a link of this speed does not time out.
-pub const TIER_SLOWEST_BYTES_PER_SECOND: u64 = 16 * 1024;
-
-/// An idle connection to the bucket is not used after this time; S3 closes it after 20 s.
-pub const TIER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// What a TLS handshake counts towards link limits.
-pub const TIER_TLS_HANDSHAKE_BYTES: u64 = 6 * 1024;

@@ -23,7 +23,7 @@ use super::tls_files::TlsFiles;
 use super::value::{self, boolean, broker_addresses, clean, list, one_of, path, size, unless};
 
 /// Every key of a mirror.
-const KEYS: [&str; 45] = [
+const KEYS: [&str; 53] = [
     "name",
     "bootstrap",
     "topics",
@@ -52,6 +52,10 @@ const KEYS: [&str; 45] = [
     "sasl.oauthbearer.scope",
     "sasl.oauthbearer.extensions",
     "sasl.oauthbearer.ca.location",
+    "sasl.oauthbearer.ssl.ca.location",
+    "sasl.oauthbearer.ssl.certificate.location",
+    "sasl.oauthbearer.ssl.key.location",
+    "sasl.oauthbearer.ssl.server.name",
     "proxy.url",
     "proxy.username",
     "proxy.password.file",
@@ -63,6 +67,10 @@ const KEYS: [&str; 45] = [
     "schemas.username",
     "schemas.password.file",
     "schemas.ca.location",
+    "schemas.ssl.ca.location",
+    "schemas.ssl.certificate.location",
+    "schemas.ssl.key.location",
+    "schemas.ssl.server.name",
     "schemas.topics",
     "downlink.topics",
     "downlink.target",
@@ -128,10 +136,8 @@ pub struct MirrorConfig {
     pub schemas: crate::registry::RegistryConfig,
     /// `proxy.*`
     pub proxy: ProxyConfig,
-    /// `ssl.*.location`
+    /// `ssl.*`
     pub tls_files: TlsFiles,
-    /// `ssl.server.name`; `None` is the host that is dialled.
-    pub ssl_server_name: Option<String>,
     /// `topics`: patterns with `*`, the more urgent first.
     pub topics: Vec<String>,
     /// `target`
@@ -232,7 +238,6 @@ impl Default for MirrorConfig {
             schemas: crate::registry::RegistryConfig::default(),
             proxy: ProxyConfig::default(),
             tls_files: TlsFiles::default(),
-            ssl_server_name: None,
             topics: vec!["*".to_owned()],
             target: TargetName::default(),
             mapping: PartitionMapping::Sticky,
@@ -397,11 +402,7 @@ impl MirrorConfig {
             }
             "sasl.username" => self.sasl_username = text()?,
             "sasl.password.file" => self.sasl_password_file = file()?,
-            "ssl.ca.location" => self.tls_files.authorities = file()?,
-            "ssl.certificate.location" => self.tls_files.certificate = file()?,
-            "ssl.key.location" => self.tls_files.key = file()?,
-            "ssl.server.name" => self.ssl_server_name = text()?,
-            _ => return Err(None),
+            _ => return self.tls_files.apply(key, value),
         }
         Ok(())
     }
@@ -440,7 +441,7 @@ impl MirrorConfig {
             ("ssl.ca.location", files.authorities.is_some()),
             ("ssl.certificate.location", files.certificate.is_some()),
             ("ssl.key.location", files.key.is_some()),
-            ("ssl.server.name", self.ssl_server_name.is_some()),
+            ("ssl.server.name", files.server_name.is_some()),
         ];
         let name = protocol.name();
         if let Some(other) = self

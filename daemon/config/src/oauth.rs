@@ -5,22 +5,27 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_lite::sasl::Credentials;
-use runtime::http::oauth::TokenRequest;
-use runtime::http::proxy::Proxy;
-use rustls::ClientConfig;
 
 use crate::HostPort;
 use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
-use crate::security::{client_tls, required_password};
+use crate::proxy::ProxyConfig;
+use crate::route::{Route, TlsKeys};
+use crate::security::required_password;
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, list, path, printable};
 
 /// Starts the keys of this module.
 pub(crate) const PREFIX: &str = "sasl.oauthbearer.";
+
+/// Messages and metrics name `ssl.ca.location` by its older alias.
+const TLS_KEYS: TlsKeys = [
+    "sasl.oauthbearer.ca.location",
+    "sasl.oauthbearer.ssl.certificate.location",
+    "sasl.oauthbearer.ssl.key.location",
+];
 
 /// `sasl.oauthbearer.*` of a mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,8 +38,8 @@ pub struct OAuthConfig {
     pub secret_file: Option<PathBuf>,
     scope: Option<String>,
     extensions: Vec<String>,
-    /// `ca.location`
-    pub authorities: Option<PathBuf>,
+    /// `ssl.*`
+    pub tls_files: TlsFiles,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,8 +52,23 @@ struct Endpoint {
 /// Everything that is needed to get a token.
 pub struct TokenSource {
     config: OAuthConfig,
-    tls: Option<Arc<ClientConfig>>,
-    proxy: Option<Proxy>,
+    route: Route,
+}
+
+/// Whom to ask for a token, and as which client.
+pub struct TokenRequest<'a> {
+    /// The server.
+    pub address: &'a HostPort,
+    /// The path of its token endpoint.
+    pub path: &'a str,
+    /// The way there.
+    pub route: &'a Route,
+    /// The client's id.
+    pub client_id: &'a str,
+    /// Its secret.
+    pub secret: &'a str,
+    /// The scope to request.
+    pub scope: Option<&'a str>,
 }
 
 impl Endpoint {
@@ -100,7 +120,8 @@ impl OAuthConfig {
             ("client.id", [text]) => self.client_id = Some(clean(text).to_owned()),
             ("client.secret.file", [text]) => self.secret_file = Some(path(text)?),
             ("scope", _) => self.scope = Some(values.join(" ")),
-            ("ca.location", [text]) => self.authorities = Some(path(text)?),
+            ("ca.location", [text]) => self.tls_files.apply("ssl.ca.location", text)?,
+            (_, [text]) => self.tls_files.apply(key, text)?,
             _ => return Err(Some("expected a single value".to_owned())),
         }
         Ok(())
@@ -122,7 +143,10 @@ impl OAuthConfig {
             (false, _) if *self != Self::default() => Err(format!(
                 "{PREFIX}* is of no use without sasl.mechanism OAUTHBEARER"
             )),
-            _ => Ok(()),
+            _ => self
+                .tls_files
+                .check()
+                .map_err(|reason| format!("{PREFIX}{reason}")),
         }
     }
 
@@ -143,17 +167,15 @@ impl OAuthConfig {
     }
 
     /// Checks the files. A token file may be missing until whatever writes it has run.
-    pub(crate) fn load(&self, proxy: Option<&Proxy>) -> Result<TokenSource, String> {
+    pub(crate) fn load(&self, proxy: &ProxyConfig) -> Result<TokenSource, String> {
         let has_tls = self.endpoint.as_ref().is_some_and(|one| one.has_tls);
-        let files = TlsFiles {
-            authorities: self.authorities.clone(),
-            ..TlsFiles::default()
+        let route = match has_tls {
+            true => Route::load(proxy, Some(&self.tls_files), &TLS_KEYS)?,
+            false => Route::default(),
         };
-        let tls = has_tls.then(|| client_tls(&files, ["sasl.oauthbearer.ca.location", "", ""]));
         let source = TokenSource {
             config: self.clone(),
-            tls: tls.transpose()?.map(Arc::new),
-            proxy: proxy.filter(|_| has_tls).cloned(),
+            route,
         };
         source.secret().map(|_| source)
     }
@@ -164,25 +186,27 @@ fn is_token(text: &str) -> bool {
 }
 
 impl TokenSource {
-    /// Gets a token, and says after what time to get the next. It blocks.
+    /// Gets a token, and says after what time to get the next. `send` gets a token and its
+    /// lifetime from the server, if there is one.
     ///
     /// # Errors
     /// One line for the operator.
-    pub fn fetch(&self) -> Result<(Credentials, Duration), String> {
+    pub fn fetch(
+        &self,
+        send: impl FnOnce(&TokenRequest<'_>) -> Result<(String, Duration), String>,
+    ) -> Result<(Credentials, Duration), String> {
         let (token, lifetime) = match &self.config.endpoint {
             None => (self.config.read_token()?, Duration::ZERO),
             Some(endpoint) => {
                 let request = TokenRequest {
-                    host: &endpoint.address.host,
-                    port: endpoint.address.port,
+                    address: &endpoint.address,
                     path: &endpoint.path,
-                    tls: self.tls.clone(),
-                    proxy: self.proxy.as_ref(),
+                    route: &self.route,
                     client_id: self.config.client_id.as_deref().unwrap_or_default(),
                     secret: &self.secret()?,
                     scope: self.config.scope.as_deref(),
                 };
-                request.send().map_err(|reason| {
+                send(&request).map_err(|reason| {
                     format!("OAuth server {}: {}", endpoint.address, printable(&reason))
                 })?
             }

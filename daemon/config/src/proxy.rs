@@ -1,14 +1,13 @@
-//! The keys of a mirror's HTTP proxy.
+//! The keys of an uplink's HTTP proxy.
 
+use std::fmt;
 use std::path::PathBuf;
-
-use runtime::http::proxy::Proxy;
 
 use crate::HostPort;
 use crate::security::required_password;
 use crate::value::{self, path};
 
-/// `proxy.*` of a mirror.
+/// `proxy.*` of an uplink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyConfig {
     /// `proxy.url`
@@ -17,6 +16,21 @@ pub struct ProxyConfig {
     pub username: Option<String>,
     /// `proxy.password.file`
     pub password_file: Option<PathBuf>,
+}
+
+/// A proxy with its credentials.
+#[derive(Clone)]
+pub struct Proxy {
+    /// Where it listens.
+    pub address: HostPort,
+    /// The user name and the password.
+    pub login: Option<(String, String)>,
+}
+
+impl fmt::Debug for Proxy {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Proxy({})", self.address)
+    }
 }
 
 impl ProxyConfig {
@@ -42,8 +56,7 @@ impl ProxyConfig {
     pub(crate) fn load(&self) -> Result<Option<Proxy>, String> {
         let read = |file: &PathBuf| required_password("proxy.password.file", file);
         let password = self.password_file.as_ref().map(read).transpose()?;
-        let login = self.username.as_deref().zip(password.as_deref());
-        let proxy = |HostPort { host, port }| Proxy::new(host, port, login);
-        Ok(self.address.clone().map(proxy))
+        let login = self.username.clone().zip(password);
+        Ok(self.address.clone().map(|address| Proxy { address, login }))
     }
 }

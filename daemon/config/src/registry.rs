@@ -1,31 +1,24 @@
-//! `schemas.*` of a mirror: the centre's schema registry, and requests to it.
+//! `schemas.*` of a mirror: the centre's schema registry.
 //!
 //! Invariant         the password goes only to an https URL or to this machine.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use mirror::schemas::SchemaOptions;
-use runtime::http::proxy::{self, Proxy};
-use runtime::http::{HttpError, Request, Response, basic_authorization, host_header};
-use runtime::stream::blocking::BlockingStream;
-use runtime::stream::refusal::{ClientKeys, explain_to_client};
-use runtime::stream::tls_error;
-use rustls::ClientConfig;
 
 use crate::HostPort;
 use crate::mirror::MirrorConfig;
-use crate::security::{client_tls, required_password};
+use crate::route::{Route, SSL_KEYS, TlsKeys};
+use crate::security::required_password;
 use crate::tls_files::TlsFiles;
-use crate::value::{self, clean, path, printable};
+use crate::value::{self, clean, path};
 
-/// What a request and its response take on the link beyond their bodies: headers and TCP.
-const OVERHEAD_BYTES: u64 = 700;
-
-/// The same for a TLS handshake with the server's certificates.
-const HANDSHAKE_BYTES: u64 = 6_000;
-
-const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+/// Messages and metrics name `ssl.ca.location` by its older alias.
+const TLS_KEYS: TlsKeys = [
+    "schemas.ca.location",
+    "schemas.ssl.certificate.location",
+    "schemas.ssl.key.location",
+];
 
 /// The keys as the operator has set them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,8 +27,8 @@ pub struct RegistryConfig {
     username: Option<String>,
     /// `password.file`
     pub password_file: Option<PathBuf>,
-    /// `ca.location`
-    pub authorities: Option<PathBuf>,
+    /// `ssl.*`
+    pub tls_files: TlsFiles,
     pub(crate) topics: Option<Vec<String>>,
 }
 
@@ -76,8 +69,8 @@ impl RegistryConfig {
             "url" => self.url = Some(Url::parse(text)?),
             "username" => self.username = Some(clean(text).to_owned()),
             "password.file" => self.password_file = Some(path(text)?),
-            "ca.location" => self.authorities = Some(path(text)?),
-            _ => return Err(None),
+            "ca.location" => self.tls_files.apply("ssl.ca.location", text)?,
+            _ => self.tls_files.apply(key, text)?,
         }
         Ok(())
     }
@@ -91,7 +84,12 @@ impl RegistryConfig {
             Some(url) if self.username.is_some() && !url.has_tls && !url.address.is_loopback() => {
                 "schemas.url: the password must not cross the network in clear text; use https"
             }
-            Some(_) | None => return Ok(()),
+            Some(_) | None => {
+                return self
+                    .tls_files
+                    .check()
+                    .map_err(|reason| format!("schemas.{reason}"));
+            }
         };
         Err(reason.to_owned())
     }
@@ -110,22 +108,14 @@ impl RegistryConfig {
 
 /// The centre's registry, with the files that a request to it needs.
 pub struct RemoteRegistry {
-    url: Url,
-    tls: Option<Arc<ClientConfig>>,
-    proxy: Option<Proxy>,
-    authorization: Option<String>,
-}
-
-/// A response, and about the bytes that it and its request took on the link.
-pub struct Exchange {
-    /// The HTTP status.
-    pub status: u16,
-    /// The body.
-    pub body: Vec<u8>,
-    /// Bytes to the registry.
-    pub sent_bytes: u64,
-    /// Bytes from it.
-    pub received_bytes: u64,
+    /// Where it listens.
+    pub address: HostPort,
+    /// What its paths begin with.
+    pub prefix: String,
+    /// The way there.
+    pub route: Route,
+    /// The user name and the password.
+    pub login: Option<(String, String)>,
 }
 
 impl RemoteRegistry {
@@ -136,97 +126,21 @@ impl RemoteRegistry {
     pub fn load(mirror: &MirrorConfig) -> Result<Self, String> {
         let config = &mirror.schemas;
         let url = config.url.clone().ok_or("schemas.url is missing")?;
-        let authorities = config
-            .authorities
-            .as_ref()
-            .or(mirror.tls_files.authorities.as_ref());
-        let files = TlsFiles {
-            authorities: authorities.cloned(),
-            ..mirror.tls_files.clone()
-        };
-        let names = [
-            "schemas.ca.location",
-            "ssl.certificate.location",
-            "ssl.key.location",
-        ];
-        let tls = url.has_tls.then(|| client_tls(&files, names)).transpose()?;
-        let login = config
-            .username
-            .as_ref()
-            .zip(config.password_file.as_ref())
-            .map(|(username, file)| {
-                let password = required_password("schemas.password.file", file);
-                password.map(|password| basic_authorization(username, &password))
-            });
+        let (mut files, mut keys) = (config.tls_files.clone(), TLS_KEYS);
+        // Files that it does not name are those of the brokers.
+        let shared = mirror.tls_files.clone();
+        files.authorities = files.authorities.or(shared.authorities);
+        if files.certificate.is_none() && shared.certificate.is_some() {
+            (files.certificate, files.key) = (shared.certificate, shared.key);
+            keys = [TLS_KEYS[0], SSL_KEYS[1], SSL_KEYS[2]];
+        }
+        let read = |file: &PathBuf| required_password("schemas.password.file", file);
+        let password = config.password_file.as_ref().map(read).transpose()?;
         Ok(Self {
-            url,
-            tls: tls.map(Arc::new),
-            proxy: mirror.proxy.load()?,
-            authorization: login.transpose()?,
+            route: Route::load(&mirror.proxy, url.has_tls.then_some(&files), &keys)?,
+            login: config.username.clone().zip(password),
+            address: url.address,
+            prefix: url.prefix,
         })
-    }
-
-    /// Sends one request. It blocks.
-    ///
-    /// # Errors
-    /// One line for the operator.
-    pub fn send(&self, method: &str, path: &str, body: &str) -> Result<Exchange, String> {
-        let response = self
-            .exchange(method, path, body)
-            .map_err(|error| self.explain(&error))?;
-        let handshake_bytes = if self.url.has_tls { HANDSHAKE_BYTES } else { 0 };
-        Ok(Exchange {
-            status: response.status,
-            sent_bytes: OVERHEAD_BYTES + body.len() as u64,
-            received_bytes: OVERHEAD_BYTES + handshake_bytes + response.body.len() as u64,
-            body: response.body,
-        })
-    }
-
-    fn exchange(&self, method: &str, path: &str, body: &str) -> Result<Response, HttpError> {
-        let Url {
-            address: HostPort { host, port },
-            has_tls,
-            prefix,
-        } = &self.url;
-        let mut headers = vec![("Accept", MEDIA_TYPE), ("Content-Type", MEDIA_TYPE)];
-        headers.extend(
-            self.authorization
-                .iter()
-                .map(|one| ("Authorization", one.as_str())),
-        );
-        let request = Request {
-            method,
-            path: &format!("{prefix}{path}"),
-            host: &host_header(host, *port, *has_tls),
-            headers: &headers,
-            body: body.as_bytes(),
-        };
-        let socket = proxy::connect(host, *port, self.proxy.as_ref())?;
-        let stream = BlockingStream::new(socket, self.tls.clone(), host)?;
-        request.send(stream, schema::limits::BODY_BYTES_MAX as u64)
-    }
-
-    fn explain(&self, error: &HttpError) -> String {
-        let keys = ClientKeys {
-            authorities: "schemas.ca.location",
-            certificate: "ssl.certificate.location",
-        };
-        let address = &self.url.address;
-        let reason = match error {
-            HttpError::Io(error) => tls_error(error).map_or_else(
-                || error.to_string(),
-                |cause| {
-                    format!(
-                        "TLS: {}",
-                        explain_to_client(cause, Some(&address.host), keys)
-                    )
-                },
-            ),
-            HttpError::NotHttp(_) | HttpError::Incomplete | HttpError::TooLarge(_) => {
-                error.to_string()
-            }
-        };
-        format!("schema registry {address}: {}", printable(&reason))
     }
 }

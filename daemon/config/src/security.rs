@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use kafka_lite::sasl::{Credentials, Mechanism};
 use mirror::options::Login;
-use runtime::http::proxy::Proxy;
 use runtime::stream::refusal::CLIENT_EXTENSION;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -21,6 +20,7 @@ use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::oauth::TokenSource;
+use crate::route::{Route, SSL_KEYS};
 use crate::text_file;
 use crate::tls::identity;
 use crate::tls_files::TlsFiles;
@@ -30,12 +30,10 @@ use crate::tls_files::TlsFiles;
 pub struct Security {
     /// Who this gateway is, with SASL.
     pub login: Option<Login>,
-    /// With TLS.
-    pub tls: Option<Arc<ClientConfig>>,
+    /// The proxy and TLS.
+    pub route: Route,
     /// With OAUTHBEARER. `login` has no token then, until one is fetched from here.
     pub tokens: Option<Arc<TokenSource>>,
-    /// With `proxy.url`.
-    pub proxy: Option<Proxy>,
 }
 
 impl Security {
@@ -45,21 +43,17 @@ impl Security {
     /// One line that names the key and the file.
     pub fn load(config: &MirrorConfig) -> Result<Self, String> {
         let protocol = config.security_protocol;
-        let proxy = config.proxy.load()?;
+        let tls = protocol.has_tls().then_some(&config.tls_files);
         Ok(Self {
             tokens: match config.sasl_mechanism == Some(Mechanism::OAuthBearer) {
-                true => Some(Arc::new(config.oauth.load(proxy.as_ref())?)),
+                true => Some(Arc::new(config.oauth.load(&config.proxy)?)),
                 false => None,
             },
-            proxy,
             login: match protocol.has_sasl() {
                 true => Some(login(config)?),
                 false => None,
             },
-            tls: match protocol.has_tls() {
-                true => Some(Arc::new(tls(&config.tls_files)?)),
-                false => None,
-            },
+            route: Route::load(&config.proxy, tls, &SSL_KEYS)?,
         })
     }
 }

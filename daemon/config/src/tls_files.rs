@@ -1,8 +1,11 @@
-//! The files of a connection with TLS to another broker, as mirrors and bridges name them.
+//! The `ssl.*` keys, which are the same for every outgoing connection.
 //!
 //! What it is not    their content: that is read when the connection is built.
 
 use std::path::PathBuf;
+
+use crate::mirror::filled_in;
+use crate::value::path;
 
 /// Files of a connection with TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,9 +16,23 @@ pub struct TlsFiles {
     pub certificate: Option<PathBuf>,
     /// `ssl.key.location`
     pub key: Option<PathBuf>,
+    /// `ssl.server.name`; `None` is the host that is dialled.
+    pub server_name: Option<String>,
 }
 
 impl TlsFiles {
+    /// Takes one key; the error is `None` for an unknown one.
+    pub(crate) fn apply(&mut self, key: &str, text: &str) -> Result<(), Option<String>> {
+        match key {
+            "ssl.ca.location" => self.authorities = Some(path(text)?),
+            "ssl.certificate.location" => self.certificate = Some(path(text)?),
+            "ssl.key.location" => self.key = Some(path(text)?),
+            "ssl.server.name" => self.server_name = Some(filled_in(text.trim())?.to_owned()),
+            _ => return Err(None),
+        }
+        Ok(())
+    }
+
     /// Whether certificate and key come together.
     ///
     /// # Errors

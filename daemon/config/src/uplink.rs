@@ -7,7 +7,7 @@ use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::registry::RemoteRegistry;
 use crate::security::{BridgeSecurity, Security};
-use crate::tier::{Client, TierConfig};
+use crate::tier::TierConfig;
 use crate::tls::file_set::FileSet;
 
 /// A part whose files are needed together.
@@ -76,7 +76,7 @@ impl Uplink {
             Self::Token(mirror) => (mirror, mirror.oauth.read_token().map(drop)),
             Self::Registry(mirror) => (mirror, RemoteRegistry::load(mirror).map(drop)),
             Self::Bridge(bridge) => return BridgeSecurity::load(bridge).map(drop),
-            Self::Bucket(tier) => return Client::new(tier).map(drop),
+            Self::Bucket(tier) => return tier.check_files(),
         };
         result.map_err(|reason| format!("mirror.{reason} (mirror {})", mirror.name))
     }
@@ -89,7 +89,18 @@ impl Uplink {
                 &mirror.tls_files,
                 &[
                     ("sasl.password.file", &mirror.sasl_password_file),
-                    ("sasl.oauthbearer.ca.location", &mirror.oauth.authorities),
+                    (
+                        "sasl.oauthbearer.ca.location",
+                        &mirror.oauth.tls_files.authorities,
+                    ),
+                    (
+                        "sasl.oauthbearer.ssl.certificate.location",
+                        &mirror.oauth.tls_files.certificate,
+                    ),
+                    (
+                        "sasl.oauthbearer.ssl.key.location",
+                        &mirror.oauth.tls_files.key,
+                    ),
                     (
                         "sasl.oauthbearer.client.secret.file",
                         &mirror.oauth.secret_file,
@@ -104,7 +115,12 @@ impl Uplink {
             Self::Registry(mirror) => FileSet::new(
                 format!("schema translation of mirror {}", mirror.name),
                 &[
-                    ("schemas.ca.location", &mirror.schemas.authorities),
+                    ("schemas.ca.location", &mirror.schemas.tls_files.authorities),
+                    (
+                        "schemas.ssl.certificate.location",
+                        &mirror.schemas.tls_files.certificate,
+                    ),
+                    ("schemas.ssl.key.location", &mirror.schemas.tls_files.key),
                     ("schemas.password.file", &mirror.schemas.password_file),
                 ],
             ),

@@ -10,18 +10,20 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::HostPort;
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, ConnectionId};
-use monoio::net::TcpStream;
 use node::shard::Shard;
+use outbound::shard_stream::Attempt;
+use outbound::{Meter, Unconfirmed};
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 use runtime::stream::{Reader, Stream, Writer};
@@ -30,10 +32,10 @@ use storage::disk::Clock;
 
 use super::MirrorService;
 use super::lookup::Lookups;
-use super::transport::{Transport, explain};
+use super::transport::Transport;
 use crate::limits::{
-    MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_PROBE_PAUSES, MIRROR_SEGMENT_TIMEOUT,
-    MIRROR_SMALL_RESPONSE_BYTES,
+    MIRROR_ARRIVING_PAUSE, MIRROR_DIAL_TIMEOUT, MIRROR_HANDSHAKE_TIMEOUT, MIRROR_PROBE_PAUSES,
+    MIRROR_SEGMENT_TIMEOUT, MIRROR_SMALL_RESPONSE_BYTES,
 };
 
 /// How an alert of TLS begins: what a listener with TLS says to who speaks without.
@@ -64,7 +66,7 @@ pub(super) trait Host: 'static {
     fn handle_overhead(self: &Rc<Self>, sent: u64, received: u64);
     /// Its connections.
     fn links(&self) -> &Links;
-    /// Where it learns the addresses of brokers.
+    /// Its threads for calls that block.
     fn lookups(&self) -> &Rc<Lookups>;
     /// How long a broker may hold back an answer although nothing is wrong.
     fn answer_wait(&self) -> Duration;
@@ -136,6 +138,13 @@ impl Arriving {
 }
 
 impl Link {
+    fn check_open(&self) -> io::Result<()> {
+        match self.is_closed.get() {
+            true => Err(io::Error::other("closed")),
+            false => Ok(()),
+        }
+    }
+
     /// Queues a frame.
     fn send(&self, frame: EncodedFrame) {
         self.frames.borrow_mut().extend(frame.pieces);
@@ -165,36 +174,26 @@ impl Link {
 
 /// Opens a connection and serves it until it ends.
 async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Address) {
-    let reason = match open(&*host, &link, &address).await {
-        Err(error) => error.to_string(),
-        Ok(stream) => serve(&host, &link, id, stream).await,
+    let Address { host: name, port } = address;
+    let (target, meter) = (HostPort { host: name, port }, Meter::default());
+    let opened = open(&*host, &link, &target, &meter).await;
+    count_overhead(&host, meter.take());
+    let error = match opened {
+        Err(error) => error,
+        Ok(opened) => serve(&host, &link, id, opened).await,
     };
+    let route = host.transport().map(|one| one.route).unwrap_or_default();
+    let reason = outbound::explain(error, &target, &route).to_string();
     if !link.is_closed.replace(true) {
         host.handle_closed(id, &reason);
     }
     host.links().0.borrow_mut().remove(&id);
 }
 
-async fn dial<H: Host>(host: &H, address: &Address) -> io::Result<TcpStream> {
-    let found = host.lookups().find(address).await?;
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for target in found {
-        let connecting = TcpStream::connect_addr(target);
-        match monoio::time::timeout(MIRROR_DIAL_TIMEOUT, connecting).await {
-            Ok(Ok(stream)) => {
-                stream.set_nodelay(true)?;
-                let divisor = host.shard().config().timeout_divisor();
-                socket::give_up_after(stream.as_raw_fd(), MIRROR_SEGMENT_TIMEOUT / divisor)?;
-                let (first, next) = MIRROR_PROBE_PAUSES;
-                let first = first / divisor + host.answer_wait();
-                socket::set_probe_pauses(stream.as_raw_fd(), first, next / divisor)?;
-                return Ok(stream);
-            }
-            Ok(Err(error)) => last = error,
-            Err(_elapsed) => last = io::ErrorKind::TimedOut.into(),
-        }
+fn count_overhead<H: Host>(host: &Rc<H>, (sent, received): (u64, u64)) {
+    if (sent, received) != (0, 0) {
+        host.handle_overhead(sent, received);
     }
-    Err(last)
 }
 
 /// Reads the files of a mirror that has started without them. Nothing is sent before that.
@@ -211,42 +210,51 @@ async fn load_transport<H: Host>(host: &H) -> io::Result<Transport> {
 }
 
 /// Gets a token, connects, and passes the proxy and the TLS handshake, as far as there are any.
-async fn open<H: Host>(host: &H, link: &Link, address: &Address) -> io::Result<Stream> {
-    let transport = load_transport(host).await?;
-    if let Some(token) = &transport.token {
-        token
-            .refresh(host.shard())
-            .await
-            .map_err(io::Error::other)?;
+async fn open<H: Host>(
+    host: &H,
+    link: &Link,
+    target: &HostPort,
+    meter: &Meter,
+) -> io::Result<(Stream, Unconfirmed)> {
+    let Transport { route, token } = &load_transport(host).await?;
+    if let Some(token) = token {
+        let refreshed = token.refresh(host.shard()).await;
+        meter.add(token.meter.take());
+        refreshed.map_err(io::Error::other)?;
     }
-    let socket = dial(host, &transport.first_hop(address)).await;
-    let mut stream = Stream::new(socket.map_err(|error| match &transport.proxy {
-        Some(proxy) => io::Error::other(format!("proxy {proxy}: {error}")),
-        None => error,
-    })?);
-    if !link.is_closed.get() {
-        link.descriptor.set(Some(stream.descriptor()));
-        let name = host.config().ssl_server_name.as_deref();
-        let opened = transport.open(&mut stream, address, name).await;
-        link.descriptor.set(None);
-        opened?;
-    }
-    Ok(stream)
+    let attempt = Attempt {
+        target,
+        route,
+        meter,
+        waiting_on: &link.descriptor,
+    };
+    link.check_open()?;
+    let (mut stream, address) = attempt.connect(MIRROR_DIAL_TIMEOUT).await?;
+    let divisor = host.shard().config().timeout_divisor();
+    socket::give_up_after(stream.descriptor(), MIRROR_SEGMENT_TIMEOUT / divisor)?;
+    let (first, next) = MIRROR_PROBE_PAUSES;
+    let first = first / divisor + host.answer_wait();
+    socket::set_probe_pauses(stream.descriptor(), first, next / divisor)?;
+    link.check_open()?;
+    attempt
+        .secure(&mut stream, MIRROR_HANDSHAKE_TIMEOUT)
+        .await?;
+    Ok((stream, address))
 }
 
 /// Reads frames until the end; returns why it ended.
-async fn serve<H: Host>(host: &Rc<H>, link: &Rc<Link>, id: ConnectionId, stream: Stream) -> String {
-    if link.is_closed.get() {
-        return "closed".to_owned();
+async fn serve<H: Host>(
+    host: &Rc<H>,
+    link: &Rc<Link>,
+    id: ConnectionId,
+    (stream, mut address): (Stream, Unconfirmed),
+) -> io::Error {
+    if let Err(error) = link.check_open() {
+        return error;
     }
     link.descriptor.set(Some(stream.descriptor()));
     let (mut reader, writer) = stream.split();
     let token = host.transport().and_then(|transport| transport.token);
-    let count_overhead = |reader: &Reader| match reader.take_overhead() {
-        (0, 0) => {}
-        (sent, received) => host.handle_overhead(sent, received),
-    };
-    count_overhead(&reader);
     let writing = monoio::spawn(write(Rc::clone(link), writer));
     host.handle_connected(id);
     let splitter = FrameSplitter::for_responses(mirror::limits::RESPONSE_BYTES_MAX);
@@ -259,23 +267,25 @@ async fn serve<H: Host>(host: &Rc<H>, link: &Rc<Link>, id: ConnectionId, stream:
     let reason = loop {
         match read_frame(&mut reader, &splitter, budget, arrived).await {
             Ok((frame, reserved)) if !link.is_closed.get() => {
-                count_overhead(&reader);
+                count_overhead(host, reader.take_overhead());
+                address.confirm();
                 link.arriving.bytes.set(0);
                 link.set_owed(link.owed.get().saturating_sub(1));
                 host.handle_frame(id, frame, reserved);
                 if let Some(token) = &token {
+                    count_overhead(host, token.meter.take());
                     token.refresh_soon(host.shard());
                 }
             }
-            Ok(_) => break "closed".to_owned(),
+            Ok(_) => break io::Error::other("closed"),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                break "the broker closed the connection".to_owned();
+                break io::Error::other("the broker closed the connection");
             }
-            Err(error) => break explain(error, None).to_string(),
+            Err(error) => break error,
         }
     };
     // What came of a last answer has passed the link as well.
-    count_overhead(&reader);
+    count_overhead(host, reader.take_overhead());
     match link.arriving.bytes.take() {
         0 => {}
         bytes => host.handle_arriving(id, bytes),

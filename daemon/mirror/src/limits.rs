@@ -16,11 +16,11 @@ pub(crate) const MIRROR_ORIGINAL_READ_ATTEMPTS: usize = 5;
 /// failover. After that the original counts as no longer stored.
 pub(crate) const MIRROR_ORIGINAL_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Names of brokers that a shard's mirrors look up at the same time, each on a thread: without an
+/// Bearer tokens that a shard's mirrors fetch at the same time, each on a thread: without an
 /// answer that takes tens of seconds. Further ones wait.
 pub(crate) const MIRROR_LOOKUP_THREADS: usize = 4;
 
-/// Time for one address of the centre to accept a connection; then the next one is tried.
+/// Time for a broker or its proxy to accept a connection at any address; then the attempt fails.
 pub(crate) const MIRROR_DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time in which the centre must acknowledge what was sent on a connection, in TCP's sense; then
@@ -64,8 +64,13 @@ pub(crate) const MIRROR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// earlier if nothing at all comes.
 pub(crate) const MIRROR_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Pause before a bearer token is requested again after a failure.
-pub(crate) const MIRROR_TOKEN_RETRY: Duration = Duration::from_secs(2);
+/// First and longest pause before a bearer token is requested again after a failure.
+pub(crate) const MIRROR_TOKEN_RETRY: (Duration, Duration) =
+    (Duration::from_secs(2), Duration::from_secs(1800));
+
+/// That pause grows only to this time for each byte of the failed attempt. A standing refusal then
+/// costs under 1 MB a day, and an outage, which costs nothing, delays nothing.
+pub(crate) const MIRROR_TOKEN_PAUSE_PER_BYTE: Duration = Duration::from_millis(150);
 
 /// Time that the operator's request waits for a mirror that is still loading its state; it is then
 /// refused. Below the admin API's own timeout.

@@ -117,8 +117,8 @@ impl Runner {
             }
             None => Token::new(&self.config.name, source, self.lookups.helper().clone()),
         });
-        let (tls, proxy) = (security.tls.clone(), security.proxy.clone());
-        *transport = Some(Transport { tls, proxy, token });
+        let route = security.route.clone();
+        *transport = Some(Transport { route, token });
     }
 
     pub(super) fn replace_credentials(&self, login: &mirror::Login) {

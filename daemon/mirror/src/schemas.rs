@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::registry::RemoteRegistry;
 use mirror::schemas::{Ids, Mapping, SchemaOutput, Wanted, ids_in};
 use mirror::{StateRequest, StateResponse};
 use node::limit_events::Limit;
@@ -119,13 +118,15 @@ impl Runner {
         let helper = helper.map_err(|error| error.to_string())?;
         self.registry.helper.replace(Some(helper.clone()));
         let config = self.config().clone();
-        let exchange = helper
-            .run(move || RemoteRegistry::load(&config)?.send(method, &path, &body))
-            .await?;
-        self.input(|mirror, now| {
-            mirror.handle_downlink(now, exchange.sent_bytes, exchange.received_bytes)
-        });
-        Ok((exchange.status, exchange.body))
+        let (response, (sent, received)) = helper
+            .run(move || {
+                let meter = outbound::Meter::default();
+                let response = outbound::registry::send(&config, method, &path, &body, &meter);
+                (response, meter.totals())
+            })
+            .await;
+        self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
+        response.map(|response| (response.status, response.body))
     }
 
     /// Stores the schemas that a batch of the downlink names, before consumers can see its records.

@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::oauth::TokenSource;
+use kafka_lite::backoff::Backoff;
 use mirror::Login;
 use node::shard::Shard;
+use outbound::Meter;
 use runtime::io::helper_thread::Helper;
 use runtime::memory_budget::MemoryBudget;
 use storage::disk::Clock;
 use tracing::warn;
 
 use super::MirrorService;
-use super::limits::MIRROR_TOKEN_RETRY;
+use super::limits::{MIRROR_TOKEN_PAUSE_PER_BYTE, MIRROR_TOKEN_RETRY};
 
 /// The token of one mirror on one shard.
 pub(super) struct Token {
@@ -27,6 +29,9 @@ pub(super) struct Token {
     /// Counts fetches, not bytes: one at a time.
     turn: Rc<MemoryBudget>,
     due: Cell<Duration>,
+    backoff: Cell<Backoff>,
+    /// Bytes that the mirror has not counted yet.
+    pub(super) meter: Meter,
     /// Why the last fetch failed, if it did.
     failure: RefCell<Option<String>>,
     has_token: Cell<bool>,
@@ -40,6 +45,8 @@ impl Token {
             helper,
             turn: MemoryBudget::new("token", 1),
             due: Cell::default(),
+            backoff: Cell::default(),
+            meter: Meter::default(),
             failure: RefCell::default(),
             has_token: Cell::new(false),
         })
@@ -49,6 +56,7 @@ impl Token {
     pub(super) fn replace_source(&self, source: Arc<TokenSource>) {
         self.source.replace(source);
         self.due.take();
+        self.backoff.take();
     }
 
     /// Fetches a token if one is due. While that fails, an earlier token is still tried.
@@ -82,10 +90,27 @@ impl Token {
 
     async fn fetch(&self, shard: &Shard) {
         let source = Arc::clone(&self.source.borrow());
-        let fetched = self.helper.run(move || source.fetch()).await;
-        let pause = fetched
-            .as_ref()
-            .map_or(MIRROR_TOKEN_RETRY, |(_, pause)| *pause);
+        let (fetched, (sent, received)) = self
+            .helper
+            .run(move || {
+                let meter = Meter::default();
+                (outbound::token::fetch(&source, &meter), meter.totals())
+            })
+            .await;
+        self.meter.add((sent, received));
+        let mut backoff = self.backoff.take();
+        let pause = if let Ok((_, refresh)) = &fetched {
+            *refresh
+        } else {
+            let (first, longest) = MIRROR_TOKEN_RETRY;
+            let bytes = u32::try_from(sent + received).unwrap_or(u32::MAX);
+            let longest = (MIRROR_TOKEN_PAUSE_PER_BYTE * bytes).clamp(first, longest);
+            let pause = backoff.fail(&mut outbound::jitter(), first, longest);
+            if bytes > 0 {
+                self.backoff.set(backoff);
+            }
+            pause
+        };
         self.due.set(shard.clock().now() + pause);
         let before = self.failure.replace(fetched.as_ref().err().cloned());
         match fetched {

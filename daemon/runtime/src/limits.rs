@@ -27,18 +27,11 @@ pub const TLS_CHUNK_BYTES: usize = 64 * 1024;
 /// a larger buffer is taken until that input is decrypted.
 pub const TLS_IDLE_BUFFER_BYTES: usize = 1024;
 
-/// Bytes of the status line and headers of a proxy's response. A longer one fails the connection.
-pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
+/// Stack of a thread that looks up a name or stores addresses. `memory.lock` makes it resident.
+pub const RESOLVER_STACK_BYTES: usize = 256 * 1024;
 
-/// Time for a proxy or an OAuth server to accept a connection, and their longest silence; generous
-/// for a mobile link. Then the attempt fails.
-pub const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Headers of an HTTP response. One with more counts as not HTTP.
-pub const HTTP_HEADERS_MAX: usize = 128;
-
-/// Bytes of an OAuth server's response; tokens have a few thousand. A longer one is an error.
-pub const TOKEN_RESPONSE_BYTES_MAX: u64 = 64 * 1024;
+/// Names whose latest lookup is kept. At the bound the completed ones are forgotten.
+pub const LOOKUP_NAMES_MAX: usize = 128;
 
 /// Time after a stop signal in which others mean the same: a supervisor may signal a process and
 /// its group. A later one ends the process at once.

@@ -16,7 +16,7 @@ pub(crate) fn random() -> u64 {
 /// When something that has failed may be tried again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
-    pause: Duration,
+    pauses: kafka_lite::backoff::Backoff,
     until: Duration,
 }
 
@@ -28,9 +28,10 @@ impl Backoff {
             .tier
             .upload_interval
             .clamp(BACKOFF_MAX.0, BACKOFF_MAX.1);
-        self.pause = (self.pause * 2).clamp(BACKOFF_MIN, longest);
-        let [jitter, ..] = random().to_le_bytes();
-        self.until = shard.clock().now() + self.pause * (256 + u32::from(jitter)) / 512;
+        let pause = self
+            .pauses
+            .fail(&mut outbound::jitter(), BACKOFF_MIN, longest);
+        self.until = shard.clock().now() + pause;
     }
 
     /// What is left of the pause; `None` if it is over.

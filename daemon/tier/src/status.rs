@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use config::tier::Traffic;
 use node::shard::Shard;
+use outbound::bucket::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
 use serde::Serialize;
 use storage::disk::Clock;

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::tier::{Client, Traffic};
 use kafka_lite::shared_rate::SharedRate;
 use node::shard::Shard;
 use node::shard::service::SharedLink;
+use outbound::bucket::{Client, Traffic};
 use runtime::io::helper_thread::Helper;
 use storage::disk::Clock;
 use tier::limits::OBJECT_BYTES_MIN;

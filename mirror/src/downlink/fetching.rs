@@ -83,7 +83,7 @@ impl Downlink {
         let paused = paused.filter_map(|inlet| inlet.retry_at);
         let left = paused.map(|at| at.saturating_sub(now.monotonic)).min();
         let wait = left.unwrap_or(self.options.fetch_wait);
-        wait.clamp(WAIT_MIN, self.options.fetch_wait.max(WAIT_MIN))
+        wait.clamp(WAIT_MIN, self.link.fetch_wait(address).max(WAIT_MIN))
     }
 
     fn send_fetch(

@@ -4,13 +4,13 @@
 //! on, which from here looks like a slow link. So the timeout allows for the size of what was sent,
 //! and doubles after it has expired: a link that is only slow loses a connection or two.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use kafka_lite::api::ApiKey;
 
-use super::{Link, Pending, Purpose};
+use super::{Address, Connection, ConnectionId, Link, Pending, Purpose};
 use crate::limits::{ANSWER_TIMEOUT, LINK_PROOF_TIME, SILENCE_TIMEOUT};
+use crate::nat::{self, IDLE_TIME, LongPoll};
 use crate::time::Now;
 
 #[derive(Debug)]
@@ -20,6 +20,35 @@ pub(super) struct Silence {
     timeout: Duration,
     /// When a broker of the centre last sent something.
     heard_at: Option<Duration>,
+    poll: LongPoll,
+}
+
+/// What the rules of [`nat`] need to know of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    heard_at: Duration,
+    /// Of the last response, without the time for which the broker could hold it.
+    response_time: Duration,
+    /// Time for which the broker may hold the first pending request.
+    wait: Duration,
+    has_fetched: bool,
+    /// The deadline is the short one.
+    is_suspect: bool,
+}
+
+impl Connection {
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_ready && self.pending.is_empty()
+    }
+
+    fn is_overdue(&self, now: &Now) -> bool {
+        self.deadline().is_some_and(|at| at <= now.monotonic)
+    }
+
+    /// Whether it has missed the short deadline, which is no fault of the broker.
+    pub(super) fn is_forgotten(&self, now: &Now) -> bool {
+        self.activity.is_suspect && self.is_overdue(now)
+    }
 }
 
 impl Silence {
@@ -28,16 +57,57 @@ impl Silence {
             patience,
             timeout: SILENCE_TIMEOUT,
             heard_at: None,
+            poll: LongPoll::default(),
         }
     }
 
-    /// When a connection with these requests is given up, unless something arrives.
-    pub(super) fn deadline(&self, now: &Now, pending: &VecDeque<Pending>) -> Duration {
-        let sending = match pending.front().map(|first| &first.purpose) {
-            Some(Purpose::Produce(_, passage)) => passage.expected_time,
-            _ => Duration::ZERO,
+    /// Sets when a connection is given up, unless something arrives.
+    pub(super) fn set_deadline(&self, now: &Now, connection: &mut Connection) {
+        let activity = &mut connection.activity;
+        let Some(first) = connection.pending.front() else {
+            (connection.deadline, activity.is_suspect) = (None, false);
+            return;
         };
-        now.monotonic + (self.timeout + sending).min(ANSWER_TIMEOUT) + self.patience
+        let sending = if let Purpose::Produce(_, passage) = &first.purpose {
+            passage.expected_time
+        } else {
+            Duration::ZERO
+        };
+        let usual = (self.timeout + sending).min(ANSWER_TIMEOUT) + self.patience;
+        activity.wait = match first.api == ApiKey::Fetch {
+            true => self.fetch_wait(activity),
+            false => Duration::ZERO,
+        };
+        let idle = now.monotonic.saturating_sub(activity.heard_at) + activity.wait;
+        // The first poll of a connection gets the usual time, so that a slow link makes progress.
+        let is_first_poll = !activity.wait.is_zero() && !activity.has_fetched;
+        let applies = connection.is_ready && connection.arrived_bytes == 0 && !is_first_poll;
+        let short = nat::timeout(idle, activity.response_time)
+            .map(|time| time + sending + activity.wait)
+            .filter(|time| applies && *time < usual);
+        activity.is_suspect = short.is_some();
+        connection.deadline = Some(now.monotonic + short.unwrap_or(usual));
+    }
+
+    /// After a lost poll, a new connection first asks without waiting.
+    fn fetch_wait(&self, activity: &Activity) -> Duration {
+        match self.poll.is_lost() && !activity.has_fetched {
+            true => Duration::ZERO,
+            false => self.poll.wait(self.patience),
+        }
+    }
+
+    pub(super) fn handle_closed(&mut self, now: &Now, connection: &Connection) {
+        let wait = connection.activity.wait;
+        if !connection.is_ready {
+            self.poll.handle_outage();
+        } else if let Some(first) = connection.pending.front()
+            && wait >= IDLE_TIME
+            && connection.arrived_bytes == 0
+            && now.monotonic > first.sent_at + wait
+        {
+            self.poll.handle_lost(now.monotonic, first.sent_at, wait);
+        }
     }
 
     /// Bytes have arrived. Before the login and the cluster id are checked they prove nothing.
@@ -48,20 +118,58 @@ impl Silence {
     }
 
     /// Records that pass quickly show that the shortest timeout is enough again.
-    pub(super) fn handle_response(&mut self, now: &Now, request: &Pending) {
+    pub(super) fn handle_response(
+        &mut self,
+        now: &Now,
+        request: &Pending,
+        connection: &mut Connection,
+    ) {
         let has_records = matches!(request.api, ApiKey::Produce | ApiKey::Fetch);
         let time = now.monotonic.saturating_sub(request.sent_at);
+        let activity = &mut connection.activity;
+        activity.heard_at = now.monotonic;
+        activity.response_time = time.saturating_sub(activity.wait);
+        activity.has_fetched |= request.api == ApiKey::Fetch;
+        // A broker's clock may be a little fast.
+        if !activity.wait.is_zero() && time >= activity.wait * 15 / 16 {
+            self.poll.handle_survived(now.monotonic);
+        }
         if has_records && time.saturating_sub(self.patience) * 2 < SILENCE_TIMEOUT {
             self.timeout = SILENCE_TIMEOUT;
         }
     }
 
-    pub(super) fn handle_timeout(&mut self) {
+    fn handle_timeout(&mut self) {
         self.timeout = (self.timeout * 2).min(ANSWER_TIMEOUT);
     }
 }
 
 impl Link {
+    /// Connections whose time is over; the caller closes them. If a NAT has forgotten one, it has
+    /// probably forgotten all idle ones.
+    pub(crate) fn overdue(&mut self, now: &Now) -> Vec<ConnectionId> {
+        let mut late = self.connections.values().filter(|one| one.is_overdue(now));
+        let is_any_forgotten = late.clone().any(|one| one.activity.is_suspect);
+        if late.any(|one| !one.pending.is_empty() && !one.activity.is_suspect) {
+            self.silence.handle_timeout();
+        }
+        let overdue = self.connections.iter().filter(|(_, one)| {
+            let is_stale = one.is_idle() && now.monotonic >= one.activity.heard_at + IDLE_TIME;
+            one.is_overdue(now) || is_any_forgotten && is_stale
+        });
+        overdue.map(|(id, _)| *id).collect()
+    }
+
+    /// The longest time for which a broker may hold the next fetch.
+    pub(crate) fn fetch_wait(&self, address: &Address) -> Duration {
+        let connection = self
+            .ready_connection(address)
+            .and_then(|id| self.connections.get(&id));
+        connection.map_or(self.silence.patience, |one| {
+            self.silence.fetch_wait(&one.activity)
+        })
+    }
+
     /// Whether the centre is connected and was heard a moment ago.
     pub(crate) fn is_proven(&self, now: &Now) -> bool {
         let is_recent = |at| now.monotonic < at + LINK_PROOF_TIME;
@@ -88,7 +196,7 @@ impl Link {
     }
 
     /// The connections that have not become ready.
-    pub(crate) fn unready(&self) -> Vec<super::ConnectionId> {
+    pub(crate) fn unready(&self) -> Vec<ConnectionId> {
         let unready = self.connections.iter().filter(|(_, one)| !one.is_ready);
         unready.map(|(id, _)| *id).collect()
     }

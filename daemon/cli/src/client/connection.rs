@@ -18,7 +18,7 @@ use kafka_lite::api::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::decode_response_header;
-use runtime::stream::blocking::BlockingStream;
+use outbound::blocking::BlockingStream;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::error::{ClientError, check, system_words};
@@ -334,7 +334,7 @@ impl Answer {
 /// # Errors
 /// The error of the last address.
 pub fn dial(name: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let stream = runtime::http::connect(name, CONNECT_TIMEOUT)?;
+    let stream = outbound::connect_directly(name, CONNECT_TIMEOUT)?;
     stream.set_nodelay(true)?;
     stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     Ok(stream)

@@ -11,7 +11,7 @@ use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthentica
 use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Credentials, Exchange, SaltedPassword, nonce};
-use runtime::stream::blocking::BlockingStream;
+use outbound::blocking::BlockingStream;
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
 use runtime::stream::tls_error;
 use rustls::ClientConfig;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use config::HostPort;
 use config::value::{ADMIN, printable, remote_address, url};
-use runtime::http::{HttpError, Request, Response};
+use outbound::http::{HttpError, Request, Response};
 use serde_json::Value;
 
 use super::client::CommandError;

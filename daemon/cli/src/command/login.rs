@@ -12,7 +12,7 @@ use config::security::{client_tls, read_password};
 use config::tls_files::TlsFiles;
 use config::value::{boolean, one_of, path};
 use kafka_lite::sasl::{Credentials, Mechanism};
-use runtime::http::basic_authorization;
+use outbound::http::basic_authorization;
 
 use super::admin_client::is_https;
 use crate::client::login::Login;
@@ -133,6 +133,7 @@ pub(super) fn profile(matches: &ArgMatches) -> Result<Option<Profile>, String> {
 /// Reads the files that the call names.
 pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
     let files = TlsFiles {
+        server_name: None,
         authorities: file(matches, "tls-ca")?,
         certificate: file(matches, "tls-certificate")?,
         key: file(matches, "tls-key")?,

@@ -180,6 +180,19 @@ pub(super) static KEYS: &[Key] = &[
         apply: |config, text| set(&mut config.tier.tls_files.key, file(text)),
     },
     Key {
+        name: "tier.ssl.server.name",
+        flag: None,
+        default: "auto",
+        value: "NAME",
+        help: "Name expected in the endpoint's certificate; auto is its host",
+        apply: |config, text| {
+            set(
+                &mut config.tier.tls_files.server_name,
+                unless("auto", text, name),
+            )
+        },
+    },
+    Key {
         name: "tier.proxy.url",
         flag: None,
         default: "off",

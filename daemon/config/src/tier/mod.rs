@@ -1,11 +1,10 @@
 //! The `[tier]` table: the bucket of tiered storage.
 
-mod client;
+mod files;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use self::client::{Client, Traffic};
 use crate::check::Fault;
 use crate::mirror::MirrorConfig;
 use crate::proxy::ProxyConfig;

@@ -60,9 +60,6 @@ pub(super) const LOOKUP_WAIT: Duration = Duration::from_millis(300);
 /// servers with the C library's defaults.
 pub(super) const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Stack of a thread that looks up a name or stores addresses. `memory.lock` makes it resident.
-pub(super) const RESOLVER_STACK_BYTES: usize = 256 * 1024;
-
 /// Pause before `sluice.addresses` is written again after an error, as on a full disk.
 pub(super) const ADDRESSES_RETRY_PAUSE: Duration = Duration::from_secs(30);
 

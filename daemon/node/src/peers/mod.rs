@@ -19,7 +19,6 @@ mod leaders;
 mod limits;
 mod link;
 mod listener;
-mod lookups;
 mod metrics;
 mod outbound;
 mod rejections;

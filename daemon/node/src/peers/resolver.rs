@@ -12,11 +12,12 @@ use std::time::Duration;
 use cluster::addresses::{AddressBook, Subject};
 use config::HostPort;
 use runtime::data_directory::{read_addresses, write_addresses};
+use runtime::limits::RESOLVER_STACK_BYTES;
 use runtime::lock::lock;
+use runtime::lookups::{Lookup, Lookups};
 use tracing::warn;
 
-use super::limits::{ADDRESSES_RETRY_PAUSE, LOOKUP_WAIT, LOOKUP_WAIT_MAX, RESOLVER_STACK_BYTES};
-use super::lookups::{Lookup, Lookups};
+use super::limits::{ADDRESSES_RETRY_PAUSE, LOOKUP_WAIT, LOOKUP_WAIT_MAX};
 
 /// What a process knows of names and addresses.
 #[derive(Debug, Default)]

@@ -9,7 +9,6 @@
 //!                   3. reads and writes must not be cancelled: shut the descriptor down
 //!                      ([`socket::shut_down`]) and they return.
 
-pub mod blocking;
 pub mod refusal;
 mod session;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use clap::Args;
 use config::HostPort;
 use config::value::{printable, url};
-use runtime::http::{HttpError, Request};
+use outbound::http::{HttpError, Request};
 use schema::{Bundle, Download};
 use serde_json::Value;
 

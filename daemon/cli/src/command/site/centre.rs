@@ -110,6 +110,7 @@ impl CentreArguments {
 
     fn tls_files(&self) -> Result<Bundle, String> {
         let named = TlsFiles {
+            server_name: None,
             authorities: self.centre_ca.clone(),
             certificate: self.centre_certificate.clone(),
             key: self.centre_key.clone(),

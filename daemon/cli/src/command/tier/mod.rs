@@ -11,8 +11,8 @@ use std::task::{Context, Poll, Waker};
 
 use clap::{Args, Subcommand};
 use config::load::{self, Flags};
-use config::tier::Client;
 use config::{Config, environment};
+use outbound::bucket::Client;
 use serde_json::Value;
 use tier::TierError;
 use tier::backup::SiteState;

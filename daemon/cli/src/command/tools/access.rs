@@ -186,10 +186,14 @@ pub fn named_files(config: &Config) -> impl Iterator<Item = &Path> {
     let of_mirrors = config.mirrors.iter().flat_map(|mirror| {
         [
             &mirror.oauth.secret_file,
-            &mirror.oauth.authorities,
+            &mirror.oauth.tls_files.authorities,
+            &mirror.oauth.tls_files.certificate,
+            &mirror.oauth.tls_files.key,
             &mirror.proxy.password_file,
             &mirror.schemas.password_file,
-            &mirror.schemas.authorities,
+            &mirror.schemas.tls_files.authorities,
+            &mirror.schemas.tls_files.certificate,
+            &mirror.schemas.tls_files.key,
         ]
     });
     let of_listeners = config

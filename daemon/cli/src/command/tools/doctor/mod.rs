@@ -9,7 +9,6 @@ mod listeners;
 mod machine;
 mod ports;
 mod remote;
-mod remote_connection;
 mod tier;
 
 use std::fs::File;
@@ -156,7 +155,11 @@ fn listener_of(broker: &Snapshot, key: &str) -> Option<HostPort> {
 }
 
 fn kafka(address: HostPort) -> Finding {
-    match remote_connection::Connection::open(&address, None, &Security::default()) {
+    match outbound::kafka::Connection::open(
+        &address,
+        &Security::default(),
+        &outbound::Meter::default(),
+    ) {
         Ok(_) => Finding::ok("kafka", format!("{address} responds")),
         Err(problem) => Finding::failed("kafka", problem.detail),
     }

@@ -17,10 +17,11 @@ use kafka_lite::api::metadata::{
 };
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::error_code::ErrorCode;
+use outbound::Meter;
+use outbound::kafka::{Connection, Problem};
 use runtime::data_directory::stored_topics;
 
 use super::super::broker::{Snapshot, items, text};
-use super::remote_connection::{Connection, Problem};
 use super::{AS_ROOT, is_denied};
 
 /// Target topics that are checked for each mirror; bounds the traffic on a metered link.
@@ -84,10 +85,20 @@ fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Finding {
             };
         }
     };
-    match probe(mirror, &security, topics) {
+    let meter = Meter::default();
+    let mut finding = match probe(mirror, &security, &meter, topics) {
         Ok((address, targets)) => judge(&name, &address, &targets),
         Err(problem) => Finding::failed(&name, problem.detail).advise(problem.advice),
+    };
+    let (sent, received) = meter.totals();
+    if sent > 0 {
+        finding.detail = format!(
+            "{} (checked with {})",
+            finding.detail,
+            count(sent + received, "byte")
+        );
     }
+    finding
 }
 
 fn judge(name: &str, address: &HostPort, targets: &Targets) -> Finding {
@@ -110,10 +121,10 @@ fn judge(name: &str, address: &HostPort, targets: &Targets) -> Finding {
 fn probe(
     mirror: &MirrorConfig,
     security: &Security,
+    meter: &Meter,
     topics: &[String],
 ) -> Result<(HostPort, Targets), Problem> {
-    let open =
-        |address: &HostPort| Connection::open(address, mirror.ssl_server_name.as_deref(), security);
+    let open = |address: &HostPort| Connection::open(address, security, meter);
     let mut opened = Err(Problem::new("no bootstrap address", "set bootstrap"));
     for one in &mirror.bootstrap {
         let (host, port) = (one.host.clone(), one.port);

@@ -10,20 +10,19 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster::addresses::ENTRIES_MAX;
-use runtime::lock::lock;
-
-use super::limits::{POLL_INTERVAL, RESOLVER_STACK_BYTES};
+use crate::limits::{LOOKUP_NAMES_MAX, RESOLVER_STACK_BYTES};
+use crate::lock::lock;
 
 /// Addresses with port 0, or the system's error.
 type Answer = Result<Vec<SocketAddr>, String>;
 
 /// The latest lookup of each name.
 #[derive(Debug, Default)]
-pub(super) struct Lookups(Mutex<BTreeMap<String, Arc<Lookup>>>);
+pub struct Lookups(Mutex<BTreeMap<String, Arc<Lookup>>>);
 
+/// One lookup.
 #[derive(Debug)]
-pub(super) struct Lookup {
+pub struct Lookup {
     started: Instant,
     answer: OnceLock<Answer>,
     /// Stands in until there is an answer, so that a name server which is always late is of use.
@@ -32,7 +31,7 @@ pub(super) struct Lookup {
 
 impl Lookups {
     /// Starts a lookup, or joins the one in progress.
-    pub(super) fn start(&self, host: &str) -> Arc<Lookup> {
+    pub fn start(&self, host: &str) -> Arc<Lookup> {
         if let Ok(address) = host.parse::<IpAddr>() {
             return Lookup::new(Ok(vec![(address, 0).into()]).into(), None);
         }
@@ -41,7 +40,7 @@ impl Lookups {
             Some(lookup) if !lookup.is_complete() => return Arc::clone(lookup),
             latest => latest.and_then(|lookup| lookup.answer.get().cloned()),
         };
-        if all.len() >= ENTRIES_MAX {
+        if all.len() >= LOOKUP_NAMES_MAX {
             all.retain(|_, lookup| !lookup.is_complete());
         }
         let lookup = Lookup::new(OnceLock::new(), previous);
@@ -73,25 +72,35 @@ impl Lookup {
         }
     }
 
-    fn is_complete(&self) -> bool {
+    /// How long to wait before the next check.
+    pub fn poll_interval(&self) -> Duration {
+        Duration::from_millis(1) + (self.started.elapsed() / 64).min(Duration::from_millis(250))
+    }
+
+    /// Whether the resolver has returned.
+    pub fn is_complete(&self) -> bool {
         self.answer.get().is_some()
     }
 
     /// Waits until the lookup is complete, or has run for `timeout`.
-    pub(super) async fn wait(&self, timeout: Duration) {
-        let left = timeout.saturating_sub(self.started.elapsed());
-        super::poll_until(left, || self.is_complete()).await;
+    pub async fn wait(&self, timeout: Duration) {
+        while !self.is_complete() && self.started.elapsed() < timeout {
+            monoio::time::sleep(self.poll_interval()).await;
+        }
     }
 
     /// As [`Self::wait`], outside a shard.
-    pub(super) fn wait_blocking(&self, timeout: Duration) {
+    pub fn wait_blocking(&self, timeout: Duration) {
         while !self.is_complete() && self.started.elapsed() < timeout {
-            thread::sleep(POLL_INTERVAL + self.started.elapsed() / 64);
+            thread::sleep(self.poll_interval());
         }
     }
 
     /// The newest answer, with this port.
-    pub(super) fn addresses(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
+    ///
+    /// # Errors
+    /// That of the resolver, or that it has not answered.
+    pub fn addresses(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
         let answer = self.answer.get().or(self.previous.as_ref()).cloned();
         let answer = answer.unwrap_or_else(|| Err("the name server does not respond".to_owned()));
         let mut addresses = answer.map_err(io::Error::other)?;

@@ -12,9 +12,10 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::decode_response_header;
 use kafka_lite::sasl::{Exchange, SaltedPassword, nonce};
 use mirror::Login;
-use runtime::http::proxy;
-use runtime::stream::blocking::BlockingStream;
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
+
+use crate::blocking::BlockingStream;
+use crate::{Meter, token};
 
 /// Largest response that is read. Doctor may run next to a broker on a very small board.
 const RESPONSE_BYTES_MAX: u32 = 4 << 20;
@@ -23,45 +24,45 @@ const CHECK_PROTOCOL: &str = "check that the port and security.protocol match th
 
 /// Why a remote cluster cannot be used, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Problem {
-    pub(super) detail: String,
-    pub(super) advice: String,
+pub struct Problem {
+    /// What is wrong.
+    pub detail: String,
+    /// What to do.
+    pub advice: String,
 }
 
 /// An open and authenticated connection.
-pub(super) struct Connection {
+pub struct Connection {
     address: HostPort,
     stream: BlockingStream,
     versions: Vec<ApiVersion>,
 }
 
 /// A response that is not decoded yet.
-pub(super) struct Frame {
+pub struct Frame {
     version: i16,
     bytes: Vec<u8>,
 }
 
 impl Problem {
-    pub(super) fn new(detail: impl Into<String>, advice: impl Into<String>) -> Self {
+    /// From its two parts.
+    pub fn new(detail: impl Into<String>, advice: impl Into<String>) -> Self {
         let (detail, advice) = (detail.into(), advice.into());
         Self { detail, advice }
     }
 }
 
 impl Connection {
-    pub(super) fn open(
-        address: &HostPort,
-        server_name: Option<&str>,
-        security: &Security,
-    ) -> Result<Self, Problem> {
-        let socket = proxy::connect(&address.host, address.port, security.proxy.as_ref()).map_err(
-            |error| {
-                let detail = format!("cannot connect to {address}: {error}");
-                Problem::new(detail, "check the address, DNS, the uplink and firewalls")
-            },
-        )?;
-        let name = server_name.unwrap_or(&address.host);
-        let stream = BlockingStream::new(socket, security.tls.clone(), name);
+    /// Connects and logs in.
+    ///
+    /// # Errors
+    /// The step that failed.
+    pub fn open(address: &HostPort, security: &Security, meter: &Meter) -> Result<Self, Problem> {
+        let stream = BlockingStream::dial(address, &security.route, meter).map_err(|error| {
+            let detail = format!("cannot connect to {address}: {error}");
+            Problem::new(detail, "check the address, DNS, the uplink and firewalls")
+        })?;
+        let stream = stream.secure(address, &security.route);
         let stream = stream.map_err(|error| transport_problem(address, &error))?;
         let mut connection = Self {
             address: address.clone(),
@@ -75,7 +76,7 @@ impl Connection {
             if let Some(tokens) = &security.tokens {
                 let advice = "check the keys sasl.oauthbearer.* of the mirror";
                 (login.credentials, _) =
-                    tokens.fetch().map_err(|line| Problem::new(line, advice))?;
+                    token::fetch(tokens, meter).map_err(|line| Problem::new(line, advice))?;
             }
             connection.authenticate(&login)?;
         }
@@ -83,10 +84,10 @@ impl Connection {
     }
 
     /// Sends a request in the highest common version and reads the response.
-    pub(super) fn call<'a, Q: RequestMessage<'a>>(
-        &mut self,
-        request: &Q,
-    ) -> Result<Frame, Problem> {
+    ///
+    /// # Errors
+    /// The connection failed, or there is no common version.
+    pub fn call<'a, Q: RequestMessage<'a>>(&mut self, request: &Q) -> Result<Frame, Problem> {
         let key = Q::API.key;
         let range = self.versions.iter().find(|one| one.api_key == key.code());
         let version = range.map(|range| range.max_version.min(Q::API.last));
@@ -164,7 +165,11 @@ impl Connection {
 }
 
 impl Frame {
-    pub(super) fn decode<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, Problem> {
+    /// Decodes it.
+    ///
+    /// # Errors
+    /// It is not a valid response.
+    pub fn decode<'a, R: ResponseMessage<'a>>(&'a self) -> Result<R, Problem> {
         decode_response_header(R::API, self.version, &self.bytes)
             .and_then(|(_, body)| decode_body(self.version, body))
             .map_err(|error| {

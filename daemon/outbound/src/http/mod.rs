@@ -2,19 +2,20 @@
 //!
 //! Source            RFC 9112; RFC 7617 for Basic authentication.
 
-pub mod oauth;
 pub mod persistent;
-pub mod proxy;
+pub(crate) mod proxy;
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use config::HostPort;
+use config::route::Route;
 use thiserror::Error;
 
+use crate::blocking::BlockingStream;
 use crate::limits::HTTP_HEADERS_MAX;
+use crate::{Meter, explain};
 
 /// A request. Its texts must be free of line breaks.
 #[derive(Clone, Copy)]
@@ -72,19 +73,6 @@ fn authority(host: &str, port: u16) -> String {
     }
 }
 
-/// Connects to the first address of a name that accepts within `timeout`.
-///
-/// # Errors
-/// That of the lookup, or of the last address.
-pub fn connect(name: impl ToSocketAddrs, timeout: Duration) -> io::Result<TcpStream> {
-    let reason = "the host name resolves to no address";
-    let mut connected = Err(io::Error::new(io::ErrorKind::NotFound, reason));
-    for address in name.to_socket_addrs()? {
-        connected = connected.or_else(|_| TcpStream::connect_timeout(&address, timeout));
-    }
-    connected
-}
-
 impl Request<'_> {
     /// Sends the request and reads a response of at most `bytes_max`, headers included. The
     /// timeouts are those of the stream.
@@ -103,6 +91,21 @@ impl Request<'_> {
         match limited.limit() {
             0 => Err(HttpError::TooLarge(bytes_max)),
             _ => Response::parse(bytes),
+        }
+    }
+
+    /// Sends the request on a new connection. The error is a sentence for the operator.
+    pub(crate) fn send_to(
+        &self,
+        target: &HostPort,
+        route: &Route,
+        meter: &Meter,
+        bytes_max: usize,
+    ) -> Result<Response, String> {
+        let stream = BlockingStream::connect(target, route, meter).map_err(HttpError::Io);
+        match stream.and_then(|stream| self.send(stream, bytes_max as u64)) {
+            Err(HttpError::Io(error)) => Err(explain(error, target, route).to_string()),
+            other => other.map_err(|error| error.to_string()),
         }
     }
 
@@ -229,7 +232,8 @@ mod tests {
     use std::net::TcpListener;
     use std::time::Duration;
 
-    use super::{HttpError, Request, Response, connect};
+    use super::{HttpError, Request, Response};
+    use crate::connect_directly;
 
     #[test]
     fn a_body_ends_with_its_length_its_last_chunk_or_the_connection() {
@@ -282,7 +286,7 @@ mod tests {
             body: b"{}",
         };
         let send = |bytes_max| {
-            let socket = connect([closed, good].as_slice(), Duration::from_secs(60));
+            let socket = connect_directly([closed, good].as_slice(), Duration::from_secs(60));
             request.send(socket.unwrap(), bytes_max)
         };
         let response = send(RESPONSE.len() as u64).unwrap();

@@ -4,34 +4,26 @@
 //! from the configured file alone. The file is read for each request, and the TLS and proxy files
 //! for each connection, so renewing them needs no reload.
 
-use std::io::{self, Read, Write};
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
-use runtime::http::persistent::Exchange;
-use runtime::http::{self, HttpError, proxy};
-use runtime::stream::blocking::BlockingStream;
-use runtime::stream::refusal::{ClientKeys, explain_to_client};
-use runtime::stream::tls_error;
-use rustls::ClientConfig;
-use tier::s3::{self, Credentials, Endpoint, Outcome, Reply, Signed};
+use config::HostPort;
+use config::route::Tls;
+use config::tier::TierConfig;
+use kafka_lite::backoff::Backoff;
+use runtime::lock::lock;
+use tier::s3::{self, Endpoint, Outcome, Reply, Signed};
 use tier::store::{Request, Response, Store, TierError};
 
-use super::TierConfig;
+use crate::blocking::BlockingStream;
+use crate::http::persistent::Exchange;
+use crate::http::{self, HttpError};
 use crate::limits::{
     TIER_ATTEMPTS, TIER_EMPTY_PAGES_MAX, TIER_IDLE_TIMEOUT, TIER_RESPONSE_TIMEOUT,
-    TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND, TIER_TLS_HANDSHAKE_BYTES,
+    TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND,
 };
-use crate::security::{client_tls, random_bytes, read_secret};
-use crate::tls_files::TlsFiles;
-use crate::{HostPort, text_file};
-
-const TLS_KEYS: [&str; 3] = [
-    "tier.ssl.ca.location",
-    "tier.ssl.certificate.location",
-    "tier.ssl.key.location",
-];
+use crate::{Meter, explain, jitter};
 
 /// Bytes that went over the link.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,9 +42,7 @@ pub struct Client {
     config: TierConfig,
     address: HostPort,
     /// With the system's authorities, which are slow to load and are loaded once.
-    system_tls: OnceLock<Arc<ClientConfig>>,
-    has_tls: bool,
-    credentials_file: PathBuf,
+    system_tls: OnceLock<Tls>,
     endpoint: Endpoint,
     /// Open connections, and when each was last used.
     idle: Mutex<Vec<(BlockingStream, Instant)>>,
@@ -60,8 +50,13 @@ pub struct Client {
     store_time: Mutex<Option<(i64, Instant)>>,
 }
 
-/// Counts what passes a stream.
-struct Counted<'a>(&'a mut BlockingStream, &'a mut Traffic);
+impl Traffic {
+    fn take_from(&mut self, meter: &Meter) {
+        let (sent, received) = meter.take();
+        self.sent += sent;
+        self.received += received;
+    }
+}
 
 impl Client {
     /// Checks the files that `config` names; makes no connection.
@@ -69,9 +64,8 @@ impl Client {
     /// # Errors
     /// One line that names the key and the file.
     pub fn new(config: &TierConfig) -> Result<Self, String> {
-        let client = Self::unchecked(config)?;
-        drop((client.credentials()?, client.proxy()?, client.tls()?));
-        Ok(client)
+        config.check_files()?;
+        Self::unchecked(config)
     }
 
     /// Reads no file: each request fails for as long as one cannot be used.
@@ -79,47 +73,15 @@ impl Client {
     /// # Errors
     /// One line that names the key.
     pub fn unchecked(config: &TierConfig) -> Result<Self, String> {
-        let missing = || "[tier] needs endpoint, bucket and credentials.file".to_owned();
-        let (address, has_tls) = config.endpoint.clone().ok_or_else(missing)?;
-        let url = format!("{}://{address}", if has_tls { "https" } else { "http" });
-        let bucket = config.bucket.as_deref().ok_or_else(missing)?;
-        let endpoint = Endpoint::new(&url, bucket, &config.region);
+        let (address, endpoint) = config.locate()?;
         Ok(Self {
-            endpoint: endpoint.map_err(|reason| format!("tier.endpoint: {reason}"))?,
-            credentials_file: config.credentials_file.clone().ok_or_else(missing)?,
+            endpoint,
             system_tls: OnceLock::new(),
             config: config.clone(),
             address,
-            has_tls,
             idle: Mutex::default(),
             store_time: Mutex::default(),
         })
-    }
-
-    fn proxy(&self) -> Result<Option<proxy::Proxy>, String> {
-        self.config
-            .proxy
-            .load()
-            .map_err(|reason| format!("tier.{reason}"))
-    }
-
-    fn tls(&self) -> Result<Option<Arc<ClientConfig>>, String> {
-        if !self.has_tls || self.system_tls.get().is_some() {
-            return Ok(self.system_tls.get().cloned());
-        }
-        let tls = Arc::new(client_tls(&self.config.tls_files, TLS_KEYS)?);
-        if self.config.tls_files == TlsFiles::default() {
-            drop(self.system_tls.set(Arc::clone(&tls)));
-        }
-        Ok(Some(tls))
-    }
-
-    fn credentials(&self) -> Result<Credentials, String> {
-        let text = read_secret(&self.credentials_file).and_then(|bytes| text_file::decode(&bytes));
-        let parsed =
-            text.and_then(|text| Credentials::parse(&text, &self.config.credentials_profile));
-        let file = crate::security::secret_path(&self.credentials_file);
-        parsed.map_err(|reason| format!("tier.credentials.file {file}: {reason}"))
     }
 
     /// Performs a request, with a few retries, and adds to `traffic`.
@@ -145,8 +107,8 @@ impl Client {
         token: Option<&str>,
         traffic: &mut Traffic,
     ) -> Result<Outcome, TierError> {
-        let credentials = self.credentials().map_err(TierError::Refused)?;
-        let mut attempt = 0;
+        let credentials = self.config.credentials().map_err(TierError::Refused)?;
+        let (mut attempt, mut backoff) = (0, Backoff::default());
         loop {
             attempt += 1;
             let mut stream = self.connection(traffic)?;
@@ -176,18 +138,19 @@ impl Client {
                     };
                     s3::interpret(request, reply, &self.config.region)
                 }
-                Err(HttpError::Io(error)) if is_timeout(&error) => return Err(self.failed(&error)),
                 Err(error) => {
-                    // The store may have restarted, which ends the other connections too.
+                    // The store or a NAT may have forgotten the other connections too.
                     lock(&self.idle).clear();
-                    Err(TierError::Unavailable(format!("{}: {error}", self.address)))
+                    if matches!(&error, HttpError::Io(error) if is_timeout(error)) {
+                        return Err(self.unavailable(&"timed out"));
+                    }
+                    Err(self.unavailable(&error))
                 }
             };
             if attempt >= TIER_ATTEMPTS || !matches!(result, Err(TierError::Unavailable(_))) {
                 return result;
             }
-            let jitter = random_bytes().map_or(0, |[byte, ..]| u32::from(byte));
-            std::thread::sleep(TIER_RETRY_PAUSE * (attempt * attempt * (256 + jitter)) / 512);
+            std::thread::sleep(backoff.fail(&mut jitter(), TIER_RETRY_PAUSE, Duration::MAX));
         }
     }
 
@@ -209,32 +172,17 @@ impl Client {
             return Ok(stream);
         }
         drop(idle);
-        let proxy = self.proxy().map_err(TierError::Refused)?;
-        let tls = self.tls().map_err(TierError::Refused)?;
-        let HostPort { host, port } = &self.address;
-        let connected = proxy::connect(host, *port, proxy.as_ref()).and_then(|socket| {
-            socket.set_nodelay(true)?;
-            socket.set_write_timeout(Some(TIER_RESPONSE_TIMEOUT))?;
-            traffic.received += u64::from(self.has_tls) * TIER_TLS_HANDSHAKE_BYTES;
-            BlockingStream::new(socket, tls, host)
-        });
-        connected.map_err(|error| self.failed(&error))
+        let route = self
+            .config
+            .route(&self.system_tls)
+            .map_err(TierError::Refused)?;
+        let meter = Meter::default();
+        let connected = BlockingStream::connect(&self.address, &route, &meter);
+        traffic.take_from(&meter);
+        connected.map_err(|error| self.unavailable(&explain(error, &self.address, &route)))
     }
 
-    fn failed(&self, error: &io::Error) -> TierError {
-        let [authorities, certificate, _] = TLS_KEYS;
-        let keys = ClientKeys {
-            authorities,
-            certificate,
-        };
-        let reason = match tls_error(error) {
-            Some(cause) => format!(
-                "TLS: {}",
-                explain_to_client(cause, Some(&self.address.host), keys)
-            ),
-            None if is_timeout(error) => "timed out".to_owned(),
-            None => error.to_string(),
-        };
+    fn unavailable(&self, reason: &dyn fmt::Display) -> TierError {
         TierError::Unavailable(format!("{}: {reason}", self.address))
     }
 }
@@ -255,6 +203,9 @@ fn send(
     let draining = (signed.body.len() as u64).div_euclid(TIER_SLOWEST_BYTES_PER_SECOND);
     let timeout = TIER_RESPONSE_TIMEOUT + Duration::from_secs(draining);
     stream.socket().set_read_timeout(Some(timeout))?;
+    stream
+        .socket()
+        .set_write_timeout(Some(TIER_RESPONSE_TIMEOUT))?;
     let header = signed
         .header
         .as_ref()
@@ -267,7 +218,9 @@ fn send(
         body: &signed.body,
     };
     traffic.requests += 1;
-    request.exchange(Counted(stream, traffic), signed.response_bytes_max)
+    let result = request.exchange(&mut *stream, signed.response_bytes_max);
+    traffic.take_from(stream.meter());
+    result
 }
 
 fn is_timeout(error: &io::Error) -> bool {
@@ -275,28 +228,4 @@ fn is_timeout(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
     )
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Read for Counted<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0
-            .read(buffer)
-            .inspect(|count| self.1.received += *count as u64)
-    }
-}
-
-impl Write for Counted<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0
-            .write(bytes)
-            .inspect(|count| self.1.sent += *count as u64)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
 }

@@ -6,19 +6,14 @@ use crate::random::Random;
 
 /// Counts failures in a row.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
     /// Notes a failure; returns how long to wait: `first` doubled per failure, at most `longest`,
     /// and of that a random part between a half and the whole.
-    pub(crate) fn fail(
-        &mut self,
-        random: &mut Random,
-        first: Duration,
-        longest: Duration,
-    ) -> Duration {
+    pub fn fail(&mut self, random: &mut Random, first: Duration, longest: Duration) -> Duration {
         let factor = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
         self.failures = self.failures.saturating_add(1);
         let whole = first.saturating_mul(factor).min(longest);
@@ -27,12 +22,12 @@ impl Backoff {
     }
 
     /// Notes a success.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.failures = 0;
     }
 
     /// Failures since the last success.
-    pub(crate) fn failures(&self) -> u32 {
+    pub fn failures(&self) -> u32 {
         self.failures
     }
 }

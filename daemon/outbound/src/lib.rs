@@ -1,0 +1,34 @@
+//! Connections to other systems: brokers, buckets, registries and token endpoints.
+//!
+//! One dialer looks up the name, races its addresses and opens the proxy's tunnel. [`blocking`],
+//! [`shard_stream`] and [`tokio_stream`] add TLS for their kind of thread. A [`Meter`] counts the
+//! bytes, whether or not the attempt succeeds.
+
+pub mod blocking;
+pub mod bucket;
+mod dial;
+pub mod http;
+pub mod kafka;
+mod limits;
+mod meter;
+mod order;
+mod probe;
+pub mod registry;
+pub mod shard_stream;
+mod tls;
+pub mod token;
+pub mod tokio_stream;
+
+use kafka_lite::random::Random;
+
+pub use self::dial::connect_directly;
+pub use self::meter::Meter;
+pub use self::order::Unconfirmed;
+pub use self::probe::probe;
+pub use self::tls::explain;
+
+/// Jitter for a back-off, which differs between gateways.
+pub fn jitter() -> Random {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    Random::new(high ^ low)
+}

@@ -1,0 +1,55 @@
+//! Bounds of outgoing connections: unit, reason, and what happens when one is reached.
+
+use std::time::Duration;
+
+/// Time after which the next address of a name is tried as well (RFC 8305, section 5).
+pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// Addresses of a name that one attempt tries. The next attempt begins with the others.
+pub(crate) const ADDRESSES_MAX: usize = 32;
+
+/// Failed addresses that the process remembers. At the bound the oldest is forgotten.
+pub(crate) const FAILED_ADDRESSES_MAX: usize = 256;
+
+/// Time after which a name server's previous answer is used in place of a late one.
+pub(crate) const LOOKUP_WAIT: Duration = Duration::from_secs(2);
+
+/// Time in which a changed uplink must accept a login; then it counts as unreachable.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Brokers that are probed at once, each on a thread. Further ones are not tried.
+pub(crate) const PROBED_BROKERS_MAX: usize = 8;
+
+/// Stack of such a thread in bytes. `memory.lock` makes it resident.
+pub(crate) const PROBE_STACK_BYTES: usize = 256 * 1024;
+
+/// Bytes of the status line and headers of a proxy's response. A longer one fails the connection.
+pub(crate) const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
+
+/// Time for the server of a blocking client to accept a connection, and its longest silence;
+/// generous for a mobile link. Then the attempt fails.
+pub(crate) const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Headers of an HTTP response. One with more counts as not HTTP.
+pub(crate) const HTTP_HEADERS_MAX: usize = 128;
+
+/// Bytes of an OAuth server's response; tokens have a few thousand. A longer one is an error.
+pub(crate) const TOKEN_RESPONSE_BYTES_MAX: usize = 64 * 1024;
+
+/// Attempts of one request to the bucket. Callers back off for longer after that.
+pub(crate) const TIER_ATTEMPTS: u32 = 3;
+
+/// Pages without a key that one listing follows, past a million delete markers. Then it fails.
+pub(crate) const TIER_EMPTY_PAGES_MAX: usize = 10_000;
+
+/// The longest pause after the first attempt; it doubles with each further one.
+pub(crate) const TIER_RETRY_PAUSE: Duration = Duration::from_millis(170);
+
+/// How long the bucket may be silent during a request.
+pub(crate) const TIER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An upload over a link of this speed does not time out.
+pub(crate) const TIER_SLOWEST_BYTES_PER_SECOND: u64 = 16 * 1024;
+
+/// An idle connection to the bucket is not used after this time; S3 closes it after 20 s.
+pub(crate) const TIER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
