@@ -213,6 +213,9 @@ pub(crate) const LOSS_ENTRIES_MAX: usize = 1024;
 /// The same for MQTT sessions. They have their own limit, so that they displace no other reader.
 pub(crate) const LOSS_SESSION_ENTRIES_MAX: usize = 256;
 
+/// Deletions whose cause is kept for MQTT sessions. Beyond that, the oldest is dropped.
+pub(crate) const LOSS_CAUSES_MAX: usize = 256;
+
 /// Summaries that name their reader. Further ones name only its kind.
 pub(crate) const LOSS_SUMMARIES_MAX: usize = 64;
 

@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -127,6 +128,8 @@ def test_a_session_that_resumes_below_the_log_start_may_have_missed_messages(tmp
         broker.stop()
         broker.start()
         broker.cli("topic", "trim", "mqtt", "--offset", 15)
+        broker.kill()
+        broker.start()
         assert Client(broker.mqtt_port, "valve", clean=False).message()[1] == b"15"
         assert entries(broker) == {("mqtt", 1, 14, "mqtt_session", "valve", "trim", "possible")}
         assert broker.metrics().total("sluice_recent_losses") == 0
@@ -155,3 +158,24 @@ def test_offsets_that_are_skipped_after_a_lost_journal_are_only_possible_losses(
         wait_until(lambda: entries(broker), "the loss")
         report = broker.admin_json("/losses")
         assert report["lost_records"] <= 10 < report["possibly_lost_records"]
+
+
+def test_a_kill_during_the_deletion_of_a_topic_leaves_its_backlog_listed(tmp_path, fault_disk):
+    disk = fault_disk()
+    settings = {"data.dir": str(disk.mount / "data"), "shards": 1}
+    tables = mirror_table(f"127.0.0.1:{free_port()}")
+    with Broker(tmp_path, settings, tables) as gateway, ThreadPoolExecutor() as pool:
+        gateway.cli("topic", "create", "t")
+        produce(gateway, range(10))
+        time.sleep(6)
+        # The deletion is written, and the broker waits for its flush.
+        disk.tell("slow 4000000 0 0")
+        deleting = pool.submit(gateway.cli, "topic", "delete", "t", check=False)
+        time.sleep(2)
+        gateway.kill()
+        disk.tell("slow 0 0 0")
+        gateway.start()
+        deleting.result()
+        assert {one[:6] for one in entries(gateway)} == {
+            ("t", 0, 9, "mirror", "hq", "topic_deleted")
+        }

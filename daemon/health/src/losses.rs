@@ -37,7 +37,7 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
     };
     let (reader, partition, cause) = (last.recipient(), last.partition_text(), last.cause.name());
     let loss = match last.reader_kind {
-        RecipientKind::All => format!("the broker {amount}"),
+        RecipientKind::All | RecipientKind::Nobody => format!("the broker {amount}"),
         RecipientKind::Mirror => format!("{reader} {amount} that the centre does not have"),
         RecipientKind::Bridge => format!("{reader} {amount} that it had not forwarded"),
         RecipientKind::Upload => format!("tiered topics {amount}, now in neither tier"),

@@ -99,6 +99,9 @@ pub enum RecipientKind {
     MqttSession,
     /// The destination that had refused these dead letters.
     DeadLetters,
+    /// Nobody yet. The entry is no loss, but keeps the cause of a deletion for readers that have no
+    /// position with the partition, and find the records missing later.
+    Nobody,
 }
 
 impl RecipientKind {
@@ -113,6 +116,7 @@ impl RecipientKind {
             Self::Downlink => "downlink",
             Self::MqttSession => "mqtt_session",
             Self::DeadLetters => "dead_letters",
+            Self::Nobody => "nobody",
         }
     }
 }
@@ -245,6 +249,11 @@ impl Loss {
             && matches!(self.cause, Cause::Recovery | Cause::CentreLost)
     }
 
+    /// See [`RecipientKind::Nobody`].
+    pub fn is_cause_only(&self) -> bool {
+        self.recipient.kind == RecipientKind::Nobody
+    }
+
     /// Within one stream, an offset counts once.
     pub(super) fn stream(&self) -> (Option<LogKey>, &Recipient) {
         (self.key(), &self.recipient)
@@ -320,6 +329,7 @@ impl Loss {
         let is_requested = matches!(self.cause, Cause::Trim | Cause::TopicDeleted);
         let is_expected = match self.recipient.kind {
             RecipientKind::DeadLetters => is_requested,
+            RecipientKind::Nobody => true,
             RecipientKind::MqttSession => self.certainty == Certainty::Possible,
             RecipientKind::All
             | RecipientKind::Mirror

@@ -97,7 +97,7 @@ impl Ledger {
             return Vec::new();
         }
         (loss.recorded_ms, loss.uptime_ms) = ((wall_ms, wall_ms), uptime_ms);
-        let listed = self.select(|one| one.stream() == loss.stream() && one.touches(&loss));
+        let listed = self.entries(|one| one.stream() == loss.stream() && one.touches(&loss));
         let parts = loss.outside(&listed).into_iter();
         parts.flat_map(|part| self.add(part)).collect()
     }
@@ -105,7 +105,7 @@ impl Ledger {
     /// As [`Self::record`], for offsets that a reader has found missing. Where the log or another
     /// reader has lost them too, that entry supplies the cause.
     pub fn record_skip(&mut self, loss: Loss, wall_ms: i64, uptime_ms: i64) -> Vec<Loss> {
-        let known = self.select(|one| {
+        let known = self.entries(|one| {
             one.key() == loss.key()
                 && !intersection(&one.offsets, &loss.offsets).is_empty()
                 && !matches!(
@@ -199,6 +199,16 @@ impl Ledger {
 
     /// The site's losses among the entries that are wanted, by partition, recipient and offset.
     pub fn select(&self, is_wanted: impl Fn(&Loss) -> bool) -> Vec<Loss> {
+        self.entries(|one| !one.is_cause_only() && is_wanted(one))
+    }
+
+    /// Whether a deletion of a partition's records for this cause has been recorded.
+    pub fn has_cause(&self, key: LogKey, cause: Cause) -> bool {
+        let mut entries = self.lists.values().flat_map(|list| &list.entries);
+        entries.any(|one| one.key() == Some(key) && one.cause == cause)
+    }
+
+    fn entries(&self, is_wanted: impl Fn(&Loss) -> bool) -> Vec<Loss> {
         let mut streams: BTreeMap<_, Vec<(u64, &Loss)>> = BTreeMap::new();
         for (author, list) in &self.lists {
             for entry in list.entries.iter().filter(|one| is_wanted(one)) {

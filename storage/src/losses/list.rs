@@ -3,7 +3,9 @@
 //! Invariant         merging and summarising keep the sum of the records.
 
 use super::entry::{Loss, RecipientKind};
-use crate::limits::{LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_SUMMARIES_MAX};
+use crate::limits::{
+    LOSS_CAUSES_MAX, LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_SUMMARIES_MAX,
+};
 
 /// One node's list.
 #[derive(Debug, Default)]
@@ -45,7 +47,10 @@ impl List {
         self.entries.extend(entries);
         sort(&mut self.entries);
         self.limit(LOSS_SESSION_ENTRIES_MAX, is_of_session);
-        self.limit(LOSS_ENTRIES_MAX, |one| !is_of_session(one));
+        self.limit(LOSS_CAUSES_MAX, Loss::is_cause_only);
+        self.limit(LOSS_ENTRIES_MAX, |one| {
+            !is_of_session(one) && !one.is_cause_only()
+        });
     }
 
     fn limit(&mut self, count_max: usize, is_counted: fn(&Loss) -> bool) {
@@ -78,7 +83,7 @@ impl List {
             return;
         };
         let mut oldest = self.entries.remove(index);
-        if oldest.is_withdrawal {
+        if oldest.is_withdrawal || oldest.is_cause_only() {
             return;
         }
         (oldest.source, oldest.offsets) = (None, 0..0);

@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use kafka_lite::catalog::Applied;
+use kafka_lite::catalog::{Applied, MQTT_SESSIONS_TOPIC};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
 use storage::readers::ReaderKind;
-use storage::{OnCorruption, join_parts};
+use storage::{LogKey, OnCorruption, join_parts};
 
 use super::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind, flush, locked, record};
 use crate::dead_letter::TOPIC_SUFFIX;
@@ -76,7 +76,16 @@ impl Partition {
             return;
         };
         self.remember_cause(&shard, &offsets, cause);
-        if self.awaits_positions() || !self.losses_by(&shard, &offsets, cause).is_empty() {
+        let generation = shard.process().losses.generation();
+        // A session may resume after a restart, or on another node.
+        if shard.catalog().topic(MQTT_SESSIONS_TOPIC).is_some() {
+            self.store_cause(offsets.clone(), cause);
+        }
+        let is_changed = shard.process().losses.generation() != generation;
+        if is_changed
+            || self.awaits_positions()
+            || !self.losses_by(&shard, &offsets, cause).is_empty()
+        {
             Box::pin(self.wait_for_positions()).await;
             Box::pin(self.record_with_timestamps(&shard, &offsets, cause)).await;
             Box::pin(flush(&shard)).await;
@@ -89,6 +98,10 @@ impl Partition {
         let start = self.log().log_start_offset().max(self.first_offset());
         self.record_deletion(start.max(uploaded_end)..offset, cause)
             .await;
+    }
+
+    fn store_cause(&self, offsets: Range<i64>, cause: Cause) {
+        self.record_loss(Recipient::new(RecipientKind::Nobody, ""), offsets, cause);
     }
 
     fn remember_cause(&self, shard: &Shard, offsets: &Range<i64>, cause: Cause) {
@@ -222,6 +235,11 @@ pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]
             partition
                 .record_with_timestamps(shard, &offsets, Cause::TopicDeleted)
                 .await;
+            if !partition.readers().is_empty() {
+                // It shows `record_interrupted_deletion` that the backlogs are accounted for.
+                let stored = partition.first_offset()..partition.log().log_end_offset();
+                partition.store_cause(stored, Cause::TopicDeleted);
+            }
         }
     }
     if shard.process().losses.generation() != generation {
@@ -240,4 +258,31 @@ pub(crate) fn record_topic_deletion(shard: &Rc<Shard>, partition: &Partition) {
         record(shard, loss);
     }
     locked(shard).0.deletions.remove(&partition.log().key());
+}
+
+/// For a log of a deleted topic that a start finds. If a crash came before
+/// [`record_deleted_topics`], the readers' positions are unknown, so each may have lost all of it.
+pub(crate) async fn record_interrupted_deletion(shard: &Rc<Shard>, key: LogKey) {
+    let is_recorded = locked(shard).0.ledger.has_cause(key, Cause::TopicDeleted);
+    let Some(log) = shard.state().engine().log(key).filter(|_| !is_recorded) else {
+        return;
+    };
+    let (topic, generation) = (log.name().to_string(), shard.process().losses.generation());
+    for selection in crate::readers::stores(shard).flat_map(|one| one.selected(shard, &topic)) {
+        let source = LostFrom {
+            key,
+            topic: topic.clone(),
+        };
+        let offsets = log.log_start_offset()..log.log_end_offset();
+        let loss = Loss::new(
+            source,
+            (&selection.reader).into(),
+            offsets,
+            Cause::TopicDeleted,
+        );
+        record(shard, loss.with_certainty(Certainty::Possible));
+    }
+    if shard.process().losses.generation() != generation {
+        flush(shard).await;
+    }
 }

@@ -27,7 +27,9 @@ use storage::losses::Ledger;
 pub use storage::losses::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind, Report};
 use tracing::warn;
 
-pub(crate) use self::deletion::{record_deleted_topics, record_topic_deletion};
+pub(crate) use self::deletion::{
+    record_deleted_topics, record_interrupted_deletion, record_topic_deletion,
+};
 pub use self::store::flush;
 pub(crate) use self::store::{Signals, start};
 use crate::controller::CONTROLLER_SHARD;
@@ -105,6 +107,9 @@ fn handle_changed(shard: &Rc<Shard>) {
 fn handle_added(shard: &Rc<Shard>, added: &[Loss]) {
     let Some(loss) = added.first() else { return };
     handle_changed(shard);
+    if loss.is_cause_only() {
+        return;
+    }
     let (now, class) = (shard.clock().now(), (loss.recipient.kind, loss.cause));
     let (mut state, _) = locked(shard);
     let is_due = state

@@ -1,7 +1,7 @@
 //! Stores the loss list in the journal of shard 0, and copies it to the other nodes.
 //!
-//! Every node passes on all lists that it has, so a list outlives its author. A site without losses
-//! writes and sends nothing.
+//! Every node passes on all lists that it has, so a list outlives its author. A site whose lists
+//! are empty writes and sends nothing.
 
 use std::rc::Rc;
 

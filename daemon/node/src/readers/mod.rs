@@ -111,7 +111,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     drop(monoio::spawn(load::run(Rc::clone(shard))));
 }
 
-fn stores(shard: &Shard) -> impl Iterator<Item = &dyn PositionStore> {
+pub(crate) fn stores(shard: &Shard) -> impl Iterator<Item = &dyn PositionStore> {
     shard.services().filter_map(Service::position_store)
 }
 

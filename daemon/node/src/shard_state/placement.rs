@@ -152,6 +152,9 @@ impl ShardState {
                     controller.is_some_and(|one| one.was_deleted(&key.topic_id))
                 })
                 .await;
+            if was_deleted {
+                crate::losses::record_interrupted_deletion(shard, key).await;
+            }
             if was_deleted || self.has_departed(shard, key) {
                 self.delete_log(key).await;
             } else {
