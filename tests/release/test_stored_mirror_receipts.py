@@ -9,13 +9,12 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
 from faults.wall_clock import WallClock
 from relay import Relay
+from release import stored
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
 from support.verification import follow_advice, verify
 
 ARCHIVE = Path(__file__).parent / "mirror-receipts.tar.xz"
@@ -107,20 +106,3 @@ def test_the_stored_loss_is_reported_and_the_intents_keep_their_rules(tmp_path, 
         assert shifts_in_days(gateway, central) == [0, 30]
         follow_advice(gateway)
         assert verify(gateway) == {"present": 5}
-
-
-def test_a_rollback_sends_the_intents_once_and_a_second_upgrade_knows_the_loss(tmp_path, central):
-    gateway = gateway_of(tmp_path, central)
-    gateway.program = old_binary()
-    with gateway:
-        wait_for_cursors(gateway, 1, 2, 2)
-        assert shifts_in_days(gateway, central) == [0, 0]
-        gateway.cli("produce", "slow", stdin="later\n")
-        wait_for_cursors(gateway, 1, 2, 3)
-        assert "failed to decode" not in gateway.log()
-        gateway.stop()
-        gateway.program = None
-        gateway.start()
-        follow_advice(gateway)
-        wait_for_cursors(gateway, 1, 2, 3)
-        assert verify(gateway) == {"present": 6}

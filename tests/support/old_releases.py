@@ -25,6 +25,8 @@ def clone(commit: str, directory: Path) -> None:
 
 def old_binary(commit: str = LAST_RELEASE) -> Path:
     """The file that a variable names, or else a debug build, made once under target/."""
+    if os.environ.get("TEST_SUITE") == "default":
+        raise RuntimeError("an old release takes minutes to build: move the test to the long suite")
     release = "LAST_RELEASE" if commit == LAST_RELEASE else commit.upper()
     if named := os.environ.get(f"{release}_BINARY"):
         return Path(named).resolve(strict=True)
