@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 
+use crate::indexed::{ByLeader, Indexed, Queues};
 use crate::link::metadata::Selection;
 use crate::link::{Link, Purpose, Question};
 use crate::output::{ConnectionId, Output, SourceKey};
@@ -36,6 +37,7 @@ mod options;
 mod records;
 mod returned;
 mod status;
+mod waking;
 
 use inlet::Inlet;
 pub use options::{DownlinkOptions, DownlinkTopics, Start, TopicPatterns, matches};
@@ -141,13 +143,27 @@ pub enum DownlinkOutput {
 }
 
 /// The state machine; see the module.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about one downlink"
+)]
 #[derive(Debug)]
 pub struct Downlink {
     options: DownlinkOptions,
     random: Random,
     link: Link,
-    inlets: BTreeMap<SourceKey, Inlet>,
+    inlets: Indexed<SourceKey, Inlet>,
     due: BTreeSet<SourceKey>,
+    /// Partitions with a request for a connection that is full.
+    blocked: Queues<ConnectionId, SourceKey>,
+    /// Partitions that may be fetched, and those that will be ready in a moment.
+    ready: ByLeader<SourceKey>,
+    busy: ByLeader<SourceKey>,
+    /// A local topic may be missing.
+    must_create: bool,
+    /// The link could be used at the last input.
+    was_open: bool,
+    is_stopping: bool,
     /// Connections with a fetch that is not answered.
     fetching: BTreeSet<ConnectionId>,
     /// Partitions that every local topic is known to have.
@@ -187,7 +203,13 @@ impl Downlink {
                 options.fetch_wait,
             ),
             options,
-            inlets: BTreeMap::new(),
+            inlets: Indexed::new(),
+            blocked: Queues::new(),
+            ready: ByLeader::new(),
+            busy: ByLeader::new(),
+            must_create: true,
+            was_open: true,
+            is_stopping: false,
             due: BTreeSet::new(),
             fetching: BTreeSet::new(),
             created: BTreeMap::new(),
@@ -236,7 +258,8 @@ impl Downlink {
             self.link.clusters.expect(&cursor.identity.cluster_id);
         }
         self.link.metadata.want(&topic, 0);
-        self.inlets.insert(key, Inlet::new(key, &topic, start));
+        self.inlets
+            .insert(key, Box::new(Inlet::new(key, &topic, start)));
         self.due.insert(key);
         self.drive(now);
     }
@@ -250,7 +273,9 @@ impl Downlink {
             .appends
             .saturating_sub(usize::from(inlet.appending.is_some()));
         self.crowded.remove(&key);
-        self.created.remove(&inlet.local);
+        self.ready.set(key, None);
+        self.busy.set(key, None);
+        self.must_create |= self.created.remove(&inlet.local).is_some();
         if self.inlets.values().all(|other| other.topic != inlet.topic) {
             self.link.metadata.unwant(&inlet.topic);
         }
@@ -263,6 +288,8 @@ impl Downlink {
             Ok(partitions) => {
                 self.creating.remove(topic);
                 self.created.insert(topic.to_owned(), partitions);
+                // The centre may have added partitions meanwhile.
+                self.must_create |= self.creating.values().all(Option::is_some);
                 // Another one that cannot be created is told again when it is tried again.
                 self.last_fault = None;
             }
@@ -304,6 +331,7 @@ impl Downlink {
         let answer = self
             .link
             .handle_frame(now, &mut self.random, connection, frame);
+        let is_offset = matches!(&answer, Ok(Some(one)) if matches!(one.purpose, Purpose::Downlink(Question::Offset(_))));
         let handled = match answer {
             Ok(Some(answer)) => self.handle_answer(now, connection, &answer),
             Ok(None) => Ok(()),
@@ -312,7 +340,9 @@ impl Downlink {
         if let Err(reason) = handled {
             self.close(now, connection, &reason);
         }
-        self.due.extend(self.inlets.keys().copied());
+        if !is_offset {
+            self.wake_all();
+        }
         self.drive(now);
     }
 
@@ -375,7 +405,7 @@ impl Downlink {
         };
         let found = Found::decode(value).unwrap_or_default();
         self.found.insert(topic.to_owned(), Some(found));
-        self.due.extend(self.inlets.keys().copied());
+        self.wake_all();
         self.drive(now);
     }
 
@@ -395,8 +425,7 @@ impl Downlink {
                 self.close(now, id, "paused");
             }
         }
-        self.due.extend(self.inlets.keys().copied());
-        self.drive(now);
+        self.retry_now(now);
     }
 
     /// The link may be used, or not before this monotonic time.
@@ -406,11 +435,20 @@ impl Downlink {
 
     /// Time has come for something.
     pub fn handle_timeout(&mut self, now: &Now) {
+        let link = self.link.poll_timeout(true, self.last_timeout);
+        if link.is_some_and(|at| at <= now.monotonic) {
+            self.wake_all();
+        }
+        self.must_create |= self
+            .creating
+            .values()
+            .flatten()
+            .any(|at| *at <= now.monotonic);
         for id in self.link.overdue(now) {
             self.close(now, id, "request timeout");
         }
         self.last_timeout = now.monotonic;
-        self.due.extend(self.inlets.keys().copied());
+        self.due.extend(self.inlets.expired(now.monotonic));
         self.drive(now);
     }
 
@@ -426,8 +464,7 @@ impl Downlink {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         let after = self.last_timeout;
-        let inlets = self.inlets.values();
-        let inlets = inlets.filter_map(|one| one.poll_timeout(after)).min();
+        let inlets = self.inlets.next_timer();
         if self.is_paused {
             return inlets;
         }
@@ -447,7 +484,7 @@ impl Downlink {
     /// Bytes of records that are kept until they are appended.
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
-        self.inlets.values().map(Inlet::kept_bytes).sum()
+        self.inlets.kept_bytes()
     }
 
     /// Bytes sent and received on connections, without TLS's own.
@@ -488,7 +525,7 @@ impl Downlink {
                 }
             }
         }
-        self.due.extend(self.inlets.keys().copied());
+        self.wake_all();
     }
 
     /// The topic of the centre that an inlet reads, as it is now.

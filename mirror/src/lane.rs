@@ -23,11 +23,12 @@ use kafka_lite::record_batch::Compression;
 
 use crate::backoff::Backoff;
 use crate::outcomes::Outcome;
-use crate::progress::{Intent, LaneKey, Marks, Progress, Receipts};
+use crate::progress::{LaneKey, Marks, Progress, Receipts};
 use crate::selection::SourceKind;
 use crate::tail::Tail;
 use crate::time::Now;
 
+mod destination;
 mod due;
 mod inheritance;
 mod oversize;
@@ -38,6 +39,7 @@ mod replacement;
 mod replay;
 mod sending;
 
+pub(crate) use destination::Switch;
 pub(crate) use inheritance::Inheritance;
 pub(crate) use oversize::Probe;
 pub(crate) use refusal::{Verdict, is_about_the_producer, names_the_record};
@@ -81,6 +83,24 @@ pub(crate) struct Batch {
     pub(crate) is_replacement: bool,
     /// The intent is durable when this version of the progress is.
     pub(crate) version: u64,
+}
+
+impl Batch {
+    /// The batch of a stored intent, which may have been sent.
+    fn inherited(version: u64) -> Self {
+        Self {
+            bytes: None,
+            state: BatchState::Waiting,
+            target_offset: None,
+            may_have_left: true,
+            may_arrive_late: true,
+            is_in_doubt: true,
+            appended_at: None,
+            is_counted: false,
+            is_replacement: false,
+            version,
+        }
+    }
 }
 
 /// What a lane does.
@@ -142,6 +162,9 @@ pub(crate) struct Lane {
     pub(crate) linger_until: Option<Duration>,
     pub(crate) retry_at: Option<Duration>,
     pub(crate) retry: Backoff,
+    pub(crate) refused: refusal::Refused,
+    /// The centre may be one that the lane has left, and then lacks records.
+    pub(crate) must_identify_centre: bool,
     /// An acknowledgement has come since the tail check.
     pub(crate) is_proven: bool,
     /// Below this offset batches have at most so many records.
@@ -189,18 +212,6 @@ pub(crate) struct Lane {
 impl Lane {
     /// A lane with its progress as it was written down; everything in flight may have left.
     pub(crate) fn new(key: LaneKey, topic: &str, target_topic: String, progress: Progress) -> Self {
-        let batch = |_: &Intent| Batch {
-            bytes: None,
-            state: BatchState::Waiting,
-            target_offset: None,
-            may_have_left: true,
-            may_arrive_late: true,
-            is_in_doubt: true,
-            appended_at: None,
-            is_counted: false,
-            is_replacement: false,
-            version: 0,
-        };
         Self {
             key,
             topic: topic.to_owned(),
@@ -219,12 +230,18 @@ impl Lane {
             own_offset: 0,
             high_watermark: 0,
             schemas_listed_below: 0,
-            batches: progress.in_flight.iter().map(batch).collect(),
+            batches: progress
+                .in_flight
+                .iter()
+                .map(|_| Batch::inherited(0))
+                .collect(),
             read_offset: progress.next_offset(),
             reading: None,
             linger_until: None,
             retry_at: None,
             retry: Backoff::default(),
+            refused: refusal::Refused::default(),
+            must_identify_centre: false,
             is_proven: false,
             narrow: None,
             density: 1,

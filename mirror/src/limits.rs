@@ -182,6 +182,56 @@ pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Durat
 pub const METADATA_PAUSE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(30));
 
+/// Bytes a day that each kind of standing refusal may cost: of logins, of metadata and of batches.
+/// The listing of all topics for a downlink gets the same. At the bound: pauses get longer.
+pub const REFUSAL_DAY_BYTES: u32 = 500_000;
+
+/// Refusals in a row that only the back-off delays.
+pub const REFUSALS_FREE: u32 = 2;
+
+/// Time after the expected attempt from which a refusal counts as a new one.
+pub const REFUSAL_GAP: Duration = Duration::from_secs(300);
+
+/// Pause from which a refused lane frees its batches and needs no connection.
+pub const REFUSAL_REST_MIN: Duration = Duration::from_secs(5);
+
+/// A lane waits for its turn among the refused ones at most this many times the age of its refusal.
+pub const REFUSAL_TURN_AGES: u32 = 16;
+
+/// Probes after which the refused batch is sent although they fail, which takes about a day.
+pub const REFUSAL_PROBES_MAX: u32 = 1000;
+
+/// Bytes of a refused batch above which a probe is sent in its place.
+pub const PROBED_BATCH_BYTES: usize = 1024;
+
+/// Estimated bytes of a small request, with the headers of TLS, TCP and IP in both directions.
+pub const EXCHANGE_BYTES: u64 = 400;
+
+/// Estimated bytes of a connection up to the end of its login, with TLS.
+pub const HANDSHAKE_BYTES: u64 = 8 << 10;
+
+/// Connections in a row that end with a Produce request before that counts as a refusal. Above
+/// [`LOSSES_BEFORE_DEAD_LETTER`].
+pub const DROPPED_PRODUCES_MAX: u32 = 20;
+
+/// Bytes of a list of all topics up to which a downlink asks for it with every Metadata request.
+pub const FREE_LISTING_BYTES: u64 = 2048;
+
+/// Longest time between two larger lists.
+pub const LISTING_INTERVAL_MAX: Duration = Duration::from_secs(86_400);
+
+/// `linger.ms` from which waiting records keep no connection open.
+pub const LONG_LINGER: Duration = Duration::from_secs(30);
+
+/// How often the watchdog's time doubles while its resets achieve nothing.
+pub const WATCHDOG_DOUBLINGS_MAX: u32 = 5;
+
+/// Earlier destinations that a lane remembers. At the bound: the oldest counts as new again.
+pub const DESTINATIONS_MAX: usize = 4;
+
+/// Lanes that are considered for one Produce request. At the bound: the others go with the next.
+pub const REQUEST_LANES_MAX: usize = 128;
+
 /// Time after which a cursor that nothing followed is written down.
 pub const CURSOR_DELAY: Duration = Duration::from_secs(5);
 

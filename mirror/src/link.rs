@@ -34,6 +34,7 @@ pub(crate) mod creation;
 mod identity;
 mod leadership;
 pub(crate) mod metadata;
+mod refused;
 mod silence;
 
 use authentication::{Logins, Session};
@@ -132,6 +133,7 @@ struct Dial {
     fetch_halvings: u32,
     /// The cluster that it led to last.
     cluster_id: Option<String>,
+    refused: refused::Refused,
 }
 
 /// Why a request did not leave.
@@ -246,6 +248,7 @@ impl Link {
             }
         }
         if let Some(fault) = &fault {
+            self.pause_refused(now, &connection, reason);
             let text = format!("connection to the centre failed: {fault}");
             self.warnings.warn(now, Kind::Connection, &text);
         }
@@ -304,6 +307,9 @@ impl Link {
         if !is_login && !matches!(answer.purpose, Purpose::Versions(_) | Purpose::Identity) {
             self.last_fault = None;
         }
+        if matches!(answer.purpose, Purpose::Produce(..) | Purpose::Status) {
+            self.handle_produce_response(id);
+        }
         match answer.purpose {
             Purpose::Versions(asked) => self.handle_versions(now, id, asked, &answer)?,
             Purpose::Handshake => self.handle_handshake(now, id, &answer.read()?)?,
@@ -311,6 +317,7 @@ impl Link {
             Purpose::Identity => self.handle_identity(now, id, &answer.read()?)?,
             Purpose::Metadata => {
                 let response = answer.read()?;
+                self.metadata.count_response(now, answer.frame.len());
                 self.metadata.handle_metadata(now, random, &response);
                 for text in self.metadata.unmatched(&response) {
                     self.warnings.warn(now, Kind::Pattern, &text);
@@ -429,6 +436,8 @@ impl Link {
                 dial.backoff.reset();
                 dial.fault = None;
             }
+            let address = connection.address.clone();
+            self.handle_admitted(&address);
         }
     }
 
@@ -445,7 +454,7 @@ impl Link {
         let sent = if let Some(request) = self.metadata.next_creation() {
             self.send(now, id, &request, Purpose::CreateTopics)
         } else {
-            let request = self.metadata.next_question();
+            let request = self.metadata.next_question(now);
             self.send(now, id, &request, Purpose::Metadata)
         };
         match sent {

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::indexed::{ByLeader, Indexed, Queues};
 use crate::lane::{Lane, Probe};
-use crate::limits::KEY_LANES_MAX;
+use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WRITE_PAUSE};
 use crate::link::creation::TopicSettings;
 use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
@@ -29,6 +30,7 @@ use crate::warnings::{Kind, Limit};
 
 mod answers;
 mod deleted;
+mod destination;
 mod drive;
 mod heartbeat;
 mod idle_checks;
@@ -37,19 +39,24 @@ mod place;
 mod range;
 mod reach;
 mod receipts;
+mod refused;
 mod replay;
 mod report;
 mod send;
 mod start;
+mod stop;
 mod survey;
 mod translate;
 mod unplaced;
 mod verification;
+mod waking;
 
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
 pub use start::SourceStart;
+pub use stop::ClockHistory;
 use unplaced::Unplaced;
+use waking::Fact;
 
 /// The state machine; see the module.
 #[expect(
@@ -61,16 +68,25 @@ pub struct Mirror {
     options: Options,
     random: Random,
     link: Link,
-    lanes: BTreeMap<LaneKey, Lane>,
+    lanes: Indexed<LaneKey, Lane>,
     /// Sources whose number of lanes is not known yet.
     unplaced: BTreeMap<SourceKey, Unplaced>,
+    /// Those of them that have changed, and those with records.
+    unplaced_due: BTreeSet<SourceKey>,
+    unplaced_filled: BTreeSet<SourceKey>,
+    /// When their failed writes are repeated.
+    unplaced_retry_at: Option<Duration>,
     due: BTreeSet<LaneKey>,
+    /// Lanes with a request for a connection that is full; `None` stands for any connection.
+    blocked: Queues<Option<ConnectionId>, LaneKey>,
+    is_batch_next: bool,
+    refusals: refused::Refusals,
     /// Lanes with a batch to send, in the order of priority.
-    ready: BTreeSet<(u8, LaneKey)>,
+    ready: ByLeader<(u8, LaneKey)>,
     /// Reads that are under way.
     reads: usize,
-    /// Lanes that would read and wait for memory.
-    crowded: BTreeSet<LaneKey>,
+    /// Lanes that would read and wait for memory, by whether they have a batch already.
+    crowded: Queues<bool, LaneKey>,
     outputs: VecDeque<Output>,
     schedule: Schedule,
     pace: Pace,
@@ -91,6 +107,11 @@ pub struct Mirror {
     outcomes: crate::Outcomes,
     next_write: u64,
     is_paused: bool,
+    is_stopping: bool,
+    /// The link could not be used at the last input.
+    was_shut: bool,
+    /// Resets by the watchdog since the last acknowledgement.
+    futile_resets: u32,
     /// A source partition goes on as an earlier setting said.
     keeps_mappings: bool,
     /// Counts sends, for the turn of the lowest priority.
@@ -132,18 +153,27 @@ impl Mirror {
             unrecoverable: BTreeSet::new(),
             queries: verification::Queries::default(),
             options,
-            lanes: BTreeMap::new(),
+            lanes: Indexed::new(),
             unplaced: BTreeMap::new(),
             due: BTreeSet::new(),
-            ready: BTreeSet::new(),
+            unplaced_due: BTreeSet::new(),
+            unplaced_filled: BTreeSet::new(),
+            unplaced_retry_at: None,
+            blocked: Queues::new(),
+            is_batch_next: false,
+            refusals: refused::Refusals::default(),
+            ready: ByLeader::new(),
             reads: 0,
-            crowded: BTreeSet::new(),
+            crowded: Queues::new(),
             outputs: VecDeque::new(),
             counters: Counters::default(),
             deleted_records: 0,
             outcomes: crate::Outcomes::default(),
             next_write: 0,
             is_paused: false,
+            is_stopping: false,
+            was_shut: false,
+            futile_resets: 0,
             keeps_mappings: false,
             turns: 0,
             last_sent: None,
@@ -159,7 +189,7 @@ impl Mirror {
     /// Whether there is room for the lanes of another source partition.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.lanes.len() + self.unplaced.len() < self.options.lanes_max
+        self.lane_count() < self.options.lanes_max
     }
 
     /// A partition was left out because [`Mirror::has_room`] is false.
@@ -230,12 +260,18 @@ impl Mirror {
             }
             (None, PartitionMapping::Key) => {
                 self.unplaced.insert(key, Unplaced::new(start));
+                self.unplaced_due.insert(key);
             }
         }
-        for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
-            if truncated.contains(&key.lane) {
-                lane.handle_lost_end(now);
-            }
+        for key in Vec::from_iter(self.lanes.range(lanes_of(key)).map(|(key, _)| *key)) {
+            self.with_lane(key, |mirror, lane| {
+                if truncated.contains(&key.lane) {
+                    lane.handle_lost_end(now);
+                }
+                if let Some(switch) = lane.follow_target(now) {
+                    mirror.report_switch(now, lane, &switch);
+                }
+            });
         }
         self.drive(now);
     }
@@ -277,7 +313,7 @@ impl Mirror {
             if start.may_be_outdated {
                 lane.count_backlog(now, lane.waits_from());
             }
-            self.lanes.insert(key, lane);
+            self.lanes.insert(key, Box::new(lane));
             self.due.insert(key);
         }
     }
@@ -293,6 +329,7 @@ impl Mirror {
         if let Some(unplaced) = self.unplaced.get_mut(&key) {
             unplaced.start.log_start_offset = log_start_offset;
             unplaced.start.high_watermark = high_watermark;
+            self.unplaced_due.insert(key);
         }
         let linger = self.options.linger;
         for (key, lane) in self.lanes.range_mut(lanes_of(key)) {
@@ -314,17 +351,20 @@ impl Mirror {
     /// A source partition is gone, or led elsewhere.
     pub fn handle_source_removed(&mut self, now: &Now, key: SourceKey) {
         self.unplaced.remove(&key);
+        self.unplaced_filled.remove(&key);
+        // It may have waited for these lanes.
+        self.unplaced_due.extend(self.unplaced_filled.first());
         let gone: Vec<LaneKey> = self
             .lanes
             .range(lanes_of(key))
             .map(|(key, _)| *key)
             .collect();
         for lane in gone {
-            self.lanes.remove(&lane);
+            if let Some(removed) = self.lanes.remove(&lane) {
+                self.ready.set((removed.priority, lane), None);
+            }
             self.due.remove(&lane);
-            self.crowded.remove(&lane);
             self.unrecoverable.remove(&lane);
-            self.ready.retain(|(_, ready)| *ready != lane);
         }
         self.drive(now);
     }
@@ -389,7 +429,7 @@ impl Mirror {
             Ok(None) => {
                 // A login or metadata, whose request is about as large.
                 self.idle_checks.charge(now, 2 * bytes);
-                self.due.extend(self.lanes.keys().copied());
+                self.wake_all();
                 Ok(())
             }
             Err(reason) => Err(reason),
@@ -431,6 +471,10 @@ impl Mirror {
         }
         if let Some(unplaced) = lane.and_then(|lane| self.unplaced.get_mut(&lane.source)) {
             unplaced.handle_written(now, is_durable);
+            self.unplaced_due.extend(lane.map(|lane| lane.source));
+            if !is_durable {
+                self.unplaced_retry_at = Some(now.monotonic + WRITE_PAUSE);
+            }
         }
         if let Some(key) = lane
             && let Some(lane) = self.lanes.get_mut(&key)
@@ -464,8 +508,7 @@ impl Mirror {
         if is_paused {
             self.close_all(now, "paused");
         }
-        self.due.extend(self.lanes.keys().copied());
-        self.drive(now);
+        self.retry_now(now);
     }
 
     /// Shares the rate and the monthly cap with the other shards of a single node; call it before
@@ -481,7 +524,7 @@ impl Mirror {
         self.schedule.share(now, limits, share);
         if was_spent && !self.schedule.is_month_spent(now) {
             self.progressed_at = now.monotonic;
-            self.due.extend(self.lanes.keys().copied());
+            self.wake_all();
         }
         self.drive(now);
     }
@@ -493,6 +536,14 @@ impl Mirror {
 
     /// Time has come for something.
     pub fn handle_timeout(&mut self, now: &Now) {
+        let link = self.link.poll_timeout(self.is_wanted(), self.last_timeout);
+        let is_retry_due = self
+            .unplaced_retry_at
+            .take_if(|at| *at <= now.monotonic)
+            .is_some();
+        if is_retry_due || link.is_some_and(|at| at <= now.monotonic) {
+            self.wake_all();
+        }
         for id in self.link.overdue(now) {
             let lost = self
                 .link
@@ -505,11 +556,12 @@ impl Mirror {
         }
         if self.is_stalled(now) {
             self.counters.watchdog_resets += 1;
+            self.futile_resets = (self.futile_resets + 1).min(WATCHDOG_DOUBLINGS_MAX);
             self.close_all(now, "timeout: nothing was acknowledged for too long");
             self.progressed_at = now.monotonic;
         }
         self.last_timeout = now.monotonic;
-        self.due.extend(self.lanes.keys().copied());
+        self.due.extend(self.lanes.expired(now.monotonic));
         self.drive(now);
     }
 
@@ -526,22 +578,22 @@ impl Mirror {
         if self.is_paused {
             return None;
         }
-        let lanes = self.lanes.values();
-        let keep = self.options.keep;
-        let lanes = lanes
-            .filter_map(|lane| lane.poll_timeout(self.last_timeout, keep))
-            .min();
+        let lanes = self.lanes.next_timer();
         let is_wanted = self.is_wanted();
         let link = self.link.poll_timeout(is_wanted, self.last_timeout);
         let gate = match self.gate(&self.last_now) {
             Gate::ClosedUntil(until) if is_wanted => Some(until),
             Gate::ClosedUntil(_) | Gate::Open => None,
         };
-        let watchdog = is_wanted.then(|| self.progressed_at + self.options.watchdog);
+        let watchdog = is_wanted.then(|| self.watchdog_at());
         let usage = self.schedule.poll_timeout();
         let all = [lanes, link, gate, watchdog, usage, self.heartbeat.retry_at];
         all.into_iter()
-            .chain([self.idle_checks_timeout(), self.queries.poll_timeout()])
+            .chain([
+                self.idle_checks_timeout(),
+                self.queries.poll_timeout(),
+                self.unplaced_retry_at,
+            ])
             .flatten()
             .filter(|at| *at > self.last_timeout)
             .min()
@@ -605,18 +657,18 @@ impl Mirror {
     /// Bytes of batches that are kept until they are acknowledged.
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
-        self.lanes.values().map(Lane::kept_bytes).sum()
+        self.lanes.kept_bytes()
     }
 
     /// Whether anything is to be sent or found out.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         !self.is_paused
-            && (self.lanes.values().any(Lane::wants_link)
+            && (self.any_lane(Fact::WantsLink)
                 || self.heartbeat.wants_link()
                 || self.idle_checks.is_open()
                 || self.queries.wants_link()
-                || self.unplaced.values().any(Unplaced::has_records))
+                || !self.unplaced_filled.is_empty())
     }
 
     /// Whether the link should move and does not.
@@ -625,8 +677,12 @@ impl Mirror {
         is_open
             && !self.link.is_sending(now)
             && self.link.is_up()
-            && self.lanes.values().any(Lane::is_lagging)
-            && now.monotonic >= self.progressed_at + self.options.watchdog
+            && self.any_lane(Fact::ShouldAdvance)
+            && now.monotonic >= self.watchdog_at()
+    }
+
+    fn watchdog_at(&self) -> Duration {
+        self.progressed_at + self.options.watchdog * (1 << self.futile_resets)
     }
 
     fn close_all(&mut self, now: &Now, reason: &str) {
@@ -669,7 +725,7 @@ impl Mirror {
                 Purpose::Status => self.heartbeat.handle_lost(),
                 Purpose::Probe(key) => {
                     if let Some(lane) = self.lanes.get_mut(&key) {
-                        lane.probe = Probe::None;
+                        (lane.probe, lane.refused.code) = (Probe::None, None);
                     }
                 }
                 Purpose::ProducerId(key) => {
@@ -691,7 +747,7 @@ impl Mirror {
                 | Purpose::Downlink(_) => {}
             }
         }
-        self.due.extend(self.lanes.keys().copied());
+        self.wake_all();
     }
 
     /// Counts what went over the link since the last call, and writes the count down when due.

@@ -17,6 +17,7 @@ use thiserror::Error;
 use crate::limits::{IN_FLIGHT_MAX, TOPIC_BYTES_MAX};
 
 mod cursor;
+mod destination;
 mod found;
 mod keeper;
 mod key;
@@ -27,6 +28,7 @@ mod replay;
 mod usage;
 
 pub use cursor::{Anchor, Cursor, Identity};
+pub(crate) use destination::Destination;
 pub use found::Found;
 pub use keeper::{
     Admitted, Claimed, Sender, StateKeeper, StateRecord, StateRequest, StateResponse, WriterId,

@@ -95,6 +95,8 @@ pub(crate) struct Schedule {
     written_at: Duration,
     /// That write has failed.
     is_retry_due: bool,
+    /// The mirror stops, so every change is written at once.
+    pub(crate) is_flushing: bool,
 }
 
 impl Schedule {
@@ -111,6 +113,7 @@ impl Schedule {
             written: usage,
             written_at: Duration::ZERO,
             is_retry_due: false,
+            is_flushing: false,
         }
     }
 
@@ -229,7 +232,7 @@ impl Schedule {
             None => new_bytes > (self.usage.bytes >> UNCAPPED_STEP_SHIFT).max(UNCAPPED_STEP_MIN),
         };
         let is_changed = is_new_month || new_bytes > 0 || self.is_retry_due;
-        let must_write = is_urgent || (is_due && is_changed);
+        let must_write = is_urgent || (is_due && is_changed) || (self.is_flushing && new_bytes > 0);
         if !must_write {
             return None;
         }

@@ -48,7 +48,7 @@ impl SlowPeriod {
 }
 
 /// Follows the jumps of the wall clock.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SlowClock {
     /// When the process started, according to the latest sample.
     origin_ms: i64,

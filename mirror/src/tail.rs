@@ -361,7 +361,18 @@ impl Tail {
                 if is_by_key && lane_of(record.key, &lane.source, lanes) != lane.lane {
                     continue;
                 }
-                if let Some(offset) = site.own_offset(&lane.source, record.headers) {
+                // A batch in flight may have left under an earlier name of the site.
+                let in_flight = || {
+                    let origin = crate::origin::origins(record.headers).last()?;
+                    let is_sent =
+                        is_own && !self.is_foreign() && origin.offset < progress.next_offset();
+                    (is_sent && site.has_written(&origin) && origin.source == lane.source)
+                        .then_some(origin.offset)
+                };
+                if let Some(offset) = site
+                    .own_offset(&lane.source, record.headers)
+                    .or_else(in_flight)
+                {
                     if is_own && offset < progress.next_offset() {
                         self.receipt = Some(Receipt::new(offset + 1, record.offset));
                     }

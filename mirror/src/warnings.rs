@@ -82,6 +82,7 @@ pub(crate) enum Kind {
     Compression,
     Cluster,
     CentreLoss,
+    Destination,
     Settings,
     Pattern,
     Gap,

@@ -80,7 +80,8 @@ fn plan(
     let catalog = shard.catalog();
     let missing = |what: String| (StatusCode::NOT_FOUND, format!("there is no {what}\n"));
     let topic = (catalog.topic(name)).ok_or_else(|| missing(format!("topic {name}")))?;
-    let mut mirrors = shard.config().mirrors.iter();
+    let settings = shard.settings();
+    let mut mirrors = settings.mirrors.iter();
     if !mirrors.any(|one| one.name == mirror && one.priority_of(name).is_some()) {
         let line = format!("mirror {mirror} does not forward topic {name}\n");
         return Err((StatusCode::CONFLICT, line));

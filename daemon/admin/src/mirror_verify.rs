@@ -33,7 +33,8 @@ async fn topics(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Re
     let listed = admin.control.ask_async(0, move |shard| async move {
         check_known(&shard, &name)?;
         let (catalog, mut topics) = (shard.catalog(), Vec::new());
-        let config = shard.config().mirrors.iter().find(|one| one.name == name);
+        let settings = shard.settings();
+        let config = settings.mirrors.iter().find(|one| one.name == name);
         for topic in catalog.topics() {
             if config.is_some_and(|one| one.priority_of(&topic.name).is_some()) {
                 let letters = catalog.topic(&format!("{}{DEAD_LETTER_SUFFIX}", topic.name));

@@ -113,7 +113,7 @@ async fn retry_on(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, Refusal> {
 }
 
 pub(super) fn check_known(shard: &Shard, name: &str) -> Result<(), Refusal> {
-    if shard.config().mirrors.iter().any(|one| one.name == name) {
+    if shard.settings().mirrors.iter().any(|one| one.name == name) {
         return Ok(());
     }
     Err((

@@ -19,6 +19,7 @@ pub mod listener;
 pub mod load;
 pub mod memory;
 pub mod mirror;
+pub mod mirror_change;
 pub mod mqtt_bridge;
 pub mod mqtt_forward;
 pub mod oauth;

@@ -69,7 +69,7 @@ const MIRROR_PERCENT: u64 = 23;
 const MIRROR_KEPT_PERCENT: u64 = 25; // lanes read no further until the centre acknowledges
 const MIRROR_READS_PERCENT: u64 = 15; // reads of the source wait for one another
 const MIRROR_RESPONSES_PERCENT: u64 = 36; // sockets to the centre are not read
-const MIRROR_LANES_PERCENT: u64 = 24; // further partitions are kept and not forwarded, and said
+const MIRROR_LANES_PERCENT: u64 = 24; // see `mirror_lanes_max`
 
 const _: () = assert!(
     MIRROR_KEPT_PERCENT + MIRROR_READS_PERCENT + MIRROR_RESPONSES_PERCENT + MIRROR_LANES_PERCENT
@@ -255,9 +255,11 @@ impl ShardPlan {
         percent_of(self.mirrors_need_bytes(), MIRROR_RESPONSES_PERCENT)
     }
 
-    /// Lanes that fit the mirrors' part: [`LANE_BYTES`] each.
+    /// Lanes of all mirrors: one for each partition that fits beside them. Those beyond the
+    /// mirrors' part, at [`LANE_BYTES`] each, come on top of the budgets.
     pub fn mirror_lanes_max(&self) -> u64 {
-        percent_of(self.mirrors_need_bytes(), MIRROR_LANES_PERCENT).div_euclid(LANE_BYTES)
+        let planned = percent_of(self.mirrors_need_bytes(), MIRROR_LANES_PERCENT);
+        planned.div_euclid(LANE_BYTES).max(self.partitions_max())
     }
 
     /// Bytes of replicated batches that the shard has received and not yet stored.
@@ -396,7 +398,7 @@ mod tests {
         let plan = ShardPlan::new(130 * 1000 * 1000, 1, true);
         assert!(plan.mirror_bytes <= 24_000_000, "{plan:?}");
         assert!(plan.mirror_kept_bytes() >= 5 << 20, "{plan:?}");
-        assert!(plan.mirror_lanes_max() >= 3_000, "{plan:?}");
+        assert!(plan.mirror_lanes_max() >= 7_700, "{plan:?}");
         assert!(plan.connections_max() >= 2_000, "{plan:?}");
         assert!(plan.partitions_max() >= 7_500, "{plan:?}");
         // One answer of the largest size that the mirror takes.

@@ -91,6 +91,13 @@ impl Links {
         }
     }
 
+    /// Ends all connections.
+    pub(super) fn close_all(&self) {
+        for link in self.0.take().into_values() {
+            link.close();
+        }
+    }
+
     /// Ends a connection; the host hears nothing more of it.
     pub(super) fn close(&self, id: ConnectionId) {
         let link = self.0.borrow_mut().remove(&id);

@@ -42,7 +42,7 @@ pub(crate) struct DownlinkRunner {
     uplink: Rc<Runner>,
     downlink: RefCell<Downlink>,
     links: Links,
-    pub(super) sources: Sources,
+    pub(super) sources: Rc<Sources>,
     /// Memory of answers whose records are not appended yet.
     reserved: RefCell<Vec<Reservation>>,
     /// Bytes of the link that the way up has counted.
@@ -62,7 +62,7 @@ impl DownlinkRunner {
             uplink: Rc::clone(uplink),
             downlink: RefCell::new(downlink),
             links: Links::default(),
-            sources: Sources::default(),
+            sources: Rc::default(),
             reserved: RefCell::default(),
             counted: Cell::default(),
             is_draining: Cell::new(false),
@@ -73,6 +73,14 @@ impl DownlinkRunner {
     /// Whether it has partitions to fill, and no connection.
     pub(super) fn is_cut_off(&self) -> bool {
         !self.sources.is_empty() && !self.downlink.borrow().is_connected()
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.downlink.borrow().is_settled()
+    }
+
+    pub(super) fn set_batch_bytes(&self, bytes: usize) {
+        self.downlink.borrow_mut().set_batch_bytes(bytes);
     }
 
     pub(super) fn status(&self) -> DownlinkStatus {
@@ -296,7 +304,7 @@ impl DownlinkRunner {
 
     async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
         let (key, partition, name) = (source.key, &source.partition, &self.config().name);
-        let claimed = source.claim(self.shard(), name, Some(topic)).await;
+        let claimed = Box::pin(self.uplink.claim_filled(source, topic)).await;
         let Some(claimed) = claimed.filter(|_| self.has_room()) else {
             return;
         };
@@ -316,7 +324,7 @@ impl DownlinkRunner {
         info!(mirror = %name, ?partition, "downlink fills partition");
         source.is_active.set(true);
         self.input(|downlink, now| downlink.handle_partition(now, key, start));
-        partition.wait_until_deposed(source.leadership).await;
+        source.wait_until_deposed().await;
         source.is_active.set(false);
         self.input(|downlink, now| downlink.handle_partition_removed(now, key));
     }

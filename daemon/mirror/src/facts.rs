@@ -13,7 +13,7 @@ use super::fleet::closed_seconds;
 use super::retry::source_of;
 
 pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forwarding) {
-    for config in &shard.config().mirrors {
+    for config in &shard.settings().mirrors {
         (facts.closed_seconds).insert(config.name.clone(), closed_seconds(config));
         if service.runner(&config.name).is_none() {
             facts.not_started.push(config.name.clone());

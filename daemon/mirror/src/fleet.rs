@@ -45,16 +45,19 @@ const PROBLEM_CHARS_MAX: usize = 100;
 
 /// Sends the records of one mirror, for ever; only on shard 0.
 pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration) {
-    let (config, started_at) = (runner.config(), shard.clock().now());
+    let lifecycle = &shard.service::<super::MirrorService>().lifecycle;
+    let (config, started_at) = (
+        runner.config(),
+        lifecycle.started_at.get().unwrap_or_default(),
+    );
     let (mut due_at, mut sent_health) = (started_at, None);
-    let mut startup_bytes = 0;
     monoio::time::sleep(START_DELAY).await;
     loop {
         let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
         if now <= started_at + STARTUP_TIME {
-            startup_bytes = facts.total(WRITTEN_METRIC);
+            lifecycle.startup_bytes.set(facts.total(WRITTEN_METRIC));
         }
-        facts.startup_bytes = startup_bytes;
+        facts.startup_bytes = lifecycle.startup_bytes.get();
         let health = facts.health;
         if now >= due_at || sent_health != Some(health) {
             (due_at, sent_health) = (now + interval, Some(health));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
 use node::partition::{Partition, ReadSignal};
 use node::readers::{Reader, ReaderKind};
+use storage::notify::unless;
 use tracing::info;
 
 use super::connection::Host;
@@ -21,15 +22,22 @@ impl Runner {
         };
         let runner = Rc::clone(self);
         drop(monoio::spawn(async move {
-            if let Some(claimed) = runner.claim(&source).await
-                && let Some(start) = runner.start_of(&source, claimed, priority)
+            // Boxed, so that the task of an idle partition stays small.
+            if Box::pin(runner.take_over(&source, priority))
+                .await
+                .is_some()
             {
-                runner.add_source(&source, start);
                 runner.watch(&source).await;
                 runner.remove_source(&source);
             }
             runner.sources.release(runner.shard(), source).await;
         }));
+    }
+
+    async fn take_over(self: &Rc<Self>, source: &Source, priority: u8) -> Option<()> {
+        let claimed = self.claim(source).await?;
+        self.add_source(source, self.start_of(source, claimed, priority)?);
+        Some(())
     }
 
     /// Claims a source, if there are lanes for it before and after.
@@ -70,6 +78,7 @@ impl Runner {
             replays: claimed.replays,
             receipts: claimed.receipts,
             may_be_outdated: claimed.may_be_outdated,
+            is_reloaded: self.is_reloaded.get(),
             ..SourceStart::default()
         };
         Some(start.with_epoch_ends(|epoch| source.end_of_epoch(epoch)))
@@ -123,7 +132,9 @@ impl Runner {
                 let (start, end) = ends;
                 self.input(|mirror, now| mirror.handle_source_moved(now, source.key, start, end));
             }
-            signal.raised().await;
+            if unless(source.stop.taken(), signal.raised()).await.is_none() {
+                return;
+            }
             // Many commits are one input.
             monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
         }

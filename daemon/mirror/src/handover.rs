@@ -34,7 +34,7 @@ impl Call for CheckUplink {
 /// Registers the handler of that call on this shard.
 pub(super) fn serve(shard: &Shard) {
     peers::serve(shard, |shard, _from, call: CheckUplink, _| async move {
-        let is_configured = (shard.config().mirrors.iter()).any(|one| one.name == call.mirror);
+        let is_configured = (shard.settings().mirrors.iter()).any(|one| one.name == call.mirror);
         let has_uplink = match shard.service::<MirrorService>().runner(&call.mirror) {
             Some(runner) => check_uplink(&runner).await,
             None => false,
@@ -140,7 +140,7 @@ impl MirrorService {
         refusals.count() == 0
     }
 
-    fn downlink(&self, runner: &Runner) -> Option<Rc<DownlinkRunner>> {
+    pub(super) fn downlink(&self, runner: &Runner) -> Option<Rc<DownlinkRunner>> {
         let (downlinks, name) = (self.downlinks.borrow(), &runner.config().name);
         let found = downlinks.iter().find(|one| one.config().name == *name);
         found.cloned()

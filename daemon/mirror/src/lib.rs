@@ -5,17 +5,19 @@
 //! What it is not    a rule of the mirror: those are in the crate `mirror`.
 //! Invariants        1. a partition is forwarded only by its leader, after it has claimed it.
 //!                   2. without `[[mirror]]` nothing is created and nothing runs.
-//! Reading order     [`MirrorService::run`], then [`forward`], [`runner`], [`state`].
+//! Reading order     [`MirrorService::run`], [`lifecycle`], [`forward`], [`runner`], [`state`].
 
 mod centre_loss;
 mod connection;
 pub mod control;
 mod downlink;
+mod downlink_target;
 mod facts;
 mod fleet;
 mod forward;
 mod handover;
 mod held_back;
+mod lifecycle;
 pub(crate) mod limits;
 mod lookup;
 mod losses;
@@ -39,33 +41,23 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::downlink::topics_of;
-use config::mirror::MirrorConfig;
-use config::security::{Security, pending_login};
+use config::Config;
+use config::security::Security;
 use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
-use mirror::downlink::{DownlinkOptions, DownlinkStatus};
-use mirror::{
-    Downlink, LinkPool, Login, Mirror, MirrorStatus, Options, Site, SiteSpelling, SourceKey,
-    StateRequest, StateResponse, Usage, incarnation_of,
-};
-use node::controller;
+use mirror::downlink::DownlinkStatus;
+use mirror::{Downlink, Login, Mirror, MirrorStatus, SourceKey};
 use node::partition::{Leadership, Partition};
 use node::readers::{self, Lag, PositionStore};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service, SharedLink};
 use runtime::notify::Notify;
-use tracing::{error, warn};
 
 use self::connection::Host;
 use self::downlink::DownlinkRunner;
-use self::limits::{MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY};
-use self::lookup::Lookups;
+pub use self::lifecycle::store_progress;
 use self::runner::Runner;
 use self::state::MirrorState;
-
-/// Parts of a mirror's lanes of which its downlink gets one.
-const DOWNLINK_LANES_PARTS: usize = 4;
 
 /// What there is to say of a mirror on one shard.
 pub(crate) struct MirrorReport {
@@ -91,6 +83,7 @@ pub struct MirrorService {
     /// The catalog or the leaderships of this shard have changed.
     changed: Notify,
     state: MirrorState,
+    lifecycle: lifecycle::Lifecycle,
     /// What the nodes last reported of their months.
     months: report::Months,
 }
@@ -103,7 +96,19 @@ impl Service for MirrorService {
         replay::serve(shard);
         verify::serve(shard);
         handover::serve(shard);
+        self.start_mirrors(shard);
         drop(monoio::spawn(Self::run(Rc::clone(shard))));
+    }
+
+    fn prepare_settings(&self, shard: &Rc<Shard>, next: &Arc<Config>) -> Option<Loading> {
+        Some(Box::pin(lifecycle::stop_changed(
+            Rc::clone(shard),
+            Arc::clone(next),
+        )))
+    }
+
+    fn handle_settings_changed(&self, shard: &Rc<Shard>, previous: &Config) {
+        self.follow_settings(shard, previous);
     }
 
     fn handle_leadership_gained(
@@ -165,149 +170,28 @@ impl Service for MirrorService {
 }
 
 impl MirrorService {
-    /// Starts the mirrors, then follows the catalog, for ever.
+    /// Follows the catalog and the leaderships, for ever.
     async fn run(shard: Rc<Shard>) {
-        if shard.config().mirrors.is_empty() {
-            return;
-        }
-        let lookups = match Lookups::new(&shard) {
-            Ok(lookups) => lookups,
-            Err(error) => return error!(%error, "failed to start the mirrors"),
-        };
-        let service = Rc::clone(shard.service::<Self>());
-        for config in &shard.config().mirrors {
-            let (spelling, is_paused, usage) = open(&shard, config).await;
-            naming::report_spelling(&shard, config, spelling);
-            let pool = pool::open(&shard, config, usage).await;
-            match Self::build(&shard, config, (spelling, usage, pool), &lookups) {
-                Ok(runner) => {
-                    runner.load_deleted().await;
-                    if is_paused {
-                        runner.input(|mirror, now| mirror.handle_paused(now, true));
-                    }
-                    drop(monoio::spawn(Rc::clone(&runner).run_timers()));
-                    if let Some(interval) = config.status_interval.filter(|_| shard.id() == 0) {
-                        let reports = fleet::run(Rc::clone(&shard), Rc::clone(&runner), interval);
-                        drop(monoio::spawn(reports));
-                    }
-                    service.start_downlink(&shard, &runner, spelling, is_paused);
-                    if shard.is_clustered() {
-                        drop(monoio::spawn(poll(Rc::clone(&shard), Rc::clone(&runner))));
-                        drop(monoio::spawn(handover::run(Rc::clone(&runner))));
-                    }
-                    service.runners.borrow_mut().push(runner);
-                    // After an error, each attempt to connect reads the files and reports it.
-                    if let Ok(security) = Security::load(config) {
-                        service.replace_security(&config.name, &security);
-                    }
-                }
-                Err(reason) => error!(mirror = %config.name, reason, "failed to start a mirror"),
-            }
-        }
-        metrics::register(&shard, &service);
+        let service = shard.service::<Self>();
         loop {
             service.add_sources(&shard);
             service.changed.wait().await;
         }
     }
 
-    fn build(
-        shard: &Rc<Shard>,
-        config: &MirrorConfig,
-        (spelling, usage, pool): (SiteSpelling, Usage, Option<Arc<LinkPool>>),
-        lookups: &Rc<Lookups>,
-    ) -> Result<Rc<Runner>, String> {
-        let identity = &shard.process().identity;
-        let incarnation = incarnation_of(&identity.cluster_id);
-        // An equal part of the link sizes the batches. It is a limit only until a cluster's first
-        // poll.
-        let nodes = shard.config().cluster.as_ref().map(|one| one.seeds.len());
-        let shards = u64::from(shard.shard_count()).max(1) * nodes.unwrap_or(1) as u64;
-        let part = |bytes: u64| bytes.div_euclid(shards).max(1);
-        let kept_bytes = per_mirror(shard, shard.budgets().plan.mirror_kept_bytes());
-        let lanes = per_mirror(shard, shard.budgets().plan.mirror_lanes_max());
-        let options = Options {
-            login: pending_login(config)?,
-            cluster_id: identity.cluster_id.clone(),
-            target: config.target.clone(),
-            spelling,
-            mapping: config.mapping,
-            create_topics: config.create_topics,
-            schemas: config.schemas.options(),
-            compression: config.compression,
-            batch_bytes: config.batch_bytes,
-            linger: config.linger,
-            rate_bytes_per_second: config.rate_bytes_per_second.map(part),
-            month_bytes_max: config.month_bytes_max.map(part),
-            keep: config.keep_after_mirrored,
-            writer: state::writer(shard),
-            windows: config.windows.clone(),
-            kept_bytes_max: kept_bytes - downlink_kept_bytes(shard, config),
-            lanes_max: lanes - downlink_lanes(shard, config),
-            ..Options::new(
-                &config.name,
-                Site::new(&config.site_name(), incarnation)?,
-                config.bootstrap.clone(),
-            )
-        };
-        let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
-        let mut mirror = Mirror::new(&runner::now(shard), options, usage, seed);
-        if let Some(pool) = pool {
-            mirror.join_pool(pool);
-        }
-        Ok(Runner::new(shard, config.clone(), mirror, lookups))
-    }
-
-    /// Starts the downlink of a mirror that has one.
-    fn start_downlink(
-        &self,
-        shard: &Rc<Shard>,
-        uplink: &Rc<Runner>,
-        spelling: SiteSpelling,
-        is_paused: bool,
-    ) {
-        let config = uplink.config();
-        let Some(topics) = topics_of(config).map(|topics| topics.spelled(spelling)) else {
-            return;
-        };
-        let bytes = downlink_kept_bytes(shard, config);
-        let options = Site::new(&config.site_name(), [0; 8]).and_then(|site| {
-            Ok(DownlinkOptions {
-                login: pending_login(config)?,
-                cluster_id: shard.process().identity.cluster_id.clone(),
-                start: config.downlink.start,
-                metadata_age: config.downlink.metadata_age,
-                fetch_wait: config.downlink.fetch_wait,
-                batch_bytes: bytes.div_euclid(mirror::limits::DOWNLINK_APPENDS_MAX),
-                lanes_max: downlink_lanes(shard, config),
-                ..DownlinkOptions::new(&config.name, site, config.bootstrap.clone(), topics)
-            })
-        });
-        let options = match options {
-            Ok(options) => options,
-            Err(reason) => {
-                return error!(mirror = %config.name, reason, "failed to start a downlink");
-            }
-        };
-        let seed = shard.wall_clock_ms().unsigned_abs() ^ u64::from(shard.id());
-        let runner = DownlinkRunner::new(uplink, Downlink::new(options, seed));
-        runner.input(|downlink, now| {
-            downlink.handle_paused(now, is_paused);
-            downlink.handle_timeout(now);
-        });
-        drop(monoio::spawn(Rc::clone(&runner).run_timers()));
-        self.downlinks.borrow_mut().push(runner);
-    }
-
     /// Gives every mirror and downlink the partitions that this shard leads and that it wants.
     fn add_sources(&self, shard: &Rc<Shard>) {
-        let runners = self.runners.borrow().clone();
+        let mut runners = self.runners.borrow().clone();
+        runners.retain(|one| !one.is_stopped());
+        if runners.is_empty() {
+            return;
+        }
         let downlinks = self.downlinks.borrow().clone();
         for runner in &runners {
             naming::check_patterns(shard, runner);
         }
         for partition in shard.state().partitions().all() {
-            if !partition.is_ready() {
+            if !partition.is_ready() || self.lifecycle.is_still_used(&partition) {
                 continue;
             }
             for runner in &runners {
@@ -365,6 +249,12 @@ impl MirrorService {
         {
             self.replace_login(name, login);
         }
+        for runner in runners.iter().filter(|one| one.config().name == name) {
+            runner.input(Mirror::retry_now);
+            if let Some(downlink) = self.downlink(runner) {
+                downlink.input(Downlink::retry_now);
+            }
+        }
     }
 
     /// Sets the credentials of a mirror's later logins.
@@ -390,84 +280,6 @@ impl MirrorService {
         for downlink in downlinks.iter().filter(|one| one.config().name == name) {
             downlink.input(|downlink, now| downlink.handle_paused(now, is_paused));
         }
-    }
-}
-
-/// The part of one mirror of what all mirrors of a shard have.
-fn per_mirror(shard: &Shard, of_all: u64) -> usize {
-    let mirrors = u64::try_from(shard.config().mirrors.len()).unwrap_or(u64::MAX);
-    usize::try_from(of_all.div_euclid(mirrors.max(1))).unwrap_or(usize::MAX)
-}
-
-/// Bytes of a mirror's part that its downlink has for what is being appended.
-fn downlink_kept_bytes(shard: &Shard, config: &MirrorConfig) -> usize {
-    if config.downlink.topics.is_empty() {
-        return 0;
-    }
-    let kept = per_mirror(shard, shard.budgets().plan.mirror_kept_bytes());
-    let batches = mirror::limits::BATCH_BYTES_DEFAULT * mirror::limits::DOWNLINK_APPENDS_MAX;
-    batches.min(kept.div_euclid(3))
-}
-
-/// Lanes of a mirror's part that its downlink has.
-fn downlink_lanes(shard: &Shard, config: &MirrorConfig) -> usize {
-    if config.downlink.topics.is_empty() {
-        return 0;
-    }
-    let lanes = per_mirror(shard, shard.budgets().plan.mirror_lanes_max());
-    lanes.div_euclid(DOWNLINK_LANES_PARTS)
-}
-
-/// The spelling of a mirror's site, whether it is paused, and this shard's bytes of the month, once
-/// the state topic exists and has a leader.
-async fn open(shard: &Rc<Shard>, config: &MirrorConfig) -> (SiteSpelling, bool, Usage) {
-    let request = StateRequest::Open {
-        mirror: config.name.clone(),
-        site: config.site_name(),
-    };
-    let mut has_warned = false;
-    loop {
-        if let Err(code) = controller::ensure_internal_topic(shard, MIRROR_TOPIC).await {
-            if !std::mem::replace(&mut has_warned, true) {
-                let error = code.name();
-                warn!(error, "failed to create the mirror state topic; retrying");
-            }
-        } else if let Some(StateResponse::Opened {
-            is_plain,
-            is_paused,
-            usage,
-        }) = state::request(shard, request.clone()).await
-        {
-            let spelling = match is_plain {
-                true => SiteSpelling::Plain,
-                false => SiteSpelling::Hashed,
-            };
-            return (spelling, is_paused, usage);
-        }
-        monoio::time::sleep(MIRROR_STATE_RETRY).await;
-    }
-}
-
-/// Follows the pause of a mirror and this shard's part of its link, which belong to the cluster.
-async fn poll(shard: Rc<Shard>, runner: Rc<Runner>) {
-    let config = runner.config();
-    let limits = (config.rate_bytes_per_second, config.month_bytes_max);
-    loop {
-        let request = StateRequest::Poll {
-            mirror: config.name.clone(),
-            is_active: runner.is_wanted(),
-        };
-        let was_paused = runner.is_paused();
-        let response = state::request(&shard, request).await;
-        if let Some(StateResponse::Polled { is_paused, share }) = response {
-            // A change that the operator made meanwhile may be newer than the response.
-            if runner.is_paused() == was_paused {
-                let service = shard.service::<MirrorService>();
-                service.set_paused(&config.name, is_paused);
-            }
-            runner.input(|mirror, now| mirror.handle_share(now, limits, share));
-        }
-        monoio::time::sleep(MIRROR_POLL_INTERVAL).await;
     }
 }
 

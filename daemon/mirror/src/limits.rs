@@ -53,6 +53,16 @@ pub(crate) const MIRROR_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for another node to respond to the operator's request; below the admin API's own timeout.
 pub(crate) const MIRROR_CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time that a stopping mirror waits for responses and writes. Then the next one recovers as after
+/// a crash.
+pub(crate) const MIRROR_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Pause between two checks of a stopping mirror.
+pub(crate) const MIRROR_STOP_PAUSE: Duration = Duration::from_millis(2);
+
+/// Claims and writes of state that a shard has under way. Further ones wait, with little memory.
+pub(crate) const MIRROR_STATE_REQUESTS_MAX: u64 = 256;
+
 /// Pause before a partition is claimed again; short, because nothing is mirrored until then.
 pub(crate) const MIRROR_CLAIM_RETRY: Duration = Duration::from_millis(200);
 

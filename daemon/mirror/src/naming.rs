@@ -6,9 +6,12 @@ use std::rc::Rc;
 use config::mirror::MirrorConfig;
 use kafka_lite::catalog::is_internal;
 use mirror::{SiteSpelling, TargetName, near_miss};
+use node::readers::ReaderKind;
 use node::shard::Shard;
 use tracing::{info, warn};
 
+use super::connection::Host;
+use super::limits::{MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT};
 use super::runner::Runner;
 
 /// Says how topic names spell the site, where that is not its name, and if the name can change.
@@ -51,6 +54,33 @@ pub(super) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
         let names = catalog.topics().map(|topic| &*topic.name);
         if let Some(warning) = near_miss(pattern, names.filter(|name| !is_internal(name))) {
             runner.input(|mirror, now| mirror.warn(now, &format!("mirror.topics: {warning}")));
+        }
+    }
+}
+
+/// Warns if a mirror that is no longer configured has sent the same records, as after a rename.
+pub(super) async fn report_predecessors(runner: Rc<Runner>) {
+    // The stored positions load in the background.
+    for pause in [MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT] {
+        monoio::time::sleep(pause).await;
+        for partition in runner.shard().state().partitions().all() {
+            if runner.config().priority_of(partition.topic()).is_none() {
+                continue;
+            }
+            let mut readers = partition.readers();
+            readers.retain(|one| {
+                one.reader.kind == ReaderKind::Mirror
+                    && one.is_orphaned
+                    && one.position > partition.first_offset()
+            });
+            for orphan in readers {
+                let text = format!(
+                    "progress is stored under a mirror's name, so the stored records that {} has \
+                     forwarded are sent again; with the same target, the centre has them twice",
+                    orphan.reader
+                );
+                runner.input(|mirror, now| mirror.warn(now, &text));
+            }
         }
     }
 }

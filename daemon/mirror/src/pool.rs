@@ -12,7 +12,7 @@ use runtime::lock::lock;
 use crate::limits::MIRROR_STATE_RETRY;
 use crate::state;
 
-/// By the name of the mirror. Locked only while mirrors start.
+/// By the name of the mirror. Locked only while mirrors start and stop.
 static POOLS: Mutex<BTreeMap<String, Arc<LinkPool>>> = Mutex::new(BTreeMap::new());
 
 /// The pool of a mirror, if it needs one. `own` is this shard's stored count. The first shard to
@@ -41,4 +41,9 @@ pub(super) async fn open(
     Some(Arc::clone(
         pools.entry(config.name.clone()).or_insert_with(create),
     ))
+}
+
+/// Forgets the pool of a stopped mirror. All shards do so before any starts its successor.
+pub(super) fn close(mirror: &str) {
+    lock(&POOLS).remove(mirror);
 }

@@ -41,7 +41,7 @@ impl PositionStore for MirrorService {
             let reader = Reader::new(ReaderKind::Mirror, &config.name);
             Some(Selection { reader, when_full })
         };
-        shard.config().mirrors.iter().filter_map(select).collect()
+        shard.settings().mirrors.iter().filter_map(select).collect()
     }
 
     fn load(&self, shard: Rc<Shard>, keys: Vec<LogKey>) -> StoreTask<Vec<StoredPosition>> {
@@ -76,7 +76,8 @@ impl PositionStore for MirrorService {
 
     /// The dead letters that are being retried, and the records that are a downlink's cursor.
     fn local_holds(&self, shard: &Shard, partition: &Partition) -> Vec<LocalHold> {
-        let retried = shard.config().mirrors.iter().filter_map(|config| {
+        let settings = shard.settings();
+        let retried = settings.mirrors.iter().filter_map(|config| {
             let (offset, priority) = self.pending_retry(config, partition)?;
             Some((offset, when_full(config, priority)))
         });
@@ -94,7 +95,8 @@ impl MirrorService {
     /// First offset that a downlink may have to read after a crash.
     fn downlink_cursor(&self, shard: &Shard, partition: &Partition) -> Option<i64> {
         let topic = Some(partition.topic()).filter(|topic| !is_internal(topic))?;
-        let mut brought = shard.config().mirrors.iter().flat_map(|one| &one.brought);
+        let settings = shard.settings();
+        let mut brought = settings.mirrors.iter().flat_map(|one| &one.brought);
         brought.find(|topics| topics.centre_of(topic).is_some())?;
         let (key, downlinks) = (source_key(partition), self.downlinks.borrow());
         let held = downlinks.iter().filter_map(|one| one.hold_from(key)).min();
@@ -122,12 +124,12 @@ impl Runner {
         }
         let (key, value) = StateKeeper::registration(&self.config().name, topic_id, true);
         let shard = Rc::clone(self.shard());
-        drop(monoio::spawn(async move {
+        self.spawn(async move {
             while shard.catalog().topic_by_id(&topic_id.0).is_some()
                 && !state::write_state(&shard, key.clone(), value.clone()).await
             {
                 monoio::time::sleep(MIRROR_STATE_RETRY).await;
             }
-        }));
+        });
     }
 }

@@ -136,7 +136,7 @@ impl Runner {
         drop(monoio::spawn(async move {
             monoio::select! {
                 _ = runner.follow_retries(&source) => {}
-                () = source.partition.wait_until_deposed(source.leadership) => {}
+                () = source.wait_until_deposed() => {}
             }
             runner.retries.borrow_mut().remove(&key.topic_id);
             runner.remove_source(&source);

@@ -16,8 +16,8 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::handover::Handover;
 use mirror::{
-    Claimed, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
-    StateResponse,
+    Claimed, ClockHistory, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output,
+    SourceKey, StateResponse,
 };
 use node::dead_letter::append_to;
 use node::limits::TIER_READ_TIMEOUT;
@@ -26,8 +26,9 @@ use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, SharedLink};
 use runtime::memory_budget::Reservation;
-use runtime::notify::Notify;
+use runtime::notify::{Notify, Step};
 use storage::disk::Clock;
+use storage::notify::unless;
 use tracing::{debug, info, warn};
 
 use super::MirrorReport;
@@ -41,6 +42,19 @@ use super::state::{self, write_state};
 use super::token::Token;
 use super::transport::Transport;
 
+/// What a mirror has seen of the wall clock, for its successor.
+pub(super) type Clocks = (Option<(bool, i64)>, ClockHistory);
+
+/// A mirror's part of the memory.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Memory {
+    pub(super) kept_bytes: usize,
+    /// Lanes of all mirrors together.
+    pub(super) shared_lanes: usize,
+    /// Lanes that it gets however many the others have.
+    pub(super) own_lanes: usize,
+}
+
 /// One mirror of this shard.
 pub(crate) struct Runner {
     shard: Rc<Shard>,
@@ -50,7 +64,15 @@ pub(crate) struct Runner {
     mirror: RefCell<Mirror>,
     links: Links,
     lookups: Rc<Lookups>,
-    pub(super) sources: Sources,
+    pub(super) sources: Rc<Sources>,
+    pub(super) stop: Rc<Step>,
+    /// A change of the settings has started it.
+    pub(super) is_reloaded: Cell<bool>,
+    pub(super) memory: Cell<Memory>,
+    /// Its part of the shard's count of lanes.
+    counted_lanes: Cell<usize>,
+    /// Writes of state that are under way.
+    writes: Cell<usize>,
     /// The topics whose registration is stored, or being stored.
     pub(super) registered: RefCell<BTreeSet<Uuid>>,
     /// By the id of each dead-letter topic that this shard leads and has claimed.
@@ -86,7 +108,12 @@ impl Runner {
             mirror: RefCell::new(mirror),
             links: Links::default(),
             lookups: Rc::clone(lookups),
-            sources: Sources::default(),
+            sources: Rc::default(),
+            stop: Rc::default(),
+            is_reloaded: Cell::new(false),
+            memory: Cell::default(),
+            counted_lanes: Cell::new(0),
+            writes: Cell::new(0),
             registered: RefCell::default(),
             retries: RefCell::default(),
             retried_letters: Cell::new(0),
@@ -162,6 +189,41 @@ impl Runner {
         lag
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.is_taken()
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.writes.get() == 0 && self.mirror.borrow().is_settled()
+    }
+
+    /// Runs a task that is dropped when the mirror stops.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        let (stop, task) = (Rc::clone(&self.stop), Box::pin(task));
+        drop(monoio::spawn(
+            async move { unless(stop.taken(), task).await },
+        ));
+    }
+
+    pub(super) fn clocks(&self) -> Clocks {
+        (self.clock.get(), self.mirror.borrow().clock_history())
+    }
+
+    pub(super) fn set_clocks(&self, (clock, history): Clocks) {
+        self.clock.set(clock);
+        self.mirror.borrow_mut().set_clock_history(history);
+    }
+
+    /// Counts its lanes, and limits them to what the other mirrors leave.
+    fn update_limits(&self) {
+        let all = &self.shard.service::<super::MirrorService>().lifecycle.lanes;
+        let (mut mirror, memory) = (self.mirror.borrow_mut(), self.memory.get());
+        let others = all.get() - self.counted_lanes.replace(mirror.lane_count());
+        all.set(others + mirror.lane_count());
+        let lanes = memory.shared_lanes.saturating_sub(others);
+        mirror.set_limits(memory.kept_bytes, lanes.max(memory.own_lanes));
+    }
+
     pub(super) fn is_paused(&self) -> bool {
         self.mirror.borrow().is_paused()
     }
@@ -202,6 +264,7 @@ impl Runner {
         let now = now(&self.shard);
         self.follow_clock(&now);
         input(&mut self.mirror.borrow_mut(), &now);
+        self.update_limits();
         let outcomes = self.mirror.borrow_mut().poll_outcomes();
         self.record_outcomes(outcomes);
         if self.is_draining.replace(true) {
@@ -256,6 +319,8 @@ impl Runner {
                 end_offset,
                 bytes_max,
             } => self.read(lane, (first_offset, end_offset), bytes_max),
+            // The successor counts the bytes of the month.
+            Output::Write { lane: None, .. } if self.is_stopped() => {}
             Output::Write {
                 lane, key, value, ..
             } => self.write(lane, key, value),
@@ -368,8 +433,10 @@ impl Runner {
     fn write(self: &Rc<Self>, lane: Option<LaneKey>, key: Vec<u8>, value: Vec<u8>) {
         let runner = Rc::clone(self);
         let source = lane.and_then(|lane| self.sources.active(lane.source));
+        self.writes.update(|count| count + 1);
         drop(monoio::spawn(async move {
             let is_durable = write_state(&runner.shard, key, value).await;
+            runner.writes.update(|count| count - 1);
             runner.input(|mirror, now| mirror.handle_written(now, lane, is_durable));
             drop(source);
         }));
@@ -403,6 +470,7 @@ impl Runner {
 
     /// Whether another partition can be forwarded; counts and warns when not.
     pub(super) fn has_room(self: &Rc<Self>) -> bool {
+        self.update_limits();
         let has_room = self.mirror.borrow().has_room();
         if !has_room {
             self.input(Mirror::handle_partition_refused);

@@ -11,6 +11,8 @@ use std::rc::Rc;
 use mirror::{Claimed, SourceKey, StateRequest, StateResponse};
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
+use runtime::notify::Step;
+use storage::notify::unless;
 use tracing::warn;
 
 use super::limits::{MIRROR_CLAIM_RETRY, MIRROR_WATCH_PAUSE};
@@ -23,6 +25,8 @@ pub(super) struct Source {
     pub(super) leadership: Leadership,
     /// The state machine has it.
     pub(super) is_active: Cell<bool>,
+    /// Its mirror has stopped.
+    pub(super) stop: Step,
 }
 
 /// The sources of one state machine.
@@ -30,8 +34,17 @@ pub(super) struct Source {
 pub(super) struct Sources(RefCell<BTreeMap<SourceKey, Rc<Source>>>);
 
 impl Source {
+    /// Whether the leadership has ended, or the mirror has stopped.
     pub(super) fn is_deposed(&self) -> bool {
-        self.partition.leadership() != Some(self.leadership)
+        self.stop.is_taken() || self.partition.leadership() != Some(self.leadership)
+    }
+
+    pub(super) async fn wait_until_deposed(&self) {
+        unless(
+            self.stop.taken(),
+            self.partition.wait_until_deposed(self.leadership),
+        )
+        .await;
     }
 
     pub(super) fn epoch(&self) -> i32 {
@@ -94,6 +107,7 @@ impl Sources {
             partition: Rc::clone(partition),
             leadership: partition.leadership()?,
             is_active: Cell::new(false),
+            stop: Step::default(),
         });
         self.0.borrow_mut().insert(key, Rc::clone(&source));
         Some(source)
@@ -116,6 +130,15 @@ impl Sources {
     pub(super) fn active(&self, key: SourceKey) -> Option<Rc<Source>> {
         let sources = self.0.borrow();
         sources.get(&key).filter(|one| one.is_active.get()).cloned()
+    }
+
+    pub(super) fn contains(&self, key: SourceKey) -> bool {
+        self.0.borrow().contains_key(&key)
+    }
+
+    /// Ends the work on all sources.
+    pub(super) fn stop(&self) {
+        self.0.borrow().values().for_each(|one| one.stop.take());
     }
 
     pub(super) fn is_empty(&self) -> bool {

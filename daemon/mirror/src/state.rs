@@ -1,7 +1,7 @@
 //! The progress of mirrors: `__sluice_mirror` on its leader, and requests to it from any shard of
 //! any node. The rules are [`StateKeeper`]'s.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,13 +14,14 @@ use node::partition::{Leadership, Partition};
 use node::peers::Call;
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
+use runtime::memory_budget::MemoryBudget;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
 use tracing::warn;
 
 use super::MirrorService;
-use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT};
+use super::limits::{MIRROR_CALL_TIMEOUT, MIRROR_LEADER_TIMEOUT, MIRROR_STATE_REQUESTS_MAX};
 
 /// The state partition, as one shard sees it.
 #[derive(Default)]
@@ -29,6 +30,8 @@ pub(super) struct MirrorState {
     led: RefCell<Option<Rc<Led>>>,
     /// Sequence number of this shard's next request.
     next_sequence: Cell<u64>,
+    /// Counts the claims and writes under way, not bytes.
+    turns: OnceCell<Rc<MemoryBudget>>,
 }
 
 struct Led {
@@ -173,6 +176,16 @@ pub(super) fn writer(shard: &Shard) -> WriterId {
 /// Sends a request to the leader of the state partition, and waits briefly if there is none. `None`
 /// if it was refused or its outcome is unknown.
 pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
+    let turns = &shard.service::<MirrorService>().state.turns;
+    let turns = turns.get_or_init(|| MemoryBudget::new("mirror state", MIRROR_STATE_REQUESTS_MAX));
+    let _turn = match matches!(request, StateRequest::Claim { .. } | StateRequest::Write(_)) {
+        true => Some(turns.reserve(1).await),
+        false => None,
+    };
+    Box::pin(send(shard, request)).await
+}
+
+async fn send(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
     // Now, so that the numbers follow the order of the calls also for requests that have to wait.
     let sequence = &shard.service::<MirrorService>().state.next_sequence;
     let endpoint = shard.process().endpoint.as_ref();

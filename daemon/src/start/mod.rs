@@ -469,6 +469,7 @@ async fn accept(
 /// Stops all shards. If `signal` completes first, the process ends at once.
 async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> {
     let stopping = tokio::time::timeout(STOP_TIMEOUT, async {
+        control.run_on_all(mirror_service::store_progress).await?;
         // Clients are served until no shard leads what another node can take.
         control.run_on_all(node::peers::hand_over).await?;
         control.run_on_all(shard_thread::stop).await

@@ -1,5 +1,7 @@
 //! Answers of the centre, given to the partitions that asked.
 
+use std::collections::BTreeMap;
+
 use kafka_lite::api::fetch::{FetchResponse, PartitionData};
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
@@ -8,6 +10,7 @@ use kafka_lite::primitive::{RecordData, Uuid};
 use super::inlet::{Inlet, Locating, Phase};
 use super::records::Fetched;
 use super::{Downlink, Question};
+use crate::limits::EXCHANGE_BYTES;
 use crate::link::{Answer, Purpose};
 use crate::output::{ConnectionId, SourceKey};
 use crate::time::Now;
@@ -59,7 +62,7 @@ impl Downlink {
         let Some(offset) = offset.filter(|_| code.is_none()) else {
             self.link.metadata.mark_stale();
             let fault = format!("ListOffsets failed: {}", code.name());
-            return inlet.retry_later(now, &mut self.random, fault);
+            return self.pause_refused(now, inlet, fault);
         };
         inlet.succeed();
         if locating == Locating::LostStart && self.handle_trimmed(now, inlet, offset) {
@@ -96,17 +99,28 @@ impl Downlink {
         keys: &[SourceKey],
         response: &FetchResponse<'_>,
     ) {
+        let mut partitions = BTreeMap::new();
+        for topic in &response.responses {
+            let name: &str = if topic.topic_id.is_zero() {
+                &topic.topic
+            } else {
+                ""
+            };
+            for one in &topic.partitions {
+                partitions
+                    .entry((topic.topic_id, name.to_owned(), one.partition_index))
+                    .or_insert(one);
+            }
+        }
         for key in keys {
             self.with_inlet(*key, |downlink, inlet| {
                 if inlet.phase != Phase::Flowing {
                     return;
                 }
-                let topics = response.responses.iter().filter(|topic| {
-                    let is_named = topic.topic_id == Uuid::ZERO && topic.topic == inlet.topic;
-                    is_named || is_same_id(topic.topic_id, inlet.cursor.identity.topic_id)
-                });
-                let mut partitions = topics.flat_map(|topic| &topic.partitions);
-                let found = partitions.find(|one| one.partition_index == inlet.key.partition);
+                let (topic_id, index) = (inlet.cursor.identity.topic_id, inlet.key.partition);
+                let by_id = partitions.get(&(topic_id, String::new(), index));
+                let found =
+                    by_id.or_else(|| partitions.get(&(Uuid::ZERO, inlet.topic.clone(), index)));
                 let code = match found {
                     None if response.error_code.is_none() => ErrorCode::UnknownServerError,
                     None => response.error_code,
@@ -174,10 +188,17 @@ impl Downlink {
         self.counters.retries += 1;
         self.link.metadata.mark_stale();
         let fault = format!("Fetch failed: {}", code.name());
-        inlet.retry_later(now, &mut self.random, fault);
+        self.pause_refused(now, inlet, fault);
     }
-}
 
-fn is_same_id(left: Uuid, right: Uuid) -> bool {
-    left == right && left != Uuid::ZERO
+    /// Pauses a partition that the centre has refused. All such partitions share one budget.
+    fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, fault: String) {
+        inlet.retry_later(now, &mut self.random, fault);
+        let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes;
+        self.refresh();
+        let pause = inlet
+            .refused
+            .fail(now.monotonic, bytes * (self.refused_count() + 1));
+        inlet.retry_at = inlet.retry_at.max(Some(now.monotonic + pause));
+    }
 }

@@ -27,12 +27,15 @@ impl Downlink {
         if self.gate.is_some_and(|until| until <= now.monotonic) {
             self.gate = None;
         }
-        let is_open = !self.is_paused && self.gate.is_none();
+        let is_open = !self.is_paused && !self.is_stopping && self.gate.is_none();
+        if !std::mem::replace(&mut self.was_open, is_open) && is_open {
+            self.wake_all();
+        }
         if is_open {
             self.link.drive(now, &mut self.random);
             self.create_topics(now);
         }
-        while let Some(key) = self.due.pop_first() {
+        while let Some(key) = self.next_due() {
             let Some(mut inlet) = self.inlets.remove(&key) else {
                 continue;
             };
@@ -41,16 +44,18 @@ impl Downlink {
                 let text = format!("failed to fetch topic {}: {fault}", inlet.topic);
                 self.link.warnings.warn(now, Kind::Partition, &text);
             }
+            self.classify(now, &inlet);
             self.inlets.insert(key, inlet);
         }
         if is_open {
             self.fetch(now);
         }
+        self.refresh();
     }
 
     /// Asks for local topics that the centre has and that are missing here.
     fn create_topics(&mut self, now: &Now) {
-        if !self.link.metadata.is_current() {
+        if !self.link.metadata.is_current() || !std::mem::take(&mut self.must_create) {
             return;
         }
         let mut wanted = Vec::new();
@@ -75,7 +80,7 @@ impl Downlink {
     }
 
     fn drive_inlet(&mut self, now: &Now, inlet: &mut Inlet, is_open: bool) {
-        self.follow_centre(inlet);
+        self.follow_centre(now, inlet);
         match inlet.phase {
             Phase::Unplaced | Phase::Storing => {}
             Phase::Scanning(from) => self.read_local(now, inlet, from),
@@ -83,6 +88,9 @@ impl Downlink {
             Phase::Locating(locating) if is_open => self.locate(now, inlet, locating),
             Phase::Locating(_) => {}
             Phase::Flowing => self.append(now, inlet),
+        }
+        if self.is_stopping {
+            inlet.hasten_write(now);
         }
         if let Some(value) = inlet.poll_write(now) {
             let mirror = self.options.name.clone();
@@ -96,7 +104,7 @@ impl Downlink {
     }
 
     /// Places a partition once the centre is known, and anew when the topic there is another one.
-    fn follow_centre(&self, inlet: &mut Inlet) {
+    fn follow_centre(&mut self, now: &Now, inlet: &mut Inlet) {
         if !self.link.metadata.is_current() || inlet.is_asking || inlet.appending.is_some() {
             return;
         }
@@ -108,6 +116,14 @@ impl Downlink {
             return;
         };
         if inlet.phase == Phase::Unplaced || inlet.cursor.identity != identity {
+            if inlet.is_known && inlet.cursor.identity.cluster_id != identity.cluster_id {
+                let text = format!(
+                    "the centre has changed: topic {} continues after its last record from cluster \
+                     {}, or else gets all that this cluster has, perhaps again",
+                    inlet.local, identity.cluster_id
+                );
+                self.link.warnings.warn(now, Kind::Destination, &text);
+            }
             inlet.succeed();
             inlet.place(identity);
         }
@@ -283,7 +299,9 @@ impl Downlink {
         let purpose = Purpose::Downlink(Question::Offset(inlet.key));
         match self.link.send(now, id, &request, purpose) {
             Ok(()) => inlet.is_asking = true,
-            Err(SendFault::Busy) => {}
+            Err(SendFault::Busy) => {
+                self.blocked.push(id, inlet.key);
+            }
             Err(SendFault::Unsupported) => {
                 let fault = "the centre does not support ListOffsets".to_owned();
                 inlet.retry_later(now, &mut self.random, fault);
@@ -293,7 +311,7 @@ impl Downlink {
 
     /// Appends the next batch of what was fetched.
     pub(super) fn append(&mut self, now: &Now, inlet: &mut Inlet) {
-        let is_busy = inlet.appending.is_some() || inlet.is_asking;
+        let is_busy = inlet.appending.is_some() || inlet.is_asking || self.is_stopping;
         if is_busy || inlet.fetched.is_none() || !inlet.has_paused(now) {
             return;
         }
@@ -384,7 +402,6 @@ impl Downlink {
     fn end_append(&mut self, inlet: &mut Inlet) -> Option<Appending> {
         let appending = inlet.appending.take()?;
         self.appends = self.appends.saturating_sub(1);
-        self.due.append(&mut self.crowded);
         Some(appending)
     }
 

@@ -4,7 +4,6 @@
 //!                   leads and that are ready. 2. it does not wait long while another partition of
 //!                   that broker will be ready soon, and not beyond the session of SASL.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -29,11 +28,25 @@ impl Downlink {
         if self.creating.values().any(Option::is_none) {
             return;
         }
-        for (address, keys) in self.ready_by_leader(now) {
+        // A leader with a partition that will be ready in a moment is left out.
+        let leaders = self
+            .ready
+            .0
+            .keys()
+            .filter(|one| !self.busy.0.contains_key(one));
+        for address in Vec::from_iter(leaders.cloned()) {
             let Some(id) = self.link.connection_to(now, &address) else {
                 continue;
             };
             if !self.fetching.contains(&id) {
+                let keys = self
+                    .ready
+                    .0
+                    .get(&address)
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .collect();
                 let wait = self.wait_for(now, &address);
                 let wait = self.link.wait_within_session(now, id, wait);
                 self.send_fetch(now, id, keys, wait);
@@ -41,31 +54,16 @@ impl Downlink {
         }
     }
 
-    /// The partitions that may be fetched, by where their leader listens; a leader with one that
-    /// will be ready in a moment is left out.
-    fn ready_by_leader(&mut self, now: &Now) -> BTreeMap<Address, Vec<SourceKey>> {
-        let mut ready: BTreeMap<Address, Vec<SourceKey>> = BTreeMap::new();
-        let mut busy = Vec::new();
-        let mut is_leader_missing = false;
-        for (key, inlet) in &self.inlets {
-            let is_ready = inlet.may_fetch(now) && self.is_placed(inlet);
-            if !is_ready && !inlet.is_busy(now) {
-                continue;
-            }
-            let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
-            match leader {
-                Some(address) if is_ready => ready.entry(address).or_default().push(*key),
-                Some(address) => busy.push(address),
-                None => is_leader_missing |= is_ready,
-            }
-        }
-        if is_leader_missing && self.link.metadata.is_current() {
+    /// Notes whether a partition may be fetched, or will be ready in a moment.
+    pub(super) fn classify(&mut self, now: &Now, inlet: &Inlet) {
+        let is_ready = inlet.may_fetch(now) && self.is_placed(inlet);
+        let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
+        if is_ready && leader.is_none() && self.link.metadata.is_current() {
             self.link.metadata.mark_stale_later(now, &mut self.random);
         }
-        for address in busy {
-            ready.remove(&address);
-        }
-        ready
+        self.busy
+            .set(inlet.key, leader.clone().filter(|_| inlet.is_busy(now)));
+        self.ready.set(inlet.key, leader.filter(|_| is_ready));
     }
 
     /// Whether the topic at the centre is still the one that the cursor speaks of.
@@ -135,6 +133,7 @@ impl Downlink {
         }
         self.fetching.insert(id);
         for key in keys {
+            self.ready.set(key, None);
             if let Some(inlet) = self.inlets.get_mut(&key) {
                 inlet.is_asking = true;
                 inlet.is_check_due = false;

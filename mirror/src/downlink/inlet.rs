@@ -16,6 +16,7 @@ use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, WRITE_PAUSE};
 use crate::output::SourceKey;
 use crate::progress::{Cursor, Identity};
 use crate::random::Random;
+use crate::refusal::Streak;
 use crate::time::Now;
 
 /// What a partition waits for.
@@ -100,9 +101,12 @@ pub(super) struct Inlet {
     pub(super) last_success_ms: Option<i64>,
     pub(super) fault: Option<String>,
     retry: Backoff,
+    pub(super) refused: Streak,
     pub(super) retry_at: Option<Duration>,
     write_at: Option<Duration>,
     writing: Option<i64>,
+    /// The last write before a stop was started. If it fails, it is not repeated at once.
+    is_hastened: bool,
 }
 
 impl Inlet {
@@ -157,9 +161,11 @@ impl Inlet {
             last_success_ms: None,
             fault: None,
             retry: Backoff::default(),
+            refused: Streak::default(),
             retry_at: None,
             write_at: None,
             writing: None,
+            is_hastened: false,
         };
         inlet.doubt_centre();
         inlet
@@ -170,6 +176,10 @@ impl Inlet {
         if self.cursor.identity != identity {
             if self.is_known {
                 self.cursor.recreations += 1;
+            }
+            if self.cursor.identity.cluster_id != identity.cluster_id {
+                // It may be an earlier centre, whose records are still in the local log.
+                self.cursor.local_offset = 0;
             }
             self.cursor.identity = identity;
             self.cursor.next_offset = -1;
@@ -253,6 +263,7 @@ impl Inlet {
     /// It works.
     pub(super) fn succeed(&mut self) {
         self.retry.reset();
+        self.refused = Streak::default();
         self.retry_at = None;
         self.fault = None;
     }
@@ -294,6 +305,20 @@ impl Inlet {
 
     pub(super) fn write_soon(&mut self, now: &Now) {
         self.write_at.get_or_insert(now.monotonic + CURSOR_DELAY);
+    }
+
+    /// A write that is planned happens now.
+    pub(super) fn hasten_write(&mut self, now: &Now) {
+        if self.writing.is_none()
+            && !std::mem::replace(&mut self.is_hastened, self.appending.is_none())
+        {
+            self.write_at = self.write_at.map(|_| now.monotonic);
+        }
+    }
+
+    /// Whether the stored cursor covers all that was appended.
+    pub(super) fn is_settled(&self) -> bool {
+        self.appending.is_none() && self.writing.is_none()
     }
 
     /// The value to write down, if one is due.

@@ -49,6 +49,14 @@ impl Lane {
         }
     }
 
+    /// Whether a successor would start from all that this lane knows.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.outstanding() == 0
+            && !self.is_dead_letter_sent
+            && !self.is_writing()
+            && self.written == self.version
+    }
+
     /// First offset that a crash may need: nothing from here on may be removed.
     pub(crate) fn hold_from(&self) -> i64 {
         let replayed = self.replay_hold().unwrap_or(i64::MAX);
@@ -106,6 +114,7 @@ impl Lane {
         let (first, longest) = RETRY_PAUSE;
         let pause = self.retry.fail(random, first, longest);
         self.retry_at = Some(now.monotonic + pause);
+        self.refused.has_failed = true;
     }
 
     /// Whether a pause is over.

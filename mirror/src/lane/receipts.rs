@@ -29,7 +29,7 @@ pub(crate) struct ReceiptState {
     pub(crate) revision: u32,
     /// When this leadership last stored them.
     written_at: Option<Duration>,
-    must_write: bool,
+    pub(super) must_write: bool,
     pub(super) is_writing: bool,
 }
 
@@ -45,6 +45,18 @@ impl Lane {
             ..Receipts::default()
         });
         let target = progress.target.as_ref().map_or(0, Target::fingerprint);
+        if receipts.target != target
+            && let Some(left) = receipts
+                .earlier
+                .iter()
+                .find(|one| one.receipts.target == target)
+        {
+            // A change of the destination has stored the receipts, but not the progress.
+            receipts = Receipts {
+                earlier: receipts.earlier.clone(),
+                ..left.receipts.clone()
+            };
+        }
         let is_inferred = !is_current || receipts.target != target;
         if is_inferred {
             receipts.list.clear();

@@ -10,7 +10,22 @@ use kafka_lite::record_batch::Compression;
 use super::{BatchState, Lane};
 use crate::batching::Timestamps;
 use crate::limits::CODEC_FALLBACK_TIME;
+use crate::refusal::Streak;
 use crate::time::Now;
+
+/// The attempts of a lane since its last acknowledgement.
+#[derive(Debug, Default)]
+pub(crate) struct Refused {
+    pub(crate) streak: Streak,
+    /// What the present attempt has cost on the link.
+    pub(crate) spent_bytes: u64,
+    /// That attempt has failed, and is not paid for yet.
+    pub(crate) has_failed: bool,
+    /// Its pause is a long one.
+    pub(crate) is_resting: bool,
+    /// The error that a probe looks for before the batch is sent again.
+    pub(crate) code: Option<ErrorCode>,
+}
 
 /// What is to be done about a refused batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -65,6 +65,25 @@ impl Lane {
         }));
     }
 
+    /// Reports offsets as a replay that are sent again because the destination has changed.
+    pub(super) fn show_as_replay(&mut self, offsets: &std::ops::Range<i64>) {
+        if offsets.is_empty() || self.replay_hold().is_some() {
+            return;
+        }
+        let replay = Replay {
+            leader_epoch: self.progress.leader_epoch,
+            first_offset: offsets.start,
+            end_offset: offsets.end,
+            is_rewound: true,
+        };
+        self.replaying = Some(Box::new(Replaying {
+            replay,
+            rewind_version: None,
+            stored: None,
+            writing: None,
+        }));
+    }
+
     /// The replay, until the centre has acknowledged all of it.
     pub(crate) fn replay(&self) -> Option<Replay> {
         let replay = self.replaying.as_ref()?.replay;

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 
-use super::refusal::verdict;
+use super::refusal::{Refused, verdict};
 use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
 use crate::batching::{Built, Timestamps};
 use crate::limits::{CURSOR_DELAY, IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
@@ -82,6 +82,8 @@ impl Lane {
         }
         self.count_if_copied(&intent);
         self.progress.next_sequence = sequence::advance(intent.first_sequence, intent.records);
+        self.progress.in_flight.reserve_exact(1);
+        self.batches.reserve_exact(1);
         self.progress.in_flight.push_back(intent);
         let version = self.touch();
         self.batches.push_back(Batch {
@@ -229,6 +231,11 @@ impl Lane {
             self.progress.mirrored_records += records;
             self.handle_progress(now);
         }
+        if self.batches.is_empty() {
+            // Most of many partitions are idle.
+            self.batches.shrink_to_fit();
+            self.progress.in_flight.shrink_to_fit();
+        }
         records
     }
 
@@ -240,6 +247,7 @@ impl Lane {
         self.checks = 0;
         self.forget_losses();
         self.retry.reset();
+        self.refused = Refused::default();
         self.retry_at = None;
         self.last_fault = None;
         self.acknowledged_at = Some(now.monotonic);

@@ -16,11 +16,14 @@ use kafka_lite::primitive::Uuid;
 use super::creation::Creation;
 use crate::backoff::Backoff;
 use crate::downlink::TopicPatterns;
-use crate::limits::METADATA_PAUSE;
+use crate::limits::{
+    EXCHANGE_BYTES, FREE_LISTING_BYTES, LISTING_INTERVAL_MAX, METADATA_AGE_DEFAULT, METADATA_PAUSE,
+};
 use crate::naming::near_miss;
 use crate::output::Address;
 use crate::progress::Target;
 use crate::random::Random;
+use crate::refusal::{Streak, price};
 use crate::time::Now;
 
 /// Time that the centre gets to create topics, ms.
@@ -80,6 +83,16 @@ pub(crate) struct Metadata {
     doubt_at: Option<Duration>,
     /// Pauses between such questions, until a topic has another number of partitions.
     doubt: Backoff,
+    /// Responses in a row that lacked something, and the end of the pause that they cost. It delays
+    /// only the repetition of the same request.
+    refused: Streak,
+    rest_until: Duration,
+    /// Estimated cost of the last request and its response.
+    pub(crate) exchange_bytes: u64,
+    /// The last request was for all topics.
+    is_listing: bool,
+    /// Until then, only the known topics of a selection are requested.
+    list_at: Duration,
 }
 
 impl Metadata {
@@ -106,6 +119,11 @@ impl Metadata {
             backoff: Backoff::default(),
             doubt_at: None,
             doubt: Backoff::default(),
+            refused: Streak::default(),
+            rest_until: Duration::ZERO,
+            exchange_bytes: 0,
+            is_listing: false,
+            list_at: Duration::ZERO,
         }
     }
 
@@ -133,6 +151,7 @@ impl Metadata {
     /// Requests the metadata again at this time at the latest.
     pub(crate) fn refresh_by(&mut self, at: Duration) {
         self.doubt_at = Some(self.doubt_at.map_or(at, |earlier| earlier.min(at)));
+        self.rest_until = self.rest_until.min(at);
     }
 
     /// A partition, if it exists.
@@ -151,6 +170,7 @@ impl Metadata {
     pub(crate) fn need(&mut self, topic: &str) {
         if self.is_unneeded(topic) {
             self.needed.insert(topic.to_owned());
+            self.end_rest();
             self.is_stale = true;
         }
     }
@@ -167,6 +187,33 @@ impl Metadata {
         if !self.is_stale && self.doubt_at.is_none() {
             let (first, longest) = METADATA_PAUSE;
             self.doubt_at = Some(now.monotonic + self.doubt.fail(random, first, longest));
+            self.rest(now);
+        }
+    }
+
+    fn rest(&mut self, now: &Now) {
+        // An attempt to create a topic is a second exchange.
+        let bytes = self.exchange_bytes + EXCHANGE_BYTES * self.needed.len() as u64;
+        self.rest_until = now.monotonic + self.refused.fail(now.monotonic, bytes);
+    }
+
+    /// There is a new reason to ask.
+    pub(crate) fn end_rest(&mut self) {
+        (self.refused, self.rest_until) = (Streak::default(), Duration::ZERO);
+    }
+
+    /// Notes the size of a response. A large list of all topics delays the next one, unless the
+    /// operator has asked for a shorter interval than the default.
+    pub(super) fn count_response(&mut self, now: &Now, bytes: usize) {
+        let bytes = bytes as u64;
+        self.exchange_bytes = EXCHANGE_BYTES + bytes + (bytes >> 1);
+        let is_thrifty = self
+            .selection
+            .as_ref()
+            .is_some_and(|one| one.age >= METADATA_AGE_DEFAULT);
+        if self.is_listing && is_thrifty && bytes > FREE_LISTING_BYTES {
+            self.list_at = now.monotonic + price(bytes).min(LISTING_INTERVAL_MAX);
+            self.exchange_bytes = 2 * EXCHANGE_BYTES;
         }
     }
 
@@ -187,6 +234,7 @@ impl Metadata {
         self.is_stale = true;
         let (first, longest) = METADATA_PAUSE;
         self.not_before = now.monotonic + self.backoff.fail(random, first, longest);
+        self.rest(now);
     }
 
     pub(super) fn handle_metadata(
@@ -198,7 +246,8 @@ impl Metadata {
         self.is_asked = false;
         self.is_current = true;
         self.answered_at = now.monotonic;
-        self.doubt_at = None;
+        let had_doubt = self.doubt_at.take().is_some();
+        self.rest_until = Duration::ZERO;
         self.brokers = response
             .brokers
             .iter()
@@ -225,13 +274,16 @@ impl Metadata {
         }
         self.settle_refresh(now, random);
         if is_complete {
+            if !had_doubt {
+                self.end_rest();
+            }
             self.is_stale = self.has_unrequested;
             self.backoff.reset();
             self.not_before = now.monotonic;
         } else {
             self.handle_failed(now, random);
             if self.next_creation().is_some() {
-                self.not_before = now.monotonic;
+                (self.not_before, self.rest_until) = (now.monotonic, Duration::ZERO);
             }
         }
     }
@@ -276,7 +328,7 @@ impl Metadata {
 
     /// A list of all topics says by its silence which are gone.
     fn forget_unlisted(&mut self, response: &MetadataResponse<'_>) {
-        if !self.asks_for_all() {
+        if !self.is_listing {
             return;
         }
         let listed = response.topics.iter();
@@ -427,9 +479,12 @@ impl Metadata {
     }
 
     /// The question for all topics that are wanted or looked for.
-    pub(super) fn next_question(&self) -> MetadataRequest<'static> {
-        let selected = self.selection.iter();
-        let selected = selected.flat_map(|selection| selection.patterns.iter());
+    pub(super) fn next_question(&mut self, now: &Now) -> MetadataRequest<'static> {
+        self.is_listing = self.asks_for_all() && self.list_at <= now.monotonic;
+        let selected = self.selection.iter().flat_map(|selection| {
+            let names = selection.patterns.iter().filter(|one| !one.contains('*'));
+            names.chain(self.topics.keys().map(String::as_str))
+        });
         let names: BTreeSet<&str> = self
             .wanted
             .keys()
@@ -441,7 +496,7 @@ impl Metadata {
             name: Some(name.to_owned().into()),
         });
         MetadataRequest {
-            topics: (!self.asks_for_all()).then(|| topics.collect()),
+            topics: (!self.is_listing).then(|| topics.collect()),
             allow_auto_topic_creation: false,
             include_cluster_authorized_operations: false,
             include_topic_authorized_operations: false,
@@ -509,9 +564,22 @@ impl Metadata {
         if self.is_asked || !has_reason {
             return None;
         }
+        let is_repetition = self.is_current && !self.has_unrequested;
+        let rest_until = if is_repetition {
+            self.rest_until
+        } else {
+            Duration::ZERO
+        };
         match self.is_stale {
-            true => Some(self.not_before),
-            false => self.refresh_at.into_iter().chain(self.doubt_at).min(),
+            true => Some(
+                self.not_before
+                    .max(rest_until.min(self.refresh_at.unwrap_or(Duration::MAX))),
+            ),
+            false => self
+                .refresh_at
+                .into_iter()
+                .chain(self.doubt_at.map(|at| at.max(rest_until)))
+                .min(),
         }
     }
 }

@@ -11,8 +11,8 @@ use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
 
 use super::Mirror;
-use crate::lane::{Lane, Phase, Probe, names_the_record};
-use crate::limits::THROTTLE_MAX;
+use crate::lane::{Lane, Phase, names_the_record};
+use crate::limits::{EXCHANGE_BYTES, THROTTLE_MAX};
 use crate::link::{Answer, Purpose};
 use crate::progress::{LaneKey, Producer};
 use crate::receipt_check::Truncation;
@@ -23,17 +23,20 @@ use crate::warnings::{Kind, Limit};
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
     pub(super) fn handle_answer(&mut self, now: &Now, answer: &Answer) -> Result<(), String> {
+        self.count_cost(answer);
         match &answer.purpose {
             Purpose::Produce(batches, load) => {
                 self.pace.handle_answered(now, *load);
                 self.handle_produced(now, batches, &answer.read()?);
             }
             Purpose::Status => self.handle_status_response(now, &answer.read()?),
-            Purpose::Probe(key) => self.with_lane(*key, |_, lane| {
-                if lane.probe == Probe::Sent {
-                    lane.probe = Probe::Answered;
-                }
-            }),
+            Purpose::Probe(key) => {
+                let response = answer.read()?;
+                self.with_lane(*key, |mirror, lane| {
+                    let code = result_for(lane, &response).err().map(|(code, _)| code);
+                    mirror.handle_probed(now, lane, code);
+                });
+            }
             Purpose::ProducerId(key) => {
                 let response: InitProducerIdResponse = answer.read()?;
                 self.with_lane(*key, |mirror, lane| {
@@ -89,24 +92,24 @@ impl Mirror {
             | Purpose::CreateTopics
             | Purpose::Downlink(_) => {}
         }
-        // The connection has room for another request.
-        self.due.extend(self.waiting());
         Ok(())
     }
 
-    /// Lanes that may wait for room on a connection.
-    fn waiting(&self) -> Vec<LaneKey> {
-        let lanes = self.lanes.iter();
-        lanes
-            .filter(|(_, lane)| {
-                let is_asking = !matches!(lane.phase, Phase::Flowing) || lane.probe == Probe::Due;
-                (is_asking && lane.wants_link()) || lane.is_unconfirmed()
-            })
-            .map(|(key, _)| *key)
-            .collect()
+    /// Adds an exchange to the cost of its lane's present attempt.
+    fn count_cost(&mut self, answer: &Answer) {
+        if let Purpose::Probe(key)
+        | Purpose::ProducerId(key)
+        | Purpose::Describe(key)
+        | Purpose::ListOffsets(key)
+        | Purpose::TailFetch(key)
+        | Purpose::Receipt(key) = &answer.purpose
+            && let Some(lane) = self.lanes.get_mut(key)
+        {
+            lane.refused.spent_bytes += EXCHANGE_BYTES + answer.frame.len() as u64;
+        }
     }
 
-    fn with_lane(&mut self, key: LaneKey, then: impl FnOnce(&mut Self, &mut Lane)) {
+    pub(super) fn with_lane(&mut self, key: LaneKey, then: impl FnOnce(&mut Self, &mut Lane)) {
         if let Some(mut lane) = self.lanes.remove(&key) {
             then(self, &mut lane);
             self.lanes.insert(key, lane);
@@ -133,17 +136,18 @@ impl Mirror {
                 .position(|intent| intent.first_offset == *first_offset)
                 .and_then(|place| lane.batches.get(place)?.bytes.as_ref())
                 .map_or(0, bytes::Bytes::len);
+            lane.refused.spent_bytes += EXCHANGE_BYTES + bytes as u64;
             let records = lane.handle_answer(now, *first_offset, result);
             self.due.insert(*key);
             if records > 0 {
                 self.counters.records += records;
                 self.counters.batches += 1;
+                self.futile_resets = 0;
                 self.idle_checks.handle_forwarded(bytes as u64);
                 self.counters.batch_bytes += u64::try_from(bytes).unwrap_or(0);
                 self.progressed_at = now.monotonic;
             }
         }
-        self.due.append(&mut self.crowded);
         if let Ok(throttle_ms @ 1..) = u64::try_from(response.throttle_time_ms) {
             // KIP-219: the broker responds at once and expects the client to wait.
             let until = now.monotonic + Duration::from_millis(throttle_ms).min(THROTTLE_MAX);

@@ -1,7 +1,10 @@
 //! Lanes driven until they wait for something.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
+use super::waking::is_resting;
 use super::{Mirror, SourceStart};
 use crate::batching::{self, BuildFault, Built};
 use crate::dead_letter::dead_letter;
@@ -16,44 +19,49 @@ impl Mirror {
     /// Does everything that can be done now.
     pub(super) fn drive(&mut self, now: &Now) {
         self.last_now = *now;
+        if self.may_connect(now) && std::mem::take(&mut self.was_shut) {
+            self.wake_all();
+        }
         self.settle_usage(now);
         self.write_starts(now);
         self.prepare_status(now);
         self.advance_idle_checks(now);
         self.queries.expire(now);
+        self.refresh();
         let is_wanted = self.settle_wanted(now);
         let is_month_spent = self.schedule.is_month_spent(now);
         if is_month_spent && !self.was_month_spent {
             self.link.warnings.reach(now, Limit::Month);
         }
         self.was_month_spent = is_month_spent;
-        if self.is_paused || self.schedule.shut_until(now).is_some() {
+        let unplaced = std::mem::take(&mut self.unplaced_due);
+        if !self.may_connect(now) {
+            self.was_shut = true;
             return self.write_due(now);
         }
         if is_wanted {
             self.link.drive(now, &mut self.random);
-            self.place_waiting(now);
+            self.place_waiting(now, &unplaced);
         }
-        while let Some(key) = self.due.pop_first() {
+        while let Some(key) = self.next_due(now) {
             let Some(mut lane) = self.lanes.remove(&key) else {
                 continue;
             };
             self.drive_lane(now, &mut lane);
             self.collect_outcomes(&mut lane);
             self.warn_of_fault(now, &lane);
-            let entry = (lane.priority, key);
-            if lane.next_to_send(now).is_some() {
-                self.ready.insert(entry);
-            } else {
-                self.ready.remove(&entry);
-            }
+            let leader = lane.next_to_send(now).and_then(|_| self.leader_of(&lane));
+            self.ready.set((lane.priority, key), leader);
             self.lanes.insert(key, lane);
+            self.refresh();
         }
         self.pump_verification(now);
         self.end_idle_checks();
         self.pump_status(now);
         self.pump(now);
         self.settle_usage(now);
+        self.refresh();
+        self.settle_wanted(now);
     }
 
     /// Whether the link is wanted. The watchdog counts from when it began to be: a link that had
@@ -72,11 +80,15 @@ impl Mirror {
     fn write_due(&mut self, now: &Now) {
         while let Some(key) = self.due.pop_first() {
             if let Some(mut lane) = self.lanes.remove(&key) {
+                if self.is_stopping {
+                    lane.write_soon(now);
+                }
                 self.write_lane(now, &mut lane);
                 self.collect_outcomes(&mut lane);
                 self.lanes.insert(key, lane);
             }
         }
+        self.refresh();
     }
 
     fn write_lane(&mut self, now: &Now, lane: &mut Lane) {
@@ -99,8 +111,8 @@ impl Mirror {
     }
 
     /// Makes the lanes of sources whose target has become known.
-    fn place_waiting(&mut self, now: &Now) {
-        if self.unplaced.is_empty() || !self.link.metadata.is_current() {
+    fn place_waiting(&mut self, now: &Now, keys: &BTreeSet<SourceKey>) {
+        if keys.is_empty() || !self.link.metadata.is_current() {
             return;
         }
         let target_of = |start: &SourceStart| self.options.target_of(&start.topic);
@@ -108,13 +120,15 @@ impl Mirror {
             let info = self.link.metadata.topic(&target_of(start))?;
             i32::try_from(info.leaders.len()).ok()
         };
-        let placed: Vec<(SourceKey, i32)> = self
-            .unplaced
+        let changed = keys
             .iter()
+            .filter_map(|key| self.unplaced.get_key_value(key));
+        let placed: Vec<(SourceKey, i32)> = changed
+            .clone()
             .filter(|(_, unplaced)| !unplaced.is_writing)
             .filter_map(|(key, unplaced)| Some((*key, lanes_of(&unplaced.start)?)))
             .collect();
-        let filled = self.unplaced.values().filter(|one| one.has_records());
+        let filled = changed.map(|(_, one)| one).filter(|one| one.has_records());
         let needed: Vec<String> = filled.map(|one| target_of(&one.start)).collect();
         for target in needed {
             self.need(now, &target);
@@ -132,6 +146,7 @@ impl Mirror {
             if lanes > KEY_LANES_MAX && !key.is_retry() {
                 self.link.warnings.reach(now, Limit::TargetPartitions);
             }
+            self.unplaced_filled.remove(&key);
             if let Some(unplaced) = self.unplaced.remove(&key) {
                 self.add_lanes(now, key, &unplaced.start, lanes.min(KEY_LANES_MAX));
             }
@@ -139,9 +154,11 @@ impl Mirror {
     }
 
     fn drive_lane(&mut self, now: &Now, lane: &mut Lane) {
-        if !self.check_receipts(now, lane) {
+        let must_wait = self.follow_centre(now, lane) || self.check_receipts(now, lane);
+        if !must_wait && !is_resting(now, &self.options, lane) {
             self.advance_phase(now, lane);
         }
+        self.pace_refusals(now, lane);
         self.send_dead_letter(now, lane);
         self.write_lane(now, lane);
         self.mark(now, lane);
@@ -193,6 +210,7 @@ impl Mirror {
             Verdict::Retry | Verdict::Unreplicated => {
                 lane.retry_later(now, &mut self.random);
                 lane.forgive();
+
                 self.counters.retries += 1;
             }
             Verdict::Relocate => {
@@ -221,6 +239,12 @@ impl Mirror {
                 self.narrow(lane, &format!("{} {sentence}", code.name()));
                 lane.recut(now);
             }
+        }
+        if matches!(
+            verdict,
+            Verdict::Retry | Verdict::Relocate | Verdict::Unsure
+        ) {
+            lane.handle_refused(now, code);
         }
     }
 
@@ -282,7 +306,8 @@ impl Mirror {
     /// Reads what must be built again, or what is new.
     fn read(&mut self, now: &Now, lane: &mut Lane) {
         let must_wait = !lane.has_paused(now) || self.schemas.is_awaited_by(lane);
-        if lane.reading.is_some() || must_wait || lane.must_recut {
+        let is_probing = lane.refused.code.is_some() && lane.probe != crate::lane::Probe::None;
+        if lane.reading.is_some() || must_wait || is_probing || lane.must_recut {
             return;
         }
         let rebuild = lane.next_rebuild();
@@ -319,7 +344,7 @@ impl Mirror {
     fn start_read(&mut self, lane: &mut Lane, reading: Reading) {
         if !self.has_room_for(lane) {
             // Waiting for one of the few read slots is no lack of memory.
-            if self.crowded.insert(lane.key) && self.reads == 0 {
+            if self.crowded.push(lane.kept_bytes() > 0, lane.key) && self.reads == 0 {
                 self.link.warnings.reach(&self.last_now, Limit::BatchMemory);
             }
             return;
@@ -339,12 +364,16 @@ impl Mirror {
     }
 
     fn has_room_for(&self, lane: &Lane) -> bool {
-        let is_first = lane.batches.iter().all(|batch| batch.bytes.is_none());
-        let kept = self.kept_bytes() + lane.kept_bytes();
+        self.may_read(lane.kept_bytes() > 0, lane.kept_bytes())
+    }
+
+    /// Whether another read fits. `unindexed_bytes` are those of the lane that is being driven.
+    pub(super) fn may_read(&self, has_batch: bool, unindexed_bytes: usize) -> bool {
+        let kept = self.kept_bytes() + unindexed_bytes;
         let most = self.options.kept_bytes_max;
-        let limit = match is_first {
-            true => most,
-            false => most.saturating_mul(4).div_euclid(5),
+        let limit = match has_batch {
+            true => most.saturating_mul(4).div_euclid(5),
+            false => most,
         };
         // Reads under way become batches, and so will this one.
         let coming = (self.reads + 1).saturating_mul(self.options.batch_bytes);
@@ -355,7 +384,6 @@ impl Mirror {
     /// A read waits for a download. Other lanes get its slot until [`Mirror::resume_read`].
     pub fn suspend_read(&mut self, now: &Now) {
         self.reads = self.reads.saturating_sub(1);
-        self.due.append(&mut self.crowded);
         self.drive(now);
     }
 
@@ -370,9 +398,10 @@ impl Mirror {
             self.reads += 1;
         } else {
             lane.reading = None;
-            self.crowded.insert(key);
+            self.crowded.push(lane.kept_bytes() > 0, key);
         }
         self.lanes.insert(key, lane);
+        self.refresh();
         has_slot
     }
 
@@ -384,7 +413,6 @@ impl Mirror {
         result: Result<Vec<Bytes>, String>,
     ) {
         self.reads = self.reads.saturating_sub(1);
-        self.due.append(&mut self.crowded);
         self.due.insert(key);
         let Some(mut lane) = self.lanes.remove(&key) else {
             return;

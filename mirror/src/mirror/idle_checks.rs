@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::Mirror;
+use super::waking::Fact;
 use crate::lane::Lane;
 use crate::limits::{
     IDLE_CHECK_DEBT, IDLE_CHECK_INTERVAL, IDLE_CHECK_MONTH_BYTES, IDLE_CHECK_PATIENCE,
@@ -108,24 +109,22 @@ impl Mirror {
         if self.lanes.values().any(Lane::is_unconfirmed) {
             checks.open(now);
             self.link.metadata.mark_stale();
-            self.due.extend(self.lanes.keys().copied());
+            self.wake_all();
         }
     }
 
     /// Ends a round whose lanes are all confirmed.
     pub(super) fn end_idle_checks(&mut self) {
+        let is_confirmed = !self.any_lane(Fact::IsUnconfirmed);
         let checks = &mut self.idle_checks;
-        if checks.is_pending && !self.lanes.values().any(Lane::is_unconfirmed) {
+        if checks.is_pending && is_confirmed {
             (checks.is_pending, checks.open_until) = (false, None);
         }
     }
 
     /// When [`Mirror::advance_idle_checks`] has something to do.
     pub(super) fn idle_checks_timeout(&self) -> Option<Duration> {
-        let has_receipts = self
-            .lanes
-            .values()
-            .any(|lane| !lane.receipts.list.is_empty());
+        let has_receipts = self.any_lane(Fact::HasReceipts);
         let shut_until = self.schedule.shut_until(&self.last_now).unwrap_or_default();
         let soon = self.last_timeout + Duration::from_millis(1);
         has_receipts.then(|| self.idle_checks.due_at().max(shut_until).max(soon))

@@ -30,12 +30,12 @@ impl Mirror {
         if !has_work || !lane.has_paused(now) || !self.link.metadata.is_current() {
             return;
         }
-        let Some(info) = self.link.metadata.topic(&lane.target_topic).cloned() else {
+        let Some(info) = self.link.metadata.topic(&lane.target_topic) else {
             let fault = self.link.metadata.fault(&lane.target_topic);
             lane.last_fault = fault.map(str::to_owned);
             return self.survey(now, lane);
         };
-        if let Err(fault) = self.settle_target(now, lane, &info) {
+        if let Err(fault) = self.settle_target(now, lane, info) {
             lane.last_fault = Some(fault);
             // Partitions may be added; the next answer wakes the lane.
             return self.link.metadata.mark_stale_later(now, &mut self.random);
@@ -100,16 +100,13 @@ impl Mirror {
                 lane.progress.target = Some(fresh(partition));
                 lane.progress.acknowledged_offset = Some(-1);
             }
-            Some(target) => {
+            Some(_) => {
                 let partition = self.choose_partition(lane, count)?;
-                let next = fresh(partition);
                 lane.recut(now);
                 lane.progress.acknowledged_offset = None;
-                if target.cluster_id != next.cluster_id {
-                    // Producer ids belong to a cluster.
-                    lane.progress.producer = None;
-                }
-                lane.progress.target = Some(next);
+                // Producer ids belong to a cluster, and sequences to a partition.
+                lane.progress.producer = None;
+                lane.progress.target = Some(fresh(partition));
             }
             None => {
                 let partition = self.choose_partition(lane, count)?;
@@ -153,6 +150,7 @@ impl Mirror {
             return;
         }
         let Some(id) = self.link.any_connection(now) else {
+            self.blocked.push(None, lane.key);
             return;
         };
         let request = InitProducerIdRequest {
@@ -164,7 +162,9 @@ impl Mirror {
         let purpose = Purpose::ProducerId(lane.key);
         match self.link.send(now, id, &request, purpose) {
             Ok(()) => lane.is_asking = true,
-            Err(SendFault::Busy) => {}
+            Err(SendFault::Busy) => {
+                self.blocked.push(Some(id), lane.key);
+            }
             Err(SendFault::Unsupported) => {
                 lane.last_fault = Some("the centre does not support InitProducerId".to_owned());
             }
@@ -184,7 +184,9 @@ impl Mirror {
         };
         match self.ask_offset(now, (id, target), LATEST, Purpose::ListOffsets(lane.key)) {
             Ok(()) => lane.is_asking = true,
-            Err(SendFault::Busy) => {}
+            Err(SendFault::Busy) => {
+                self.blocked.push(Some(id), lane.key);
+            }
             Err(SendFault::Unsupported) => {
                 lane.progress.acknowledged_offset = Some(-1);
                 self.due.insert(lane.key);
@@ -267,7 +269,9 @@ impl Mirror {
         };
         match sent {
             Ok(()) => tail.is_asked = true,
-            Err(SendFault::Busy) => {}
+            Err(SendFault::Busy) => {
+                self.blocked.push(Some(id), lane.key);
+            }
             Err(SendFault::Unsupported) => {
                 match tail.question {
                     Question::Describe => tail.begin_scan(progress),

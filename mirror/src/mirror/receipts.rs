@@ -7,6 +7,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
 
 use super::place::{EARLIEST, LATEST};
+use super::waking::is_resting;
 use super::{Mirror, lanes_of};
 use crate::batching::lane_of;
 use crate::fetched::listed_offset;
@@ -66,7 +67,8 @@ impl Mirror {
             || lane.is_asking
             || matches!(&lane.phase, Phase::Checking(tail) if tail.is_asked)
             || (lane.receipt_state.check.as_ref()).is_some_and(|check| check.is_sent);
-        let is_wanted = lane.is_lagging() || self.idle_checks.is_open();
+        let is_sending = lane.is_lagging() && !is_resting(now, &self.options, lane);
+        let is_wanted = is_sending || self.idle_checks.is_open();
         // New metadata may be slow to come because of another topic. The first request needs none.
         let is_located = self.link.metadata.is_current()
             || (lane.receipt_state.check.is_none() && self.present_target(lane).is_some());
@@ -135,6 +137,7 @@ impl Mirror {
         if is_replaced || answered_at >= since + TARGET_ABSENCE_TIME {
             (lane.receipt_state.absent_since, lane.receipt_state.check) = (None, None);
             self.handle_truncation(now, lane, Truncation::at(&lane.receipts, 0, false));
+            lane.enter_centre(now, self.link.metadata.cluster_id());
         } else {
             self.link.metadata.refresh_by(since + TARGET_ABSENCE_TIME);
         }
@@ -191,6 +194,9 @@ impl Mirror {
         };
         self.idle_checks.charge(now, self.link.sent_bytes - before);
         check.is_sent = sent.is_ok();
+        if sent == Err(SendFault::Busy) {
+            self.blocked.push(Some(id), lane.key);
+        }
         if sent == Err(SendFault::Unsupported) {
             self.due.insert(lane.key);
             if let Some(outcome) = check.handle_refused(&lane.receipts) {
@@ -290,9 +296,10 @@ impl Mirror {
         if lane.progress.target.as_ref() != Some(&check.target) {
             lane.receipts.target = check.target.fingerprint();
             lane.enter_placing();
-            let info = self.link.metadata.topic(&lane.target_topic).cloned();
-            if info.is_none_or(|info| self.settle_target(now, lane, &info).is_err()) {
+            let info = self.link.metadata.topic(&lane.target_topic);
+            if info.is_none_or(|info| self.settle_target(now, lane, info).is_err()) {
                 lane.receipts.list.clear();
+                lane.enter_centre(now, self.link.metadata.cluster_id());
             }
         }
     }

@@ -7,20 +7,31 @@
 //!                   nearly passed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 
 use super::Mirror;
 use crate::lane::{Lane, Probe};
-use crate::limits::{LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX};
-use crate::link::Purpose;
-use crate::output::{Address, ConnectionId};
+use crate::limits::{LOWEST_PRIORITY_TURN, PRODUCE_TIMEOUT, REQUEST_BYTES_MAX, REQUEST_LANES_MAX};
+use crate::link::{Purpose, SendFault};
+use crate::output::{Address, ConnectionId, SourceKey};
 use crate::progress::LaneKey;
 use crate::schedule::Gate;
 use crate::time::Now;
 use crate::warnings::Limit;
+
+/// Above the key of every lane.
+const LAST_KEY: LaneKey = LaneKey {
+    source: SourceKey {
+        topic_id: Uuid([u8::MAX; 16]),
+        partition: i32::MAX,
+    },
+    lane: i32::MAX,
+};
 
 /// One batch on its way into a request.
 struct Load {
@@ -44,7 +55,7 @@ impl Mirror {
             if !self.send_loads(now, connection, loads) {
                 return;
             }
-            if self.options.rate_bytes_per_second.is_some() && !self.ready.is_empty() {
+            if self.options.rate_bytes_per_second.is_some() && !self.ready.0.is_empty() {
                 self.link.warnings.reach(now, Limit::Rate);
             }
         }
@@ -60,23 +71,70 @@ impl Mirror {
         }
     }
 
-    /// Sends the empty Produce request that precedes a batch with which connections were lost.
+    /// Sends the empty Produce request that precedes a batch with which connections were lost, or
+    /// the batch without records that precedes a refused one.
     pub(super) fn send_probe(&mut self, now: &Now, lane: &mut Lane) {
-        if lane.probe != Probe::Due {
+        if lane.probe != Probe::Due || !lane.has_paused(now) {
             return;
         }
         let Some(connection) = self.leader(now, lane) else {
             return;
         };
-        let (request, purpose) = (produce_request(Vec::new()), Purpose::Probe(lane.key));
-        if self.link.send(now, connection, &request, purpose).is_ok() {
-            lane.probe = Probe::Sent;
+        let empty = BatchBuilder::new(BatchOptions::default())
+            .finish()
+            .unwrap_or_default();
+        let refusing = lane
+            .progress
+            .target
+            .iter()
+            .filter(|_| lane.refused.code.is_some());
+        let topics = refusing.map(|target| {
+            let mut topic = TopicProduceData {
+                name: target.topic.clone().into(),
+                topic_id: target.topic_id,
+                ..TopicProduceData::default()
+            };
+            topic.partition_data.push(PartitionProduceData {
+                index: target.partition,
+                records: Some(&empty),
+            });
+            topic
+        });
+        let request = produce_request(topics.collect());
+        match self
+            .link
+            .send(now, connection, &request, Purpose::Probe(lane.key))
+        {
+            Ok(()) => lane.probe = Probe::Sent,
+            Err(SendFault::Busy) => {
+                self.blocked.push(Some(connection), lane.key);
+            }
+            Err(SendFault::Unsupported) => {}
         }
+    }
+
+    /// For each leader and priority: the first ready lane, and the one after the last sender.
+    fn candidates(&self) -> Vec<(u8, LaneKey)> {
+        let mut found = Vec::new();
+        for ready in self.ready.0.values() {
+            let after = |entry: (u8, LaneKey)| {
+                ready
+                    .range((Bound::Excluded(entry), Bound::Unbounded))
+                    .next()
+            };
+            for first in std::iter::successors(ready.first(), |one| after((one.0, LAST_KEY))) {
+                found.push(*first);
+                found.extend(self.last_sent.and_then(|last| after((first.0, last))));
+            }
+        }
+        found.sort_unstable();
+        found.dedup();
+        found
     }
 
     /// The lane whose turn it is, among those whose connection takes a request.
     fn pick(&mut self, now: &Now) -> Option<(LaneKey, Address, ConnectionId)> {
-        let mut order: Vec<(u8, LaneKey)> = self.ready.iter().copied().collect();
+        let mut order = self.candidates();
         let last = self.last_sent;
         // Within one priority those behind the last one come first.
         order.sort_by_key(|(priority, key)| (*priority, last.is_some_and(|last| *key <= last)));
@@ -85,7 +143,7 @@ impl Mirror {
             order.sort_by_key(|(priority, _)| Some(*priority) != lowest);
         }
         for (_, key) in order {
-            let address = self.leader_of(key);
+            let address = self.lanes.get(&key).and_then(|lane| self.leader_of(lane));
             let Some(address) = address else { continue };
             let may_wait = !self.is_urgent(key) && !self.pace.is_clear();
             if may_wait && !self.pace.has_room(self.next_bytes(now, key)) {
@@ -115,8 +173,8 @@ impl Mirror {
         bytes.map_or(0, Bytes::len)
     }
 
-    fn leader_of(&self, key: LaneKey) -> Option<Address> {
-        let target = self.lanes.get(&key)?.progress.target.as_ref()?;
+    pub(super) fn leader_of(&self, lane: &Lane) -> Option<Address> {
+        let target = lane.progress.target.as_ref()?;
         self.link.metadata.leader(&target.topic, target.partition)
     }
 
@@ -125,14 +183,12 @@ impl Mirror {
         let mut loads = Vec::new();
         let mut partitions = BTreeSet::new();
         let mut bytes = 0;
-        let others = self.ready.iter().map(|(_, key)| *key);
+        let ready = self.ready.0.get(address).into_iter().flatten();
+        let others = ready.take(REQUEST_LANES_MAX).map(|(_, key)| *key);
         for key in [first]
             .into_iter()
             .chain(others.filter(|key| *key != first))
         {
-            if self.leader_of(key).as_ref() != Some(address) {
-                continue;
-            }
             let Some(load) = self.load(now, key) else {
                 continue;
             };
@@ -207,7 +263,7 @@ impl Mirror {
             if let Some(lane) = self.lanes.get_mut(&load.key) {
                 lane.handle_sent(load.place);
                 if lane.next_to_send(now).is_none() {
-                    self.ready.remove(&(lane.priority, load.key));
+                    self.ready.set((lane.priority, load.key), None);
                 }
                 // The next batch may be read while this one is under way.
                 self.due.insert(load.key);

@@ -41,6 +41,8 @@ pub struct SourceStart {
     pub receipts: BTreeMap<i32, Receipts>,
     /// Later progress may have been lost to damage.
     pub may_be_outdated: bool,
+    /// The mirror was started by a change of settings, so the progress may be of this leadership.
+    pub is_reloaded: bool,
 }
 
 impl SourceStart {
@@ -48,7 +50,12 @@ impl SourceStart {
     /// OffsetForLeaderEpoch does, or `None` if the whole log is later.
     #[must_use]
     pub fn with_epoch_ends(mut self, end_of: impl Fn(u32) -> Option<i64>) -> Self {
-        for progress in self.progress.values() {
+        let earlier = self.receipts.values().flat_map(|one| &one.earlier);
+        for progress in self
+            .progress
+            .values()
+            .chain(earlier.map(|one| &one.progress))
+        {
             for epoch in progress
                 .shared_epoch
                 .into_iter()
@@ -64,6 +71,9 @@ impl SourceStart {
 
     /// Exclusive end of the records of this leader epoch and earlier ones.
     pub(super) fn end_of(&self, epoch: i32) -> i64 {
+        if self.is_reloaded && epoch == self.leader_epoch {
+            return self.own_offset.max(self.high_watermark);
+        }
         let end = self
             .epoch_ends
             .get(&epoch)
@@ -84,6 +94,13 @@ impl SourceStart {
                 .take_if(|epoch| *epoch >= self.leader_epoch);
         }
         self.progress = all;
+        let mut receipts = std::mem::take(&mut self.receipts);
+        for earlier in receipts.values_mut().flat_map(|one| &mut one.earlier) {
+            earlier
+                .progress
+                .truncate(self.end_of(earlier.progress.leader_epoch));
+        }
+        self.receipts = receipts;
         truncated
     }
 }

@@ -27,7 +27,11 @@ pub(super) struct Unplaced {
 impl SourceStart {
     /// With how many lanes it has begun to send, if it has.
     pub(super) fn lanes(&self) -> Option<i32> {
-        let all = self.progress.values();
+        let earlier = self.receipts.values().flat_map(|one| &one.earlier);
+        let all = self
+            .progress
+            .values()
+            .chain(earlier.map(|one| &one.progress));
         let sent = all.filter(|progress| progress.target.is_some());
         sent.map(|progress| progress.lanes).max()
     }
@@ -101,10 +105,17 @@ impl Unplaced {
 impl Mirror {
     /// Writes down where partitions begin that have their first record.
     pub(super) fn write_starts(&mut self, now: &Now) {
-        let starts = self.unplaced.iter_mut();
-        let due: Vec<(SourceKey, Vec<u8>)> = starts
-            .filter_map(|(key, unplaced)| Some((*key, unplaced.poll_write(now)?)))
-            .collect();
+        let mut due = Vec::new();
+        for key in &self.unplaced_due {
+            let Some(unplaced) = self.unplaced.get_mut(key) else {
+                continue;
+            };
+            match unplaced.has_records() {
+                true => self.unplaced_filled.insert(*key),
+                false => self.unplaced_filled.remove(key),
+            };
+            due.extend(unplaced.poll_write(now).map(|value| (*key, value)));
+        }
         for (source, value) in due {
             let lane = LaneKey { source, lane: 0 };
             let key = StateKey::Lane(self.options.name.clone(), lane);

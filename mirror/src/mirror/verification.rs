@@ -77,14 +77,13 @@ impl Mirror {
         }
         self.queries.runs.push_front(run);
         self.queries.runs.truncate(VERIFY_QUERIES_MAX);
-        for (key, lane) in &mut self.lanes {
+        for (key, lane) in self.lanes.iter_mut() {
             lane.receipt_state.confirmed_on = None;
             self.due.insert(*key);
         }
-        self.link.end_backoff();
         self.link.metadata.mark_stale();
         self.idle_checks.open(now);
-        self.drive(now);
+        self.retry_now(now);
     }
 
     /// Starts a query about the target of a local topic, or collects its result.

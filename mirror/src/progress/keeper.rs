@@ -16,7 +16,7 @@ use std::time::Duration;
 use kafka_lite::primitive::Uuid;
 use serde::{Deserialize, Serialize};
 
-use super::key::{KIND_DOWNLINK, KIND_REGISTRATION};
+use super::key::{KIND_DOWNLINK, KIND_EARLIER_CURSOR, KIND_REGISTRATION};
 use super::{
     Cursor, Found, LaneKey, Marks, Progress, ProgressTable, Receipts, Replay, StateKey, VERSION,
 };
@@ -153,6 +153,8 @@ pub struct StateKeeper {
     polled: BTreeMap<(String, WriterId), (Duration, bool)>,
     /// The keys that were written after the last lost record, if there is one.
     written_since_loss: Option<BTreeSet<Vec<u8>>>,
+    /// The local topics that a downlink fills or has filled.
+    filled: BTreeSet<Uuid>,
 }
 
 impl StateKeeper {
@@ -168,6 +170,11 @@ impl StateKeeper {
         }
         if let Some(written) = &mut self.written_since_loss {
             written.insert(key.to_vec());
+        }
+        if let [VERSION, KIND_DOWNLINK | KIND_EARLIER_CURSOR, ..] = key
+            && let Some(Ok(cursor)) = value.map(Cursor::decode)
+        {
+            self.filled.insert(cursor.local_topic_id);
         }
         self.found.remove(key);
         self.table.load(key, value);
@@ -369,13 +376,10 @@ impl StateKeeper {
             .filter_map(|key| Some((self.table.get(&key)?.to_vec(), key)))
             .map(|(value, key)| (key, value));
         let of_lanes = of_lanes.map(|(key, value)| (key.to_vec(), value.to_vec()));
-        let mut cursors = self.table.starting_with(vec![VERSION, KIND_DOWNLINK]);
         StateResponse::Claimed {
             records: of_lanes.chain(single).collect(),
             may_be_outdated: self.may_be_outdated(mirror, source),
-            is_downlink: cursors.any(|(_, value)| {
-                Cursor::decode(value).is_ok_and(|one| one.local_topic_id == source.topic_id)
-            }),
+            is_downlink: self.filled.contains(&source.topic_id),
         }
     }
 

@@ -22,6 +22,7 @@ const KIND_REPLAY: u8 = 10;
 const KIND_SCHEMA: u8 = 12;
 pub(super) const KIND_REGISTRATION: u8 = 14;
 const KIND_RECEIPTS: u8 = 13;
+pub(super) const KIND_EARLIER_CURSOR: u8 = 17;
 
 /// Identity of a lane within its mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,23 +64,35 @@ pub enum StateKey {
     Replay(String, LaneKey),
     /// Where the centre has stored the records of a lane of this mirror.
     Receipts(String, LaneKey),
+    /// The last cursor of a local partition that the downlink of this mirror no longer fills.
+    EarlierCursor(String, SourceKey),
+}
+
+impl SourceKey {
+    fn encode(&self, kind: u8, mirror: &str, out: &mut Writer) {
+        out.number(&[kind]);
+        out.text(mirror);
+        out.number(&self.topic_id.0);
+        out.number(&self.partition.to_be_bytes());
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, ProgressError> {
+        Ok(Self {
+            topic_id: Uuid(reader.take("topic id")?),
+            partition: i32::from_be_bytes(reader.take("partition")?),
+        })
+    }
 }
 
 impl LaneKey {
     fn encode(&self, kind: u8, mirror: &str, out: &mut Writer) {
-        out.number(&[kind]);
-        out.text(mirror);
-        out.number(&self.source.topic_id.0);
-        out.number(&self.source.partition.to_be_bytes());
+        self.source.encode(kind, mirror, out);
         out.number(&self.lane.to_be_bytes());
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, ProgressError> {
         Ok(Self {
-            source: SourceKey {
-                topic_id: Uuid(reader.take("topic id")?),
-                partition: i32::from_be_bytes(reader.take("partition")?),
-            },
+            source: SourceKey::decode(reader)?,
             lane: i32::from_be_bytes(reader.take("lane")?),
         })
     }
@@ -150,11 +163,9 @@ impl StateKey {
                 out.text(mirror);
                 out.text(site);
             }
-            Self::Claim(mirror, source) => {
-                out.number(&[KIND_CLAIM]);
-                out.text(mirror);
-                out.number(&source.topic_id.0);
-                out.number(&source.partition.to_be_bytes());
+            Self::Claim(mirror, source) => source.encode(KIND_CLAIM, mirror, &mut out),
+            Self::EarlierCursor(mirror, source) => {
+                source.encode(KIND_EARLIER_CURSOR, mirror, &mut out)
             }
             Self::NodeUsage(mirror, node, shard) => {
                 out.number(&[KIND_NODE_USAGE]);
@@ -204,13 +215,8 @@ impl StateKey {
             KIND_SPELLING => Self::Spelling(mirror, reader.text("site")?),
             KIND_RETRY => Self::Retry(mirror, Uuid(reader.take("topic id")?)),
             KIND_REGISTRATION => Self::Registration(mirror, Uuid(reader.take("topic id")?)),
-            KIND_CLAIM => {
-                let source = SourceKey {
-                    topic_id: Uuid(reader.take("topic id")?),
-                    partition: i32::from_be_bytes(reader.take("partition")?),
-                };
-                Self::Claim(mirror, source)
-            }
+            KIND_CLAIM => Self::Claim(mirror, SourceKey::decode(&mut reader)?),
+            KIND_EARLIER_CURSOR => Self::EarlierCursor(mirror, SourceKey::decode(&mut reader)?),
             KIND_NODE_USAGE => {
                 let node = i32::from_be_bytes(reader.take("node")?);
                 Self::NodeUsage(mirror, node, u16::from_be_bytes(reader.take("shard")?))
@@ -249,6 +255,7 @@ mod tests {
             StateKey::Usage("m".to_owned(), 3),
             StateKey::NodeUsage("m".to_owned(), 2, 3),
             StateKey::Claim("m".to_owned(), lane.source),
+            StateKey::EarlierCursor("m".to_owned(), lane.source),
             StateKey::Found("m".to_owned(), "t".to_owned()),
         ] {
             let bytes = key.encode();

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ProgressError, Reader, Target, VERSION, Writer};
+use super::{Destination, ProgressError, Reader, Target, VERSION, Writer};
 use crate::limits::{CENTRE_LOST_RANGES_MAX, RECEIPTS_MAX};
 use crate::origin::stable_hash;
 
@@ -49,6 +49,8 @@ pub struct Receipts {
     pub(crate) list: Vec<Receipt>,
     /// Source offsets that the centre has lost, and that are neither replayed nor in the loss list.
     pub(crate) lost: Vec<Range<i64>>,
+    /// The destinations that the lane has left, oldest first.
+    pub(crate) earlier: Vec<Destination>,
 }
 
 impl Target {
@@ -145,6 +147,9 @@ impl Receipts {
             out.number(&offsets.start.to_be_bytes());
             out.number(&offsets.end.to_be_bytes());
         }
+        for destination in &self.earlier {
+            destination.encode(&mut out);
+        }
         out.0
     }
 
@@ -154,6 +159,15 @@ impl Receipts {
     /// [`ProgressError`].
     pub fn decode(value: &[u8]) -> Result<Self, ProgressError> {
         let mut reader = Reader(value);
+        let mut receipts = Self::read(&mut reader)?;
+        while !reader.0.is_empty() {
+            receipts.earlier.reserve_exact(1);
+            receipts.earlier.push(Destination::decode(&mut reader)?);
+        }
+        Ok(receipts)
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, ProgressError> {
         reader.version()?;
         let mut receipts = Self {
             leader_epoch: i32::from_be_bytes(reader.take("leader epoch")?),
@@ -177,7 +191,6 @@ impl Receipts {
             let first = i64::from_be_bytes(reader.take("first lost offset")?);
             receipts.add_lost(first..i64::from_be_bytes(reader.take("end of lost offsets")?));
         }
-        reader.end()?;
         Ok(receipts)
     }
 }

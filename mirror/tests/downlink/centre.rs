@@ -51,6 +51,8 @@ pub(crate) struct Centre {
     batches_max: usize,
     /// Times that it was asked for its topics.
     pub(crate) listed: u64,
+    /// Topics that no pattern matches.
+    pub(crate) other_topics: usize,
     next_value: u64,
 }
 
@@ -63,6 +65,7 @@ impl Centre {
             leaders: BTreeMap::new(),
             batches_max: 3,
             listed: 0,
+            other_topics: 0,
             next_value: 0,
         }
     }
@@ -160,9 +163,21 @@ impl Centre {
         let (id, version) = (header.correlation_id, header.version);
         let frame = match request {
             Request::ApiVersions(_) => encode_response(id, version, &versions()),
-            Request::Metadata(_) => {
+            Request::Metadata(request) => {
                 self.listed += 1;
-                encode_response(id, version, &self.metadata())
+                let mut response = self.metadata();
+                match request.topics {
+                    Some(names) => response
+                        .topics
+                        .retain(|one| names.iter().any(|name| name.name == one.name)),
+                    None => response.topics.extend((0..self.other_topics).map(|number| {
+                        MetadataResponseTopic {
+                            name: Some(format!("{number:040}").into()),
+                            ..MetadataResponseTopic::default()
+                        }
+                    })),
+                }
+                encode_response(id, version, &response)
             }
             Request::ListOffsets(request) => {
                 let wanted = &request.topics[0].partitions[0];

@@ -11,6 +11,7 @@
 )]
 
 mod centre;
+mod cost;
 mod latest;
 mod restore;
 mod thin;

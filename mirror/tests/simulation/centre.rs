@@ -452,7 +452,7 @@ impl Centre {
         if self.requires_given_epoch && view.header().producer().is_some_and(|one| one.epoch > 0) {
             return Err(ErrorCode::InvalidProducerEpoch);
         }
-        if values.iter().any(|value| self.poison.contains(value)) {
+        if values.is_empty() || values.iter().any(|value| self.poison.contains(value)) {
             return Err(ErrorCode::InvalidRecord);
         }
         let (now_ms, is_alone) = (self.now_ms, self.is_alone);

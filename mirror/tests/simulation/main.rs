@@ -13,6 +13,8 @@
 )]
 
 mod centre;
+mod changes;
+mod cost;
 mod damage;
 mod delivery;
 mod identity;

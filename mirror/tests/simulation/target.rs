@@ -141,8 +141,8 @@ fn many_sources_without_a_partition_at_the_centre_share_their_questions() {
     }
     world.run_until(3_600_000);
     let asked = world.centre.metadata_requests;
-    // One every 15 to 30 seconds.
-    assert!((120..250).contains(&asked), "{asked}");
+    // The pause grows to less than two minutes.
+    assert!((40..100).contains(&asked), "{asked}");
 }
 
 #[test]

@@ -135,6 +135,10 @@ pub(crate) struct World {
     pub(crate) is_synchronised: bool,
     /// The most bytes of batches that the mirror kept at once.
     pub(crate) kept_bytes_most: usize,
+    /// Bytes on the link, with estimates for TLS, TCP and IP.
+    pub(crate) wire_bytes: u64,
+    /// The next start continues the leadership.
+    is_reloading: bool,
     /// The most records in an append of [`World::start_appends`].
     pub(crate) append_records_max: u64,
     /// Connections stay open, and what is sent on them is lost.
@@ -194,6 +198,8 @@ impl World {
             timestamp_back_ms: 0,
             is_synchronised: true,
             kept_bytes_most: 0,
+            wire_bytes: 0,
+            is_reloading: false,
             append_records_max: 40,
             is_silent: false,
             fails_write: |_| false,
@@ -249,9 +255,12 @@ impl World {
     /// A new process over the same disk.
     fn start_mirror(&mut self) {
         self.life += 1;
-        self.epoch += 1;
-        for source in self.sources.values_mut() {
-            source.stored.epochs.push((self.epoch, source.end));
+        let is_reloaded = std::mem::take(&mut self.is_reloading);
+        if !is_reloaded {
+            self.epoch += 1;
+            for source in self.sources.values_mut() {
+                source.stored.epochs.push((self.epoch, source.end));
+            }
         }
         self.open.clear();
         let now = self.now();
@@ -286,7 +295,8 @@ impl World {
                 partitions,
                 log_start_offset: source.start,
                 high_watermark: source.end,
-                own_offset: source.end,
+                own_offset: source.stored.epochs.last().expect("an epoch").1,
+                is_reloaded,
                 leader_epoch: i32::try_from(self.epoch).expect("few"),
                 priority: u8::try_from(partition).expect("few") & 1,
                 progress,
@@ -323,6 +333,7 @@ impl World {
                 let is_open = self.link_down_until <= self.now_ms;
                 if is_open {
                     self.open.insert(connection);
+                    self.wire_bytes += 5_000;
                 }
                 let delay = self.random.between(0, self.weather.latency_ms);
                 self.later(
@@ -381,6 +392,7 @@ impl World {
         let soon = self.now_ms + self.random.between(0, self.weather.latency_ms);
         let last = self.last_arrival.get(&way).copied().unwrap_or(0);
         let size = u64::try_from(frame.len()).expect("small");
+        self.wire_bytes += size + 100;
         let passing = (size * 1000).checked_div(self.weather.bytes_per_second);
         let time = soon.max(last) + passing.unwrap_or(0);
         self.last_arrival.insert(way, time);

@@ -101,6 +101,15 @@ impl World {
         self.restart();
     }
 
+    /// Gives the mirror this time to stop, and starts another in the same leadership.
+    pub(crate) fn reload(&mut self, stop_ms: u64, change: impl FnOnce(&mut Options)) {
+        self.mirror.begin_stop(&self.now());
+        self.carry_out();
+        self.run_until(self.now_ms + stop_ms);
+        self.is_reloading = true;
+        self.reconfigure(change);
+    }
+
     /// Kills the gateway and starts it again; of the writes under way a first part is durable.
     pub(crate) fn restart(&mut self) {
         self.crashes += 1;

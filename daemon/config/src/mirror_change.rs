@@ -1,0 +1,160 @@
+//! What a change of the mirrors does to stored and waiting records, in words for the operator.
+//!
+//! The table in `docs/mirror.md` says the same.
+
+use mirror::downlink::Start;
+use mirror::{SiteSpelling, TargetName};
+
+use crate::mirror::MirrorConfig;
+
+/// One sentence or two for each effect. Mirrors are paired by name.
+pub fn effects(old: &[MirrorConfig], new: &[MirrorConfig]) -> Vec<String> {
+    let removed = old
+        .iter()
+        .filter(|one| new.iter().all(|other| other.name != one.name));
+    let mut all = Vec::new();
+    for MirrorConfig { name, .. } in removed.clone() {
+        all.push(format!(
+            "Mirror {name} stops. Its waiting records are kept until it returns, or until `sluice \
+             mirror forget {name}`."
+        ));
+    }
+    for next in new {
+        let effects = match old.iter().find(|one| one.name == next.name) {
+            Some(previous) if previous == next => continue,
+            Some(previous) => of_changed(previous, next),
+            None => of_added(next, removed.clone()),
+        };
+        all.extend(
+            effects
+                .iter()
+                .map(|effect| format!("Mirror {} {effect}.", next.name)),
+        );
+    }
+    all
+}
+
+fn of_added<'a>(
+    new: &MirrorConfig,
+    removed: impl Iterator<Item = &'a MirrorConfig>,
+) -> Vec<String> {
+    let mut all = vec![
+        "starts, and sends all stored records of its topics that were not sent under this name"
+            .to_owned(),
+    ];
+    for old in removed.filter(|old| target(old, &old.target) == target(new, &new.target)) {
+        all.push(format!(
+            "takes neither the progress nor the deployed transforms of mirror {}. If the centre is \
+             the same, it gets the stored records again, as duplicates",
+            old.name
+        ));
+    }
+    all.extend(of_added_downlink(new, &[]));
+    all
+}
+
+fn of_changed(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
+    let mut all = Vec::new();
+    let (from, to) = (target(old, &old.target), target(new, &new.target));
+    if from != to {
+        all.push(format!(
+            "sends all stored records again, to {to}, or continues where it stopped if it has used \
+             that target before. Waiting records no longer go to {from}"
+        ));
+    }
+    if old.site_name() != new.site_name() {
+        all.push(format!(
+            "marks waiting and new records with the site {}",
+            new.site_name()
+        ));
+    }
+    if old.bootstrap != new.bootstrap {
+        all.push(format!(
+            "sends its waiting records to the new addresses. An earlier centre continues where it \
+             stopped. What a new one lacks appears in `sluice status`, and `sluice mirror replay \
+             {}` sends it",
+            new.name
+        ));
+    }
+    if let Some(added) = difference(&new.topics, &old.topics) {
+        all.push(format!(
+            "sends all stored records of {added} that it has not sent before"
+        ));
+    }
+    if let Some(dropped) = difference(&old.topics, &new.topics) {
+        all.push(format!(
+            "stops forwarding {dropped}, unless another pattern matches. Their waiting records are \
+             kept until `sluice mirror forget {}`",
+            new.name
+        ));
+    }
+    if old.mapping != new.mapping {
+        all.push("applies `partitions` only to partitions that have sent nothing yet".to_owned());
+    }
+    if new.drops_oldest && !old.drops_oldest {
+        all.push("lets `storage.bytes.max` delete waiting records".to_owned());
+    }
+    all.extend(of_downlink(old, new));
+    if all.is_empty() {
+        all.push("reconnects and continues. No record is skipped or repeated".to_owned());
+    }
+    all
+}
+
+fn of_downlink(old: &MirrorConfig, new: &MirrorConfig) -> Vec<String> {
+    let (before, after) = (downlink_topics(old), downlink_topics(new));
+    let mut all = Vec::from_iter(of_added_downlink(new, &before));
+    if let Some(dropped) = difference(&before, &after) {
+        all.push(format!(
+            "stops copying {dropped}, unless another pattern matches, and keeps its position there"
+        ));
+    }
+    if before.is_empty() || after.is_empty() {
+        return all;
+    }
+    let to = target(new, &new.downlink.target);
+    if target(old, &old.downlink.target) != to {
+        let what = match new.downlink.start {
+            Start::Earliest => "all of the centre's records again",
+            Start::Latest => "only further records",
+        };
+        all.push(format!("copies {what} into {to}. A local topic that it filled before continues where it stopped"));
+    }
+    if old.bootstrap != new.bootstrap {
+        all.push("copies the downlink's topics from their start if the centre is new".to_owned());
+    }
+    all
+}
+
+fn of_added_downlink(new: &MirrorConfig, before: &[String]) -> Option<String> {
+    let added = difference(&downlink_topics(new), before)?;
+    let start = match new.downlink.start {
+        Start::Earliest => "first record",
+        Start::Latest => "present end",
+    };
+    Some(format!(
+        "copies {added} from the centre, from where it stopped or else from the {start}"
+    ))
+}
+
+fn label(config: &MirrorConfig) -> String {
+    SiteSpelling::default().label(&config.site_name())
+}
+
+fn target(config: &MirrorConfig, name: &TargetName) -> String {
+    format!("`{}`", name.of(&label(config), "{topic}"))
+}
+
+fn downlink_topics(config: &MirrorConfig) -> Vec<String> {
+    let patterns = config.downlink.topics.iter();
+    patterns
+        .map(|one| one.replace("{site}", &label(config)))
+        .collect()
+}
+
+/// The patterns of `these` that `others` lacks.
+fn difference(these: &[String], others: &[String]) -> Option<String> {
+    let only = these.iter().filter(|one| !others.contains(one));
+    let quoted = Vec::from_iter(only.map(|one| format!("`{one}`")));
+    (!quoted.is_empty()).then(|| quoted.join(", "))
+}

@@ -1,0 +1,66 @@
+//! Which partitions an input drives, and the stop.
+
+use super::{Downlink, Inlet};
+use crate::indexed::{Queues, Summary};
+use crate::limits::DOWNLINK_APPENDS_MAX;
+use crate::output::SourceKey;
+use crate::time::Now;
+
+impl Downlink {
+    /// Fetches and appends nothing more, and stores the cursors.
+    pub fn begin_stop(&mut self, now: &Now) {
+        self.is_stopping = true;
+        self.wake_all();
+        self.drive(now);
+    }
+
+    /// Whether no append and no write is under way.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.inlets.values().all(Inlet::is_settled)
+    }
+
+    /// Ends the pauses after refusals, because the operator may have removed the cause.
+    pub fn retry_now(&mut self, now: &Now) {
+        self.link.end_backoff();
+        self.link.metadata.end_rest();
+        self.inlets
+            .values_mut()
+            .for_each(|inlet| inlet.retry_at = None);
+        self.wake_all();
+        self.drive(now);
+    }
+
+    /// Replaces the size of local batches, which depends on the number of mirrors.
+    pub fn set_batch_bytes(&mut self, bytes: usize) {
+        self.options.batch_bytes = bytes;
+    }
+
+    pub(super) fn refresh(&mut self) {
+        self.inlets.refresh(|inlet| Summary {
+            timer: inlet.poll_timeout(self.last_timeout),
+            kept_bytes: inlet.kept_bytes(),
+            flags: [inlet.refused.is_standing(), false, false, false],
+        });
+    }
+
+    /// Partitions that the centre keeps refusing.
+    pub(super) fn refused_count(&self) -> u64 {
+        self.inlets.count(0) as u64
+    }
+
+    pub(super) fn wake_all(&mut self) {
+        (self.blocked, self.must_create) = (Queues::new(), true);
+        self.due.extend(self.inlets.keys().copied());
+    }
+
+    pub(super) fn next_due(&mut self) -> Option<SourceKey> {
+        if self.appends < DOWNLINK_APPENDS_MAX && !self.crowded.is_empty() {
+            return self.crowded.pop_first();
+        }
+        self.due.pop_first().or_else(|| {
+            let free = self.blocked.awaited().find(|id| self.link.room(*id) > 0)?;
+            self.blocked.pop(free)
+        })
+    }
+}

@@ -1,0 +1,44 @@
+//! Notices that a lane's destination has changed, and says what follows. The steps are in
+//! `lane::destination`.
+
+use super::Mirror;
+use crate::lane::{Lane, Switch};
+use crate::time::Now;
+use crate::warnings::Kind;
+
+impl Mirror {
+    /// Follows a change of the centre; returns whether the lane must wait before that.
+    pub(super) fn follow_centre(&mut self, now: &Now, lane: &mut Lane) -> bool {
+        if !self.link.metadata.is_current() {
+            return false;
+        }
+        lane.must_identify_centre = false;
+        let cluster_id = self.link.metadata.cluster_id();
+        if !lane.has_left(cluster_id) {
+            return false;
+        }
+        match lane.earlier(Some(cluster_id)).cloned() {
+            None => lane.remember_destination(),
+            Some(_) if lane.awaits_result() => return true,
+            earlier @ Some(_) => {
+                let switch = lane.switch(now, earlier);
+                self.report_switch(now, lane, &switch);
+            }
+        }
+        false
+    }
+
+    pub(super) fn report_switch(&mut self, now: &Now, lane: &Lane, switch: &Switch) {
+        let effect = match switch.is_return {
+            true if switch.resent.is_empty() => "it continues where it stopped there",
+            true => "it continues where it stopped there, so the records since then are sent again",
+            false => "all stored records are sent again, to the new target",
+        };
+        let (topic, target) = (&lane.topic, &lane.target_topic);
+        let text = format!(
+            "the destination of topic {topic} has changed to {target}: {effect}; `sluice mirror \
+             status` lists them as a replay"
+        );
+        self.link.warnings.warn(now, Kind::Destination, &text);
+    }
+}

@@ -1,0 +1,159 @@
+//! Keeps lanes cheap that the centre refuses again and again.
+//!
+//! The refused lanes of a topic take turns, and the first success ends all pauses. A large batch
+//! is not sent again while the centre gives the same error to a batch without records. Kafka checks
+//! the rights, the leader and the replicas before it rejects such a batch as invalid.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kafka_lite::error_code::ErrorCode;
+
+use super::Mirror;
+use crate::lane::{Lane, Probe};
+use crate::limits::{
+    HANDSHAKE_BYTES, PROBED_BATCH_BYTES, REFUSAL_GAP, REFUSAL_PROBES_MAX, REFUSAL_REST_MIN,
+    REFUSAL_TURN_AGES, REFUSALS_FREE,
+};
+use crate::progress::LaneKey;
+use crate::tail::is_elsewhere;
+use crate::time::Now;
+
+/// The refused lanes of a mirror.
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    /// By target topic: the latest attempt that is scheduled.
+    turns: BTreeMap<String, Duration>,
+    resting: BTreeSet<LaneKey>,
+    /// The link's count of connections at the last refusal.
+    connects: u64,
+}
+
+impl Mirror {
+    /// Ends the pauses after refusals, because the operator may have removed the cause.
+    pub fn retry_now(&mut self, now: &Now) {
+        self.link.end_backoff();
+        self.link.metadata.end_rest();
+        self.end_rests();
+        self.wake_all();
+        self.drive(now);
+    }
+
+    /// Extends the pause of a lane whose attempt has just failed.
+    pub(super) fn pace_refusals(&mut self, now: &Now, lane: &mut Lane) {
+        if lane.refused.streak.failures() == 0 && self.refusals.resting.remove(&lane.key) {
+            self.end_rests();
+        }
+        if !std::mem::take(&mut lane.refused.has_failed) || lane.refused.spent_bytes == 0 {
+            return;
+        }
+        let mut bytes = std::mem::take(&mut lane.refused.spent_bytes);
+        if !self.link.metadata.is_current() {
+            bytes += self.link.metadata.exchange_bytes;
+        }
+        if std::mem::replace(&mut self.refusals.connects, self.link.connects) != self.link.connects
+        {
+            bytes += HANDSHAKE_BYTES;
+        }
+        let at = self.refusals.take_turn(now.monotonic, lane, bytes);
+        lane.retry_at = lane.retry_at.max(Some(at));
+        lane.refused.is_resting = at > now.monotonic + REFUSAL_REST_MIN;
+        if lane.refused.is_resting {
+            self.refusals.resting.insert(lane.key);
+        }
+        lane.prepare_probe();
+    }
+
+    fn end_rests(&mut self) {
+        self.refusals.turns.clear();
+        for key in std::mem::take(&mut self.refusals.resting) {
+            if let Some(lane) = self.lanes.get_mut(&key) {
+                (lane.retry_at, lane.refused.is_resting) = (None, false);
+                self.due.insert(key);
+            }
+        }
+    }
+
+    /// The response to a probe, with its error.
+    pub(super) fn handle_probed(&mut self, now: &Now, lane: &mut Lane, code: Option<ErrorCode>) {
+        if lane.probe != Probe::Sent {
+            return;
+        }
+        lane.probe = Probe::Answered;
+        if code.is_some() && code == lane.refused.code {
+            // Another broker may lead the partition by now.
+            if code.is_some_and(is_elsewhere) {
+                self.link.metadata.mark_stale();
+                lane.enter_placing();
+            }
+            lane.retry_later(now, &mut self.random);
+        } else {
+            lane.refused.code = None;
+        }
+    }
+}
+
+impl Refusals {
+    /// When a lane may make its next attempt.
+    fn take_turn(&mut self, now: Duration, lane: &mut Lane, bytes: u64) -> Duration {
+        self.turns.retain(|_, at| now < *at + REFUSAL_GAP);
+        let streak = &mut lane.refused.streak;
+        let pause = streak.fail(now, bytes.saturating_mul(self.turns.len().max(1) as u64));
+        if pause.is_zero() {
+            return now;
+        }
+        let last = self.turns.entry(lane.target_topic.clone()).or_insert(now);
+        let (turn, latest) = (
+            now.max(*last) + pause,
+            now + streak.age(now) * REFUSAL_TURN_AGES,
+        );
+        if turn <= latest {
+            *last = turn;
+        }
+        streak.until = turn.min(latest);
+        streak.until
+    }
+}
+
+impl Lane {
+    /// The centre has refused the first batch for a reason other than its records.
+    pub(super) fn handle_refused(&mut self, now: &Now, code: ErrorCode) {
+        let is_large = self.kept_bytes() > PROBED_BATCH_BYTES;
+        // A batch without records could cause these errors itself.
+        let is_ambiguous = matches!(
+            code,
+            ErrorCode::CorruptMessage | ErrorCode::InvalidRequest | ErrorCode::UnknownServerError
+        );
+        self.refused.code = (is_large && !is_ambiguous).then_some(code);
+        // The probe has not shown this refusal, so a single record takes its place.
+        if is_large
+            && self.refused.streak.is_standing()
+            && !self.is_in_doubt()
+            && let Some(first) = self
+                .progress
+                .in_flight
+                .front()
+                .filter(|one| one.records > 1)
+        {
+            self.narrow = Some((first.first_offset + 1, 1));
+            self.recut(now);
+        }
+    }
+
+    fn prepare_probe(&mut self) {
+        let failures = self.refused.streak.failures();
+        if failures < REFUSALS_FREE
+            || failures.is_multiple_of(REFUSAL_PROBES_MAX)
+            || self.batches.is_empty()
+        {
+            self.refused.code = None;
+        }
+        if self.refused.code.is_some() {
+            self.probe = Probe::Due;
+        }
+        if self.refused.is_resting && !self.is_in_doubt() {
+            // Other topics need the memory.
+            self.batches.iter_mut().for_each(|batch| batch.bytes = None);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! A mirror that stops, or takes the place of another, while the process continues.
+//!
+//! A stop may be cut short at any point: the successor recovers as after a crash.
+
+use super::Mirror;
+use crate::lane::Lane;
+use crate::slow_clock::SlowClock;
+use crate::time::Now;
+
+/// The corrections of the wall clock that a mirror has seen in this process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ClockHistory {
+    shift_ms: i64,
+    slow_clock: SlowClock,
+}
+
+impl Mirror {
+    /// Sends nothing more, and stores the progress as the outstanding responses arrive.
+    pub fn begin_stop(&mut self, now: &Now) {
+        self.is_stopping = true;
+        self.schedule.is_flushing = true;
+        self.wake_all();
+        self.drive(now);
+    }
+
+    /// Whether no batch awaits a response, and all progress is stored.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.lanes.values().all(Lane::is_settled)
+    }
+
+    /// For [`Mirror::set_clock_history`] of a later mirror.
+    #[must_use]
+    pub fn clock_history(&self) -> ClockHistory {
+        ClockHistory {
+            shift_ms: self.clock_shift_ms,
+            slow_clock: self.slow_clock,
+        }
+    }
+
+    /// Continues to correct timestamps as an earlier mirror did; call it before any input.
+    pub fn set_clock_history(&mut self, history: ClockHistory) {
+        (self.clock_shift_ms, self.slow_clock) = (history.shift_ms, history.slow_clock);
+    }
+
+    /// Replaces the limits of the options, which depend on the other mirrors.
+    pub fn set_limits(&mut self, kept_bytes_max: usize, lanes_max: usize) {
+        (self.options.kept_bytes_max, self.options.lanes_max) = (kept_bytes_max, lanes_max);
+    }
+
+    /// What counts against the limit of lanes.
+    #[must_use]
+    pub fn lane_count(&self) -> usize {
+        self.lanes.len() + self.unplaced.len()
+    }
+}

@@ -1,0 +1,45 @@
+//! How far a lane had come at a destination that it has left.
+//!
+//! Layout            the end of kind 13 in `docs/formats/mirror-state.md`.
+
+use super::{Progress, ProgressError, Reader, Receipts, Writer};
+
+/// The state of a lane when the name of its target or the centre changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Destination {
+    pub(crate) progress: Progress,
+    /// Without earlier destinations of their own.
+    pub(crate) receipts: Receipts,
+}
+
+impl Destination {
+    /// Whether it is this topic, in the given cluster or in any.
+    pub(crate) fn is(&self, cluster_id: Option<&str>, topic: &str) -> bool {
+        self.progress.target.as_ref().is_some_and(|target| {
+            target.topic == topic && cluster_id.is_none_or(|id| id == target.cluster_id)
+        })
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        let progress = self.progress.encode();
+        out.number(
+            &u16::try_from(progress.len())
+                .unwrap_or(u16::MAX)
+                .to_be_bytes(),
+        );
+        out.number(&progress);
+        out.number(&self.receipts.encode());
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, ProgressError> {
+        let field = "earlier destination";
+        let length = usize::from(u16::from_be_bytes(reader.take(field)?));
+        let parts = reader.0.split_at_checked(length);
+        let (progress, rest) = parts.ok_or(ProgressError::Damaged { field })?;
+        reader.0 = rest;
+        Ok(Self {
+            progress: Progress::decode(progress)?,
+            receipts: Receipts::read(reader)?,
+        })
+    }
+}

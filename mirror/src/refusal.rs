@@ -1,0 +1,62 @@
+//! The pause after an attempt that has cost bytes and was refused.
+//!
+//! A back-off bounds the number of attempts, whatever they cost. Here each byte is paid for with
+//! time. The pause is also bounded by the age of the refusal, so a short one delays little.
+
+use std::time::Duration;
+
+use crate::limits::{REFUSAL_DAY_BYTES, REFUSAL_GAP, REFUSALS_FREE, SLOWEST_LINK_BYTES};
+
+/// The pause is at most the age of the refusal for each this many bytes of an attempt.
+const BYTES_PER_AGE: u32 = 16 << 10;
+
+/// The bytes count between an eighth and three times of that.
+const WEIGHT_BYTES: (u32, u32) = (2 << 10, 48 << 10);
+
+/// Refusals in a row. Replace it with the default after a success.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Streak {
+    failures: u32,
+    since: Duration,
+    /// When the next attempt is expected.
+    pub(crate) until: Duration,
+}
+
+impl Streak {
+    /// Notes a refused attempt of this many bytes; returns the least pause before the next one.
+    pub fn fail(&mut self, now: Duration, bytes: u64) -> Duration {
+        let sending = Duration::from_secs(bytes.div_euclid(SLOWEST_LINK_BYTES));
+        if self.failures == 0 || now > self.until + REFUSAL_GAP + sending {
+            (self.failures, self.since) = (0, now);
+        }
+        self.failures = self.failures.saturating_add(1);
+        let weight = saturated(bytes).clamp(WEIGHT_BYTES.0, WEIGHT_BYTES.1);
+        let pause = match self.is_standing() {
+            true => price(bytes).min(self.age(now).saturating_mul(weight) / BYTES_PER_AGE),
+            false => Duration::ZERO,
+        };
+        self.until = now + pause;
+        pause
+    }
+
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    pub(crate) fn is_standing(&self) -> bool {
+        self.failures > REFUSALS_FREE
+    }
+
+    pub(crate) fn age(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.since)
+    }
+}
+
+/// The time in which [`REFUSAL_DAY_BYTES`] a day pay for these bytes.
+pub(crate) fn price(bytes: u64) -> Duration {
+    Duration::from_secs(86_400).saturating_mul(saturated(bytes)) / REFUSAL_DAY_BYTES
+}
+
+fn saturated(bytes: u64) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}

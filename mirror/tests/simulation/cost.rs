@@ -1,0 +1,84 @@
+//! What a day costs on a metered link.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kafka_lite::error_code::ErrorCode;
+use mirror::PartitionMapping;
+
+use crate::centre::Centre;
+use crate::world::{Weather, World};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// Removes or adds the cause of a refusal.
+type Cause = fn(&mut Centre, bool);
+
+fn denial(centre: &mut Centre, is_on: bool) {
+    centre.refusal = is_on.then_some(ErrorCode::TopicAuthorizationFailed);
+}
+
+/// A day of a refusal, and the recovery from it.
+fn refuse(name: &str, (partitions, bytes): (i32, usize), minutes_max: u64, cause: Cause) {
+    let mut world = World::new(1, partitions, Weather::CALM, |options| {
+        options.mapping = PartitionMapping::Preserve;
+    });
+    cause(&mut world.centre, true);
+    for partition in 0..partitions {
+        world.append_large(partition, bytes);
+    }
+    world.run_until(DAY_MS);
+    let cost = world.wire_bytes;
+    assert!(world.centre.seen(crate::world::TOPIC).is_empty(), "{name}");
+    assert!(world.mirror.status().link_fault.is_some(), "{name}");
+    cause(&mut world.centre, false);
+    world.finish(minutes_max * 60_000);
+    println!(
+        "{name}: {cost} bytes, recovered in {} ms",
+        world.now_ms - DAY_MS
+    );
+    assert!(cost < 2_000_000, "{name}: {cost}");
+    world.judge(&BTreeSet::new());
+}
+
+#[test]
+fn a_standing_refusal_costs_under_two_megabytes_a_day() {
+    refuse("denied", (1, 200_000), 2, denial);
+    refuse("100 denied", (100, 100), 3, denial);
+    refuse("replicas", (1, 200_000), 2, |centre, is_on| {
+        centre.refusal = is_on.then_some(ErrorCode::NotEnoughReplicas);
+    });
+    refuse("leader", (1, 200_000), 5, |centre, is_on| {
+        centre.refusal = is_on.then_some(ErrorCode::LeaderNotAvailable);
+    });
+    refuse("unknown error", (1, 200_000), 10, |centre, is_on| {
+        centre.refusal = is_on.then_some(ErrorCode::from_code(999));
+    });
+    refuse("leaderless", (1, 100), 3, |centre, is_on| {
+        centre.leaderless = is_on.then_some(0).into_iter().collect();
+    });
+    refuse("closed", (1, 100), 25, |centre, is_on| {
+        centre.drops_produce = is_on
+    });
+    refuse("handshake", (1, 100), 25, |centre, is_on| {
+        centre.cluster_id = if is_on { "own" } else { "centre" }.to_owned();
+    });
+}
+
+#[test]
+fn a_long_linger_costs_less_than_the_default() {
+    let [default, long] = [500, 300_000].map(|linger_ms| {
+        let mut world = World::new(1, 1, Weather::CALM, |options| {
+            options.linger = Duration::from_millis(linger_ms);
+        });
+        while world.now_ms < DAY_MS {
+            world.append(0, 1);
+            world.run_until(world.now_ms + 60_000);
+        }
+        world.finish(301_000);
+        assert_eq!(world.mirror.status().counters.connects, 1);
+        println!("linger {linger_ms}: {} bytes", world.wire_bytes);
+        world.wire_bytes
+    });
+    assert!(long * 3 < default, "{long} against {default}");
+}
