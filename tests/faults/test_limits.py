@@ -89,7 +89,7 @@ CASES = [
     ),
     ("group_session_timeout", lambda broker: join(broker, 1), "group.min.session.timeout.ms"),
     ("group_request_size", lambda broker: join(broker, metadata=bytes(1_100_000)), "group 'g'"),
-    ("offset_metadata", lambda broker: commit(broker, "x" * 5_000), "offset.metadata.max.bytes"),
+    ("offset_metadata", lambda broker: commit(broker, "x" * 5_000), "metadata is too long"),
 ]
 
 

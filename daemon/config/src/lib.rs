@@ -20,6 +20,7 @@ pub mod load;
 pub mod memory;
 pub mod mirror;
 pub mod mirror_change;
+pub mod mirror_text;
 pub mod mqtt_bridge;
 pub mod mqtt_forward;
 pub mod oauth;
@@ -170,6 +171,8 @@ pub struct Config {
     pub storage_commit_interval: Option<Duration>,
     /// `storage.bytes.max`: bytes of all segments; `None` is bounded by the device alone.
     pub storage_bytes_max: Option<u64>,
+    /// That key is `auto`: the start sets it by the size of the disk.
+    pub is_storage_bytes_max_auto: bool,
     /// `storage.reserve.bytes`: bytes of the device left free; `None` chooses.
     pub storage_reserve_bytes: Option<u64>,
     /// `storage.pack`.

@@ -76,7 +76,7 @@ static GROUP_REQUEST_SIZE: Limit = Limit::new(
 );
 static OFFSET_METADATA: Limit = Limit::new(
     "offset_metadata",
-    "offset commit refused: metadata is longer than offset.metadata.max.bytes",
+    "offset commit refused: its metadata is too long",
     "the limit is fixed at 4096, commit shorter metadata",
 );
 static SESSION_TIMEOUT: Limit = Limit::new(

@@ -42,6 +42,13 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
     if config.memory_bytes.is_none() {
         set_effective("memory", format_size(sizes.memory_bytes));
     }
+    if let Some(bytes) = process
+        .config
+        .storage_bytes_max
+        .filter(|_| config.is_storage_bytes_max_auto)
+    {
+        set_effective("storage.bytes.max", format_size(bytes));
+    }
     set_effective("shards", sizes.shards);
     set_effective("max.connections", process.connections_max);
     set_effective("mqtt.connections.max", process.mqtt_connections_max);

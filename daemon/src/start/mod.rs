@@ -8,6 +8,7 @@
 //!                      flushed.
 
 mod announce;
+mod disk_limit;
 mod disk_speed;
 mod effective;
 mod file_watch;
@@ -244,6 +245,8 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         port: kafka_address.port(),
     };
     let mut config = config.clone();
+    config.storage_bytes_max =
+        disk_limit::resolve(&config).map_err(failure("storage.bytes.max"))?;
     config.tell_in_force(&listen, &advertised, data.path());
     let tables = prepared.listeners.tables.iter();
     config.tell_listeners(tables.map(|bound| bound.addresses()));

@@ -8,6 +8,7 @@
     reason = "a test that cannot read the checkout fails"
 )]
 
+mod advice;
 mod metrics;
 mod verdict;
 

@@ -107,7 +107,10 @@ pub enum ConfigFault {
         name: String,
     },
     /// Set at start only.
-    #[error("Cannot update {name} while the broker runs: set it in the configuration file")]
+    #[error(
+        "Cannot update {name} while the broker runs: {}",
+        super::read_only_advice(name)
+    )]
     ReadOnly {
         /// Name.
         name: String,

@@ -12,6 +12,7 @@
 //!                   `ConfigurationControlManager`; KIP-226, KIP-339.
 //! Reading order     `definition`, `topic_table`, `layers`, `alter`.
 
+mod advice;
 mod alter;
 mod broker_table;
 mod definition;
@@ -25,6 +26,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+pub use advice::read_only_advice;
 pub(crate) use alter::check_topic_conflicts;
 pub use alter::{
     ConfigChange, ConfigEdit, ConfigFault, ConfigOperation, alter_broker_configs,

@@ -1,6 +1,9 @@
 //! `sluice cluster`
 
+use std::time::{Duration, Instant};
+
 use clap::{Args, Subcommand};
+use config::value::{TimeUnit, duration};
 use serde_json::{Value, json};
 
 use super::abandon::AbandonArguments;
@@ -19,7 +22,11 @@ Examples:
 const ADMIN_EXAMPLES: &str = "\
 Examples:
   sluice cluster members
-  sluice cluster health --admin gateway-2:9644 --output json";
+  sluice cluster health --admin gateway-2:9644 --output json
+  sudo systemctl restart sluice && sluice cluster health --wait";
+
+/// Time between two polls of `health --wait`.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const MEMBER_TITLES: [&str; 12] = [
     "ID", "KAFKA", "RPC", "RACK", "UP", "DRAINING", "VOTER", "REPLICAS", "LEADERS", "STATE",
@@ -73,7 +80,7 @@ pub enum ClusterCommand {
     /// List the nodes, also those that are down, with their replicas and leaderships
     Members(AdminArguments),
     /// Show nodes that are down and partitions that lack a leader or replicas; exit code 1 if any
-    Health(AdminArguments),
+    Health(HealthArguments),
     /// The commands that move replicas and leaderships.
     #[command(flatten)]
     Move(MoveCommand),
@@ -96,6 +103,17 @@ pub struct AdminArguments {
     output: Format,
 }
 
+/// Arguments of `sluice cluster health`.
+#[derive(Debug, Args)]
+pub struct HealthArguments {
+    #[command(flatten)]
+    common: AdminArguments,
+    /// Wait until the next node of a rolling restart may stop; settings may differ [default: 10m]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m")]
+    #[arg(value_parser = |text: &str| duration(text, TimeUnit::Seconds, 1, 86_400))]
+    wait: Option<u64>,
+}
+
 /// Arguments of `sluice cluster info`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -109,7 +127,7 @@ impl ClusterCommand {
         match self {
             Self::Info(arguments) => arguments.run(),
             Self::Members(arguments) => arguments.members(),
-            Self::Health(arguments) => arguments.health(),
+            Self::Health(arguments) => arguments.run(),
             Self::Move(command) => command.run(),
             Self::Abandon(arguments) => arguments.run(),
             Self::Recover(arguments) | Self::Promote(arguments) => arguments.run(),
@@ -127,24 +145,72 @@ impl AdminArguments {
         Ok(Output::new(self.output).table(&table)?)
     }
 
-    fn health(&self) -> Result<(), CommandError> {
-        let cluster = self.admin.ask_json("/cluster")?;
+    fn show_health(&self, cluster: &Value) -> Result<(), CommandError> {
         let mut report = Report::default();
         for (title, pointer) in HEALTH_FIELDS {
             report = report.field(title, cluster.pointer(pointer).cloned());
         }
         let mut problems = Table::new(&["PROBLEM"]);
-        for problem in list(&cluster, "/health/problems") {
+        for problem in list(cluster, "/health/problems") {
             problems.push(vec![problem.clone()]);
         }
         if self.output == Format::Json || !problems.is_empty() {
             report = report.table("PROBLEMS", problems);
         }
-        Output::new(self.output).report(&report)?;
+        Ok(Output::new(self.output).report(&report)?)
+    }
+}
+
+impl HealthArguments {
+    fn run(&self) -> Result<(), CommandError> {
+        if let Some(seconds) = self.wait {
+            return self.wait_for_restart(seconds);
+        }
+        let cluster = self.common.admin.ask_json("/cluster")?;
+        self.common.show_health(&cluster)?;
         match cluster.pointer("/health/healthy").and_then(Value::as_bool) {
             Some(true) => Ok(()),
             _ => Err(ClientError::Other("the cluster is not healthy".to_owned()).into()),
         }
+    }
+
+    /// Needs two good polls in a row: a node that has just started may report an old state.
+    fn wait_for_restart(&self, seconds: u64) -> Result<(), CommandError> {
+        let deadline = Instant::now() + Duration::from_secs(seconds);
+        let (mut was_ready, mut shown) = (false, String::new());
+        loop {
+            let (cluster, reason) = match self.common.admin.ask_json("/cluster") {
+                Ok(cluster) => {
+                    let reason = restart_blockers(&cluster);
+                    (Some(cluster), reason)
+                }
+                Err(CommandError::Client(error)) => (None, error.to_string()),
+                Err(error) => return Err(error),
+            };
+            let is_ready = reason.is_empty();
+            if is_ready && was_ready || !is_ready && Instant::now() >= deadline {
+                cluster.map_or(Ok(()), |one| self.common.show_health(&one))?;
+                let line = format!("do not stop another node; after {seconds} s: {reason}");
+                return is_ready
+                    .then_some(())
+                    .ok_or_else(|| ClientError::Other(line).into());
+            }
+            if !is_ready && reason != shown {
+                super::complain(format!("waiting: {reason}"));
+                shown = reason;
+            }
+            was_ready = is_ready;
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+/// Empty if there are none. Release 0.2.0 reports only all its problems.
+fn restart_blockers(cluster: &Value) -> String {
+    let mut names = ["/health/restart_blockers", "/health/problems"].into_iter();
+    match names.find_map(|name| cluster.pointer(name)?.as_array()) {
+        Some(all) => Vec::from_iter(all.iter().filter_map(Value::as_str)).join("; "),
+        None => "the node does not report its health".to_owned(),
     }
 }
 

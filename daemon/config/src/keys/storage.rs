@@ -51,10 +51,17 @@ pub(super) static KEYS: &[Key] = &[
         name: "storage.bytes.max",
         flag: None,
         default: "off",
-        value: "SIZE|off",
+        value: "SIZE|auto|off",
         help: "Disk limit for all records; above it the oldest are deleted, whatever the \
-               retention of their topics",
+               retention of their topics; auto is 75 % of the space that other programs leave at \
+               the start",
         apply: |config, text| {
+            config.is_storage_bytes_max_auto = crate::value::is_word(text, "auto");
+            let text = if config.is_storage_bytes_max_auto {
+                "off"
+            } else {
+                text
+            };
             let parsed = unless("off", text, |text| disk_size(text, 1 << 20));
             set(&mut config.storage_bytes_max, parsed)
         },

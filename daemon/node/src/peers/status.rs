@@ -72,6 +72,9 @@ pub struct Member {
 pub struct Health {
     /// There are no `problems`.
     pub healthy: bool,
+    /// Those of the `problems` that must end before a rolling restart goes on. Settings and clocks
+    /// that differ are not among them: the restart of the next node may be their remedy.
+    pub restart_blockers: Vec<String>,
     /// The reporting node reaches a majority of the controller's voters.
     pub has_quorum: bool,
     /// Members that it does not reach.
@@ -177,9 +180,6 @@ pub fn report(shard: &Shard) -> ClusterReport {
         (under_replicated > 0).then(|| format!("under-replicated partitions: {under_replicated}")),
     ];
     health.problems = problems.into_iter().flatten().collect();
-    health
-        .problems
-        .extend(crate::shared_settings::differences(&catalog));
     health.problems.extend(unfinished_changes(&catalog));
     let repair = crate::repair::report(shard);
     health.problems.extend(repair.problems());
@@ -192,6 +192,10 @@ pub fn report(shard: &Shard) -> ClusterReport {
         ));
     }
     health.problems.extend(survival::problems(&catalog));
+    health.restart_blockers = health.problems.clone();
+    health
+        .problems
+        .extend(crate::shared_settings::differences(&catalog));
     let clocks = shard.peers().watch.clocks.agreement();
     for (node, member) in &mut members {
         member.clock_skew_ms = clocks.skews_ms.get(node).copied();

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use config::mirror_text::MirrorText;
 use config::security::{client_tls, read_password};
 use config::text_file;
 use config::tls_files::TlsFiles;
@@ -13,7 +14,7 @@ use super::bundle::{
     Bundle, CENTRE_AUTHORITY, CENTRE_CERTIFICATE, CENTRE_KEY, CENTRE_PASSWORD, FILE_BYTES_MAX,
     MIRROR, installed,
 };
-use crate::command::{path_parser, secret};
+use crate::command::{complain, path_parser, secret};
 
 /// The files of a bundle that these flags decide.
 pub(super) const CENTRE_FILES: [&str; 5] = [
@@ -24,26 +25,37 @@ pub(super) const CENTRE_FILES: [&str; 5] = [
     MIRROR,
 ];
 
-#[derive(Debug, Args)]
+/// The keys that name them.
+const FILE_KEYS: [(&str, &str); 4] = [
+    ("sasl.password.file", CENTRE_PASSWORD),
+    ("ssl.ca.location", CENTRE_AUTHORITY),
+    ("ssl.certificate.location", CENTRE_CERTIFICATE),
+    ("ssl.key.location", CENTRE_KEY),
+];
+
+/// The name of the mirror.
+const NAME: &str = "headquarters";
+
+#[derive(Debug, Default, PartialEq, Args)]
 #[command(next_help_heading = "Remote cluster")]
 pub(super) struct CentreArguments {
     /// Mirror all topics to this Kafka cluster over TLS, as SITE.TOPIC
     #[arg(long, alias = "center", value_name = "HOST:PORT", value_parser = bootstrap)]
     centre: Option<String>,
     /// The authority of its certificate [default: those of the gateway's system]
-    #[arg(long, value_name = "FILE", requires = "centre", value_parser = path_parser())]
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
     centre_ca: Option<PathBuf>,
     /// Log in there as this user
-    #[arg(long, value_name = "NAME", requires = "centre")]
+    #[arg(long, value_name = "NAME")]
     centre_username: Option<String>,
     /// File with that user's password [default: ask for it]
-    #[arg(long, value_name = "FILE", requires = "centre_username", value_parser = path_parser())]
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
     centre_password_file: Option<PathBuf>,
     /// SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN [default: SCRAM-SHA-256]
-    #[arg(long, value_name = "NAME", requires = "centre_username")]
+    #[arg(long, value_name = "NAME")]
     centre_sasl_mechanism: Option<String>,
     /// Client certificate to show there
-    #[arg(long, value_name = "FILE", requires_all = ["centre", "centre_key"])]
+    #[arg(long, value_name = "FILE", requires = "centre_key")]
     #[arg(value_parser = path_parser())]
     centre_certificate: Option<PathBuf>,
     /// Private key of the client certificate
@@ -51,7 +63,7 @@ pub(super) struct CentreArguments {
     #[arg(value_parser = path_parser())]
     centre_key: Option<PathBuf>,
     /// Connect without TLS
-    #[arg(long, requires = "centre", conflicts_with_all = ["centre_ca", "centre_certificate"])]
+    #[arg(long, conflicts_with_all = ["centre_ca", "centre_certificate"])]
     centre_plaintext: bool,
 }
 
@@ -66,46 +78,104 @@ fn bootstrap(text: &str) -> Result<String, String> {
     Ok(json!(addresses?).to_string())
 }
 
+/// A JSON string is a TOML string.
+fn quoted(text: &str) -> String {
+    json!(text).to_string()
+}
+
+fn new_mirror(site: &str) -> String {
+    format!(
+        r#"[[mirror]]
+name = "{NAME}"
+bootstrap = []
+site = {}
+target = "{{site}}.{{topic}}"
+status.interval = "5m"
+security.protocol = "SSL"
+"#,
+        quoted(site)
+    )
+}
+
 impl CentreArguments {
-    /// The mirror and the files that it names; `None` without `--centre`.
-    pub(super) fn files(&self, site: &str) -> Result<Option<Bundle>, String> {
-        let Some(bootstrap) = &self.centre else {
-            return Ok(None);
-        };
-        let protocol = match (self.centre_username.is_some(), self.centre_plaintext) {
-            (true, true) => "SASL_PLAINTEXT",
-            (true, false) => "SASL_SSL",
-            (false, true) => "PLAINTEXT",
-            (false, false) => "SSL",
-        };
-        // A JSON string is a TOML string.
-        let mut lines = vec![
-            "[[mirror]]\nname = \"headquarters\"".to_owned(),
-            format!("bootstrap = {bootstrap}"),
-            format!("site = {}", json!(site)),
-            "target = \"{site}.{topic}\"".to_owned(),
-            format!("security.protocol = \"{protocol}\""),
-        ];
-        let mut files = self.tls_files()?;
-        if let Some(username) = &self.centre_username {
-            let mechanism = self.centre_sasl_mechanism.as_deref();
-            let mechanism = json!(mechanism.unwrap_or("SCRAM-SHA-256"));
-            lines.push(format!("sasl.mechanism = {mechanism}"));
-            lines.push(format!("sasl.username = {}", json!(username)));
-            files.0.insert(CENTRE_PASSWORD, self.password()? + "\n");
+    /// Applies the flags to the stored files of the centre. What they do not name stays.
+    pub(super) fn apply(&self, site: &str, files: &mut Bundle) -> Result<(), String> {
+        if *self == Self::default() {
+            return Ok(());
         }
-        for (key, name) in [
-            ("sasl.password.file", CENTRE_PASSWORD),
-            ("ssl.ca.location", CENTRE_AUTHORITY),
-            ("ssl.certificate.location", CENTRE_CERTIFICATE),
-            ("ssl.key.location", CENTRE_KEY),
-        ] {
-            if files.0.contains_key(name) {
-                lines.push(format!("{key} = \"{}\"", installed(name)));
+        let text = match files.0.remove(MIRROR) {
+            Some(text) => text,
+            None if self.centre.is_none() => {
+                return Err("the site has no mirror yet; add --centre HOST:PORT".to_owned());
+            }
+            None => {
+                files.0.retain(|name, _| !CENTRE_FILES.contains(name));
+                new_mirror(site)
+            }
+        };
+        let mut mirror = MirrorText::new(&text, NAME)
+            .map_err(|reason| format!("mirror.toml: {reason}; edit that file"))?;
+        if let Some(bootstrap) = &self.centre {
+            mirror.set("bootstrap", bootstrap);
+        }
+        let mut named = self.tls_files()?;
+        self.set_protocol(&mut mirror, !named.0.is_empty());
+        self.set_login(&mut mirror, &mut named)?;
+        for (key, name) in FILE_KEYS {
+            if let Some(text) = named.0.remove(name) {
+                mirror.set(key, &quoted(&installed(name)));
+                files.0.insert(name, text);
+            } else if self.centre_plaintext && key.starts_with("ssl.") {
+                mirror.remove(key);
             }
         }
-        files.0.insert(MIRROR, lines.join("\n") + "\n");
-        Ok(Some(files))
+        files.0.insert(MIRROR, mirror.into_text());
+        Ok(())
+    }
+
+    fn set_protocol(&self, mirror: &mut MirrorText, names_tls_files: bool) {
+        let stored = mirror
+            .get("security.protocol")
+            .unwrap_or_default()
+            .to_ascii_uppercase();
+        let before = (stored.contains("SASL"), stored.contains("SSL"));
+        let has_sasl = before.0 || self.centre_username.is_some();
+        let has_tls = (before.1 || names_tls_files) && !self.centre_plaintext;
+        let protocol = match (has_sasl, has_tls) {
+            (true, false) => "SASL_PLAINTEXT",
+            (true, true) => "SASL_SSL",
+            (false, false) => "PLAINTEXT",
+            (false, true) => "SSL",
+        };
+        if (has_sasl, has_tls) != before {
+            mirror.set("security.protocol", &quoted(protocol));
+        }
+        if self.centre_plaintext {
+            mirror.remove("ssl.server.name");
+        } else if !has_tls {
+            complain("the mirror still connects without TLS; see security.protocol in mirror.toml");
+        }
+    }
+
+    fn set_login(&self, mirror: &mut MirrorText, files: &mut Bundle) -> Result<(), String> {
+        let mut mechanism = self.centre_sasl_mechanism.as_deref();
+        if let Some(username) = &self.centre_username {
+            mirror.set("sasl.username", &quoted(username));
+            if mirror.get("sasl.mechanism").is_none() {
+                mechanism = mechanism.or(Some("SCRAM-SHA-256"));
+            }
+        }
+        let has_password = self.centre_username.is_some() || self.centre_password_file.is_some();
+        if (has_password || mechanism.is_some()) && mirror.get("sasl.username").is_none() {
+            return Err("the mirror has no user name; add --centre-username NAME".to_owned());
+        }
+        if let Some(mechanism) = mechanism {
+            mirror.set("sasl.mechanism", &quoted(mechanism));
+        }
+        if has_password {
+            files.0.insert(CENTRE_PASSWORD, self.password()? + "\n");
+        }
+        Ok(())
     }
 
     fn tls_files(&self) -> Result<Bundle, String> {

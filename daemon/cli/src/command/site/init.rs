@@ -29,14 +29,14 @@ const EXAMPLES: &str = "\
 A node is NAME, or NAME=ADDRESS if the machines cannot resolve each other's names. Further names for
 its certificate follow with +.
 
-Keep the directory, and keep it secret. Run the command again to add or remove a node, to renew the
-certificates, or after a change of mirror.toml or settings.toml in it. Nodes that are not named
-stay.
+Keep the directory, and keep it secret. A later run changes only what its flags name. Run it without
+flags to renew the certificates, or after a change of mirror.toml or settings.toml in it.
 
 Examples:
   sluice site init plant-7 --nodes gw1,gw2,gw3 --centre kafka.example.com:9093
   sluice site init plant-8 --nodes gw1=10.0.0.1,gw2=10.0.0.2 --witness panel=10.0.0.9
-  sluice site init plant-7 --nodes gw4";
+  sluice site init plant-7 --nodes gw4
+  sluice site init plant-7 --centre-password-file new-password";
 
 /// Arguments of `sluice site init`.
 #[derive(Debug, Args)]
@@ -63,12 +63,12 @@ impl InitArguments {
         let mut plan = self.stored_plan().map_err(CommandError::Usage)?;
         let changed = plan.change(&self.remove, &self.nodes, self.witness.as_ref());
         changed.map_err(CommandError::Usage)?;
-        let centre = self.centre.files(&plan.name).map_err(CommandError::Usage)?;
-        let shared = self.shared_files(centre.as_ref());
-        let shared = shared.map_err(CommandError::Usage)?;
-        self.check(&plan, &shared).map_err(CommandError::Usage)?;
-        self.write(&plan, centre.as_ref(), &shared)
-            .map_err(failed)?;
+        let mut shared = self.shared_files().map_err(CommandError::Usage)?;
+        self.centre
+            .apply(&plan.name, &mut shared)
+            .map_err(CommandError::Usage)?;
+        let has_disk_limit = self.check(&plan, &shared).map_err(CommandError::Usage)?;
+        self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
         show(self.next_steps(&plan));
         Ok(())
     }
@@ -93,6 +93,7 @@ impl InitArguments {
             let name = name.ok_or("the directory needs a name, which becomes the site's")?;
             return Ok(Plan {
                 name: name.to_owned(),
+                limits_disk: true,
                 ..Plan::default()
             });
         };
@@ -114,11 +115,10 @@ impl InitArguments {
         Ok(plan)
     }
 
-    /// What all gateways get. Without `centre`, the stored mirror stays.
-    fn shared_files(&self, centre: Option<&Bundle>) -> Result<Bundle, String> {
-        let mut shared = centre.cloned().unwrap_or_default();
-        let stored = CENTRE_FILES.into_iter().filter(|_| centre.is_none());
-        for name in stored.chain([SETTINGS]) {
+    /// What all gateways get.
+    fn shared_files(&self) -> Result<Bundle, String> {
+        let mut shared = Bundle::default();
+        for name in CENTRE_FILES.into_iter().chain([SETTINGS]) {
             if let Some(text) = read_if_present(&self.stored(name))? {
                 shared.0.insert(name, text);
             }
@@ -126,24 +126,25 @@ impl InitArguments {
         Ok(shared)
     }
 
-    fn check(&self, plan: &Plan, shared: &Bundle) -> Result<(), String> {
+    /// Loads the configuration of each node; returns whether the shared files bound the disk.
+    fn check(&self, plan: &Plan, shared: &Bundle) -> Result<bool, String> {
+        let mut has_disk_limit = false;
         let file = |name| Some((self.stored(name), shared.0.get(name)?.clone().into_bytes()));
         for node in plan.nodes() {
             let mut files: Vec<_> = [MIRROR, SETTINGS].into_iter().filter_map(file).collect();
             let own = self.bundle_file(&node.name).join(NODE);
-            files.push((own, plan.configuration(node).into_bytes()));
+            files.push((own, plan.configuration(node, true).into_bytes()));
             check_contents(&files).map_err(|error| error.to_string())?;
+            has_disk_limit |= plan::sets_disk_limit(&files);
         }
-        Ok(())
+        Ok(has_disk_limit)
     }
 
-    fn write(&self, plan: &Plan, centre: Option<&Bundle>, shared: &Bundle) -> Result<(), String> {
+    fn write(&self, plan: &Plan, shared: &Bundle, has_disk_limit: bool) -> Result<(), String> {
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.directory);
         created.map_err(|error| format!("{}: {error}", self.directory.display()))?;
-        if let Some(centre) = centre {
-            self.store_centre(centre)?;
-        }
+        self.store_centre(shared)?;
         let secret = plan.is_cluster.then(|| self.secret()).transpose()?;
         let mut archives = Vec::new();
         for node in plan.nodes() {
@@ -156,7 +157,9 @@ impl InitArguments {
                 node: node.clone(),
             };
             bundle.0.insert(MANIFEST, manifest.encode());
-            bundle.0.insert(NODE, plan.configuration(node));
+            bundle
+                .0
+                .insert(NODE, plan.configuration(node, has_disk_limit));
             bundle
                 .0
                 .extend(secret.clone().map(|secret| (SECRET, secret)));
@@ -172,8 +175,10 @@ impl InitArguments {
     }
 
     fn with_certificate(&self, node: &Node, mut bundle: Bundle) -> Result<Bundle, String> {
-        let (certificate, key) =
-            tls::gateway_certificate(&self.directory, node.certificate_hosts())?;
+        let (certificate, key) = match self.kept_certificate(node) {
+            Some(kept) => kept,
+            None => tls::gateway_certificate(&self.directory, node.certificate_hosts())?,
+        };
         bundle.0.insert(CERTIFICATE, certificate);
         bundle.0.insert(KEY, key);
         bundle
@@ -182,21 +187,37 @@ impl InitArguments {
         Ok(bundle)
     }
 
-    /// Replaces the stored mirror. The operator may have edited it, so the old text is kept.
-    fn store_centre(&self, centre: &Bundle) -> Result<(), String> {
-        let (file, new) = (self.stored(MIRROR), centre.0.get(MIRROR));
-        if let Some(old) = read_if_present(&file)?.filter(|old| Some(old) != new) {
-            tls::write(&file.with_extension("toml.old"), &old, 0o600)?;
-            show(
-                "--centre replaces mirror.toml; leave it out to keep your changes to that file.\n",
-            );
+    /// The certificate and key of the node's last bundle, unless they are to be renewed.
+    fn kept_certificate(&self, node: &Node) -> Option<(String, String)> {
+        let names_nodes =
+            !self.nodes.is_empty() || !self.remove.is_empty() || self.witness.is_some();
+        let has_flags = names_nodes || self.centre != CentreArguments::default();
+        let is_named = self.nodes.iter().any(|one| one.name == node.name);
+        let (Bundle(mut files), manifest) =
+            Bundle::decode(&fs::read(self.bundle_file(&node.name)).ok()?).ok()?;
+        let is_current = manifest.node == *node
+            && files.remove(AUTHORITY) == read_text(&self.stored(AUTHORITY)).ok();
+        let kept = files.remove(CERTIFICATE).zip(files.remove(KEY));
+        kept.filter(|_| has_flags && !is_named && is_current)
+    }
+
+    /// Writes the files of the centre that have changed, and keeps the previous mirror.
+    fn store_centre(&self, shared: &Bundle) -> Result<(), String> {
+        for name in CENTRE_FILES {
+            let (file, new) = (self.stored(name), shared.0.get(name));
+            let old = read_if_present(&file)?;
+            if old.as_ref() == new {
+                continue;
+            }
+            if let Some(old) = old.filter(|_| name == MIRROR) {
+                tls::write(&file.with_extension("toml.old"), &old, 0o600)?;
+            }
+            match new {
+                Some(text) => tls::write(&file, text, 0o600)?,
+                None => remove_if_present(&file)?,
+            }
         }
-        CENTRE_FILES
-            .into_iter()
-            .try_for_each(|name| match centre.0.get(name) {
-                Some(text) => tls::write(&self.stored(name), text, 0o600),
-                None => remove_if_present(&self.stored(name)),
-            })
+        Ok(())
     }
 
     fn secret(&self) -> Result<String, String> {

@@ -15,9 +15,11 @@ use config::load::{check_contents, default_files};
 use config::{Config, machine_name, text_file};
 use runtime::data_directory::{DataDirectoryError, inspect};
 
-use super::bundle::{ARCHIVE_BYTES_MAX, Bundle, DIRECTORY, FILES, Manifest, SECRET, is_secret};
+use super::bundle::{
+    ARCHIVE_BYTES_MAX, Bundle, DIRECTORY, FILES, Manifest, NODE, SECRET, is_secret,
+};
 use super::init::remove_if_present;
-use super::plan::Node;
+use super::plan::{DISK_LIMIT, Node, sets_disk_limit};
 use super::{failed, service};
 use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, show, tls};
@@ -48,7 +50,8 @@ pub struct JoinArguments {
 impl JoinArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let refused = |reason| CommandError::Usage(format!("{}: {reason}", self.bundle.display()));
-        let (bundle, manifest) = self.read().map_err(refused)?;
+        let (mut bundle, manifest) = self.read().map_err(refused)?;
+        self.keep_disk_limit(&mut bundle);
         let checked = self.check(&bundle, &manifest);
         checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
         self.install(&bundle).map_err(failed)?;
@@ -75,6 +78,19 @@ impl JoinArguments {
             false => text_file::read_bytes(text_file::open(&self.bundle)?, ARCHIVE_BYTES_MAX),
         };
         Bundle::decode(&bytes?)
+    }
+
+    /// The bundle's default must not override a limit in the machine's own files.
+    fn keep_disk_limit(&self, bundle: &mut Bundle) {
+        let mut without = bundle.clone();
+        without
+            .0
+            .entry(NODE)
+            .and_modify(|text| *text = text.replace(DISK_LIMIT, ""));
+        let files = files_with(&without, &self.path(Path::new(DIRECTORY)));
+        if files.is_ok_and(|files| sets_disk_limit(&files)) {
+            *bundle = without;
+        }
     }
 
     fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<(), String> {
@@ -154,12 +170,10 @@ fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// The configuration that the service would have with the bundle.
-fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
-    let own = bundle.configuration(directory);
-    let wanted = check_contents(&own).map_err(|error| error.to_string())?;
+/// The bundle's configuration files and the machine's own, in the order in which they are read.
+fn files_with(bundle: &Bundle, directory: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, String> {
     let main = directory.join("sluice.toml");
-    let mut files = own;
+    let mut files = bundle.configuration(directory);
     for file in default_files(&main).map_err(|error| error.to_string())? {
         if FILES.iter().all(|name| directory.join(name) != file) {
             let bytes = fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -167,6 +181,14 @@ fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
         }
     }
     files.sort_by_key(|(file, _)| (*file != main, file.clone()));
+    Ok(files)
+}
+
+/// The configuration that the service would have with the bundle.
+fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
+    let own = bundle.configuration(directory);
+    let wanted = check_contents(&own).map_err(|error| error.to_string())?;
+    let files = files_with(bundle, directory)?;
     let config = check_contents(&files).map_err(|error| {
         format!(
             "it does not fit the other files in {}: {error}",

@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use config::HostPort;
+use config::load::check_contents;
 use config::value::RPC;
 use serde_json::{Value, json};
 
@@ -12,6 +14,16 @@ use crate::command::tls;
 
 /// Nodes that a cluster admits.
 const NODES_MAX: usize = 14;
+
+/// The line of a node's configuration that bounds its disk, unless the operator sets the key.
+pub(super) const DISK_LIMIT: &str = "storage.bytes.max = \"auto\"\n";
+
+/// Whether a file sets `storage.bytes.max` to a size or to `off`.
+pub(super) fn sets_disk_limit(files: &[(PathBuf, Vec<u8>)]) -> bool {
+    let default = [(PathBuf::from("default"), DISK_LIMIT.as_bytes().to_vec())];
+    check_contents(&[default.as_slice(), files].concat())
+        .is_ok_and(|config| !config.is_storage_bytes_max_auto)
+}
 
 const KAFKA_TLS_PORT: u16 = 9093;
 const MQTT_TLS_PORT: u16 = 8883;
@@ -102,6 +114,8 @@ pub(super) struct Plan {
     pub(super) witness: Option<Node>,
     /// It has had more than one node. A member's data directory never runs as a single node again.
     pub(super) is_cluster: bool,
+    /// Its gateways get [`DISK_LIMIT`]. A site of release 0.2.0 does not begin to delete records.
+    pub(super) limits_disk: bool,
 }
 
 impl Plan {
@@ -113,6 +127,7 @@ impl Plan {
             "gateways": gateways,
             "witness": self.witness.as_ref().map(Node::to_string),
             "cluster": self.is_cluster,
+            "limits_disk": self.limits_disk,
         });
         format!("{document:#}\n")
     }
@@ -130,6 +145,7 @@ impl Plan {
                 false => Some(node(witness)?),
             },
             is_cluster: document.get("cluster")?.as_bool()?,
+            limits_disk: document.get("limits_disk") == Some(&Value::Bool(true)),
         };
         (document.get("format")?.as_u64() == Some(1)).then_some(plan)
     }
@@ -203,7 +219,7 @@ impl Plan {
     }
 
     /// The node's own file in `conf.d`. Names and addresses hold nothing that TOML would escape.
-    pub(super) fn configuration(&self, node: &Node) -> String {
+    pub(super) fn configuration(&self, node: &Node, has_disk_limit: bool) -> String {
         let mut lines = vec![format!(
             "# {}, from `sluice site init`. Every `sluice site join` replaces this file.",
             node.name
@@ -220,6 +236,9 @@ impl Plan {
         if self.is_witness(node) {
             lines.push("cluster.witness = true".to_owned());
         } else {
+            if self.limits_disk && !has_disk_limit {
+                lines.push(DISK_LIMIT.trim_end().to_owned());
+            }
             lines.extend(listener(node, "kafka", KAFKA_TLS_PORT));
             lines.push(format!("advertise = \"{}\"", node.at(KAFKA_TLS_PORT)));
             lines.extend(listener(node, "mqtt", MQTT_TLS_PORT));

@@ -1,0 +1,105 @@
+//! Messages name only keys that an operator can set.
+
+use std::collections::BTreeSet;
+
+use config::keys;
+use kafka_lite::topic_config::{BROKER_CONFIGS, broker_config, read_only_advice, topic_config};
+
+use crate::{files, read};
+
+/// Settings of clients and of remote brokers, and the beginnings of our keys.
+const FOREIGN: &str = "advertised.listeners cluster.secret group.protocol sasl.oauthbearer \
+                       session.timeout.ms tier.ssl transaction.timeout.ms";
+
+fn is_alterable(name: &str) -> bool {
+    broker_config(name).is_some_and(|one| !one.is_read_only)
+}
+
+#[test]
+fn the_advice_for_a_read_only_config_can_be_followed() {
+    for config in BROKER_CONFIGS.iter().filter(|one| one.is_read_only) {
+        let (name, advice) = (config.name, read_only_advice(config.name));
+        assert_eq!(
+            advice.starts_with("set it"),
+            keys::find(name).is_some(),
+            "{name}: {advice}"
+        );
+        let key = advice.split_once("the key ");
+        assert!(
+            key.is_none_or(|(_, key)| keys::find(key).is_some()),
+            "{name}: {advice}"
+        );
+        assert!(
+            advice.strip_prefix("update ").is_none_or(is_alterable),
+            "{name}: {advice}"
+        );
+    }
+}
+
+/// The string literals of a file, without those of its tests.
+fn literals(path: &str) -> Vec<String> {
+    let text = read(path);
+    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    let code = Vec::from_iter(lines.filter(|line| !line.trim_start().starts_with("//"))).join("\n");
+    let code = ["\\\\", "\\\"", "'\"'", "\\n"]
+        .iter()
+        .fold(code, |code, escape| code.replace(escape, " "));
+    code.split('"')
+        .skip(1)
+        .step_by(2)
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn messages_name_only_keys_that_exist() {
+    let tables = ["mirror", "mqtt_bridge", "listener", "transform"];
+    let of_tables = BTreeSet::from_iter(
+        tables
+            .iter()
+            .flat_map(|name| literals(&format!("daemon/config/src/{name}.rs"))),
+    );
+    let names = keys::all()
+        .map(|key| key.name)
+        .chain(BROKER_CONFIGS.iter().map(|one| one.name));
+    let mut areas = BTreeSet::from_iter(names.filter_map(|name| name.split('.').next()));
+    areas.extend([
+        "downlink", "forward", "mirror", "month", "proxy", "ssl", "status", "tls",
+    ]);
+    // The files of a data directory begin with this.
+    areas.remove("sluice");
+    let exists = |word: &str| {
+        let mut short = ["", "mirror.", "mqtt.bridge.", "listener."]
+            .iter()
+            .filter_map(|table| word.strip_prefix(table));
+        keys::find(word).is_some()
+            || topic_config(word).is_some()
+            || is_alterable(word)
+            || short.any(|key| of_tables.contains(key))
+            || FOREIGN.split(' ').any(|one| one == word)
+    };
+    let mut unknown = BTreeSet::new();
+    let crates = "daemon http-api kafka-lite mirror mqtt replication security storage tier web";
+    let paths = crates.split(' ').flat_map(|name| files(name, ".rs"));
+    for path in paths.filter(|path| !path.contains("test")) {
+        for word in literals(&path)
+            .iter()
+            .filter(|text| text.contains(' '))
+            .flat_map(|text| text.split_whitespace())
+        {
+            let word = word
+                .trim_start_matches(['`', '('])
+                .trim_end_matches(['`', ')', ',', ';', ':', '.']);
+            let is_key = word
+                .bytes()
+                .all(|byte| byte == b'.' || byte.is_ascii_lowercase())
+                && word
+                    .split_once('.')
+                    .is_some_and(|(area, rest)| areas.contains(area) && rest != "toml");
+            if is_key && !exists(word) {
+                unknown.insert(format!("{path}: {word}"));
+            }
+        }
+    }
+    assert!(unknown.is_empty(), "no such keys: {unknown:#?}");
+}
