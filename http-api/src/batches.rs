@@ -1,4 +1,4 @@
-//! Collects the records of a request into one batch for each partition.
+//! Collects the records of one part of a request into one batch for each partition.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct Context<'a> {
     pub now_ms: i64,
 }
 
-/// The batches of a request.
+/// The batches of one part.
 #[derive(Debug, Default)]
 pub struct Batches {
     /// By partition.
@@ -36,6 +36,8 @@ pub struct Batches {
     pub records: Vec<(i32, i32)>,
     /// What the response to a v3 record repeats.
     pub echo: Echo,
+    /// The producer id and the counter of an idempotency key.
+    pub mark: Option<(i64, i64)>,
 }
 
 /// The timestamp of a v3 record, and type and size of its key and its value.
@@ -54,6 +56,22 @@ pub(crate) struct NewRecord<'a> {
     pub(crate) headers: &'a [RecordHeader<'a>],
     pub(crate) partition: Option<i32>,
     pub(crate) timestamp_ms: Option<i64>,
+}
+
+impl NewRecord<'_> {
+    /// Its size at this index of a batch whose records have one timestamp.
+    fn encoded_bytes(&self, index: i32) -> usize {
+        let varint = |number: usize| (2 * number + 1).ilog2().div_euclid(7) as usize + 1;
+        let sized = |bytes: Option<&[u8]>| bytes.map_or(1, |one| varint(one.len()) + one.len());
+        let headers = self
+            .headers
+            .iter()
+            .map(|one| sized(Some(one.key)) + sized(one.value));
+        let counts = varint(index.unsigned_abs() as usize) + varint(self.headers.len());
+        // The attributes and the timestamp's delta take a byte each.
+        let body = 2 + counts + sized(self.key) + sized(self.value) + headers.sum::<usize>();
+        varint(body) + body
+    }
 }
 
 pub(crate) struct Collector<'a> {
@@ -75,33 +93,31 @@ impl<'a> Collector<'a> {
         }
     }
 
-    pub(crate) fn add(&mut self, record: &NewRecord<'_>) -> Result<(), Refusal> {
-        if self.records.len() >= RECORDS_MAX {
+    /// False if the record belongs to the next part. The first one always fits, or is an error.
+    pub(crate) fn add(&mut self, record: &NewRecord<'_>) -> Result<bool, Refusal> {
+        let (partition, bytes_max) = (self.partition(record)?, self.context.batch_bytes_max);
+        let new = || BatchBuilder::new(BatchOptions::default());
+        let empty = new();
+        if empty.uncompressed_bytes() + record.encoded_bytes(0) > bytes_max {
             return Err(too_large(format!(
-                "a request may have {RECORDS_MAX} records"
+                "the record exceeds the topic's max.message.bytes of {bytes_max}"
             )));
         }
-        let partition = self.partition(record)?;
-        let new = || BatchBuilder::new(BatchOptions::default());
+        let builder = self.builders.get(&partition).unwrap_or(&empty);
+        let bytes = record.encoded_bytes(builder.records_count());
+        let batch_bytes = builder.uncompressed_bytes() + bytes;
+        let is_full =
+            self.records.len() >= RECORDS_MAX || self.total_bytes + bytes > BATCHES_BYTES_MAX;
+        if batch_bytes > bytes_max || is_full && !self.records.is_empty() {
+            return Ok(false);
+        }
         let builder = self.builders.entry(partition).or_insert_with(new);
-        let bytes_before = builder.uncompressed_bytes();
         self.records.push((partition, builder.records_count()));
         let timestamp = record.timestamp_ms.unwrap_or(self.context.now_ms);
         (builder.append(timestamp, record.key, record.value, record.headers)).map_err(not_built)?;
-        let (bytes, bytes_max) = (builder.uncompressed_bytes(), self.context.batch_bytes_max);
-        self.total_bytes += bytes - bytes_before;
-        if bytes > bytes_max {
-            return Err(too_large(format!(
-                "the batch for partition {partition} exceeds the topic's max.message.bytes of \
-                 {bytes_max}"
-            )));
-        }
-        if self.total_bytes > BATCHES_BYTES_MAX {
-            return Err(too_large(format!(
-                "the records with their keys exceed {BATCHES_BYTES_MAX} bytes"
-            )));
-        }
-        Ok(())
+        debug_assert_eq!(builder.uncompressed_bytes(), batch_bytes);
+        self.total_bytes += bytes;
+        Ok(true)
     }
 
     /// A retry with an idempotency key must find the same partition on any connection and node.
@@ -126,9 +142,14 @@ impl<'a> Collector<'a> {
         }
     }
 
-    pub(crate) fn finish(self, echo: Echo) -> Result<Batches, Refusal> {
+    pub(crate) fn finish(self, echo: Echo, part: u32) -> Result<Batches, Refusal> {
         let key = self.write.idempotency_key.as_ref();
-        let mark = key.map(|key| (key.producer_id(self.context.user), key.counter));
+        let mark = key.map(|key| {
+            (
+                key.of_part(part).producer_id(self.context.user),
+                key.counter,
+            )
+        });
         let finish = |(partition, builder): (i32, BatchBuilder)| {
             let count = builder.records_count();
             let mut batch = builder.finish()?;
@@ -142,6 +163,7 @@ impl<'a> Collector<'a> {
             batches: batches.map_err(not_built)?,
             records: self.records,
             echo,
+            mark,
         })
     }
 }

@@ -1,30 +1,18 @@
-//! From the body of a write to its records, for each [`Format`].
+//! The records of the formats that use JSON.
 
 use std::borrow::Cow;
-use std::io::Read;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use flate2::bufread::MultiGzDecoder;
 use kafka_lite::record_batch::RecordHeader;
 
-use crate::batches::{Batches, Collector, Context, Echo, NewRecord};
+use crate::Refusal;
+use crate::batches::{Collector, Context, Echo, NewRecord};
 use crate::json::{self, Json};
-use crate::limits::{BODY_BYTES_MAX, RECORD_HEADERS_MAX};
+use crate::limits::{RECORD_HEADERS_MAX, RECORDS_MAX};
 use crate::query::number;
 use crate::refusal::quoted;
 use crate::render::Encoding;
-use crate::route::{Format, Write};
-use crate::{Refusal, influx};
-
-/// The record header with the unit of an InfluxDB line's timestamp.
-const PRECISION_HEADER: &[u8] = b"precision";
-
-/// The error for a body above [`BODY_BYTES_MAX`].
-#[must_use]
-pub fn too_large() -> Refusal {
-    Refusal::new(413, format!("a body may have {BODY_BYTES_MAX} bytes"))
-}
 
 /// Whether a body with this `Content-Encoding` has to be inflated.
 ///
@@ -42,58 +30,8 @@ pub fn is_gzip(content_encoding: Option<&str>) -> Result<bool, Refusal> {
     }
 }
 
-/// Decompresses a body.
-///
-/// # Errors
-/// 400 if it is not gzip, 413 if it grows above [`BODY_BYTES_MAX`].
-pub fn inflate(compressed: &[u8]) -> Result<Vec<u8>, Refusal> {
-    let mut body = Vec::new();
-    let mut decoder = MultiGzDecoder::new(compressed).take(BODY_BYTES_MAX as u64 + 1);
-    match decoder.read_to_end(&mut body) {
-        Err(error) => Err(Refusal::malformed(format!("invalid gzip: {error}"))),
-        Ok(bytes) if bytes > BODY_BYTES_MAX => Err(too_large().at("after gzip")),
-        Ok(_) => Ok(body),
-    }
-}
-
-/// Parses a body.
-///
-/// # Errors
-/// 400, 404 for a partition, or 413, with the line or the record.
-pub fn parse(write: &Write, body: &[u8], context: Context<'_>) -> Result<Batches, Refusal> {
-    let (mut collector, mut echo) = (Collector::new(write, context), Echo::default());
-    let keyed = |value| NewRecord {
-        key: write.key.as_deref(),
-        value: Some(value),
-        ..NewRecord::default()
-    };
-    match write.format {
-        Format::Plain => collector.add(&keyed(body))?,
-        Format::Ndjson => {
-            for (index, line) in text(body)?.lines().enumerate() {
-                if !line.trim_ascii().is_empty() {
-                    let added =
-                        check_line(line).and_then(|()| collector.add(&keyed(line.as_bytes())));
-                    added.map_err(|refusal| refusal.at(format_args!("line {}", index + 1)))?;
-                }
-            }
-        }
-        Format::Envelope(encoding) => {
-            envelope(Json::parse(text(body)?)?, encoding, &mut collector)?
-        }
-        Format::Record => echo = record(Json::parse(text(body)?)?, context, &mut collector)?,
-        Format::Influx(precision) => influx_lines(body, precision, &mut collector)?,
-    }
-    let batches = collector.finish(echo)?;
-    // InfluxDB's clients flush empty buffers.
-    if batches.records.is_empty() && !matches!(write.format, Format::Influx(_)) {
-        return Err(Refusal::malformed("the body has no records"));
-    }
-    Ok(batches)
-}
-
 /// The body as text, without the byte order mark that Windows tools write.
-fn text(body: &[u8]) -> Result<&str, Refusal> {
+pub(crate) fn text(body: &[u8]) -> Result<&str, Refusal> {
     let text = str::from_utf8(body).map_err(|error| {
         let before = body.iter().take(error.valid_up_to());
         let line = before.filter(|byte| **byte == b'\n').count() + 1;
@@ -111,52 +49,53 @@ fn check_line(line: &str) -> Result<(), Refusal> {
     })
 }
 
-fn influx_lines(
-    body: &[u8],
-    precision: Option<&str>,
-    collector: &mut Collector<'_>,
-) -> Result<(), Refusal> {
-    let header = precision.map(|unit| RecordHeader {
-        key: PRECISION_HEADER,
-        value: Some(unit.as_bytes()),
-    });
-    influx::for_each_line(text(body)?.as_bytes(), |line| {
-        collector.add(&NewRecord {
-            key: Some(line.series),
-            value: Some(line.text),
-            headers: header.as_slice(),
-            ..NewRecord::default()
-        })
-    })
+/// The length of the first line with its break, and its value unless it is blank.
+pub(crate) fn next_json_line(text: &[u8]) -> (usize, Result<Option<&[u8]>, Refusal>) {
+    let whole = text
+        .split_inclusive(|byte| *byte == b'\n')
+        .next()
+        .unwrap_or(text);
+    let line = match str::from_utf8(whole).map(|line| line.lines().next().unwrap_or(line)) {
+        Err(_) => Err(Refusal::malformed("invalid UTF-8")),
+        Ok(line) if line.trim_ascii().is_empty() => Ok(None),
+        Ok(line) => check_line(line).map(|()| Some(line.as_bytes())),
+    };
+    (whole.len(), line)
 }
 
-/// `{"records": [{"key": K, "value": V, "partition": N}]}`
-fn envelope(
-    body: Json<'_>,
+/// The elements of `{"records": []}`.
+pub(crate) fn envelope(body: &[u8]) -> Result<Vec<Json<'_>>, Refusal> {
+    let [records] = Json::parse(text(body)?)?.members("the body", ["records"])?;
+    let records = records.ok_or_else(|| Refusal::malformed("the body has no records"))?;
+    let elements = Vec::from_iter(records.elements("records")?.take(RECORDS_MAX + 1));
+    match elements.len() <= RECORDS_MAX {
+        true => Ok(elements),
+        false => Err(Refusal::new(
+            413,
+            format!("a request may have {RECORDS_MAX} records"),
+        )),
+    }
+}
+
+/// Adds `{"key": K, "value": V, "partition": N}`; false if the part is full.
+pub(crate) fn envelope_record(
+    record: Json<'_>,
     encoding: Encoding,
     collector: &mut Collector<'_>,
-) -> Result<(), Refusal> {
-    let [records] = body.members("the body", ["records"])?;
-    let records = records.ok_or_else(|| Refusal::malformed("the body has no records"))?;
-    let mut add = |record: Json<'_>| {
-        let [key, value, partition] = record.members("it", ["key", "value", "partition"])?;
-        let key = key.map(|key| decode(key, encoding, "key")).transpose()?;
-        let value = value
-            .map(|one| decode(one, encoding, "value"))
-            .transpose()?;
-        collector.add(&NewRecord {
-            key: key.as_deref(),
-            value: value.as_deref(),
-            partition: partition
-                .map(|one| number("partition", one.0))
-                .transpose()?,
-            ..NewRecord::default()
-        })
-    };
-    for (index, record) in records.elements("records")?.enumerate() {
-        add(record).map_err(|refusal| refusal.at(format_args!("record {}", index + 1)))?;
-    }
-    Ok(())
+) -> Result<bool, Refusal> {
+    let [key, value, partition] = record.members("it", ["key", "value", "partition"])?;
+    let key = key.map(|key| decode(key, encoding, "key")).transpose()?;
+    let value = value
+        .map(|one| decode(one, encoding, "value"))
+        .transpose()?;
+    collector.add(&NewRecord {
+        key: key.as_deref(),
+        value: value.as_deref(),
+        partition: partition
+            .map(|one| number("partition", one.0))
+            .transpose()?,
+        ..NewRecord::default()
+    })
 }
 
 fn decode<'a>(data: Json<'a>, encoding: Encoding, what: &str) -> Result<Cow<'a, [u8]>, Refusal> {
@@ -171,7 +110,7 @@ fn decode<'a>(data: Json<'a>, encoding: Encoding, what: &str) -> Result<Cow<'a, 
 type Typed<'a> = Option<(&'static str, Cow<'a, [u8]>)>;
 
 /// `{"partition_id": N, "headers": [], "key": {}, "value": {}, "timestamp": T}`
-fn record(
+pub(crate) fn record(
     body: Json<'_>,
     context: Context<'_>,
     collector: &mut Collector<'_>,

@@ -43,6 +43,15 @@ impl FromStr for IdempotencyKey {
 }
 
 impl IdempotencyKey {
+    /// Each part after the first counts as a device of its own, with a name that no header can have.
+    pub(crate) fn of_part(&self, part: u32) -> Self {
+        let device = match part {
+            0 => self.device.clone(),
+            _ => format!("{}\n{part}", self.device),
+        };
+        Self { device, ..*self }
+    }
+
     /// The producer id of this device of a user. It is stored, so this must never change.
     #[must_use]
     pub fn producer_id(&self, user: &str) -> i64 {

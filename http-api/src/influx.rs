@@ -2,8 +2,6 @@
 //!
 //! A line ends at the first line break outside a string field.
 
-use crate::Refusal;
-
 /// One point.
 pub(crate) struct Line<'a> {
     /// The measurement with its tags.
@@ -16,28 +14,22 @@ const BOOLEANS: [&str; 10] = [
     "t", "T", "true", "True", "TRUE", "f", "F", "false", "False", "FALSE",
 ];
 
-/// Calls `visit` for each point. Empty lines and comments are skipped.
-pub(crate) fn for_each_line<'a>(
-    body: &'a [u8],
-    mut visit: impl FnMut(Line<'a>) -> Result<(), Refusal>,
-) -> Result<(), Refusal> {
-    let mut cursor = Cursor { rest: body };
-    loop {
-        cursor.rest = cursor.rest.trim_ascii_start();
-        let start = cursor.rest;
-        match start.first() {
-            None => return Ok(()),
-            Some(b'#') => drop(cursor.take_while(|byte| byte != b'\n')),
-            Some(_) => {
-                let line = cursor.line().map_err(Refusal::malformed);
-                line.and_then(&mut visit).map_err(|refusal| {
-                    let before = body.iter().take(body.len() - start.len());
-                    let number = before.filter(|byte| **byte == b'\n').count() + 1;
-                    refusal.at(format_args!("line {number}"))
-                })?;
-            }
-        }
+/// The length of the first line with its break, and its point unless it is blank or a comment.
+pub(crate) fn next_line(text: &[u8]) -> (usize, Result<Option<Line<'_>>, &'static str>) {
+    let mut cursor = Cursor { rest: text };
+    cursor.take_while(|byte| byte != b'\n' && byte.is_ascii_whitespace());
+    let line = if matches!(cursor.rest.first(), None | Some(b'#' | b'\n')) {
+        cursor.take_while(|byte| byte != b'\n');
+        Ok(None)
+    } else {
+        cursor.line().map(Some)
+    };
+    if line.is_err() {
+        cursor.rest = text;
+        cursor.skip_bad_line();
     }
+    cursor.eat(b'\n');
+    (text.len() - cursor.rest.len(), line)
 }
 
 struct Cursor<'a> {
@@ -70,10 +62,32 @@ impl<'a> Cursor<'a> {
             return Err("only a timestamp, a whole number, may follow the fields");
         }
         let text = self.since(start);
+        str::from_utf8(text).map_err(|_| "invalid UTF-8")?;
         Ok(Line {
             series,
             text: text.strip_suffix(b"\r").unwrap_or(text),
         })
+    }
+
+    /// Skips whole strings, so that their text never becomes a point. A quote that is not closed
+    /// where a field can end costs only its own line.
+    fn skip_bad_line(&mut self) {
+        loop {
+            self.take_while(|byte| byte != b'\n' && byte != b'=');
+            if !self.eat(b'=') {
+                return;
+            }
+            let mut after = Self { rest: self.rest };
+            let is_string = self.rest.starts_with(b"\"") && after.value().is_ok();
+            if is_string
+                && after
+                    .rest
+                    .first()
+                    .is_none_or(|byte| b", \r\n".contains(byte))
+            {
+                self.rest = after.rest;
+            }
+        }
     }
 
     fn value(&mut self) -> Result<(), &'static str> {

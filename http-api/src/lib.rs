@@ -6,21 +6,25 @@
 //! Invariants        1. a request is parsed whole before any of it is stored.
 //!                   2. keys and values are stored as they were sent.
 //! Source            Confluent's REST Proxy v2 and v3, Pandaproxy, InfluxDB's line protocol.
-//! Reading order     [`route`], [`body`], [`idempotency`], [`outcome`], [`render`].
+//! Reading order     [`route`], [`spool`], [`parts`], [`body`], [`idempotency`], [`outcome`], [`render`].
 
 #![forbid(unsafe_code)]
 
 pub mod batches;
 pub mod body;
+pub mod credentials;
 pub mod idempotency;
 mod influx;
+pub mod influx_api;
 mod json;
 pub mod limits;
 pub mod outcome;
+pub mod parts;
 pub mod query;
 mod refusal;
 pub mod render;
 pub mod route;
+pub mod spool;
 #[cfg(test)]
 mod tests;
 

@@ -1,18 +1,34 @@
 //! Bounds of a request: unit, reason, and what happens when one is reached.
 
-/// Bytes of a body, before and after gzip: about a topic's default `max.message.bytes`. Above it
-/// the response is 413.
+/// Bytes of a line, and of a body that is one record unless its topic allows more: about the
+/// default `max.message.bytes`. Above it the response is 413.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Records of one request, so that it is parsed within one turn of the shard. Above it: 413.
+/// Bytes of a body of lines, before and after gzip; InfluxDB takes 25 MB. Above it: 413.
+pub const LINES_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Bytes that a body takes in memory, where lines are kept compressed. Above it: 413.
+pub const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Bytes of compressed lines that are inflated at once.
+pub(crate) const INFLATE_STEP_BYTES: usize = 256 * 1024;
+
+/// Records of one part, so that it is parsed within one turn of the shard. Further lines begin the
+/// next part. A v2 envelope, whose response lists its records, gets 413.
 pub const RECORDS_MAX: usize = 10_000;
+
+/// Parts of one request, each of which takes a commit. Above it: 413.
+pub const PARTS_MAX: u32 = 1_000;
 
 /// Headers of one record, which take more memory than their JSON. Above it: 413.
 pub const RECORD_HEADERS_MAX: usize = 1_000;
 
-/// Bytes of the batches of one request. They exceed the body where each record repeats a key.
-/// Above it: 413.
+/// Bytes of the batches of one part. They exceed the body where each record repeats a key.
+/// Further records begin the next part.
 pub const BATCHES_BYTES_MAX: usize = 3 * BODY_BYTES_MAX;
+
+/// The same for all parts together. Above it: 413.
+pub const STORED_BYTES_MAX: usize = 3 * LINES_BYTES_MAX;
 
 /// Bytes of an `Idempotency-Key`, as in other APIs that have one. Above it: 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;

@@ -61,87 +61,126 @@ fn status_of(code: ErrorCode) -> u16 {
     found.map_or(503, |(_, status)| status)
 }
 
-/// The error of a request of which not all records are known to be committed.
-#[must_use]
-pub fn refusal(batches: &Batches, outcomes: &Outcomes) -> Option<Refusal> {
-    let failed = outcomes.iter().filter_map(|(partition, outcome)| {
-        Some(
-            outcome
-                .base_offset()
-                .err()?
-                .at(format_args!("partition {partition}")),
-        )
-    });
-    // An unknown outcome comes first, then what a retry can still store.
-    let worst = failed.max_by_key(|refusal| refusal.status)?;
-    let is_stored = |partition| {
-        outcomes
-            .get(partition)
-            .is_some_and(|one| one.base_offset().is_ok())
-    };
-    let stored = batches
-        .records
-        .iter()
-        .filter(|(one, _)| is_stored(one))
-        .count();
-    if stored == 0 {
-        return Some(worst);
-    }
-    let (all, cause) = (batches.records.len(), worst.message);
-    let status = if worst.status == 503 {
-        504
-    } else {
-        worst.status
-    };
-    let message = format!("{cause}; {stored} of {all} records are stored in other partitions");
-    Some(Refusal::new(status, message))
+/// What became of the parts of a request so far.
+#[derive(Debug, Default)]
+pub struct Summary {
+    record_count: usize,
+    stored_count: usize,
+    /// Records that this request has stored, and no earlier one.
+    pub new_count: usize,
+    /// The partition and the offset of the first record.
+    first: Option<(i32, i64)>,
+    /// The entries of a v2 response, each followed by a comma.
+    offsets: String,
+    echo: Echo,
+    failure: Option<Refusal>,
 }
 
-/// The body of the response; empty for InfluxDB's success. `refusal` is that of [`refusal`].
-#[must_use]
-pub fn body(
-    write: &Write,
-    cluster_id: &str,
-    (batches, outcomes): (&Batches, &Outcomes),
-    refusal: Option<&Refusal>,
-) -> String {
-    let (partition, _) = batches.records.first().copied().unwrap_or_default();
-    let offset = outcomes
-        .get(&partition)
-        .and_then(|one| one.base_offset().ok());
-    let (topic, offset) = (&write.topic, offset.unwrap_or(-1));
-    match (write.format, refusal) {
-        (Format::Envelope(_), _) => envelope(batches, outcomes, refusal),
-        (_, Some(refusal)) => refusal.to_json(),
-        (Format::Influx(_), None) => String::new(),
-        (Format::Plain | Format::Ndjson, None) => format!(
-            "{{\"topic\":\"{topic}\",\"partition\":{partition},\"offset\":{offset},\"count\":{}}}\n",
-            batches.records.len()
-        ),
-        (Format::Record, None) => record(cluster_id, (topic, partition, offset), &batches.echo),
+impl Summary {
+    /// Adds a part. One without outcomes was not sent, because an earlier one has failed.
+    pub fn add(&mut self, write: &Write, part: Batches, outcomes: &Outcomes) {
+        let results = BTreeMap::from_iter(
+            outcomes
+                .iter()
+                .map(|(partition, one)| (*partition, one.base_offset())),
+        );
+        let failed = results.iter().filter_map(|(partition, result)| {
+            Some(
+                result
+                    .clone()
+                    .err()?
+                    .at(format_args!("partition {partition}")),
+            )
+        });
+        // An unknown outcome comes first, then what a retry can still store.
+        self.failure = failed
+            .chain(self.failure.take())
+            .max_by_key(|one| one.status);
+        for (partition, index) in part.records {
+            let offset = match results.get(&partition) {
+                Some(Ok(-1)) => Ok(-1),
+                Some(Ok(base)) => Ok(base + i64::from(index)),
+                Some(Err(refusal)) => Err(refusal.error_code),
+                None => Err(503),
+            };
+            self.record_count += 1;
+            self.stored_count += usize::from(offset.is_ok());
+            self.new_count +=
+                usize::from(matches!(outcomes.get(&partition), Some(Outcome::Stored(_))));
+            self.first
+                .get_or_insert_with(|| (partition, offset.unwrap_or(-1)));
+            if matches!(write.format, Format::Envelope(_)) {
+                let (offset, code) = (json!(offset.ok()), json!(offset.err()));
+                self.offsets += &format!(
+                    "{{\"partition\":{partition},\"offset\":{offset},\"error_code\":{code}}},"
+                );
+            }
+        }
+        self.echo = part.echo;
     }
-}
 
-/// The v2 response, which tells for each record whether it is stored.
-fn envelope(batches: &Batches, outcomes: &Outcomes, refusal: Option<&Refusal>) -> String {
-    let entry = |(partition, index): &(i32, i32)| {
-        let base = outcomes.get(partition).map_or(Ok(-1), Outcome::base_offset);
-        let (offset, error_code) = match base {
-            Ok(-1) => ("-1".to_owned(), "null".to_owned()),
-            Ok(base) => ((base + i64::from(*index)).to_string(), "null".to_owned()),
-            Err(refusal) => ("null".to_owned(), refusal.error_code.to_string()),
+    /// Whether a batch has failed. Later parts are not sent then, so that a retry keeps the order.
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Whether an earlier request with the same idempotency key has stored all records.
+    #[must_use]
+    pub const fn is_replay(&self) -> bool {
+        self.new_count == 0 && self.stored_count > 0
+    }
+
+    /// The error of a request of which not all records are known to be committed.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Refusal> {
+        let worst = self.failure.clone()?;
+        if self.stored_count == 0 {
+            return Some(worst);
+        }
+        let status = if worst.status == 503 {
+            504
+        } else {
+            worst.status
         };
-        format!("{{\"partition\":{partition},\"offset\":{offset},\"error_code\":{error_code}}}")
-    };
-    let offsets: Vec<String> = batches.records.iter().map(entry).collect();
-    let error = refusal.map_or_else(String::new, |refusal| {
-        let message = crate::json::string(&refusal.message);
+        let (cause, stored, all) = (worst.message, self.stored_count, self.record_count);
+        Some(Refusal::new(
+            status,
+            format!("{cause}; {stored} of {all} records are stored"),
+        ))
+    }
+
+    /// The body of the response; empty for InfluxDB's success.
+    #[must_use]
+    pub fn body(&self, write: &Write, cluster_id: &str, refusal: Option<&Refusal>) -> String {
+        let (topic, (partition, offset)) = (&write.topic, self.first.unwrap_or((0, -1)));
+        match (write.format, refusal) {
+            (Format::Envelope(_), _) => self.envelope(refusal),
+            (Format::Influx(_), _) => refusal.map(crate::influx_api::error).unwrap_or_default(),
+            (_, Some(refusal)) => refusal.to_json(),
+            (Format::Plain | Format::Ndjson, None) => format!(
+                "{{\"topic\":\"{topic}\",\"partition\":{partition},\"offset\":{offset},\
+                 \"count\":{}}}\n",
+                self.record_count
+            ),
+            (Format::Record, None) => record(cluster_id, (topic, partition, offset), &self.echo),
+        }
+    }
+
+    /// The v2 response, which tells for each record whether it is stored.
+    fn envelope(&self, refusal: Option<&Refusal>) -> String {
+        let error = refusal.map_or_else(String::new, |refusal| {
+            let message = crate::json::string(&refusal.message);
+            format!(
+                "\"error_code\":{},\"message\":{message},",
+                refusal.error_code
+            )
+        });
         format!(
-            "\"error_code\":{},\"message\":{message},",
-            refusal.error_code
+            "{{{error}\"offsets\":[{}]}}\n",
+            self.offsets.trim_end_matches(',')
         )
-    });
-    format!("{{{error}\"offsets\":[{}]}}\n", offsets.join(","))
+    }
 }
 
 fn record(cluster_id: &str, (topic, partition, offset): (&str, i32, i64), echo: &Echo) -> String {

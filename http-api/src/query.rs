@@ -5,6 +5,9 @@ use std::str::FromStr;
 use crate::Refusal;
 use crate::refusal::quoted;
 
+/// How the names of parameters with a secret end.
+const SECRET_ENDINGS: [&str; 4] = ["password", "token", "secret", "apikey"];
+
 /// The parameters of a URL.
 #[derive(Debug, Default)]
 pub struct Query<'a>(Vec<(&'a str, Vec<u8>)>);
@@ -18,7 +21,12 @@ impl<'a> Query<'a> {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let decoded = pairs.map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok((name, decode(value, b' ')?))
+            // The value may be a password.
+            let decoded = decode(value, b' ');
+            Ok((
+                name,
+                decoded.ok_or_else(|| invalid_escape(&format!("parameter {}", quoted(name))))?,
+            ))
         });
         decoded.collect::<Result<_, _>>().map(Self)
     }
@@ -40,6 +48,29 @@ impl<'a> Query<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Removes the parameters that carry a login, which must never be stored.
+    pub(crate) fn remove_credentials(&mut self) {
+        let has_password = self.bytes("p").is_some();
+        self.0.retain(|(name, _)| {
+            let name = name.to_ascii_lowercase().replace(['_', '-'], "");
+            let is_login = has_password && matches!(&*name, "u" | "p");
+            !is_login && !SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending))
+        });
+    }
+
+    /// Removes the parameters that a webhook has added, and returns them. What looks like a
+    /// misspelt `key` or `partition` stays, to be refused.
+    pub(crate) fn take_foreign(&mut self) -> Result<Vec<(String, Vec<u8>)>, Refusal> {
+        let foreign = self.0.extract_if(.., |(name, _)| {
+            let name = name.to_ascii_lowercase();
+            let is_near = |ours, distance| strsim::osa_distance(&name, ours) <= distance;
+            !(is_near("key", 1) || name.starts_with("partition") || is_near("partition", 2))
+        });
+        foreign
+            .map(|(name, value)| Ok((decode_segment(name)?, value)))
+            .collect()
     }
 
     /// The value of a parameter.
@@ -77,12 +108,12 @@ pub(crate) fn number<T: FromStr>(name: &str, text: &str) -> Result<T, Refusal> {
 /// # Errors
 /// 400 for an incomplete percent escape, or if it is not UTF-8.
 pub fn decode_segment(segment: &str) -> Result<String, Refusal> {
-    String::from_utf8(decode(segment, b'+')?)
+    String::from_utf8(decode(segment, b'+').ok_or_else(|| invalid_escape(&quoted(segment)))?)
         .map_err(|_| Refusal::malformed("the path is not UTF-8"))
 }
 
 /// `plus` is what a `+` stands for.
-fn decode(text: &str, plus: u8) -> Result<Vec<u8>, Refusal> {
+fn decode(text: &str, plus: u8) -> Option<Vec<u8>> {
     let (mut decoded, mut bytes) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = bytes.next() {
         let mut digit = || char::from(bytes.next()?).to_digit(16);
@@ -93,10 +124,11 @@ fn decode(text: &str, plus: u8) -> Result<Vec<u8>, Refusal> {
             }
             other => Some(other),
         };
-        decoded.push(byte.ok_or_else(|| {
-            let text = quoted(text);
-            Refusal::malformed(format!("invalid percent escape in {text}; write % as %25"))
-        })?);
+        decoded.push(byte?);
     }
-    Ok(decoded)
+    Some(decoded)
+}
+
+fn invalid_escape(place: &str) -> Refusal {
+    Refusal::malformed(format!("invalid percent escape in {place}; write % as %25"))
 }

@@ -43,8 +43,8 @@ pub enum Route {
     Write(Write),
     /// Return records.
     Read(Read),
-    /// InfluxDB's `/ping`.
-    Ping,
+    /// InfluxDB's `/query`.
+    Query,
 }
 
 /// How a body holds its records.
@@ -71,6 +71,8 @@ pub struct Write {
     pub format: Format,
     /// The key of all records.
     pub key: Option<Vec<u8>>,
+    /// The headers of all records.
+    pub headers: Vec<(String, Vec<u8>)>,
     /// The partition of all records.
     pub partition: Option<i32>,
     /// What makes a retry safe.
@@ -110,7 +112,8 @@ pub struct Read {
 /// # Errors
 /// 400, 404, 405, 406 or 415.
 pub fn parse(head: &Head<'_>) -> Result<Route, Refusal> {
-    let query = Query::parse(head.query)?;
+    let mut query = Query::parse(head.query)?;
+    query.remove_credentials();
     let segments: Vec<&str> = head.path.split('/').filter(|one| !one.is_empty()).collect();
     let (topic, format, partition) = match *segments.as_slice() {
         ["topics", topic] => (decode_segment(topic)?, format_of(head)?, None),
@@ -121,22 +124,31 @@ pub fn parse(head: &Head<'_>) -> Result<Route, Refusal> {
         ["v3", "clusters", _, "topics", topic, "records"] => {
             (decode_segment(topic)?, Format::Record, None)
         }
-        ["write"] => (required(&query, "db")?, influx(&query)?, None),
-        ["api", "v2", "write"] => (required(&query, "bucket")?, influx(&query)?, None),
+        ["write"] => (database(&query, "db")?, influx(&query)?, None),
+        ["api", "v2", "write"] => (database(&query, "bucket")?, influx(&query)?, None),
         ["topics", topic, "partitions", partition, "records"] => {
             require_method(head, "GET")?;
             return read(head, &query, topic, partition).map(Route::Read);
         }
-        ["ping"] if head.method == "HEAD" => return Ok(Route::Ping),
-        ["ping"] => return require_method(head, "GET").map(|()| Route::Ping),
+        ["query"] => return Ok(Route::Query),
+        // `influx_api::health` has responded to GET and HEAD.
+        ["ping" | "health" | "ready"] => {
+            return Err(Refusal::new(405, "this route takes only GET"));
+        }
         _ => return Err(Refusal::new(404, ROUTES)),
     };
     require_method(head, "POST")?;
+    let headers = match format {
+        Format::Plain | Format::Ndjson => query.take_foreign()?,
+        Format::Influx(Some(unit)) => vec![("precision".to_owned(), unit.into())],
+        Format::Influx(None) | Format::Envelope(_) | Format::Record => Vec::new(),
+    };
     let (key, asked) = parameters(&query, format, partition.is_some())?;
     Ok(Route::Write(Write {
         topic: checked(topic)?,
         format,
         key,
+        headers,
         partition: partition.or(asked),
         idempotency_key: head.idempotency_key.map(str::parse).transpose()?,
     }))
@@ -167,9 +179,11 @@ fn require_method(head: &Head<'_>, method: &str) -> Result<(), Refusal> {
     }
 }
 
-fn required(query: &Query<'_>, name: &str) -> Result<String, Refusal> {
+/// The topic of an InfluxDB write. A bucket may be `DATABASE/RETENTION_POLICY`.
+fn database(query: &Query<'_>, name: &str) -> Result<String, Refusal> {
     let missing = || Refusal::malformed(format!("parameter {name} is missing; it names the topic"));
-    query.text(name)?.map(str::to_owned).ok_or_else(missing)
+    let text = query.text(name)?.ok_or_else(missing)?;
+    Ok(text.split('/').next().unwrap_or(text).to_owned())
 }
 
 fn checked(topic: String) -> Result<String, Refusal> {

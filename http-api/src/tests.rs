@@ -11,10 +11,12 @@ use serde_json::{Value, json};
 use crate::batches::{Batches, Context};
 use crate::idempotency::{Admission, IdempotencyKey, admit};
 use crate::limits::{BODY_BYTES_MAX, RECORDS_MAX};
-use crate::outcome::{self, Outcome, Outcomes};
+use crate::outcome::{Outcome, Outcomes, Summary};
+use crate::parts::Parts;
 use crate::render::{Encoding, Renderer, Style};
-use crate::route::{self, Head, Route, Start};
-use crate::{Refusal, body};
+use crate::route::{self, Head, Route, Start, Write};
+use crate::spool::{Bounds, Spool};
+use crate::{Refusal, credentials};
 
 const NDJSON: &str = "application/x-ndjson; charset=utf-8";
 const V2: &str = "application/vnd.kafka.json.v2+json";
@@ -41,11 +43,36 @@ fn head<'a>(method: &'a str, url: &'a str) -> Head<'a> {
     }
 }
 
-fn parse(head: &Head<'_>, bytes: &[u8]) -> Result<Batches, Refusal> {
-    let Route::Write(write) = route::parse(head)? else {
+fn write_of(head: &Head<'_>) -> Write {
+    let Ok(Route::Write(write)) = route::parse(head) else {
         panic!("not a write");
     };
-    body::parse(&write, bytes, CONTEXT)
+    write
+}
+
+/// All parts, and the error of a partial write.
+fn parts(
+    write: &Write,
+    bytes: &[u8],
+    context: Context<'_>,
+) -> Result<(Vec<Batches>, Option<Refusal>), Refusal> {
+    let mut spool = Spool::new(Bounds::of_write(write.format, 0, usize::MAX), false, 0);
+    for chunk in bytes.chunks(5000) {
+        spool.push(chunk)?;
+    }
+    let body = spool.finish()?;
+    let (mut parts, mut all) = (Parts::new(write, &body, context), Vec::new());
+    while !parts.is_done() {
+        all.push(parts.next_part()?);
+    }
+    Ok((all, parts.partial_write()))
+}
+
+fn parse(head: &Head<'_>, bytes: &[u8]) -> Result<Batches, Refusal> {
+    route::parse(head)?;
+    let (mut all, partial_write) = parts(&write_of(head), bytes, CONTEXT)?;
+    assert_eq!(all.len(), 1);
+    partial_write.map_or_else(|| Ok(all.remove(0)), Err)
 }
 
 fn post(url: &str, content_type: &str, bytes: impl AsRef<[u8]>) -> Result<Batches, Refusal> {
@@ -161,7 +188,7 @@ fn influx_lines_are_stored_verbatim_under_their_series() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn a_bad_request_gets_its_status_and_the_place_of_the_fault() {
-    let many = "1\n".repeat(RECORDS_MAX + 1);
+    let many = "1\n".repeat(3 * RECORDS_MAX) + "{";
     let long_key = format!("/topics/t?key={}", "k".repeat(4000));
     let deep = "[".repeat(500_000);
     for (url, content_type, text, status, cause) in [
@@ -174,14 +201,8 @@ fn a_bad_request_gets_its_status_and_the_place_of_the_fault() {
         ),
         ("/topics/t", NDJSON, "\n", 400, "no records"),
         ("/topics/t", NDJSON, &deep, 400, "line 1"),
-        ("/topics/t", NDJSON, &many, 413, "line 10001"),
-        (
-            &long_key,
-            NDJSON,
-            many.split_at(4000).0,
-            413,
-            "with their keys",
-        ),
+        ("/topics/t", NDJSON, &many, 400, "line 30001"),
+        (&long_key, NDJSON, &many, 413, "with their keys"),
         (
             "/topics/t?partiton=1",
             "",
@@ -264,8 +285,11 @@ fn gzip_is_bounded_by_its_output() {
         encoder.finish().unwrap()
     };
     let status = |bytes: &[u8]| {
-        body::inflate(bytes)
-            .map(|body| body.len())
+        let mut spool = Spool::new(Bounds::DEFAULT, true, 0);
+        spool.push(bytes).unwrap();
+        spool
+            .finish()
+            .map(|body| body.bytes.len())
             .map_err(|one| one.status)
     };
     assert_eq!(status(&compress(BODY_BYTES_MAX)), Ok(BODY_BYTES_MAX));
@@ -315,7 +339,7 @@ fn a_key_without_a_counter_is_a_device_of_its_own() {
 #[test]
 fn only_a_request_that_stored_nothing_gets_503() {
     let text = r#"{"records":[{"partition":0},{"partition":1}]}"#;
-    let batches = post("/topics/t", V2, text).unwrap();
+    let write = write_of(&head("POST", "/topics/t"));
     let refused = |code: ErrorCode| Outcome::Refused(code.code(), String::new());
     let (busy, unknown) = (
         refused(ErrorCode::NotEnoughReplicas),
@@ -334,7 +358,9 @@ fn only_a_request_that_stored_nothing_gets_503() {
         (Outcome::Stale(4), Outcome::Stale(4), Some(409)),
     ] {
         let outcomes = Outcomes::from([(0, first), (1, second)]);
-        let refusal = outcome::refusal(&batches, &outcomes);
+        let mut summary = Summary::default();
+        summary.add(&write, post("/topics/t", V2, text).unwrap(), &outcomes);
+        let refusal = summary.refusal();
         assert_eq!(refusal.map(|one| one.status), status, "{outcomes:?}");
     }
 }
@@ -373,4 +399,99 @@ fn a_stream_begins_at_the_end_unless_it_resumes() {
     assert_eq!(start("offset=2", stream, None), Start::Offset(2));
     assert_eq!(start("offset=2", stream, Some("8")), Start::Offset(9));
     assert_eq!(start("", stream, Some("-1")), Start::Offset(0));
+}
+
+#[test]
+fn a_bad_influx_line_costs_only_itself_and_its_strings_stay_text() {
+    let write = write_of(&head("POST", "/api/v2/write?bucket=t/autogen"));
+    assert_eq!(write.topic, "t");
+    let large = format!("b s=\"{}\"", "x".repeat(500));
+    let context = Context {
+        batch_bytes_max: 400,
+        ..CONTEXT
+    };
+    for bad in [
+        &b"b"[..],
+        b"b s=\"open",
+        b"b\xff v=1",
+        b"b v=NaN,s=\"\ninner v=1\n\"",
+        large.as_bytes(),
+    ] {
+        let text = [b"a v=1\n", bad, b"\nc v=2\nd s=\"x\""].concat();
+        let (all, error) = parts(&write, &text, context).unwrap();
+        let keys = Vec::from_iter(records(&all[0]).iter().map(|one| one["key"].clone()));
+        assert_eq!(keys, ["a", "c", "d"]);
+        let message = error.unwrap().message;
+        assert!(message.starts_with("partial write: line 2") && message.ends_with("dropped=1"));
+    }
+}
+
+#[test]
+fn parts_fit_the_topic_and_a_failed_one_is_counted_with_those_after_it() {
+    let write = write_of(&Head {
+        content_type: Some(NDJSON),
+        idempotency_key: Some("d:1"),
+        ..head("POST", "/topics/t")
+    });
+    let values = Vec::from_iter((0..300).map(|number| json!([number, "x".repeat(number * 50)])));
+    let text = Vec::from_iter(values.iter().map(Value::to_string)).join("\n");
+    let context = Context {
+        batch_bytes_max: 50_000,
+        ..CONTEXT
+    };
+    let (all, _) = parts(&write, text.as_bytes(), context).unwrap();
+    assert!(
+        all.iter()
+            .flat_map(records)
+            .map(|one| one["value"].clone())
+            .eq(values)
+    );
+    assert!(
+        all.iter()
+            .flat_map(|one| one.batches.values())
+            .all(|one| one.len() <= 50_000)
+    );
+    assert!(all.windows(2).all(|two| two[0].mark != two[1].mark));
+    let (mut summary, stored) = (Summary::default(), all[0].records.len());
+    let busy = Outcome::Refused(ErrorCode::NotEnoughReplicas.code(), String::new());
+    let mut results = [Outcome::Stored(0), busy].into_iter();
+    for part in all {
+        let outcomes = Outcomes::from_iter(results.next().map(|one| (part.records[0].0, one)));
+        summary.add(&write, part, &outcomes);
+    }
+    let Refusal {
+        status, message, ..
+    } = summary.refusal().unwrap();
+    assert!(
+        status == 504 && message.contains(&format!("{stored} of 300")),
+        "{message}"
+    );
+}
+
+#[test]
+fn a_login_has_several_forms_and_is_neither_stored_nor_quoted() {
+    for (header, query) in [
+        ("Basic YWRhOnB3", ""),
+        ("Token ada:pw", "org=other"),
+        ("Bearer ada:pw", ""),
+        ("Token pw", "org=ada"),
+        ("", "db=t&u=ada&p=p%77"),
+        ("", "u=&p=ada:pw"),
+    ] {
+        let login = credentials::parse(header.as_bytes(), query);
+        assert_eq!(
+            login,
+            Some(("ada".to_owned(), b"pw".to_vec())),
+            "{header} {query}"
+        );
+    }
+    assert_eq!(credentials::parse(b"Token pw", "u=ada"), None);
+    let write = write_of(&head("POST", "/topics/t?event=up&u=ada&p=pw&API_KEY=1"));
+    assert_eq!(write.headers, [("event".to_owned(), b"up".to_vec())]);
+    assert!(
+        !post("/write?db=t&p=hidden%", "", "")
+            .unwrap_err()
+            .message
+            .contains("hidden")
+    );
 }

@@ -43,6 +43,25 @@ pub struct Source<'a> {
 }
 
 impl Source<'_> {
+    /// Whether a browser may have sent a request with this `User-Agent` and `Accept-Language`. A
+    /// script can change both, but cannot remove the latter, nor change the headers of [`Source`].
+    #[must_use]
+    pub fn is_browser(&self, is_read: bool, agent: Option<&str>, language: Option<&str>) -> bool {
+        match (self.site, self.mode) {
+            (Some(_), _) => true,
+            // Node's `fetch`. Browsers send both headers or neither.
+            (None, Some(_)) => false,
+            // Browsers name the origin of every write.
+            (None, None) if !is_read && self.origin.is_none() => false,
+            (None, None) => {
+                language.is_some()
+                    || agent.is_some_and(|one| {
+                        one.starts_with("Mozilla/") && !one.contains("PowerShell/")
+                    })
+            }
+        }
+    }
+
     /// Refuses DNS rebinding: a web site that points its own name at this listener. A listener
     /// with a login needs no such check, because browsers keep credentials by name.
     ///

@@ -4,8 +4,9 @@ use std::rc::Rc;
 
 use access::Session;
 use bytes::Bytes;
-use http_api::Refusal;
 use http_api::route::{self, Head, Route};
+use http_api::spool::Bounds;
+use http_api::{Refusal, influx_api};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, ALLOW, AsHeaderName, CONNECTION, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
@@ -26,10 +27,19 @@ pub(crate) async fn handle(
     let (head, body) = request.into_parts();
     let mut upload = Upload::new(body);
     let served = serve(connection, &head, &mut upload).await;
+    let is_influx = connection.protocol == Protocol::Http && influx_api::has_path(head.uri.path());
     let mut response = served.unwrap_or_else(|refusal| {
         report(connection, &head, &refusal);
-        response::error(&refusal).map(Content::from)
+        let response = match is_influx {
+            true => response::error_with_body(&refusal, influx_api::error(&refusal)),
+            false => response::error(&refusal),
+        };
+        response.map(Content::from)
     });
+    if is_influx {
+        let version = HeaderValue::from_static(influx_api::VERSION);
+        response.headers_mut().insert("x-influxdb-version", version);
+    }
     let status = response.status().as_u16();
     if status == 405 && connection.protocol == Protocol::Http {
         let other = if head.method == Method::POST {
@@ -59,7 +69,19 @@ async fn serve(
 ) -> Result<Response<Content>, Refusal> {
     connection.is_admitted.set(false);
     guard::check(connection, head)?;
-    let session = login::authenticate(connection, &head.headers).await?;
+    let query = head.uri.query().unwrap_or_default();
+    if connection.protocol == Protocol::Http
+        && let Some((status, body)) =
+            influx_api::health(head.method.as_str(), head.uri.path(), query)
+    {
+        // As in InfluxDB, it needs no login. Without one, the connection ends after it.
+        if !login::is_missing(connection, head) {
+            drop(login::authenticate(connection, head).await?);
+            connection.is_admitted.set(true);
+        }
+        return Ok(response::json(status, body).map(Content::from));
+    }
+    let session = login::authenticate(connection, head).await?;
     connection.is_admitted.set(true);
     if connection.protocol == Protocol::Schemas {
         return Box::pin(serve_registry(connection, session, head, upload)).await;
@@ -67,7 +89,7 @@ async fn serve(
     let route = route::parse(&Head {
         method: head.method.as_str(),
         path: head.uri.path(),
-        query: head.uri.query().unwrap_or_default(),
+        query,
         content_type: header(&head.headers, CONTENT_TYPE)?,
         accept: header(&head.headers, ACCEPT)?,
         idempotency_key: header(&head.headers, "idempotency-key")?,
@@ -82,7 +104,12 @@ async fn serve(
             check_quota(connection, &session, Direction::Fetch)?;
             Box::pin(read::handle(connection, session, read)).await
         }
-        Route::Ping => Ok(response::json(204, "").map(Content::from)),
+        Route::Query => {
+            let (form, _memory) = upload
+                .read(connection, &head.headers, Bounds::DEFAULT)
+                .await?;
+            Ok(response::json(200, influx_api::query(query, &form.bytes)?).map(Content::from))
+        }
     }
 }
 
@@ -93,7 +120,10 @@ async fn serve_registry(
     head: &Parts,
     upload: &mut Upload,
 ) -> Result<Response<Content>, Refusal> {
-    let (body, mut memory) = upload.read(connection, &head.headers).await?;
+    let (body, mut memory) = upload
+        .read(connection, &head.headers, Bounds::DEFAULT)
+        .await?;
+    let body = body.bytes;
     memory.hold(connection, body.len()).await?;
     let request = Request::from_parts(head.clone(), Bytes::from(body));
     let shard = Rc::clone(&connection.shard);

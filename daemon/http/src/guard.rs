@@ -25,9 +25,12 @@ pub(crate) fn check(connection: &Connection, head: &Parts) -> Result<(), Refusal
         site: text(SITE),
         mode: text(MODE),
     };
-    // Other clients may use any name. A script cannot remove a browser's `Accept-Language`.
-    let is_browser = headers.contains_key(ACCEPT_LANGUAGE)
-        || text(USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"));
+    // Other clients may use any name.
+    let is_browser = source.is_browser(
+        head.method.is_safe(),
+        text(USER_AGENT),
+        text(ACCEPT_LANGUAGE),
+    );
     let checked = source
         .check_site(head.method.is_safe())
         .and_then(|()| match is_browser {

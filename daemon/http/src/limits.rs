@@ -21,6 +21,16 @@ pub(crate) const WRITE_COPY_BYTES: usize = 8 * 1024;
 /// Bytes of a body that is read before memory is reserved: it is part of a connection's plan.
 pub(crate) const SMALL_BODY_BYTES: usize = 8 * 1024;
 
+/// Memory that a larger body of unknown length waits for. It holds Telegraf's compressed batch.
+pub(crate) const CHUNKED_BODY_BYTES: usize = 640 * 1024;
+
+/// Memory for one part of a large request: its inflated text and its batches.
+pub(crate) const PART_BYTES: usize = 4608 * 1024;
+
+/// Time that a body waits for that memory. Short, because a huge request of another protocol may be
+/// first in the queue and wait for the body's own. After it: 503.
+pub(crate) const PARTS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Memory counted for each batch of a request beside its bytes: its future and its queue entries.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = 512;
 

@@ -4,11 +4,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::{Client, Session};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use http_api::Refusal;
-use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
+use hyper::http::request::Parts;
 use sha2::{Digest, Sha256};
 
 use crate::connection::Connection;
@@ -16,20 +14,23 @@ use crate::connection::Connection;
 /// The session of the user that a request is from.
 pub(crate) async fn authenticate(
     connection: &Connection,
-    headers: &HeaderMap,
+    head: &Parts,
 ) -> Result<Rc<Session>, Refusal> {
     let (shard, mut session) = (&connection.shard, connection.session());
     if !session.is_restricted() {
         return Ok(session);
     }
     if session.listener.takes_passwords() {
-        let header = headers
-            .get(AUTHORIZATION)
-            .map_or(&[][..], |one| one.as_bytes());
-        let hash = Some(Sha256::digest(header).into());
-        if connection.credentials.get() != hash || session.is_revoked(shard) {
+        let hash = credentials(head).map(|(user, password)| {
+            let hash = Sha256::new().chain_update(user.len().to_be_bytes());
+            hash.chain_update(user)
+                .chain_update(password)
+                .finalize()
+                .into()
+        });
+        if hash.is_none() || connection.credentials.get() != hash || session.is_revoked(shard) {
             connection.credentials.set(None);
-            session = Box::pin(log_in(connection, header)).await?;
+            session = Box::pin(log_in(connection, head)).await?;
             connection.credentials.set(hash);
         }
     }
@@ -45,7 +46,7 @@ pub(crate) async fn authenticate(
     Ok(session)
 }
 
-async fn log_in(connection: &Connection, header: &[u8]) -> Result<Rc<Session>, Refusal> {
+async fn log_in(connection: &Connection, head: &Parts) -> Result<Rc<Session>, Refusal> {
     let (shard, mut session) = (&connection.shard, connection.session());
     if session.user().is_some() {
         let client = Client::new(Arc::clone(&session.listener), session.peer);
@@ -53,15 +54,15 @@ async fn log_in(connection: &Connection, header: &[u8]) -> Result<Rc<Session>, R
         session = Rc::new(Session::new(client));
         connection.session.replace(Rc::clone(&session));
     }
-    let Some((user, password)) = credentials(header) else {
+    let Some((user, password)) = credentials(head) else {
         // Many clients send their password only after this challenge.
-        if !header.is_empty() {
+        if head.headers.contains_key(AUTHORIZATION) {
             let reason = "malformed Authorization header";
             session.reject(shard, None, "password", reason).await;
         }
         session.end_login();
-        let message = "this listener needs a user name and a password, as `Authorization: Basic` \
-                       or `Authorization: Token USER:PASSWORD`";
+        let message = "this listener needs a user name and a password, as `Authorization: Basic`, \
+                       `Authorization: Token USER:PASSWORD` or `?u=USER&p=PASSWORD`";
         return Err(Refusal::new(401, message));
     };
     if !session.begin_login(shard).await {
@@ -73,15 +74,15 @@ async fn log_in(connection: &Connection, header: &[u8]) -> Result<Rc<Session>, R
     }
 }
 
-/// The user and the password of `Basic`, or of InfluxDB's `Token USER:PASSWORD`.
-fn credentials(header: &[u8]) -> Option<(String, Vec<u8>)> {
-    let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
-    let pair = match scheme.to_ascii_lowercase().as_str() {
-        "basic" => BASE64.decode(value.trim()).ok()?,
-        "token" => value.trim_start().as_bytes().to_vec(),
-        _ => return None,
-    };
-    let mut parts = pair.splitn(2, |byte| *byte == b':');
-    let user = str::from_utf8(parts.next()?).ok()?;
-    Some((user.to_owned(), parts.next()?.to_vec()))
+/// Whether a request has no login although its listener takes passwords.
+pub(crate) fn is_missing(connection: &Connection, head: &Parts) -> bool {
+    connection.session().listener.takes_passwords() && credentials(head).is_none()
+}
+
+fn credentials(head: &Parts) -> Option<(String, Vec<u8>)> {
+    let header = head
+        .headers
+        .get(AUTHORIZATION)
+        .map_or(&[][..], |one| one.as_bytes());
+    http_api::credentials::parse(header, head.uri.query().unwrap_or_default())
 }

@@ -1,12 +1,12 @@
 //! The body of a request, and the memory for it and its batches.
 //!
-//! A small body is read into the connection's own memory. A large one of known length waits for its
-//! memory before it is read. One that grows is refused instead: requests that wait for more while
-//! they hold some could wait for each other.
+//! A small body is read into the connection's own memory. A large one waits for its memory before
+//! it is read. One that outgrows that is refused if no more is free: bodies that wait for more
+//! could wait for each other. Bodies hold at most half of the budget, so their batches can wait.
 
 use std::time::{Duration, Instant};
 
-use http_api::limits::BODY_BYTES_MAX;
+use http_api::spool::{self, Bounds, Spool};
 use http_api::{Refusal, body};
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
@@ -17,7 +17,10 @@ use runtime::memory_budget::Reservation;
 
 use crate::connection::Connection;
 use crate::dispatch::header;
-use crate::limits::{BODY_PAUSE_MAX, BODY_TIMEOUT, MEMORY_TIMEOUT, SMALL_BODY_BYTES};
+use crate::limits::{
+    BODY_PAUSE_MAX, BODY_TIMEOUT, CHUNKED_BODY_BYTES, MEMORY_TIMEOUT, PART_BYTES, PARTS_TIMEOUT,
+    SMALL_BODY_BYTES,
+};
 
 /// Time for which the small body of a refused request is awaited, to keep the connection.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
@@ -43,6 +46,8 @@ pub(crate) struct Memory {
     /// From [`crate::HttpService::uploads`], for a large request.
     own: Option<Reservation>,
     bytes: usize,
+    /// From the budget for requests, for the batches of a large request.
+    parts: Option<Reservation>,
 }
 
 impl Upload {
@@ -53,40 +58,49 @@ impl Upload {
         }
     }
 
-    /// The whole body, inflated. The memory covers a large body twice, for its batches.
+    /// Whether the body is known to be small.
+    pub(crate) fn is_small(&self, headers: &HeaderMap) -> bool {
+        let length = self.body.size_hint().exact();
+        length.is_some_and(|one| one <= SMALL_BODY_BYTES as u64)
+            && !headers.contains_key(CONTENT_ENCODING)
+    }
+
+    /// The whole body, with its memory.
     pub(crate) async fn read(
         &mut self,
         connection: &Connection,
         headers: &HeaderMap,
-    ) -> Result<(Vec<u8>, Memory), Refusal> {
+        bounds: Bounds,
+    ) -> Result<(spool::Body, Memory), Refusal> {
         let is_gzip = body::is_gzip(header(headers, CONTENT_ENCODING)?)?;
         let announced = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
         let mut memory = Memory::default();
-        if announced > BODY_BYTES_MAX {
-            return Err(body::too_large());
-        } else if announced > SMALL_BODY_BYTES {
-            Box::pin(memory.wait_for(connection, 2 * announced)).await?;
+        let wanted = |length| {
+            bounds
+                .memory_for(length)
+                .map(|bytes| bytes + SMALL_BODY_BYTES)
+        };
+        if announced > SMALL_BODY_BYTES {
+            Box::pin(memory.wait_for(connection, wanted(announced)?)).await?;
         }
         self.state = State::Begun;
-        let mut bytes = Vec::with_capacity(announced);
+        let mut spool = Spool::new(bounds, is_gzip, announced);
         let deadline = Instant::now() + BODY_TIMEOUT / connection.shard.config().timeout_divisor();
         while let Some(data) = self.next_data(connection, &memory, deadline).await? {
-            let length = bytes.len() + data.len();
-            if length > BODY_BYTES_MAX {
-                return Err(body::too_large());
-            } else if length > SMALL_BODY_BYTES {
-                memory.grow_to(connection, 2 * length)?;
+            let length = spool.push(&data)?;
+            if length > SMALL_BODY_BYTES {
+                if memory.own.is_none() {
+                    Box::pin(memory.wait_for(connection, CHUNKED_BODY_BYTES)).await?;
+                }
+                memory.grow_to(connection, wanted(length)?)?;
             }
-            bytes.extend_from_slice(&data);
         }
         self.state = State::Complete;
-        if is_gzip {
-            bytes = body::inflate(&bytes)?;
+        let body = spool.finish()?;
+        if body.bytes.len() > SMALL_BODY_BYTES {
+            memory.grow_to(connection, wanted(body.bytes.len())?)?;
         }
-        if bytes.len() > SMALL_BODY_BYTES {
-            memory.grow_to(connection, 2 * bytes.len())?;
-        }
-        Ok((bytes, memory))
+        Ok((body, memory))
     }
 
     async fn next_data(
@@ -147,12 +161,24 @@ impl From<Reservation> for Memory {
 }
 
 impl Memory {
+    /// What one body can reserve.
+    pub(crate) fn body_bytes_max(connection: &Connection) -> usize {
+        let upload_bytes = connection.service().uploads.limit_bytes();
+        usize::try_from(upload_bytes - (upload_bytes >> 3)).unwrap_or(usize::MAX)
+    }
+
     /// Makes sure that `bytes` are reserved until this is dropped.
     pub(crate) async fn hold(
         &mut self,
         connection: &Connection,
         bytes: usize,
     ) -> Result<(), Refusal> {
+        if self.parts.is_some() {
+            return Ok(());
+        }
+        if (self.bytes + 1..=2 * self.bytes).contains(&bytes) {
+            return Box::pin(self.add(connection, bytes - self.bytes)).await;
+        }
         if self.shared.is_some() || bytes > 2 * SMALL_BODY_BYTES {
             return self.grow_to(connection, bytes);
         }
@@ -165,6 +191,26 @@ impl Memory {
                 budgets.small_requests.reserve(bytes),
             ));
             self.shared = Some(reserved.await.map_err(|_| no_memory())?);
+        }
+        Ok(())
+    }
+
+    /// Reserves what any one part of a large request takes.
+    pub(crate) async fn hold_parts(&mut self, connection: &Connection) -> Result<(), Refusal> {
+        match self.parts {
+            Some(_) => Ok(()),
+            None => Box::pin(self.add(connection, PART_BYTES)).await,
+        }
+    }
+
+    async fn add(&mut self, connection: &Connection, bytes: usize) -> Result<(), Refusal> {
+        let budget = &connection.shard.budgets().requests;
+        let bytes = (bytes as u64).min(budget.limit_bytes() >> 1);
+        // A tightened budget would wait for the end of this very request.
+        self.parts = budget.try_reserve_perishable(bytes);
+        if self.parts.is_none() {
+            let reserved = timeout(PARTS_TIMEOUT, budget.reserve(bytes)).await;
+            self.parts = Some(reserved.map_err(|_| no_memory())?);
         }
         Ok(())
     }

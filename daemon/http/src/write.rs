@@ -7,10 +7,12 @@ use std::sync::Arc;
 use access::Session;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use http_api::Refusal;
 use http_api::batches::{Batches, Context};
-use http_api::outcome::{self, Outcome, Outcomes};
+use http_api::outcome::{Outcome, Outcomes, Summary};
+use http_api::parts::Parts as BodyParts;
 use http_api::route::{Format, Write};
-use http_api::{Refusal, body};
+use http_api::spool::{Body, Bounds};
 use hyper::Response;
 use hyper::header::{CONTENT_LENGTH, HeaderValue, TRANSFER_ENCODING};
 use hyper::http::request::Parts;
@@ -29,6 +31,7 @@ use storage::disk::Clock;
 use crate::connection::Connection;
 use crate::limits::{
     BATCH_OVERHEAD_BYTES, COMMIT_TIMEOUT, LEADER_TIMEOUT, RECORD_OVERHEAD_BYTES, RETRY_PAUSE,
+    SMALL_BODY_BYTES,
 };
 use crate::response::Content;
 use crate::upload::{Memory, Upload};
@@ -58,45 +61,115 @@ pub(crate) async fn handle(
     require_upgraded(shard)?;
     topics::authorize(shard, session, Operation::Write, &write.topic)?;
     let known = topics::find_for_write(shard, session, &write.topic).await?;
-    let (body, mut memory) = upload.read(connection, &head.headers).await?;
+    // Resolving a topic's settings takes time, and a partition checks a single record itself.
+    let is_simple =
+        upload.is_small(&head.headers) && matches!(write.format, Format::Plain | Format::Record);
+    let bytes_max = |topic: &Topic| {
+        if is_simple {
+            usize::MAX
+        } else {
+            message_bytes_max(shard, topic)
+        }
+    };
+    let known_bytes_max = known.as_deref().map(bytes_max);
+    let bounds = Bounds::of_write(
+        write.format,
+        known_bytes_max.unwrap_or(0),
+        Memory::body_bytes_max(connection),
+    );
+    let (body, mut memory) = upload.read(connection, &head.headers, bounds).await?;
     require_length(head)?;
-    session.charge(shard, Direction::Produce, body.len());
+    session.charge(shard, Direction::Produce, body.bytes.len());
+    if body.is_large() {
+        memory.hold_parts(connection).await?;
+    }
     // Rights may have been withdrawn while the body arrived.
     topics::authorize(shard, session, Operation::Write, &write.topic)?;
-    let parse = |topic| {
-        body::parse(
-            write,
-            &body,
-            context(connection, session, write.format, topic),
-        )
-    };
+    let mut context = any_topic(connection, session);
     let topic = match known {
         Some(topic) => topic,
         None => {
             // A malformed request creates nothing.
-            drop(parse(None)?);
+            Box::pin(check(
+                shard,
+                session,
+                write,
+                BodyParts::new(write, &body, context),
+            ))
+            .await?;
             Box::pin(topics::create(shard, &write.topic)).await?
         }
     };
-    let mut parsed = parse(Some(&topic))?;
-    drop(body);
-    let batches = std::mem::take(&mut parsed.batches);
-    check_mqtt_topics(shard, session, &topic, &batches)?;
-    let batch_bytes: usize = batches
+    context.partition_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+    context.batch_bytes_max = known_bytes_max.unwrap_or_else(|| bytes_max(&topic));
+    let mut parts = BodyParts::new(write, &body, context);
+    let mut part = parts.next_part()?;
+    check_mqtt_topics(shard, session, &write.topic, &part.batches)?;
+    if !parts.is_done() {
+        drop(part);
+        Box::pin(check(shard, session, write, parts)).await?;
+        memory.hold_parts(connection).await?;
+        parts = BodyParts::new(write, &body, context);
+        part = parts.next_part()?;
+    }
+    memory.hold(connection, memory_bytes(&body, &part)).await?;
+    let (summary, memory) = store_all(shard, (write, &topic), (part, &mut parts), memory).await?;
+    session.charge(
+        shard,
+        Direction::Produce,
+        parts.line_bytes().saturating_sub(body.bytes.len()),
+    );
+    let response = respond(connection, (head, write), &summary, parts.partial_write());
+    Ok(response.map(|bytes| Content::reserved(bytes, memory)))
+}
+
+fn memory_bytes(body: &Body, part: &Batches) -> usize {
+    let batch_bytes: usize = part
+        .batches
         .values()
         .map(|one| one.len() + BATCH_OVERHEAD_BYTES)
         .sum();
-    memory
-        .hold(
-            connection,
-            batch_bytes + parsed.records.len() * RECORD_OVERHEAD_BYTES,
-        )
-        .await?;
-    let key = write.idempotency_key.as_ref();
-    let mark = key.map(|key| (key.producer_id(user(session)), key.counter));
-    let (outcomes, memory) = store(shard, Arc::clone(&topic), batches, mark, memory).await?;
-    let response = respond(connection, (head, write), &parsed, &outcomes);
-    Ok(response.map(|bytes| Content::reserved(bytes, memory)))
+    // A small body is part of its connection's memory.
+    let other_bytes = body.bytes.len().saturating_sub(SMALL_BODY_BYTES)
+        + part.records.len() * RECORD_OVERHEAD_BYTES;
+    batch_bytes + other_bytes
+}
+
+/// Parses the remaining parts without storing them.
+async fn check(
+    shard: &Rc<Shard>,
+    session: &Session,
+    write: &Write,
+    mut parts: BodyParts<'_>,
+) -> Result<(), Refusal> {
+    while !parts.is_done() {
+        shard.yield_now().await;
+        check_mqtt_topics(shard, session, &write.topic, &parts.next_part()?.batches)?;
+    }
+    Ok(())
+}
+
+/// Commits one part after the other.
+async fn store_all(
+    shard: &Rc<Shard>,
+    (write, topic): (&Write, &Arc<Topic>),
+    (mut part, rest): (Batches, &mut BodyParts<'_>),
+    mut memory: Memory,
+) -> Result<(Summary, Memory), Refusal> {
+    let mut summary = Summary::default();
+    loop {
+        let (batches, mut outcomes) = (std::mem::take(&mut part.batches), Outcomes::new());
+        if !summary.has_failed() {
+            (outcomes, memory) =
+                store(shard, Arc::clone(topic), batches, part.mark, memory).await?;
+        }
+        summary.add(write, part, &outcomes);
+        if rest.is_done() {
+            return Ok((summary, memory));
+        }
+        shard.yield_now().await;
+        part = rest.next_part()?;
+    }
 }
 
 /// Without a length HTTP takes the body to be empty, so what the client sent would be lost.
@@ -109,38 +182,29 @@ fn require_length(head: &Parts) -> Result<(), Refusal> {
     }
 }
 
-fn user(session: &Session) -> &str {
-    session.user().map_or("", |user| user)
+/// The context of a topic that takes everything.
+fn any_topic<'a>(connection: &Connection, session: &'a Session) -> Context<'a> {
+    Context {
+        partition_count: i32::MAX,
+        batch_bytes_max: usize::MAX,
+        connection_id: connection.id,
+        user: session.user().map_or("", |user| user),
+        now_ms: connection.shard.wall_clock_ms(),
+    }
 }
 
-/// Without a topic, the context is that of one that takes everything.
-fn context<'a>(
-    connection: &Connection,
-    session: &'a Session,
-    format: Format,
-    topic: Option<&Topic>,
-) -> Context<'a> {
-    let shard = &connection.shard;
-    let config =
-        |topic| (shard.catalog()).topic_config(topic, shard.node_id(), shard.static_configs());
-    // A partition checks its batch itself. Several are checked first, so that none is stored.
-    let checked = topic.filter(|_| matches!(format, Format::Envelope(_) | Format::Influx(_)));
-    let bytes_max = checked.and_then(|topic| usize::try_from(config(topic).max_message_bytes).ok());
-    let count = topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
-    Context {
-        partition_count: count.unwrap_or(i32::MAX),
-        batch_bytes_max: bytes_max.unwrap_or(usize::MAX),
-        connection_id: connection.id,
-        user: user(session),
-        now_ms: shard.wall_clock_ms(),
-    }
+fn message_bytes_max(shard: &Shard, topic: &Topic) -> usize {
+    let config = shard
+        .catalog()
+        .topic_config(topic, shard.node_id(), shard.static_configs());
+    usize::try_from(config.max_message_bytes).unwrap_or(usize::MAX)
 }
 
 /// As for Kafka's producers: a record must not reach MQTT subscribers under a denied topic.
 fn check_mqtt_topics(
     shard: &Rc<Shard>,
     session: &Session,
-    topic: &Topic,
+    topic: &str,
     batches: &BTreeMap<i32, Vec<u8>>,
 ) -> Result<(), Refusal> {
     let (config, access) = (shard.config(), session.access(shard));
@@ -148,7 +212,7 @@ fn check_mqtt_topics(
         return Ok(());
     }
     let rules = (&config.mqtt_rules, &config.mqtt_publish_rules);
-    let Some(subscribed) = SubscribedTopic::find(rules.0, rules.1, &topic.name) else {
+    let Some(subscribed) = SubscribedTopic::find(rules.0, rules.1, topic) else {
         return Ok(());
     };
     let limits = DecompressLimits {
@@ -248,16 +312,16 @@ pub(crate) fn is_not_leader(outcome: &Outcome) -> bool {
 fn respond(
     connection: &Connection,
     (head, write): (&Parts, &Write),
-    parsed: &Batches,
-    outcomes: &Outcomes,
+    summary: &Summary,
+    partial_write: Option<Refusal>,
 ) -> Response<Bytes> {
     let counters = &connection.service().counters;
-    let is_new = |partition| matches!(outcomes.get(partition), Some(Outcome::Stored(_)));
-    let stored = parsed.records.iter().filter(|(one, _)| is_new(one)).count();
-    counters.records.update(|count| count + stored as u64);
-    let refusal = outcome::refusal(parsed, outcomes);
+    counters
+        .records
+        .update(|count| count + summary.new_count as u64);
+    let refusal = summary.refusal().or(partial_write);
     let cluster_id = &connection.shard.process().identity.cluster_id;
-    let body = outcome::body(write, cluster_id, (parsed, outcomes), refusal.as_ref());
+    let body = summary.body(write, cluster_id, refusal.as_ref());
     if let Some(refusal) = refusal {
         dispatch::report(connection, head, &refusal);
         return response::error_with_body(&refusal, body);
@@ -268,7 +332,7 @@ fn respond(
         200
     };
     let mut response = response::json(status, body);
-    if stored == 0 && !outcomes.is_empty() {
+    if summary.is_replay() {
         counters.duplicates.update(|count| count + 1);
         (response.headers_mut()).insert("idempotent-replayed", HeaderValue::from_static("true"));
     }

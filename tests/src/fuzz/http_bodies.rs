@@ -4,10 +4,12 @@
 //! Rules             a refusal is a client error with a short JSON body. What is accepted is read
 //!                   back as valid JSON with as many records.
 
+use http_api::Refusal;
 use http_api::batches::{Batches, Context};
+use http_api::parts::Parts;
 use http_api::render::{Encoding, Renderer, Style};
 use http_api::route::{self, Head, Route};
-use http_api::{Refusal, body};
+use http_api::spool::{Bounds, Spool};
 use kafka_lite::record_batch::DecompressLimits;
 use serde_json::Value;
 
@@ -47,6 +49,9 @@ const FORMATS: [(&str, &str, &str, &str); 6] = [
     ),
 ];
 
+/// Small, so that short inputs have several parts.
+const BATCH_BYTES_MAX: usize = 256;
+
 const GZIP: u8 = 0x80;
 
 /// One valid request of each format.
@@ -61,9 +66,17 @@ pub fn corpus() -> Vec<Vec<u8>> {
 /// Panics if the input breaks a rule.
 pub fn check(input: &[u8]) {
     match parse(input) {
-        Ok(parsed) => {
-            let read: usize = parsed.batches.values().map(|batch| read_back(batch)).sum();
-            assert_eq!(read, parsed.records.len());
+        Ok(parts) => {
+            for parsed in parts {
+                let read: usize = parsed.batches.values().map(|batch| read_back(batch)).sum();
+                assert_eq!(read, parsed.records.len());
+                assert!(
+                    parsed
+                        .batches
+                        .values()
+                        .all(|batch| batch.len() <= BATCH_BYTES_MAX)
+                );
+            }
         }
         Err(refusal) => {
             assert!((400..500).contains(&refusal.status), "{refusal:?}");
@@ -73,7 +86,7 @@ pub fn check(input: &[u8]) {
     }
 }
 
-fn parse(input: &[u8]) -> Result<Batches, Refusal> {
+fn parse(input: &[u8]) -> Result<Vec<Batches>, Refusal> {
     let (mode, rest) = input.split_first().unwrap_or((&0, &[]));
     let (path, query, content_type, _) = FORMATS[usize::from(mode & !GZIP) % FORMATS.len()];
     let mut parts = rest.splitn(2, |byte| *byte == 0);
@@ -93,16 +106,17 @@ fn parse(input: &[u8]) -> Result<Batches, Refusal> {
     };
     let context = Context {
         partition_count: 3,
-        batch_bytes_max: 1 << 20,
+        batch_bytes_max: BATCH_BYTES_MAX,
         connection_id: 0,
         user: "",
         now_ms: 1,
     };
     let bytes = parts.next().unwrap_or_default();
-    match mode & GZIP {
-        0 => body::parse(&write, bytes, context),
-        _ => body::parse(&write, &body::inflate(bytes)?, context),
-    }
+    let mut spool = Spool::new(Bounds::of_write(write.format, 0, 0), mode & GZIP != 0, 0);
+    spool.push(bytes)?;
+    let body = spool.finish()?;
+    let mut parts = Parts::new(&write, &body, context);
+    std::iter::from_fn(|| (!parts.is_done()).then(|| parts.next_part())).collect()
 }
 
 fn read_back(batch: &[u8]) -> usize {

@@ -119,13 +119,20 @@ impl Site {
     }
 
     /// Refuses DNS rebinding on the JSON routes. Only browsers are checked, so that other clients
-    /// may use any name. A script can replace a browser's `Accept-Language`, but not remove it.
+    /// may use any name.
     ///
     /// Errors: the response that refuses the request.
     pub(super) fn allow_browser(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let agent = headers.get(header::USER_AGENT);
-        let is_browser = headers.contains_key(header::ACCEPT_LANGUAGE)
-            || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+        let text = |name| {
+            headers
+                .get::<header::HeaderName>(name)
+                .map(|value| value.to_str().unwrap_or("Mozilla/"))
+        };
+        let is_browser = source(headers).is_browser(
+            true,
+            text(header::USER_AGENT),
+            text(header::ACCEPT_LANGUAGE),
+        );
         match source(headers).check_host(self.exposure, &self.own_names) {
             Err(reason) if is_browser => Err((StatusCode::FORBIDDEN, reason + "\n")),
             Ok(()) | Err(_) => Ok(()),

@@ -1,0 +1,187 @@
+//! A body in memory. It arrives whole before any of it is stored, so that a request which breaks
+//! off stores nothing. Many lines are kept compressed, which takes a fraction of their size.
+
+use std::io::{Read, Write};
+
+use flate2::Compression;
+use flate2::bufread::MultiGzDecoder;
+use flate2::write::GzEncoder;
+
+use crate::Refusal;
+use crate::limits::{BODY_BYTES_MAX, HELD_BYTES_MAX, INFLATE_STEP_BYTES, LINES_BYTES_MAX};
+use crate::route::Format;
+
+/// How large a body may be.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    /// Before and after gzip. If this is above `held_bytes`, the body may stay compressed.
+    bytes: usize,
+    held_bytes: usize,
+    advice: &'static str,
+}
+
+/// A body that is arriving.
+pub struct Spool {
+    bounds: Bounds,
+    body: Body,
+    encoder: Option<Box<GzEncoder<Vec<u8>>>>,
+    received_bytes: usize,
+}
+
+/// A whole body.
+#[derive(Debug, Default)]
+pub struct Body {
+    /// Its bytes.
+    pub bytes: Vec<u8>,
+    /// They are compressed lines.
+    pub is_gzip: bool,
+}
+
+impl Bounds {
+    /// For a request that is no write.
+    pub const DEFAULT: Self = Self {
+        bytes: BODY_BYTES_MAX,
+        held_bytes: BODY_BYTES_MAX,
+        advice: "",
+    };
+
+    /// For a write to a topic with this `max.message.bytes`, if one body may take `memory_bytes`.
+    #[must_use]
+    pub fn of_write(format: Format, message_bytes_max: usize, memory_bytes: usize) -> Self {
+        let held_bytes = memory_bytes.clamp(BODY_BYTES_MAX, HELD_BYTES_MAX);
+        let fewer = "; send fewer records at once";
+        let (bytes, advice) = match format {
+            Format::Ndjson | Format::Influx(_) => (LINES_BYTES_MAX, fewer),
+            Format::Envelope(_) => (held_bytes, fewer),
+            // Kafka's limit includes the offset and the length of a batch.
+            Format::Plain | Format::Record => (
+                message_bytes_max
+                    .saturating_sub(12)
+                    .clamp(BODY_BYTES_MAX, held_bytes),
+                "; it is one record: see the topic's max.message.bytes, or send many as \
+                 application/x-ndjson or to /write",
+            ),
+        };
+        Self {
+            bytes,
+            held_bytes: held_bytes.min(bytes),
+            advice,
+        }
+    }
+
+    /// The memory for a body of this length. That of a small one covers its batches too.
+    ///
+    /// # Errors
+    /// 413.
+    pub fn memory_for(&self, length: usize) -> Result<usize, Refusal> {
+        match length <= self.bytes {
+            true => Ok(length
+                .min(self.held_bytes)
+                .max(2 * length.min(BODY_BYTES_MAX))),
+            false => Err(self.too_large()),
+        }
+    }
+
+    fn too_large(&self) -> Refusal {
+        Refusal::new(
+            413,
+            format!("a body may have {} bytes{}", self.bytes, self.advice),
+        )
+    }
+
+    const fn may_stay_compressed(&self) -> bool {
+        self.bytes > self.held_bytes
+    }
+}
+
+impl Spool {
+    /// `announced` is its `Content-Length`, or 0.
+    #[must_use]
+    pub fn new(bounds: Bounds, is_gzip: bool, announced: usize) -> Self {
+        let bytes = Vec::with_capacity(announced.min(BODY_BYTES_MAX));
+        Self {
+            bounds,
+            body: Body { bytes, is_gzip },
+            encoder: None,
+            received_bytes: 0,
+        }
+    }
+
+    /// Appends what has arrived, and returns the bytes that are held now.
+    ///
+    /// # Errors
+    /// 413.
+    pub fn push(&mut self, data: &[u8]) -> Result<usize, Refusal> {
+        self.received_bytes += data.len();
+        self.bounds.memory_for(self.received_bytes)?;
+        let compresses = self.bounds.may_stay_compressed() && !self.body.is_gzip;
+        let held_bytes = if compresses && self.received_bytes > BODY_BYTES_MAX {
+            let new = || Box::new(GzEncoder::new(Vec::new(), Compression::fast()));
+            let encoder = self.encoder.get_or_insert_with(new);
+            let earlier = std::mem::take(&mut self.body.bytes);
+            (encoder
+                .write_all(&earlier)
+                .and_then(|()| encoder.write_all(data)))
+            .map_err(invalid_gzip)?;
+            encoder.get_ref().len()
+        } else {
+            self.body.bytes.extend_from_slice(data);
+            self.body.bytes.len()
+        };
+        match held_bytes <= self.bounds.held_bytes {
+            true => Ok(held_bytes),
+            false => Err(Bounds {
+                bytes: self.bounds.held_bytes,
+                ..self.bounds
+            }
+            .too_large()
+            .at("compressed")),
+        }
+    }
+
+    /// The body, inflated unless it has many lines.
+    ///
+    /// # Errors
+    /// 400 if it is not gzip, 413 if it grows above its bound.
+    pub fn finish(self) -> Result<Body, Refusal> {
+        if let Some(encoder) = self.encoder {
+            return Ok(Body {
+                bytes: encoder.finish().map_err(invalid_gzip)?,
+                is_gzip: true,
+            });
+        }
+        if !self.body.is_gzip {
+            return Ok(self.body);
+        }
+        let is_lines = self.bounds.may_stay_compressed();
+        let bytes_max = if is_lines {
+            INFLATE_STEP_BYTES
+        } else {
+            self.bounds.bytes
+        };
+        let mut bytes = Vec::new();
+        let read = MultiGzDecoder::new(&*self.body.bytes)
+            .take(bytes_max as u64 + 1)
+            .read_to_end(&mut bytes);
+        match read.map_err(invalid_gzip)? <= bytes_max {
+            true => Ok(Body {
+                bytes,
+                is_gzip: false,
+            }),
+            false if is_lines => Ok(self.body),
+            false => Err(self.bounds.too_large().at("after gzip")),
+        }
+    }
+}
+
+impl Body {
+    /// Whether its batches need more than [`Bounds::memory_for`].
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.is_gzip || self.bytes.len() > BODY_BYTES_MAX
+    }
+}
+
+pub(crate) fn invalid_gzip(error: std::io::Error) -> Refusal {
+    Refusal::malformed(format!("invalid gzip: {error}"))
+}
