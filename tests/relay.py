@@ -4,6 +4,7 @@
     relay.rate, relay.delay = 2_500_000, 0.05      # bytes per second and seconds, each way
     relay.stall(True)                      # takes nothing more, says nothing: a black hole
     relay.cut() / relay.mend()             # ends every connection and refuses new ones
+    relay.forget(), relay.idle_timeout     # as a NAT: open or idle connections carry nothing more
     relay.arm("hold")                      # what happens to the next produce request, see ACTIONS
 
 Shaping stands in front of the socket to the receiver: what has left may be in a queue of QUEUE_CHUNKS.
@@ -39,6 +40,8 @@ class Relay:
         self.to_centre_bytes = 0
         self.from_centre_bytes = 0
         self.connections = 0
+        self.idle_timeout = float("inf")
+        self._forgotten_at = 0.0
         # Requests that a late copy was kept of, as frames with their length prefix.
         self.late = []
         self.seen = threading.Event()
@@ -67,6 +70,9 @@ class Relay:
 
     def stall(self, is_stalled):
         self._is_stalled = is_stalled
+
+    def forget(self):
+        self._forgotten_at = time.monotonic()
 
     def cut(self):
         self._is_cut = True
@@ -146,6 +152,7 @@ class Connection:
         self.relay = relay
         self.is_held = False
         self.is_lost = False
+        self.used_at = time.monotonic()
 
     async def carry(self, way, reader, writer):
         queue = asyncio.Queue(QUEUE_CHUNKS)
@@ -158,6 +165,10 @@ class Connection:
                     return
                 while self.relay._is_stalled:
                     await asyncio.sleep(0.01)
+                now = time.monotonic()
+                if self.used_at < max(self.relay._forgotten_at, now - self.relay.idle_timeout):
+                    continue
+                self.used_at = now
                 if way == 0:
                     data = requests.filter(data)
                 elif self.is_held:

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import subprocess
 import tarfile
 import tomllib
@@ -84,9 +85,6 @@ def test_a_later_run_changes_only_what_it_names(site):
     assert seeds(site, "c") == "10.0.0.1:33145,c:33145"
     assert not (site / "b.tar").exists()
 
-    run_sluice("site", "init", site, *CENTRE)
-    assert "site/centre.password" not in bundle(site, "c")
-    assert (site / "mirror.toml.old").read_text() == before["conf.d/10-site-mirror.toml"]
     (site / "settings.toml").write_text("no.such.key = 1\n")
     assert_refused(("init", site), f"{site}/settings.toml line 1", site)
     (site / "cluster.secret").unlink()
@@ -107,6 +105,8 @@ def test_a_later_run_changes_only_what_it_names(site):
         ("--nodes a --witness b", "needs two gateways"),
         ("--nodes a --remove b", "no node b"),
         (f"--nodes {','.join('abcdefghijklmno')}", "at most 14"),
+        ("--nodes a --centre-username u", "no mirror yet"),
+        ("--nodes a --centre k:1 --centre-password-file /dev/null", "no user name"),
         ("--nodes a --centre kafka", "port is missing"),
         ("--nodes a --centre k:1 --centre-ca /dev/null", "--centre-ca"),
         ("--nodes a --centre k:1 --centre-username u", "password at the centre is empty"),
@@ -168,3 +168,51 @@ def test_join_refuses_before_it_writes(site, root, tmp_path):
     join = ("join", tmp_path / "plant-8/a.tar", "--root", root)
     assert_refused(join, "secret of another site", tmp_path)
     run_sluice("site", *join, "--force")
+
+
+def test_each_flag_of_the_centre_changes_only_its_own_key(site, tmp_path):
+    login = ("--centre-username", "plant", "--centre-sasl-mechanism", "PLAIN")
+    run_sluice("site", "init", site, "--nodes", "a", *CENTRE, *login, stdin="first\n")
+    other = '[[mirror]]\nname = "lab"\nbootstrap = "lab.test:1"\n'
+    text = (site / "mirror.toml").read_text().replace("sasl.username", '"sasl.username"')
+    (site / "mirror.toml").write_text(f'{text}topics = [\n"x", # ours\n]\n{other}')
+    run_sluice("site", "init", site)
+    (password := tmp_path / "password").touch(0o600)
+    password.write_text("second")
+
+    def changes(*flags):
+        """The keys of the mirror and the other files that differ afterwards."""
+        states = [bundle(site, "a")]
+        run_sluice("site", "init", site, *flags, stdin="second\n")
+        states.append(bundle(site, "a"))
+        before, after = (one.pop("conf.d/10-site-mirror.toml") for one in states)
+        assert after.endswith(other)
+        lines = set(before.splitlines()) ^ set(after.splitlines())
+        files = {name for name, _ in states[0].items() ^ states[1].items()} - {"site/checksum"}
+        return {line.split(" = ")[0] for line in lines} | files
+
+    assert changes("--centre-password-file", password) == {"site/centre.password"}
+    assert changes("--centre", "new.test:1") == {"bootstrap"}
+    assert changes("--centre-username", "other") == {'"sasl.username"'}
+    assert changes("--centre-ca", site / "ca.pem") == {"ssl.ca.location", "site/centre-ca.pem"}
+    assert changes("--centre-plaintext") == {"ssl.ca.location", "security.protocol"}
+    assert changes() == {"site/gateway.pem", "site/gateway.key"}
+
+
+def test_a_new_site_reports_to_the_fleet_and_bounds_its_disk_unless_told_otherwise(site, root):
+    def limits():
+        run_sluice("site", "init", site, "--nodes", "a", *CENTRE)
+        run_sluice("site", "join", site / "a.tar", "--root", root)
+        text = "".join(path.read_text() for path in root.rglob("*.toml"))
+        assert 'status.interval = "5m"' in text
+        return re.findall(r'storage.bytes.max = "(.*)"', text)
+
+    assert limits() == ["auto"]
+    for file in (site / "settings.toml", root / "etc/sluice/sluice.toml"):
+        file.write_text('storage.bytes.max = "off"\n')
+        assert limits() == ["off"]
+        file.unlink()
+    # As release 0.2.0 wrote it.
+    plan = '{"format":1,"name":"plant-7","gateways":["a"],"witness":null,"cluster":false}'
+    (site / "site.json").write_text(plan)
+    assert limits() == []

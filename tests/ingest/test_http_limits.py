@@ -43,7 +43,7 @@ def test_a_bad_request_gets_its_cause_and_stores_nothing(broker, client):
         (POST + b"\r\n21.5", 411, "Content-Length"),
         (POST + b"Content-Encoding: br\r\n\r\n", 415, "gzip"),
         (POST + b"Origin: https://other.example\r\n\r\n", 403, "other web sites"),
-        (POST.replace(b"localhost", b"a.example") + b"User-Agent: Mozilla/5\r\n\r\n", 403, "DNS"),
+        (b"GET /ping HTTP/1.1\r\nHost: a.example\r\nUser-Agent: Mozilla/5\r\n\r\n", 403, "DNS"),
     ]:
         with raw(listen(broker), data) as connection:
             connection.shutdown(socket.SHUT_WR)
@@ -59,7 +59,7 @@ def test_a_bad_request_gets_its_cause_and_stores_nothing(broker, client):
 
 def test_pipelined_requests_keep_their_order_and_a_refusal_keeps_the_connection(broker):
     good = [POST + b"Content-Length: 3\r\n\r\n%03d" % number for number in range(300)]
-    bad = POST.replace(b"/t ", b"/t?typo=1 ") + b"Content-Length: 1\r\n\r\nx"
+    bad = POST.replace(b"/t ", b"/t?partiton=1 ") + b"Content-Length: 1\r\n\r\nx"
     with raw(listen(broker), bad + b"".join(good)) as connection:
         connection.shutdown(socket.SHUT_WR)
         assert connection.makefile("rb").read().count(b"HTTP/1.1 200") == 300

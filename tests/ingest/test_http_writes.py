@@ -73,7 +73,7 @@ def test_influxdbs_client_writes_and_a_series_stays_in_its_partition(broker, is_
         writer = influx.write_api(SYNCHRONOUS)
         writer.write("metrics", record=points)
         with pytest.raises(ApiException, match="line 2: expected a field"):
-            writer.write("metrics", record=["a v=1", "b"])
+            writer.write("metrics", record=["# no point", "b"])
     stored = [(index, one) for index in range(3) for one in read(broker, "metrics", index)]
     lines = sorted(point.to_line_protocol() for point in points)
     assert sorted(one.value.decode() for _, one in stored) == lines

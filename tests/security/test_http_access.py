@@ -1,6 +1,7 @@
 """Logins, ACLs, quotas and the audit trail of HTTP ingest."""
 
 import base64
+from urllib.parse import quote
 
 import pytest
 from influxdb_client import InfluxDBClient
@@ -76,3 +77,20 @@ def test_a_client_above_its_quota_gets_429_until_it_has_paused(site):
     assert refused.status == 429 and int(refused.headers["Retry-After"]) >= 1
     wait_until(lambda: ada.post("/topics/t", "late").status == 200, "the end of the pause")
     assert texts(read(site, "t"))[1:] == ["late"]
+
+
+def test_influxdbs_logins_work_and_only_its_health_checks_need_none(site):
+    site.cli("topic", "create", "t")
+    site.allow("ada", "write", "--topic", "t")
+    client = connect(site)
+    assert [client.get(path).status for path in ("/ping", "/health", RECORDS)] == [204, 200, 401]
+    for password, status in [(PASSWORD, 204), ("mistyped", 401)]:
+        for query, headers in [
+            (f"u=ada&p={quote(password)}", {}),
+            ("org=ada", {"Authorization": f"Token {password}"}),
+            ("", {"Authorization": f"Bearer ada:{password}"}),
+        ]:
+            assert client.post(f"/write?db=t&{query}", "a v=1", headers).status == status
+            assert client.post("/write?db=t", "a v=1").status == 401
+    assert len(read(site, "t")) == 3
+    assert "mistyped" not in site.log() + str(site.audit())

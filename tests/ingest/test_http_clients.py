@@ -1,0 +1,114 @@
+"""Requests in the shape and size that common clients send by default."""
+
+import gzip
+import json
+import random
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from influxdb_client import InfluxDBClient
+
+from support.http_ingest import NDJSON, Http, listen
+from support.transforms import read, texts
+
+GZIP = {"Content-Encoding": "gzip"}
+
+
+def wide_lines(count):
+    """Each has 45 fields and about 1,250 bytes."""
+    chance = random.Random(count)
+    fields = (
+        ",".join(f"holding_register_{n:02}={chance.uniform(0, 999):.3f}" for n in range(45))
+        for _ in range(count)
+    )
+    return [f"plc,line=7 {one} {time}" for time, one in enumerate(fields)]
+
+
+@pytest.mark.default
+def test_a_batch_above_the_topics_limit_is_stored_in_order_and_once(broker, client):
+    lines = wide_lines(1000)
+    body, key = "\n".join(lines).encode(), {"Idempotency-Key": "telegraf:1"}
+    assert client.post("/write?db=t", iter([gzip.compress(body, 1)]), GZIP | key).status == 204
+    broker.kill()
+    broker.start()
+    again = Http(listen(broker)).post("/api/v2/write?bucket=t/autogen", body, key)
+    assert again.headers["Idempotent-Replayed"] == "true"
+    assert texts(read(broker, "t")) == lines
+
+
+@pytest.mark.default
+def test_webhooks_health_checks_and_a_bad_line(broker, client):
+    assert client.post("/topics/t?event=up&token=secret", "{}").status == 200
+    assert client.post("/topics/t?Key=a", "{}").status == 400
+    reply = client.post("/write?db=t", "a v=1\nb v=NaN\nc v=3")
+    assert reply.status == 400 and reply.json["error"].startswith("partial write: line 2")
+    records = read(broker, "t")
+    assert texts(records) == ["{}", "a v=1", "c v=3"]
+    assert list(records[0].headers) == [("event", b"up")]
+    assert client.post("/query", "q=CREATE+DATABASE+%22t%22").status == 200
+    assert client.get("/query?q=SELECT+1").status == 400
+    with InfluxDBClient(f"http://{listen(broker)}", "unused") as influx:
+        assert influx.ready().status == "ready" and client.get("/health").json["status"] == "pass"
+        assert influx.version() == client.get("/ping?verbose=true").json["version"]
+
+
+def test_a_fault_at_the_end_of_a_large_body_stores_nothing(broker, client):
+    broker.cli("topic", "create", "t")
+    lines = "".join(f"[{number}]\n" for number in range(25_000)).encode()
+    assert "line 25001" in client.post("/topics/t", lines + b"{", NDJSON).json["message"]
+    cut = gzip.compress("\n".join(wide_lines(3000)).encode(), 1)[:-9]
+    assert client.post("/write?db=t", cut, GZIP).status == 400
+    endless = gzip.compress(b"a v=1\n" + (b"#" * 999 + b"\n") * 34_000, 1)
+    assert client.post("/write?db=t", endless, GZIP).status == 413
+    reply = client.post("/topics/t", lines, NDJSON)
+    assert (reply.json["offset"], reply.json["count"]) == (0, 25_000)
+
+
+def test_large_envelopes_and_values(broker, client):
+    envelope = json.dumps({"records": [{"value": line} for line in wide_lines(2000)]})
+    v2 = {"Content-Type": "application/vnd.kafka.json.v2+json"}
+    offsets = client.post("/topics/t", envelope, v2).json["offsets"]
+    assert [one["offset"] for one in offsets] == list(range(2000))
+    assert "max.message.bytes" in client.post("/topics/t", envelope).json["message"]
+    broker.cli("topic", "alter", "t", "--set", "max.message.bytes=3000000")
+    assert client.post("/topics/t", envelope).json["offset"] == 2000
+
+
+def test_many_large_batches_at_once_stay_within_the_memory(broker):
+    large = "\n".join(wide_lines(5000)).encode()
+    usual = gzip.compress("\n".join(wide_lines(1000)).encode())
+
+    def post(number):
+        body, headers = (iter([usual]), GZIP) if number % 10 else (large, {})
+        return Http(listen(broker)).post("/write?db=t", body, headers).status
+
+    with ThreadPoolExecutor(60) as pool:
+        assert set(pool.map(post, range(60))) == {204}
+    assert broker.metrics().total("sluice_http_records_total") == 54 * 1000 + 6 * 5000
+    status = Path(f"/proc/{broker.process.pid}/status").read_text()
+    peak_bytes = int(status.split("VmHWM:")[1].split()[0]) * 1024
+    print(f"peak resident memory: {peak_bytes / 1e6:.0f} MB")
+    assert peak_bytes < 130_000_000
+
+
+def test_only_browsers_must_use_a_local_name(broker):
+    script = """const server = require("http").createServer((request, response) => {
+        console.log(JSON.stringify(request.headers)); process.exit();
+    }).listen(0, "127.0.0.1", () => fetch(`http://127.0.0.1:${server.address().port}`));"""
+    node = json.loads(subprocess.check_output(["node", "-e", script]))
+    powershell = {"user-agent": "Mozilla/5.0 (Windows NT; de-DE) WindowsPowerShell/5.1.19041"}
+    page = {"origin": "http://gw.example", "accept-language": "*"}
+    for headers, status in [
+        (node, 200),
+        (powershell, 200),
+        (page | powershell, 403),
+        (page | {"user-agent": "node"}, 403),
+        (page | node | {"sec-fetch-site": "same-origin"}, 403),
+    ]:
+        named = headers | {"host": "gw.example"}
+        assert Http(listen(broker), named).post("/topics/t", "1").status == status, headers
+        named.pop("origin", None)
+        assert Http(listen(broker), named).get("/topics/t/partitions/0/records").status == status
+        assert Http(broker.admin_address, named).open("/cluster").status == status
