@@ -107,6 +107,7 @@ mod tests {
 
     use super::super::Status::{Ok, Warning};
     use super::shards;
+    use crate::command::tools::check;
 
     #[test]
     fn shards_are_listed_by_node_and_remote_memory_warns() {
@@ -114,7 +115,11 @@ mod tests {
         let mut layout = json!({"shards": [shard(0, 0), shard(4, 1), shard(1, 0)]});
         let check = shards(2, &layout);
         let expected = "shards 0, 2 on CPUs 0, 1 of node 0; shard 1 on CPU 4 of node 1";
-        assert!(check.text().contains(expected), "{}", check.text());
+        assert!(
+            check::text(&check).contains(expected),
+            "{}",
+            check::text(&check)
+        );
         assert_eq!(check.status, Ok);
         layout["shards"][1]["remote_memory"] = true.into();
         assert_eq!(shards(2, &layout).status, Warning);

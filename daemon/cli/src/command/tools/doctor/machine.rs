@@ -111,6 +111,7 @@ fn clock(now_ms: i64, is_synchronized: Option<bool>) -> Finding {
 mod tests {
     use super::super::Status::{Failed, Ok, Warning};
     use super::{clock, io_uring, kernel, memory, memory_cgroup};
+    use crate::command::tools::check;
 
     #[test]
     fn kernel_versions_are_compared_as_numbers() {
@@ -129,29 +130,17 @@ mod tests {
     fn the_advice_on_io_uring_names_what_blocks_it() {
         assert_eq!(io_uring(true, false, None).status, Ok);
         assert_eq!(io_uring(false, true, Some("io_uring")).status, Ok);
-        assert!(
-            io_uring(true, false, Some("epoll"))
-                .text()
-                .contains("sandbox")
-        );
+        assert!(check::text(&io_uring(true, false, Some("epoll"))).contains("sandbox"));
         // With the value 1, root may use it and the service may not.
-        assert!(io_uring(true, true, None).text().contains("sysctl"));
-        assert!(
-            io_uring(false, false, None)
-                .text()
-                .contains("CONFIG_IO_URING")
-        );
+        assert!(check::text(&io_uring(true, true, None)).contains("sysctl"));
+        assert!(check::text(&io_uring(false, false, None)).contains("CONFIG_IO_URING"));
     }
 
     #[test]
     fn a_raspberry_pi_is_told_where_to_enable_the_memory_cgroup() {
         assert_eq!(memory_cgroup(true, true).status, Ok);
-        assert!(
-            memory_cgroup(false, true)
-                .text()
-                .contains("/boot/firmware/cmdline.txt")
-        );
-        assert!(!memory_cgroup(false, false).text().contains("/boot"));
+        assert!(check::text(&memory_cgroup(false, true)).contains("/boot/firmware/cmdline.txt"));
+        assert!(!check::text(&memory_cgroup(false, false)).contains("/boot"));
     }
 
     #[test]

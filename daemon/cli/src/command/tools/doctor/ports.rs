@@ -88,12 +88,13 @@ mod tests {
     use config::HostPort;
 
     use super::in_use;
+    use crate::command::tools::check;
 
     #[test]
     fn mosquitto_is_named_or_suspected_only_where_that_is_likely() {
         let text = |port, owner| {
             let host = "0.0.0.0".to_owned();
-            in_use("mqtt.listen", &HostPort { host, port }, owner).text()
+            check::text(&in_use("mqtt.listen", &HostPort { host, port }, owner))
         };
         assert!(text(1884, Some("mosquitto")).contains("systemctl disable --now mosquitto"));
         assert!(text(1883, None).contains("probably Mosquitto"));
