@@ -20,6 +20,7 @@ pub mod encode;
 pub mod filter;
 pub mod forward;
 pub mod framing;
+pub mod history;
 pub mod inbound;
 pub mod limits;
 pub mod mapping;

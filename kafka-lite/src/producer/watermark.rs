@@ -46,7 +46,9 @@ impl Watermark {
         producer_id >= FIRST_DEVICE_ID
     }
 
-    pub(super) const fn is_transform(producer_id: i64) -> bool {
+    /// Whether this producer is a transform. No client can use such an id.
+    #[must_use]
+    pub const fn is_transform(producer_id: i64) -> bool {
         producer_id >= FIRST_ID
     }
 

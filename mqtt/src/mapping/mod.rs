@@ -9,6 +9,7 @@
 //! Invariants        1. what comes out is a valid Kafka topic name.
 //! Source            `docs/mqtt.md`, "Rules".
 
+mod compare;
 mod outgoing;
 mod rule;
 mod template;
@@ -17,6 +18,7 @@ use crate::filter::overlap;
 use crate::limits::RULES_MAX;
 use crate::message::Message;
 
+pub use self::compare::Diversion;
 pub use self::outgoing::{Outgoing, OutgoingRule};
 pub use self::rule::{Rule, RuleError};
 
@@ -144,6 +146,11 @@ impl Mapping {
     #[must_use]
     pub fn may_make(&self, kafka_topic: &str) -> bool {
         kafka_topic == CATCH_ALL_TOPIC || self.rules.iter().any(|rule| rule.may_make(kafka_topic))
+    }
+
+    /// The text that [`Mapping::parse`] reads as these rules.
+    pub(crate) fn text(&self) -> String {
+        Vec::from_iter(self.rules.iter().map(Rule::text)).join("\n")
     }
 
     /// The rules in their order.

@@ -9,6 +9,7 @@
 
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use kafka_lite::record_batch::Record;
+use serde::{Deserialize, Serialize};
 
 use super::RuleError;
 use crate::filter::{is_disallowed, is_topic_name, overlap};
@@ -23,7 +24,8 @@ pub struct Outgoing {
 }
 
 /// Which Kafka topics, and what their records become.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct OutgoingRule {
     kafka_topic: String,
     is_prefix: bool,
@@ -61,6 +63,11 @@ impl Outgoing {
         Ok(Self { rules })
     }
 
+    /// The text that [`Outgoing::parse`] reads as these rules.
+    pub(crate) fn text(&self) -> String {
+        Vec::from_iter(self.rules.iter().cloned().map(String::from)).join("\n")
+    }
+
     /// The rule for a Kafka topic.
     #[must_use]
     pub fn rule(&self, kafka_topic: &str) -> Option<&OutgoingRule> {
@@ -75,7 +82,27 @@ impl Outgoing {
     }
 }
 
+impl From<OutgoingRule> for String {
+    fn from(rule: OutgoingRule) -> Self {
+        let (star, qos) = (if rule.is_prefix { "*" } else { "" }, rule.qos.level());
+        let template = rule.fill("{topic}", "{key}");
+        format!("{}{star} -> {template} qos={qos}", rule.kafka_topic)
+    }
+}
+
+impl TryFrom<String> for OutgoingRule {
+    type Error = String;
+
+    fn try_from(line: String) -> Result<Self, String> {
+        Self::read(&line)
+    }
+}
+
 impl OutgoingRule {
+    pub(crate) fn qos(&self) -> Qos {
+        self.qos
+    }
+
     fn read(line: &str) -> Result<Self, String> {
         let (kafka_topic, rest) = line
             .split_once("->")
@@ -131,7 +158,7 @@ impl OutgoingRule {
     }
 
     /// A filter that matches all names that may come out. A key may hold further levels.
-    fn filter(&self, kafka_topic: &str) -> String {
+    pub(crate) fn filter(&self, kafka_topic: &str) -> String {
         if !self.parts.contains(&Part::Key) {
             return self.fill(kafka_topic, "");
         }

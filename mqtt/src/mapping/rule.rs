@@ -12,6 +12,9 @@ use crate::record::RESERVED;
 /// Bytes of a Kafka topic name.
 const NAME_BYTES_MAX: usize = 249;
 
+/// Says that a rule is meant to route its messages past a transform.
+const UNTRANSFORMED: &str = "untransformed=true";
+
 /// A filter, and where its messages go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
@@ -64,7 +67,7 @@ impl Rule {
         let topic = read_topic(topic, wildcards)?;
         let mut key = None;
         let mut headers = Vec::new();
-        for word in words {
+        for word in words.filter(|word| *word != UNTRANSFORMED) {
             let (name, value) = word
                 .split_once('=')
                 .ok_or_else(|| format!("`{word}`: key=... or header.NAME=... is expected"))?;
@@ -76,6 +79,9 @@ impl Rule {
                 None if name == "key" && key.is_some() => return Err("a second key".to_owned()),
                 Some(header) => headers.push((header.to_owned(), template)),
                 None if name == "key" => key = Some(template),
+                None if name == "untransformed" => {
+                    return Err(format!("`{word}`: write {UNTRANSFORMED}, or leave it out"));
+                }
                 None => return Err(format!("`{name}`: key or header.NAME is expected")),
             }
         }
@@ -125,6 +131,12 @@ impl Rule {
     /// Whether a message of this rule may go to this topic.
     pub(super) fn may_make(&self, kafka_topic: &str) -> bool {
         self.topic.could_be(kafka_topic) || kafka_topic == CATCH_ALL_TOPIC
+    }
+
+    /// Not a field, because the nodes of a cluster compare the `Debug` form of their rules.
+    pub(super) fn is_untransformed(&self) -> bool {
+        let options = self.text.split_once("->").map_or("", |(_, rest)| rest);
+        options.split_whitespace().any(|word| word == UNTRANSFORMED)
     }
 
     /// The filter.

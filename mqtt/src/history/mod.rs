@@ -1,0 +1,200 @@
+//! The rules in force, and what earlier rules made of the records that were stored under them.
+//!
+//! A change of rules *cuts* each Kafka topic that it affects at the end offsets of its partitions.
+//! The records between two cuts are a *span*. Those after the last cut have the present rules.
+//!
+//! Invariants:
+//! 1. No message is being appended while the end offsets are taken.
+//! 2. A topic is cut whenever an MQTT topic may leave it. So of two messages of one MQTT topic that
+//!    a change has separated, the older is in a span that was closed earlier.
+//! 3. The spans of a topic ascend, by version and in the end of each partition.
+//!
+//! Layout: `docs/formats/mqtt-rules.md`.
+
+mod change;
+mod order;
+mod reading;
+mod stored;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use kafka_lite::catalog::TopicId;
+use serde::{Deserialize, Serialize};
+
+pub use self::change::TopicEnds;
+use self::order::Cut;
+pub use self::order::Order;
+pub use self::reading::{Decoder, UnnamedRecord, is_dead_letter};
+pub use self::stored::SPACE;
+use crate::filter::overlap;
+use crate::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, OutgoingRule};
+use crate::session::PartitionName;
+
+/// Stands for every MQTT topic, including those with `$` that `#` does not match.
+const ANY_TOPIC: &str = "";
+
+/// The rules of both directions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rules {
+    /// `mqtt.rules`
+    pub incoming: Mapping,
+    /// `mqtt.publish.rules`
+    pub outgoing: Outgoing,
+}
+
+impl Rules {
+    /// Whether new records of a Kafka topic may be messages that `filter` matches.
+    #[must_use]
+    pub fn may_feed(&self, topic: &str, filter: &str) -> bool {
+        self.incoming.may_feed(topic, filter) || self.outgoing.may_feed(topic, filter)
+    }
+
+    fn meaning(&self, topic: &str) -> Meaning {
+        let mut filters = match topic {
+            CATCH_ALL_TOPIC => vec![ANY_TOPIC.to_owned()],
+            _ => self.incoming.filters_of(topic).map(str::to_owned).collect(),
+        };
+        let has_publishers = !filters.is_empty();
+        let publish_rule = self.outgoing.rule(topic).cloned();
+        filters.extend(publish_rule.iter().map(|rule| rule.filter(topic)));
+        Meaning {
+            filters,
+            has_publishers,
+            publish_rule,
+        }
+    }
+}
+
+/// What one set of rules makes of one Kafka topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Meaning {
+    /// They cover the MQTT topics of all its messages. Empty if no rule names it.
+    filters: Vec<String>,
+    /// MQTT clients' messages go there.
+    has_publishers: bool,
+    publish_rule: Option<OutgoingRule>,
+}
+
+impl Meaning {
+    fn may_feed(&self, filter: &str) -> bool {
+        let meets = |own: &String| own == ANY_TOPIC || filter == ANY_TOPIC || overlap(own, filter);
+        self.filters.iter().any(meets)
+    }
+}
+
+/// The records of a topic between two cuts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Span {
+    /// The catalog's version at the change that ended it.
+    closed_at: u64,
+    meaning: Meaning,
+    /// No known rule named the topic, so the meaning is that of the rules which came next.
+    is_assumed: bool,
+    /// By partition number.
+    ends: Vec<i64>,
+}
+
+impl Span {
+    fn end(&self, partition: i32) -> i64 {
+        let index = usize::try_from(partition).unwrap_or(usize::MAX);
+        self.ends.get(index).copied().unwrap_or(0)
+    }
+
+    fn may_feed(&self, filters: &[&str]) -> bool {
+        filters.iter().any(|filter| self.meaning.may_feed(filter))
+    }
+}
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    rules: Rules,
+    version: u64,
+    /// Names of transforms, each with earlier rules that gave it messages which now bypass it.
+    pub bypassed: Vec<(String, Mapping)>,
+    topics: BTreeMap<TopicId, Vec<Span>>,
+    /// Derived from `topics`, in the order of the changes.
+    cuts: Vec<Cut>,
+}
+
+impl History {
+    /// Rules that are not stored, and whose predecessors are unknown.
+    #[must_use]
+    pub fn unrecorded(rules: Rules) -> Self {
+        Self {
+            rules,
+            ..Self::default()
+        }
+    }
+
+    /// The rules for new records.
+    #[must_use]
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// The catalog's version when it was last stored; 0 if it never was.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether a topic has records from before a change of its rules.
+    #[must_use]
+    pub fn has_spans(&self, topic_id: &TopicId) -> bool {
+        self.topics.contains_key(topic_id)
+    }
+
+    /// Whether earlier rules stored MQTT clients' messages in a topic, which a filter may match.
+    #[must_use]
+    pub fn had_publishers(&self, topic_id: &TopicId, filters: &[&str]) -> bool {
+        let mut spans = self.spans(topic_id).iter();
+        spans.any(|span| span.meaning.has_publishers && span.may_feed(filters))
+    }
+
+    /// The end of the last span that a filter may match; 0 if there is none.
+    #[must_use]
+    pub fn backlog_end(&self, name: PartitionName, filters: &[&str]) -> i64 {
+        let mut spans = self.spans(&name.topic_id).iter();
+        let last = spans.rfind(|span| span.may_feed(filters));
+        last.map_or(0, |span| span.end(name.partition))
+    }
+
+    /// The offset from which a partition has the present rules.
+    #[must_use]
+    pub fn last_cut(&self, name: PartitionName) -> i64 {
+        let last = self.spans(&name.topic_id).last();
+        last.map_or(0, |span| span.end(name.partition))
+    }
+
+    /// Where a subscriber starts in a partition that it had no reason to read at the catalog's
+    /// version `since`; `None` if it still has none. With `is_new`, the partition is younger.
+    #[must_use]
+    pub fn start(
+        &self,
+        (topic, name): (&str, PartitionName),
+        filters: &[&str],
+        (since, is_new): (u64, bool),
+    ) -> Option<i64> {
+        let mut start = 0;
+        for span in self.spans(&name.topic_id) {
+            if span.closed_at > since && (is_new || !span.is_assumed) && span.may_feed(filters) {
+                return Some(start);
+            }
+            start = span.end(name.partition);
+        }
+        let is_fed = filters.iter().any(|one| self.rules.may_feed(topic, one));
+        is_fed.then_some(start)
+    }
+
+    fn spans(&self, topic_id: &TopicId) -> &[Span] {
+        self.topics.get(topic_id).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// `None` for an offset after the last cut.
+fn span_at(spans: &[Span], partition: i32, offset: i64) -> Option<&Span> {
+    spans.get(spans.partition_point(|span| span.end(partition) <= offset))
+}

@@ -1,0 +1,84 @@
+//! The message that a stored record is, for subscribers and bridges alike.
+//!
+//! A transform's output and a dead letter are *derived*: they copy the headers of a message that is
+//! delivered from its own topic. They are recognised by what is stored with them, so that neither
+//! the name of their topic nor the deletion of the transform makes them messages again.
+
+use kafka_lite::catalog::is_internal;
+use kafka_lite::producer::Watermark;
+use kafka_lite::record_batch::{BatchHeader, Record};
+
+use super::{History, Span, span_at};
+use crate::mapping::OutgoingRule;
+use crate::record::StoredMessage;
+use crate::session::PartitionName;
+
+/// Reads the records of one partition.
+#[derive(Debug)]
+pub struct Decoder<'a> {
+    topic: &'a str,
+    partition: i32,
+    spans: &'a [Span],
+    present_rule: Option<&'a OutgoingRule>,
+    /// Under any rules, because a home of an older release stores messages without a cut. Retained
+    /// messages are read from an internal topic.
+    has_publishers: bool,
+}
+
+/// A publish rule applies to a record, but cannot name its message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("its key gives no valid MQTT topic name")]
+pub struct UnnamedRecord;
+
+/// Whether a mirror, a bridge or a transform has put this record aside.
+#[must_use]
+pub fn is_dead_letter(topic: &str, record: &Record<'_>) -> bool {
+    let mut headers = record.headers;
+    topic.ends_with(".dead-letter") && headers.any(|header| header.key == b"_error")
+}
+
+impl History {
+    /// The decoder for a partition of the topic with this name.
+    #[must_use]
+    pub fn decoder<'a>(&'a self, topic: &'a str, name: PartitionName) -> Decoder<'a> {
+        let spans = self.spans(&name.topic_id);
+        Decoder {
+            topic,
+            partition: name.partition,
+            spans,
+            present_rule: self.rules.outgoing.rule(topic),
+            has_publishers: is_internal(topic)
+                || self.rules.incoming.may_make(topic)
+                || spans.iter().any(|span| span.meaning.has_publishers),
+        }
+    }
+}
+
+impl Decoder<'_> {
+    /// `None` if the record is no message.
+    ///
+    /// # Errors
+    /// [`UnnamedRecord`].
+    pub fn message(
+        &self,
+        batch: &BatchHeader,
+        record: &Record<'_>,
+    ) -> Result<Option<StoredMessage>, UnnamedRecord> {
+        let span = span_at(self.spans, self.partition, record.offset);
+        let rule = span.map_or(self.present_rule, |one| one.meaning.publish_rule.as_ref());
+        let is_derived =
+            Watermark::is_transform(batch.producer_id) || is_dead_letter(self.topic, record);
+        if !is_derived
+            && (self.has_publishers || rule.is_some())
+            && let Some(published) = StoredMessage::read(record)
+        {
+            return Ok(Some(published));
+        }
+        let Some(rule) = rule else { return Ok(None) };
+        let mut stored = rule.message(self.topic, record).ok_or(UnnamedRecord)?;
+        if is_derived {
+            stored.message.qos = rule.qos();
+        }
+        Ok(Some(stored))
+    }
+}

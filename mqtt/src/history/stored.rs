@@ -1,0 +1,113 @@
+//! The history as entries of the catalog. A change adds its own spans and rewrites only the rules.
+
+use std::collections::BTreeMap;
+
+use kafka_lite::catalog::TopicId;
+use kafka_lite::limits::ENTRY_OVERHEAD_BYTES;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{History, Rules, Span};
+use crate::mapping::{Mapping, Outgoing};
+
+/// The space of the entries.
+pub const SPACE: &str = "mqtt.rules";
+
+const VERSION: u8 = 1;
+
+/// The name of the value with the rules in force. The others are named by their catalog version.
+const RULES: &str = "rules";
+
+/// A longer value is split, to stay below the limit of an entry.
+const PART_BYTES: usize = 60_000;
+
+type Entries = BTreeMap<String, Vec<u8>>;
+
+impl History {
+    /// Reads the entries, given in the order of their keys, which last changed at `version`.
+    ///
+    /// # Errors
+    /// Which entry is unreadable, and why.
+    pub fn decode<'a>(
+        version: u64,
+        entries: impl Iterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<Self, String> {
+        let mut values: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
+        for (key, part) in entries {
+            let name = key.split_once('.').map_or(key, |(name, _)| name);
+            values.entry(name).or_default().extend_from_slice(part);
+        }
+        let (incoming, outgoing, bypassed): (String, String, Vec<(String, String)>) =
+            decode_value(RULES, &values.remove(RULES).unwrap_or_default())?;
+        let mapping = |text: &str| Mapping::parse(text).map_err(|error| error.to_string());
+        let mut history = Self::unrecorded(Rules {
+            incoming: mapping(&incoming)?,
+            outgoing: Outgoing::parse(&outgoing).map_err(|error| error.to_string())?,
+        });
+        history.version = version;
+        for (transform, rules) in bypassed {
+            history.bypassed.push((transform, mapping(&rules)?));
+        }
+        for (name, value) in values {
+            for (topic_id, span) in decode_value::<Vec<(TopicId, Span)>>(name, &value)? {
+                history.topics.entry(topic_id).or_default().push(span);
+            }
+        }
+        history.topics.values_mut().for_each(Vec::shrink_to_fit);
+        history.index_cuts();
+        Ok(history)
+    }
+
+    /// All entries, by key.
+    #[must_use]
+    pub fn encode(&self) -> BTreeMap<String, Vec<u8>> {
+        let mut entries = self.span_entries();
+        let bypassed = self.bypassed.iter().map(|(name, old)| (name, old.text()));
+        let (incoming, outgoing) = (self.rules.incoming.text(), self.rules.outgoing.text());
+        let value = (incoming, outgoing, Vec::from_iter(bypassed));
+        encode_value(&mut entries, RULES, &value);
+        entries
+    }
+
+    /// What the spans take of the catalog's limit.
+    pub(super) fn span_bytes(&self) -> usize {
+        let entries = self.span_entries().into_iter();
+        let sizes = entries.map(|(key, value)| ENTRY_OVERHEAD_BYTES + key.len() + value.len());
+        sizes.sum()
+    }
+
+    fn span_entries(&self) -> Entries {
+        let mut changes: BTreeMap<u64, Vec<(&TopicId, &Span)>> = BTreeMap::new();
+        for (topic_id, spans) in &self.topics {
+            for span in spans {
+                changes
+                    .entry(span.closed_at)
+                    .or_default()
+                    .push((topic_id, span));
+            }
+        }
+        let mut entries = Entries::new();
+        for (version, spans) in changes {
+            encode_value(&mut entries, &format!("{version:016x}"), &spans);
+        }
+        entries
+    }
+}
+
+fn encode_value(entries: &mut Entries, name: &str, value: &impl Serialize) {
+    let bytes = postcard::to_extend(value, vec![VERSION]).unwrap_or_default();
+    assert!(!bytes.is_empty(), "encoding into memory does not fail");
+    for (number, part) in bytes.chunks(PART_BYTES).enumerate() {
+        entries.insert(format!("{name}.{number:02x}"), part.to_vec());
+    }
+}
+
+fn decode_value<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, String> {
+    match value.split_first() {
+        Some((&VERSION, rest)) => {
+            postcard::from_bytes(rest).map_err(|error| format!("entry {name}: {error}"))
+        }
+        Some((other, _)) => Err(format!("entry {name} has the unknown version {other}")),
+        None => Err(format!("entry {name} is missing")),
+    }
+}

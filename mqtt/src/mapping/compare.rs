@@ -1,0 +1,212 @@
+//! Which messages two lists of rules route differently.
+
+use super::{CATCH_ALL_TOPIC, Mapping, Publisher, Rule};
+use crate::filter::overlap;
+
+/// Fills the wildcards of an example. It is valid in a Kafka topic, and no real filter has it.
+const ANY_LEVEL: &str = "-any-level-";
+
+/// Messages that went to one Kafka topic and go elsewhere now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diversion<'a> {
+    /// The rule that takes them now; `None` is the catch-all.
+    pub rule: Option<&'a Rule>,
+    /// A filter that matches them.
+    pub filter: String,
+    /// Their new Kafka topic, with `*` for what depends on the message.
+    pub topic: String,
+}
+
+impl Mapping {
+    /// The filters of the rules that may write to a Kafka topic.
+    pub(crate) fn filters_of(&self, topic: &str) -> impl Iterator<Item = &str> {
+        let own = self.rules.iter().filter(move |rule| rule.may_make(topic));
+        own.map(Rule::filter)
+    }
+
+    /// Whether an MQTT topic that goes to this Kafka topic may get another partition under `next`.
+    pub(crate) fn may_lose(&self, next: &Self, topic: &str) -> bool {
+        if topic == CATCH_ALL_TOPIC {
+            return self != next;
+        }
+        self.filters_of(topic).any(|filter| {
+            let is_related = |rule: &&Rule| overlap(rule.filter(), filter);
+            let old = self.rules.iter().filter(is_related);
+            old.ne(next.rules.iter().filter(is_related))
+        })
+    }
+
+    /// What `next` takes away from a Kafka topic, except by rules with `untransformed=true`.
+    ///
+    /// It routes the most general examples of each pair of an old and a new filter, so a rule that
+    /// earlier ones hide is not reported.
+    #[must_use]
+    pub fn diversions<'a>(&self, next: &'a Self, topic: &str) -> Vec<Diversion<'a>> {
+        let depth = |rule: &Rule| rule.filter().split('/').count();
+        let all = self.rules.iter().chain(&next.rules);
+        let levels_max = all.map(depth).max().unwrap_or(0) + 1;
+        let old_filters = match topic {
+            CATCH_ALL_TOPIC => vec!["#"],
+            _ => self.filters_of(topic).collect(),
+        };
+        let mut found: Vec<Diversion<'a>> = Vec::new();
+        for rule in next.rules.iter().map(Some).chain([None]) {
+            if rule.is_some_and(Rule::is_untransformed) {
+                continue;
+            }
+            let own = rule.map_or("#", Rule::filter);
+            // An old rule may name the catch-all topic, and be more specific than `#`.
+            let old = old_filters.iter().copied().chain(self.filters_of(topic));
+            for filter in old.filter_map(|old| intersection(old, own)) {
+                let moved = examples(&filter, levels_max)
+                    .find_map(|example| self.moved_to((next, rule), topic, &example));
+                let is_known = |to: &String| found.iter().any(|d| d.rule == rule && d.topic == *to);
+                if let Some(topic) = moved.filter(|to| !is_known(to)) {
+                    found.push(Diversion {
+                        rule,
+                        filter,
+                        topic,
+                    });
+                }
+            }
+        }
+        found
+    }
+
+    /// Where `rule` sends an example that may have gone to `topic`, if that is another place.
+    fn moved_to(
+        &self,
+        (next, rule): (&Self, Option<&Rule>),
+        topic: &str,
+        example: &str,
+    ) -> Option<String> {
+        let (client_id, user) = (format!("{ANY_LEVEL}c-"), format!("{ANY_LEVEL}u-"));
+        let publisher = Publisher {
+            client_id: &client_id,
+            user: Some(&user),
+        };
+        let (old, new) = (
+            self.target(example, publisher),
+            next.target(example, publisher),
+        );
+        let is_moved = new.rule.and_then(|number| next.rules.get(number)) == rule
+            && ![old.topic.as_str(), topic].contains(&new.topic.as_str())
+            && matches_pattern(&pattern(&old.topic), topic);
+        is_moved.then(|| pattern(&new.topic))
+    }
+}
+
+/// The filter of the names that both match. Wildcards match `$` too, as the catch-all does.
+fn intersection(left: &str, right: &str) -> Option<String> {
+    let (mut left, mut right, mut levels) = (left.split('/'), right.split('/'), Vec::new());
+    loop {
+        match (left.next(), right.next()) {
+            (None, None) => break,
+            (Some("#"), other) | (other, Some("#")) => {
+                levels.extend(other.into_iter().chain(left).chain(right));
+                break;
+            }
+            (Some("+"), Some(level)) | (Some(level), Some("+")) => levels.push(level),
+            (Some(one), Some(other)) if one == other => levels.push(one),
+            _ => return None,
+        }
+    }
+    Some(levels.join("/"))
+}
+
+/// Names that a filter matches, from the longest to the shortest. Each level has its own mark.
+fn examples(filter: &str, levels_max: usize) -> impl Iterator<Item = String> {
+    let fixed = Vec::from_iter(filter.split('/').filter(|level| *level != "#"));
+    let longest = if filter.ends_with('#') {
+        levels_max
+    } else {
+        fixed.len()
+    };
+    (fixed.len().max(1)..=longest).rev().map(move |count| {
+        let level = |index: usize| match fixed.get(index) {
+            Some(&"+") | None => format!("{ANY_LEVEL}{index}-"),
+            Some(&level) => level.to_owned(),
+        };
+        Vec::from_iter((0..count).map(level)).join("/")
+    })
+}
+
+/// The Kafka topic of an example, with `*` in the place of each mark.
+fn pattern(topic: &str) -> String {
+    let mut parts = topic.split(ANY_LEVEL);
+    let first = parts.next();
+    let rest = parts.map(|part| part.split_once('-').map_or("", |(_, after)| after));
+    Vec::from_iter(first.into_iter().chain(rest)).join("*")
+}
+
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let Some((front, last)) = pattern.rsplit_once('*') else {
+        return pattern == name;
+    };
+    let mut parts = front.split('*');
+    let rest = name.strip_prefix(parts.next().unwrap_or_default());
+    let rest =
+        rest.and_then(|rest| parts.try_fold(rest, |rest, one| Some(rest.split_once(one)?.1)));
+    rest.is_some_and(|rest| rest.ends_with(last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Mapping, Publisher};
+    use crate::simulation::{Random, random_filter, random_topic};
+
+    #[test]
+    fn only_rules_that_take_messages_from_the_topic_are_reported() {
+        for (old, new, topic, expected) in [
+            ("", "a/# -> t", "mqtt", "a/# t"),
+            ("", "$x/+ -> t.{1}", "mqtt", "$x/+ t.*"),
+            ("", "a/# -> t untransformed=true", "mqtt", ""),
+            ("", "a/# -> mqtt; a/b -> t", "mqtt", ""),
+            ("a/# -> t", "a/# -> u", "mqtt", ""),
+            ("a/# -> t", "", "t", "a/# mqtt"),
+            ("a/# -> t", "a/+ -> t", "t", "a/# mqtt"),
+            ("a/# -> t", "+/b -> u; a/# -> t", "t", "a/b u"),
+            ("a/# -> t", "a/# -> t key={client}; +/b -> u", "t", ""),
+            ("a/+ -> t.{1}", "a/+ -> t.{1} key=k", "t.x", ""),
+            ("a/+ -> t.{1}", "a/y -> u; a/+ -> t.{1}", "t.x", ""),
+            ("a/+ -> t.{1}", "a/x -> u; a/+ -> t.{1}", "t.x", "a/x u"),
+            ("+/+ -> t.{1}", "+/+ -> t.{2}", "t.x", "+/+ t.*"),
+        ] {
+            let (before, after) = (Mapping::parse(old).unwrap(), Mapping::parse(new).unwrap());
+            let found = before.diversions(&after, topic).into_iter();
+            let found = Vec::from_iter(found.map(|one| format!("{} {}", one.filter, one.topic)));
+            assert_eq!(found.join(", "), expected, "`{old}` to `{new}`");
+        }
+    }
+
+    #[test]
+    fn every_message_that_moves_is_reported() {
+        let mut random = Random(5);
+        for _ in 0..300 {
+            let [old, new] = [(); 2].map(|()| {
+                let rule = |_| {
+                    let topic = ["t", "u", "mqtt", "t.{topic}"][random.below(4)];
+                    format!("{} -> {topic};", random_filter(&mut random))
+                };
+                Mapping::parse(&(0..3).map(rule).collect::<String>()).unwrap()
+            });
+            for _ in 0..20 {
+                let name = random_topic(&mut random);
+                let [from, to] = [&old, &new].map(|one| one.target(&name, Publisher::default()));
+                if from.topic != to.topic {
+                    let (rule, all) = (
+                        to.rule.map(|at| &new.rules[at]),
+                        old.diversions(&new, &from.topic),
+                    );
+                    assert!(
+                        all.iter().any(|one| one.rule == rule),
+                        "{name}\n{}\n\n{}",
+                        old.text(),
+                        new.text()
+                    );
+                    assert!(old.may_lose(&new, &from.topic));
+                }
+            }
+        }
+    }
+}
