@@ -27,6 +27,7 @@ mod module;
 mod output;
 mod pass;
 mod processor;
+pub mod redaction;
 pub mod state;
 
 pub use builtin::{Births, Builtin, Occurrences};
