@@ -220,6 +220,18 @@ impl Forwarder {
         self.cursors.remove(key);
     }
 
+    /// Stops reading a partition if its stored cursor has reached `end`. Returns that cursor, which
+    /// stays stored.
+    pub fn retire_source(&mut self, now: &Now, key: SourceKey, end: i64) -> Option<Vec<u8>> {
+        self.cursors.retire(now, key, end)
+    }
+
+    /// The first offset of a partition that is not queued yet.
+    #[must_use]
+    pub fn read_offset(&self, key: SourceKey) -> Option<i64> {
+        self.cursors.read_offset(key)
+    }
+
     /// The partition and offset to read next, one read at a time.
     pub fn poll_read(&mut self) -> Option<(SourceKey, i64)> {
         // A refused first message of any size must not hide the ones that could show the refusal.

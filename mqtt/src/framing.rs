@@ -170,13 +170,18 @@ pub fn version_of_connect(frame: &[u8]) -> Result<Version, FramingError> {
 /// # Errors
 /// [`FramingError::Malformed`] and [`FramingError::Rule`].
 pub fn decode(version: Version, frame: &[u8]) -> Result<Incoming, FramingError> {
+    let first = match (version, frame.first().copied().unwrap_or(0)) {
+        // MQTT 3.1 sets DUP on a PUBREL, SUBSCRIBE or UNSUBSCRIBE that it sends again.
+        (Version::V31, first @ (0x6a | 0x8a | 0xaa)) => first & !0x08,
+        (_, first) => first,
+    };
     match version {
-        Version::V31 | Version::V311 => Incoming::from_v3(decode_as::<v3::Header>(frame)?),
-        Version::V5 => Incoming::from_v5(decode_as::<v5::Header>(frame)?),
+        Version::V31 | Version::V311 => Incoming::from_v3(decode_as::<v3::Header>(first, frame)?),
+        Version::V5 => Incoming::from_v5(decode_as::<v5::Header>(first, frame)?),
     }
 }
 
-fn decode_as<H>(frame: &[u8]) -> Result<H::Packet, FramingError>
+fn decode_as<H>(first: u8, frame: &[u8]) -> Result<H::Packet, FramingError>
 where
     H: PollHeader,
     H::Error: std::fmt::Display,
@@ -185,7 +190,6 @@ where
     let length = |length: usize| {
         u32::try_from(length).map_err(|_| FramingError::Malformed("length".to_owned()))
     };
-    let first = frame.first().copied().unwrap_or(0);
     let (head, body) = frame
         .split_at_checked(header_bytes(frame))
         .ok_or(FramingError::RemainingLength)?;
@@ -209,7 +213,7 @@ where
 }
 
 /// Bytes of the fixed header of a complete packet.
-fn header_bytes(frame: &[u8]) -> usize {
+pub(crate) fn header_bytes(frame: &[u8]) -> usize {
     let lengths = frame.iter().skip(1).take(FIXED_HEADER_BYTES_MAX - 1);
     1 + lengths.take_while(|byte| *byte & 0x80 != 0).count() + 1
 }

@@ -53,6 +53,12 @@ impl<M: Copy + Eq> ShareGroup<M> {
         progress.or_insert_with(|| Progress::at(first)).next
     }
 
+    /// The first offset of a partition that was not examined, if the group has a cursor there.
+    #[must_use]
+    pub fn next_offset(&self, name: PartitionName) -> Option<i64> {
+        self.partitions.get(&name).map(|progress| progress.next)
+    }
+
     /// Everything before `next` was looked at.
     pub fn handle_passed(&mut self, name: PartitionName, next: i64) {
         if let Some(progress) = self.partitions.get_mut(&name) {

@@ -86,7 +86,8 @@ def test_beyond_the_limit_a_new_topic_is_refused_and_none_is_dropped(tmp_path):
 
         old = Client(broker.mqtt_port, "old")
         old.publish(topics[-1], "1", 1, 1, retain=True)
-        assert old.ends() == []
+        old.expect(PUBACK, 1)
+        assert retained_count(broker) == accepted
         changes = [(topics[0], "y" * 100_000), (topics[1], ""), (topics[-1], "new")]
         assert [retain_all(client, [change]) for change in changes] == [[0]] * 3
         broker.kill()

@@ -139,6 +139,8 @@ pub struct Config {
     pub mqtt_topics_max: usize,
     /// Whether MQTT messages also go to partitions that were added to their topic.
     pub mqtt_uses_added_partitions: bool,
+    /// `mqtt.when.refused = disconnect`
+    pub mqtt_disconnects_when_refused: bool,
     /// How long a stored will waits for its client in ms; `None` stores no wills.
     pub mqtt_will_grace_ms: Option<u64>,
     /// `mqtt.packet.max.bytes`

@@ -41,6 +41,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
         place.as_deref().map(node::next_start)
     }));
     findings.extend(takeovers::examine(facts));
+    findings.extend(crate::mqtt::examine(facts));
     findings.extend(node::clock(facts));
     findings.extend(crate::readers::examine(facts));
     findings.extend(if_known("tier", &facts.tier, |all| {

@@ -81,6 +81,8 @@ pub struct ShardFacts {
     pub forwarding: Forwarding,
     /// MQTT client ids that devices keep taking from each other.
     pub contested_ids: Vec<(String, Contest)>,
+    /// Dropped MQTT messages, and problems of the rules.
+    pub mqtt_intake: crate::mqtt::Intake,
     /// The readers of the partitions that it leads.
     pub readers: storage::readers::Report,
     /// Open Kafka connections.

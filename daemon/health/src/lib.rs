@@ -23,6 +23,7 @@ mod limits;
 pub mod links;
 mod listeners;
 mod losses;
+pub mod mqtt;
 pub mod node;
 mod outlook;
 mod readers;

@@ -49,5 +49,8 @@ pub(crate) const TAKEOVER_PAUSE_MAX: Duration = Duration::from_secs(20);
 /// Client ids whose takeovers one shard follows; further ones wait for a place.
 pub(crate) const TAKEOVER_IDS_MAX: usize = 64;
 
+/// MQTT clients with dropped messages that one shard remembers; the oldest make way.
+pub(crate) const DROPPING_CLIENTS_MAX: usize = 64;
+
 /// Characters of a client id that are kept.
 pub(crate) const CLIENT_ID_CHARS_MAX: usize = 128;

@@ -24,7 +24,6 @@ use node::peers::append_to_leader;
 use node::shard::Shard;
 use security::access::Access;
 use security::acl::Operation;
-use security::kafka::publish::SubscribedTopic;
 use security::quota::Direction;
 use storage::disk::Clock;
 
@@ -207,12 +206,11 @@ fn check_mqtt_topics(
     topic: &str,
     batches: &BTreeMap<i32, Vec<u8>>,
 ) -> Result<(), Refusal> {
-    let (config, access) = (shard.config(), session.access(shard));
+    let access = session.access(shard);
     if matches!(access, Access::Everything) {
         return Ok(());
     }
-    let rules = (&config.mqtt_rules, &config.mqtt_publish_rules);
-    let Some(subscribed) = SubscribedTopic::find(rules.0, rules.1, topic) else {
+    let Some(subscribed) = node::ingest::subscribed_topic(shard, topic) else {
         return Ok(());
     };
     let limits = DecompressLimits {

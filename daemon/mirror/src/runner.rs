@@ -416,6 +416,7 @@ impl Runner {
             range,
             bytes_max: (bytes_max < usize::MAX).then_some(bytes_max),
             acknowledged_offset: self.hold_from(lane.source).unwrap_or(first),
+            is_retry: lane.source.is_retry(),
         };
         let shard = &self.shard;
         let transformed = shard

@@ -19,7 +19,7 @@ use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
 use node::append::Location;
 use node::health;
-use node::ingest::{is_transformed, judges_records};
+use node::ingest::judges_records;
 use node::partition::AppendResult;
 use node::peers::Sequence;
 use node::shard::Shard;
@@ -55,6 +55,7 @@ pub(crate) async fn append_all(
     let overhead = count.saturating_mul(MQTT_MESSAGE_OVERHEAD_BYTES);
     let requests = Rc::clone(&shard.budgets().requests);
     let _memory = requests.reserve(bytes.saturating_add(overhead)).await;
+    let _appending = crate::rules::enter(shard).await;
     let mut outcomes =
         vec![Err("blocked by an earlier message that failed".to_owned()); messages.len()];
     let mut groups: Vec<Group> = Vec::new();
@@ -179,7 +180,7 @@ async fn append_one(
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
         return told(shard, &target.topic, &result);
     };
-    if is_transformed(shard, place.topic_id) {
+    if !crate::rules::may_fall_back(shard, &target.topic) {
         // In the catch-all it would be stored untransformed. The partition has counted it.
         return Ok(());
     }

@@ -20,9 +20,11 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::fetch::end_offset;
-use super::publish::{Ready, append_alone, is_dropped, outcome_of, report};
+use super::publish::{Ready, append_alone, outcome_of, report};
+use super::rules::Appending;
 use super::sessions::{self, name_of};
 use super::turn::Turn;
+use super::unstorable::is_dropped;
 use super::{home, retained};
 
 /// Appends the message exactly once; the connection hears of it.
@@ -33,10 +35,12 @@ pub(super) fn start(
     ready: Ready,
 ) {
     connection.exact.begin();
+    let appending = Appending::new(shard);
     let turn = Turn::behind(&connection.last_exact);
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     drop(monoio::spawn(async move {
         let outcome = run(&shard, &connection, packet_id, ready, turn).await;
+        drop(appending);
         connection.exact.end();
         connection.handle_published(&shard, &[token], outcome);
     }));

@@ -92,7 +92,7 @@ pub(super) async fn scan(
         let fetched = fetch_with(shard, place, isolation, offset, MQTT_FETCH_BYTES).await?;
         end = end.min(fetched.high_watermark);
         let is_plain = |header: &BatchHeader| !header.is_transactional();
-        let next = for_each_record_of(fetched.pieces, offset, is_plain, |record| {
+        let next = for_each_record_of(fetched.pieces, offset, is_plain, |_, record| {
             is_done = is_done || visit(record);
         });
         is_done |= next <= offset;
@@ -358,15 +358,20 @@ fn batches(pieces: &[Bytes]) -> impl Iterator<Item = BatchView<'_>> {
 
 /// Calls `look` with every record of the pieces at `from` or behind it. Returns the offset behind
 /// the last batch, or `from`.
-pub(super) fn for_each_record(pieces: Vec<Bytes>, from: i64, look: impl FnMut(&Record<'_>)) -> i64 {
-    for_each_record_of(pieces, from, |_| true, look)
+pub(super) fn for_each_record(
+    pieces: Vec<Bytes>,
+    from: i64,
+    mut look: impl FnMut(&Record<'_>),
+) -> i64 {
+    for_each_record_of(pieces, from, |_| true, |_, record| look(record))
 }
 
-fn for_each_record_of(
+/// As [`for_each_record`], for some of the batches, and with the header of each.
+pub(super) fn for_each_record_of(
     pieces: Vec<Bytes>,
     from: i64,
     is_wanted: fn(&BatchHeader) -> bool,
-    mut look: impl FnMut(&Record<'_>),
+    mut look: impl FnMut(&BatchHeader, &Record<'_>),
 ) -> i64 {
     let mut next = from;
     for view in batches(&join_parts(pieces)) {
@@ -387,7 +392,7 @@ fn for_each_record_of(
             .map_while(Result::ok)
             .filter(|one| one.offset >= from)
         {
-            look(&record);
+            look(view.header(), &record);
         }
     }
     next

@@ -27,6 +27,7 @@ use runtime::promise::Promise;
 use tracing::info;
 
 use super::limits::{MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
+use super::rules::Appending;
 use super::turn::Turn;
 use super::{MqttService, refusals, retained, sessions, shares, wills};
 
@@ -116,6 +117,11 @@ pub(super) fn append_as(
     batch: impl Into<Bytes>,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
+    let appending = Appending::new(shard);
+    let then = move |result: AppendResult| {
+        drop(appending);
+        then(result);
+    };
     if !shard.is_clustered() {
         return node::append::append(shard, place, author, batch, then);
     }
@@ -185,6 +191,7 @@ pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
                 let told = shard.call(id, move |there| {
                     home(there).term.set(Some(term));
                     home(there).admits_clients.set(admits_clients);
+                    there.service::<MqttService>().rules.changed.notify();
                     if admits_clients {
                         wills::begin_grace(there);
                     }
@@ -228,6 +235,7 @@ pub(super) fn resign(shard: &Rc<Shard>) {
         shard.send(id, |there| {
             home(there).term.set(None);
             home(there).admits_clients.set(false);
+            there.service::<MqttService>().rules.changed.notify();
             wills::resign(there);
             for connection in there.service::<MqttService>().connections() {
                 connection.give_up(there);

@@ -36,6 +36,7 @@ mod registry;
 pub mod relay;
 mod retained;
 mod router;
+pub mod rules;
 mod sender;
 mod sessions;
 pub mod shares;
@@ -45,6 +46,7 @@ mod sys;
 mod timers;
 mod topics;
 mod turn;
+mod unstorable;
 mod users;
 mod wills;
 
@@ -54,9 +56,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use config::Config;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic, TopicId};
 use mqtt::connection::ConnectionOptions;
-use mqtt::mapping::{Mapping, Outgoing};
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
@@ -66,6 +68,7 @@ use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
 use node::state::{self, Acks};
 use runtime::memory_budget::MemoryBudget;
+use security::kafka::publish::SubscribedTopic;
 use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
@@ -92,8 +95,7 @@ pub use self::retained::list_retained;
 
 /// What MQTT keeps on one shard.
 pub struct MqttService {
-    mapping: Mapping,
-    outgoing: Outgoing,
+    rules: rules::RuleState,
     options: ConnectionOptions,
     /// Origins whose pages may connect over WebSocket; `None` is any.
     origins: Option<Arc<[String]>>,
@@ -102,6 +104,9 @@ pub struct MqttService {
     connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
     registry: RefCell<Registry<Holder, CallAnswer<()>>>,
     takeovers: RefCell<health::takeovers::Takeovers>,
+    drops: RefCell<health::mqtt::Drops>,
+    /// The results of [`topics::batch_bytes_max`] since the catalog last changed.
+    batch_limits: RefCell<BTreeMap<TopicId, usize>>,
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
     sessions: Sessions,
@@ -121,6 +126,8 @@ pub struct MqttService {
     relay_turns: Rc<MemoryBudget>,
     timers: Timers,
     metrics: MqttMetrics,
+    /// It has started without a listener or a bridge, so its tasks do not run.
+    is_dormant: Cell<bool>,
     stopping: Cell<bool>,
 }
 
@@ -129,13 +136,15 @@ impl MqttService {
     pub fn new(shard: &Shard) -> Rc<Self> {
         let config = shard.config();
         let packet_bytes_max = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
+        let metrics = MqttMetrics::default();
+        metrics.set_rules(&shard.settings().mqtt_rules);
         Rc::new(Self {
-            mapping: config.mqtt_rules.clone(),
-            outgoing: config.mqtt_publish_rules.clone(),
+            rules: rules::RuleState::default(),
             options: ConnectionOptions {
                 packet_bytes_max,
                 keep_alive_seconds_max: 0,
                 qos_max: Qos::ExactlyOnce,
+                drops_unstorable: !config.mqtt_disconnects_when_refused,
             },
             origins: config.mqtt_websocket_origins.clone(),
             login: Login::new(config),
@@ -143,6 +152,8 @@ impl MqttService {
             connections: RefCell::default(),
             registry: RefCell::default(),
             takeovers: RefCell::default(),
+            drops: RefCell::default(),
+            batch_limits: RefCell::default(),
             ready_topics: RefCell::default(),
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
@@ -158,7 +169,8 @@ impl MqttService {
             watches: Watches::default(),
             relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
             timers: Timers::default(),
-            metrics: MqttMetrics::new(config.mqtt_rules.rules().len()),
+            metrics,
+            is_dormant: Cell::new(false),
             stopping: Cell::new(false),
         })
     }
@@ -245,6 +257,8 @@ impl MqttService {
 impl Service for MqttService {
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
         facts.contested_ids = self.takeovers.borrow().contested(shard.clock().now());
+        facts.mqtt_intake.drops = self.drops.borrow().recent(shard.clock().now());
+        rules::report_health(shard, &mut facts.mqtt_intake);
     }
 
     /// Starts what runs for all connections.
@@ -254,9 +268,10 @@ impl Service for MqttService {
             leader_reads::register(shard);
             relay::register(shard);
             bridge::register(shard);
-        } else if !shard.config().serves_mqtt() {
-            return;
+        } else if !shard.settings().serves_mqtt() {
+            return self.is_dormant.set(true);
         }
+        rules::start(shard);
         refusals::register();
         self.login.start(shard);
         drop(monoio::spawn(timers::run(Rc::clone(shard))));
@@ -306,7 +321,23 @@ impl Service for MqttService {
     }
 
     fn handle_catalog_changed(&self) {
-        self.forwarding.handle_catalog_changed();
+        self.batch_limits.take();
+        self.rules.changed.notify();
+    }
+
+    fn prepare_settings(&self, shard: &Rc<Shard>, next: &Arc<Config>) -> Option<Loading> {
+        rules::prepare(shard, next)
+    }
+
+    fn handle_settings_changed(&self, shard: &Rc<Shard>, _previous: &Config) {
+        self.rules.handle_settings_changed();
+        if self.is_dormant.take() {
+            self.start(shard);
+        }
+    }
+
+    fn subscribed_topic<'a>(&self, shard: &Shard, topic: &'a str) -> Option<SubscribedTopic<'a>> {
+        rules::subscribed_topic(shard, topic)
     }
 
     fn position_store(&self) -> Option<&dyn PositionStore> {

@@ -99,6 +99,15 @@ pub(crate) const MQTT_RECORD_OVERHEAD_BYTES: usize = 64 * 1024;
 /// After it those messages are delivered too.
 pub(crate) const MQTT_COMMIT_WAIT: Duration = Duration::from_secs(1);
 
+/// Longest pause of publishers for a change of rules; then the old rules serve until a retry.
+pub(crate) const MQTT_RULE_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Partitions whose end offsets a change of rules asks for at once.
+pub(crate) const MQTT_RULE_ENDS_AT_ONCE: usize = 128;
+
+/// What earlier rules may take of the catalog's entries; beyond it the oldest changes are joined.
+pub(crate) const MQTT_RULE_HISTORY_BYTES: usize = 384 << 10;
+
 /// Interval between updates of `$SYS`, as Mosquitto's default.
 pub(crate) const MQTT_SYS_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
+use kafka_lite::record_batch::{BatchHeader, Record};
 use mqtt::record::StoredMessage;
 use mqtt::routing::{Backpressure, Pending};
 use mqtt::session::PartitionName;
@@ -26,9 +27,9 @@ use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 
-use super::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record};
+use super::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record_of};
 use super::sessions::name_of;
-use super::{home, refusals};
+use super::{home, refusals, rules};
 use crate::MqttService;
 use crate::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
@@ -115,6 +116,11 @@ impl SharedReads {
     /// Batches that were made into messages.
     pub(super) fn count(&self) -> u64 {
         self.count.get()
+    }
+
+    /// New rules may make messages of records that were none.
+    pub(super) fn clear(&self) {
+        self.reads.take();
     }
 
     /// A read at this offset, or one that is there and holds it.
@@ -276,36 +282,31 @@ async fn fetch_all(
     // Counted twice, since a batch of MQTT messages may be larger than a usual first batch.
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
     let fetched = fetch(shard, place, from, bytes_max).await?;
+    rules::settled(shard).await;
     crate::router::misses::handle_fetched(shard, name_of(place), &fetched);
     let service = shard.service::<MqttService>();
-    let outgoing = topic_of(shard, place);
-    let outgoing = outgoing
-        .as_ref()
-        .and_then(|topic| Some((&topic.name, service.outgoing.rule(&topic.name)?)));
+    let topic = topic_of(shard, place);
+    let (history, name) = (
+        rules::history(shard),
+        topic.as_ref().map_or("", |one| &one.name),
+    );
+    let decoder = history.decoder(name, name_of(place));
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
     let mut payloads = Vec::new();
     // The first batch comes whole, and a small read should not decode all of a large one.
     let decoded_bytes_max = MQTT_DECODED_BYTES_MAX.min(bytes_max * 32);
     // The log may start within the first batch.
     let first_offset = from.max(fetched.log_start_offset);
-    let behind = for_each_record(fetched.pieces, first_offset, |record| {
+    let decode = |batch: &BatchHeader, record: &Record<'_>| {
         if decoded_bytes >= decoded_bytes_max {
             rest.get_or_insert(record.offset);
             return;
         }
-        let published = StoredMessage::read(record);
-        let mapped = || {
-            let (name, rule) = outgoing?;
-            let stored = rule.message(name, record);
-            if stored.is_none() {
-                let offset = record.offset;
-                refusals::UNDELIVERABLE.reached(format_args!(
-                    "topic {name} offset {offset}: its key gives no valid MQTT topic name"
-                ));
-            }
-            stored
-        };
-        let Some(mut stored) = published.or_else(mapped) else {
+        let decoded = decoder.message(batch, record).inspect_err(|error| {
+            let offset = record.offset;
+            refusals::UNDELIVERABLE.reached(format_args!("topic {name} offset {offset}: {error}"));
+        });
+        let Ok(Some(mut stored)) = decoded else {
             return;
         };
         decoded_bytes += stored.size_bytes();
@@ -319,7 +320,8 @@ async fn fetch_all(
             payloads.push((offset, std::mem::take(&mut stored.message.payload)));
         }
         messages.push((offset, Rc::new(Deliverable { stored, tail })));
-    });
+    };
+    let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
     service.reads.count.set(service.reads.count.get() + 1);
     Ok(Rc::new(Messages {
         messages,
@@ -375,17 +377,14 @@ fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {
     shard.catalog().topic_by_id(&place.topic_id.0).cloned()
 }
 
-/// The partitions of a topic, if it may hold messages that one of the filters matches.
+/// The partitions of a topic, if new records may be messages that one of the filters matches.
 pub(super) fn places<'a>(
     shard: &Rc<Shard>,
     topic: &Arc<Topic>,
     mut filters: impl Iterator<Item = &'a str>,
 ) -> Vec<(Location, PartitionName)> {
-    let service = shard.service::<MqttService>();
-    let may_feed = |filter: &str| {
-        service.mapping.may_feed(&topic.name, filter)
-            || service.outgoing.may_feed(&topic.name, filter)
-    };
+    let history = rules::history(shard);
+    let may_feed = |filter: &str| history.rules().may_feed(&topic.name, filter);
     if topic.is_internal() || !filters.any(may_feed) {
         return Vec::new();
     }

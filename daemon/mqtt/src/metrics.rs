@@ -1,8 +1,9 @@
 //! What MQTT counts on one shard.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use mqtt::framing::{FrameStatus, poll_frame};
+use mqtt::mapping::{Mapping, Rule};
 use mqtt::message::Qos;
 use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
@@ -21,7 +22,7 @@ pub(super) struct MqttMetrics {
     refused: Cell<u64>,
     logins_refused: Cell<u64>,
     /// Messages per rule; the last one is the catch-all.
-    rules: Vec<Cell<u64>>,
+    rules: RefCell<Vec<(String, u64)>>,
 }
 
 /// What was counted since the start.
@@ -60,12 +61,15 @@ fn add_publish(total: &Cell<Traffic>, payload_bytes: usize) {
 }
 
 impl MqttMetrics {
-    /// Counters for so many rules.
-    pub(super) fn new(rules: usize) -> Self {
-        Self {
-            rules: vec![Cell::new(0); rules + 1],
-            ..Self::default()
-        }
+    /// Counts for these rules from now on. Those that stay keep their counts.
+    pub(super) fn set_rules(&self, mapping: &Mapping) {
+        let mut known = self.rules.take();
+        let texts = mapping.rules().iter().map(Rule::text).chain(["catch-all"]);
+        let counter = |text: &str| match known.iter().position(|(rule, _)| rule == text) {
+            Some(index) => known.remove(index),
+            None => (text.to_owned(), 0),
+        };
+        self.rules.replace(texts.map(counter).collect());
     }
 
     pub(super) fn count_opened(&self) {
@@ -81,9 +85,10 @@ impl MqttMetrics {
         if let Some(counter) = self.publishes.get(usize::from(qos.level())) {
             add(counter);
         }
-        let number = rule.unwrap_or(self.rules.len() - 1);
-        if let Some(counter) = self.rules.get(number) {
-            add(counter);
+        let mut rules = self.rules.borrow_mut();
+        let catch_all = rules.len().saturating_sub(1);
+        if let Some((_, count)) = rules.get_mut(rule.unwrap_or(catch_all)) {
+            *count += 1;
         }
     }
 
@@ -139,8 +144,8 @@ impl MqttMetrics {
     }
 
     /// Messages per rule; the last one is the catch-all.
-    pub(super) fn rule_counts(&self) -> Vec<u64> {
-        self.rules.iter().map(Cell::get).collect()
+    pub(super) fn rule_counts(&self) -> Vec<(String, u64)> {
+        self.rules.borrow().clone()
     }
 
     pub(super) fn collect(&self, collector: &mut Collector, service: &MqttService) {
@@ -167,13 +172,8 @@ impl MqttMetrics {
         collector.number(&DROPPED, &[], self.dropped.get());
         collector.number(&REFUSED, &[], self.refused.get());
         collector.number(&LOGINS_REFUSED, &[], self.logins_refused.get());
-        let rules = service
-            .mapping
-            .rules()
-            .iter()
-            .map(mqtt::mapping::Rule::text);
-        for (rule, counter) in rules.chain(["catch-all"]).zip(&self.rules) {
-            collector.number(&RULES, &[("rule", rule)], counter.get());
+        for (rule, count) in self.rules.borrow().iter() {
+            collector.number(&RULES, &[("rule", rule.as_str())], *count);
         }
     }
 }

@@ -7,7 +7,8 @@
 //!                   2. memory is reserved from the requests budget before a batch is built, and
 //!                      goes back when its outcome is known.
 //!                   3. a retained message is admitted before it is appended, so that one which
-//!                      cannot be retained is refused whole. With QoS 0 it is only not retained.
+//!                      cannot be retained is refused whole. If its client cannot hear of that, it
+//!                      is only not retained.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,8 +21,7 @@ use mqtt::connection::Output;
 use mqtt::inbound::PublishToken;
 use mqtt::mapping::{Publisher, Target};
 
-use mqtt::message::Message;
-use mqtt::packet::Version;
+use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
 use mqtt::record::{Headers, StoredMessage};
 use mqtt::store::Outcome;
@@ -39,9 +39,13 @@ use super::connection::MqttConnection;
 use super::exact;
 use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
-use super::{home, refusals};
+use super::unstorable::{drop_message, is_dropped};
+use super::{home, refusals, rules};
 use crate::MqttService;
-use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_MESSAGE_OVERHEAD_BYTES};
+use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+
+/// The error of [`place_of`] for a message that has to wait for a change of rules.
+pub(super) const RULES_POSTPONED: ErrorCode = ErrorCode::ReassignmentInProgress;
 
 /// Whether a publish was taken.
 pub(super) enum Taken {
@@ -94,7 +98,8 @@ impl PublishBatch {
     ) -> Taken {
         let service = shard.service::<MqttService>();
         if let Output::Publish { message, .. } = &mut output {
-            service.mapping.remove_forged_properties(message);
+            let history = rules::history(shard);
+            history.rules().incoming.remove_forged_properties(message);
         }
         let Output::Publish {
             token,
@@ -110,31 +115,14 @@ impl PublishBatch {
             return Taken::MustWait(output);
         }
         let client_id = connection.client_id();
-        if !connection.may_publish(shard, "PUBLISH", &client_id, &message.topic) {
-            self.refuse(shard, connection, *token, ReasonCode::NotAuthorized);
-            return Taken::Yes;
-        }
-        let (found, target) = find_place(shard, connection, message, &client_id);
-        let place = match found {
-            Found::Place(place) => place,
-            Found::Missing => {
-                make_topic(shard, connection, target.topic);
-                return Taken::MustWait(output);
-            }
-            Found::Refused => {
-                self.refuse(shard, connection, *token, ReasonCode::QuotaExceeded);
+        let (place, target) = match route(shard, connection, (message, &client_id)) {
+            Route::Place(place, target) => (place, target),
+            Route::Wait => return Taken::MustWait(output),
+            Route::Refused(reason) => {
+                self.refuse(shard, connection, *token, reason);
                 return Taken::Yes;
             }
         };
-        if !connection.has_raised_limit.replace(false)
-            && topics::is_limit_too_low(shard, place, message)
-        {
-            connection.carry_out_later(shard, async move |shard, connection| {
-                topics::raise_limit(&shard, place).await;
-                connection.has_raised_limit.set(true);
-            });
-            return Taken::MustWait(output);
-        }
         let Some(memory) = self.reserve(shard, connection, message, token.is_some()) else {
             if token.is_some() {
                 return Taken::MustWait(output);
@@ -148,7 +136,12 @@ impl PublishBatch {
             *connection.granted.borrow_mut() = Some(memory);
             return Taken::MustWait(output);
         };
-        if token.is_some() && matches!(admission, Admission::Refused) {
+        let is_refused = match admission {
+            Admission::Admitted(_) | Admission::Unneeded => false,
+            Admission::Full => !connection.core.borrow().drops_unstorable(),
+            Admission::Refused => true,
+        };
+        if token.is_some() && is_refused {
             self.refuse(shard, connection, *token, ReasonCode::QuotaExceeded);
             return Taken::Yes;
         }
@@ -217,7 +210,8 @@ impl PublishBatch {
             memory,
         } = ready;
         let is_full = |group: &Group| {
-            group.builder.uncompressed_bytes() + record.size_bytes() > MQTT_BATCH_BYTES_MAX
+            group.builder.uncompressed_bytes() + record.size_bytes()
+                > topics::batch_bytes_max(shard, place)
                 || group.is_judged
         };
         let mut number = self.groups.iter().position(|group| group.place == place);
@@ -296,27 +290,76 @@ fn admission(
     admission
 }
 
+/// What the rights, the rules and the topics say of a message.
+enum Route {
+    Place(Location, Target),
+    /// The connection tries again by itself.
+    Wait,
+    /// With this response, which is a success for a message that is dropped.
+    Refused(ReasonCode),
+}
+
 /// Where a message goes by the rules, or by the catch-all when its own topic cannot be.
-fn find_place(
+fn route(
     shard: &Rc<Shard>,
-    connection: &MqttConnection,
-    message: &Message,
-    client_id: &str,
-) -> (Found, Target) {
-    let mapping = &shard.service::<MqttService>().mapping;
+    connection: &Rc<MqttConnection>,
+    (message, client_id): (&Message, &str),
+) -> Route {
+    let topic = &message.topic;
+    let refuse = |is_final: bool, reason, cause: &str| {
+        let is_dropped = is_final
+            && message.qos != Qos::AtMostOnce
+            && drop_message(shard, connection, format_args!("topic {topic:?}: {cause}"));
+        Route::Refused(if is_dropped {
+            ReasonCode::Success
+        } else {
+            reason
+        })
+    };
+    if rules::is_changing(shard) {
+        connection.carry_out_later(shard, async |shard, connection| {
+            connection.unless_closed(rules::settled(&shard)).await;
+        });
+        return Route::Wait;
+    }
+    if !connection.may_publish(shard, "PUBLISH", client_id, topic) {
+        // With its new password, the client may send the message after all.
+        let is_final = !connection.session.is_revoked(shard);
+        return refuse(is_final, ReasonCode::NotAuthorized, "the ACLs deny it");
+    }
     let user = connection.proven_user(shard);
     let user = user.as_deref();
-    let mut target = mapping.target(&message.topic, Publisher { client_id, user });
+    let Some(mut target) = rules::target(shard, topic, Publisher { client_id, user }) else {
+        refusals::APPEND.reached(format_args!("{topic:?}: its new rule is not in force yet"));
+        return Route::Refused(ReasonCode::ServerUnavailable);
+    };
     let mut found = topics::find(shard, &target);
     if found == Found::Refused || connection.falls_back.replace(false) {
-        // In the catch-all the message would be stored without its topic's transform.
-        if is_name_transformed(shard, &target.topic) {
-            return (Found::Refused, target);
+        if !rules::may_fall_back(shard, &target.topic) {
+            let cause = "mqtt.topics.max or memory allows no Kafka topic for it";
+            return refuse(found == Found::Refused, ReasonCode::QuotaExceeded, cause);
         }
         target = target.fall_back();
         found = topics::find(shard, &target);
     }
-    (found, target)
+    let place = match found {
+        Found::Place(place) => place,
+        Found::Missing => {
+            make_topic(shard, connection, target.topic);
+            return Route::Wait;
+        }
+        Found::Refused => return Route::Refused(ReasonCode::QuotaExceeded),
+    };
+    if !connection.has_raised_limit.replace(false)
+        && topics::is_limit_too_low(shard, place, message)
+    {
+        connection.carry_out_later(shard, async move |shard, connection| {
+            topics::raise_limit(&shard, place).await;
+            connection.has_raised_limit.set(true);
+        });
+        return Route::Wait;
+    }
+    Route::Place(place, target)
 }
 
 fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) {
@@ -342,6 +385,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
             connection.handle_published(&own, &tokens, outcome);
         }
     };
+    let is_alone = builder.records_count() == 1;
     let batch = match builder.finish() {
         Ok(batch) => Bytes::from(batch),
         Err(error) => {
@@ -352,6 +396,7 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
     let own = Rc::clone(shard);
     home::append(shard, place, &sequence, batch, move |result| {
         if let Err(fault) = &result
+            && is_alone
             && is_dropped(&own, &publisher, place, fault)
         {
             return finish(ReasonCode::Success);
@@ -387,7 +432,8 @@ async fn retain_all(
     }
 }
 
-/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
+/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be. The caller
+/// holds the result of [`rules::enter`].
 ///
 /// Errors: why not even the catch-all can be made.
 pub(super) async fn place_of(
@@ -395,10 +441,7 @@ pub(super) async fn place_of(
     publisher: Publisher<'_>,
     message: &Message,
 ) -> Result<(Location, Target), ErrorCode> {
-    let mut target = shard
-        .service::<MqttService>()
-        .mapping
-        .target(&message.topic, publisher);
+    let mut target = rules::target(shard, &message.topic, publisher).ok_or(RULES_POSTPONED)?;
     let mut refused = ErrorCode::InvalidTopicException;
     for is_last in [false, false, true] {
         match topics::find(shard, &target) {
@@ -415,7 +458,7 @@ pub(super) async fn place_of(
             },
             Found::Refused => {}
         }
-        if is_name_transformed(shard, &target.topic) {
+        if !rules::may_fall_back(shard, &target.topic) {
             break;
         }
         if !is_last {
@@ -483,31 +526,10 @@ fn is_uncommitted(fault: &AppendFault) -> bool {
     )
 }
 
-/// Whether a topic's transform on ingest has refused a message that it would refuse again.
+/// Whether a schema or a transform on ingest has refused a message that it would refuse again.
 pub(super) fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool {
-    let is_final = matches!(
-        fault.error,
-        ErrorCode::InvalidRecord | ErrorCode::MessageTooLarge
-    );
-    is_final && is_name_transformed(shard, topic)
-}
-
-/// Reports a message that a transform has rejected, and returns whether it is acknowledged all the
-/// same. Before MQTT 5 the only refusal is to disconnect, and the client would resend it for ever.
-pub(super) fn is_dropped(
-    shard: &Rc<Shard>,
-    connection: &MqttConnection,
-    place: Location,
-    fault: &AppendFault,
-) -> bool {
-    let catalog = shard.catalog();
-    let topic = catalog.topic_by_id(&place.topic_id.0);
-    let Some(topic) = topic.filter(|topic| is_rejected(shard, &topic.name, fault)) else {
-        return false;
-    };
-    let (client_id, topic) = (connection.client_id(), &topic.name);
-    refusals::REJECTED.reached(format_args!("client {client_id:?}, topic {topic}"));
-    connection.core.borrow().version() != Version::V5
+    fault.error == ErrorCode::InvalidRecord
+        || (fault.error == ErrorCode::MessageTooLarge && is_name_transformed(shard, topic))
 }
 
 /// Logs a failed append and returns the reason for the client.

@@ -19,7 +19,7 @@ macro_rules! limits {
 }
 
 limits! {
-    PACKET_SIZE = "mqtt_packet_size", "closing an MQTT connection: packet too large",
+    PACKET_SIZE = "mqtt_packet_size", "refusing MQTT input: packet too large",
         "raise mqtt.packet.max.bytes";
     PACKET_TIMEOUT = "mqtt_packet_timeout",
         "closing an MQTT connection: timeout receiving a large packet",
@@ -47,8 +47,8 @@ limits! {
         "give all nodes the same mqtt.password.file and mqtt.anonymous";
     APPEND = "mqtt_append", "failed to append MQTT messages",
         "check the disk and storage.bytes.max, and in a cluster `sluice cluster health`";
-    REJECTED = "mqtt_rejected", "dropping an MQTT message that a transform on ingest rejected",
-        "see `sluice transform logs NAME`, and fix the client or the module";
+    REJECTED = "mqtt_rejected", "dropping a rejected MQTT message that can never be stored",
+        "fix the client, or the ACL, limit, schema or transform that the log names";
     WILL_UNSTORED = "mqtt_will_unstored", "a last will is not stored and would not survive a crash",
         "check the disk, and the transform on ingest of its topic";
     WILL_LOST = "mqtt_will_lost", "failed to publish a last will",

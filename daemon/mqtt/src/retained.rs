@@ -53,6 +53,8 @@ pub(super) enum Admission {
     Admitted(Admitted),
     /// It clears a topic, and nothing was ever retained.
     Unneeded,
+    /// The index has no space for a new topic.
+    Full,
     /// The reason is logged.
     Refused,
 }
@@ -221,7 +223,7 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
         return Some(
             match decide(shard, admitted.ticket, &message.topic, clears) {
                 true => Admission::Admitted(admitted),
-                false => Admission::Refused,
+                false => Admission::Full,
             },
         );
     }
@@ -276,7 +278,7 @@ pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
     });
     match decided.await {
         true => Admission::Admitted(admitted),
-        false => Admission::Refused,
+        false => Admission::Full,
     }
 }
 

@@ -4,7 +4,6 @@
 
 use std::rc::Rc;
 
-use mqtt::mapping::Rule;
 use node::shard::Shard;
 
 use super::connection::MqttConnection;
@@ -63,18 +62,12 @@ impl MqttService {
     pub fn status(&self, shard: &Rc<Shard>, clients_max: usize, shares_max: usize) -> MqttStatus {
         let all = self.connections();
         let open = all.iter().filter(|one| !one.client_id().is_empty());
-        let rules = self.mapping.rules().iter().map(Rule::text);
-        let counts = self.metrics.rule_counts();
         MqttStatus {
             connections: all.len(),
             sessions: self.sessions.store.borrow().count(),
             retained_messages: self.retained.count(),
             totals: self.metrics.totals(),
-            rules: rules
-                .chain(["catch-all"])
-                .map(str::to_owned)
-                .zip(counts)
-                .collect(),
+            rules: self.metrics.rule_counts(),
             share_count: self.shares.count(),
             shares: self.shares.status(shares_max),
             clients: open

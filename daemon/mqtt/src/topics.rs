@@ -150,6 +150,22 @@ fn size_limit(shard: &Shard) -> Option<String> {
     (!is_chosen && needed > layers.broker_number(DEFAULT)).then(|| needed.to_string())
 }
 
+/// The size up to which messages share a batch, so that the topic refuses none for the others.
+pub(super) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
+    let mut known = shard.service::<MqttService>().batch_limits.borrow_mut();
+    *known.entry(place.topic_id.0).or_insert_with(|| {
+        let catalog = shard.catalog();
+        let limit = catalog.topic_by_id(&place.topic_id.0).and_then(|topic| {
+            let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
+            usize::try_from(config.max_message_bytes).ok()
+        });
+        // Half, which leaves space for the batch's header and for a codec that expands it.
+        limit.map_or(MQTT_BATCH_BYTES_MAX, |one| {
+            MQTT_BATCH_BYTES_MAX.min(one >> 1)
+        })
+    })
+}
+
 /// Whether a message may be too large for a topic whose limit nobody has chosen.
 pub(super) fn is_limit_too_low(shard: &Shard, place: Location, message: &Message) -> bool {
     if message.payload.len() <= MQTT_BATCH_BYTES_MAX {
@@ -162,7 +178,12 @@ pub(super) fn is_limit_too_low(shard: &Shard, place: Location, message: &Message
     let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
     let limit = usize::try_from(config.max_message_bytes).unwrap_or(usize::MAX);
     let most = message.payload.len() + PROPERTY_BYTES_MAX + 2 * MQTT_RECORD_OVERHEAD_BYTES;
-    most > limit && !topic.configs.contains_key(SIZE_LIMIT) && size_limit(shard).is_some()
+    most > limit && may_raise_limit(shard, topic)
+}
+
+/// Whether nobody has chosen a topic's limit, and it does not allow the largest packet.
+pub(super) fn may_raise_limit(shard: &Shard, topic: &Topic) -> bool {
+    !topic.configs.contains_key(SIZE_LIMIT) && size_limit(shard).is_some()
 }
 
 /// Lets an existing topic take the largest packet. It is a config of the topic, and no exception

@@ -5,10 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use config::Config;
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::ProduceFault;
 use kafka_lite::topic_config::SchemaValidation;
+use security::kafka::publish::SubscribedTopic;
 
 use crate::partition::{
     AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author, Partition,
@@ -45,7 +47,31 @@ pub fn deployment(shard: &Rc<Shard>, topic: &str) -> Option<u64> {
     services.find_map(|one| one.ingest_deployment(shard, topic))
 }
 
-/// What that deployment makes of a batch; `None` if there is none.
+/// A transform that records are meant to pass before they are stored, or before they leave.
+pub struct TopicTransform {
+    /// Its name.
+    pub name: String,
+    /// Its input.
+    pub topic: String,
+    /// The topics with a transform that does at least the same.
+    pub covered_topics: Vec<String>,
+}
+
+/// Those that are deployed, or that `settings` declare.
+pub fn topic_transforms(shard: &Shard, settings: &Config) -> Vec<TopicTransform> {
+    let services = shard.services();
+    services
+        .flat_map(|one| one.topic_transforms(shard, settings))
+        .collect()
+}
+
+/// `None` if a producer's records in this topic cannot reach MQTT subscribers.
+pub fn subscribed_topic<'a>(shard: &Shard, topic: &'a str) -> Option<SubscribedTopic<'a>> {
+    let mut services = shard.services();
+    services.find_map(|one| one.subscribed_topic(shard, topic))
+}
+
+/// What the [`deployment`] of a topic makes of a batch; `None` if there is none.
 pub fn preview(shard: &Rc<Shard>, topic: &str, batch: &Bytes) -> Option<Preview> {
     let mut services = shard.services();
     services.find_map(|one| one.preview_ingest(shard, topic, batch))

@@ -39,9 +39,9 @@ fn stored(catalog: &CatalogSnapshot, topic: &Topic) -> Option<i32> {
 
 /// Whether [`keep_count`] has to precede an addition of partitions to this topic.
 pub fn is_affected(shard: &Shard, topic: &str) -> bool {
-    let config = shard.config();
-    config.mqtt_rules.may_make(topic)
-        && !config.mqtt_uses_added_partitions
+    let settings = shard.settings();
+    settings.mqtt_rules.may_make(topic)
+        && !settings.mqtt_uses_added_partitions
         && may_store_mqtt_state(shard)
 }
 

@@ -20,6 +20,7 @@ mod metrics;
 mod mirrored;
 mod modules;
 mod positions;
+mod redaction;
 mod running;
 pub mod status;
 mod store;
@@ -36,7 +37,7 @@ use bytes::Bytes;
 use config::transform::TransformConfig;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
 use kafka_lite::primitive::Uuid;
-use node::ingest::Incoming;
+use node::ingest::{Incoming, TopicTransform};
 use node::partition::{Leadership, Partition};
 use node::readers::{self, PositionStore, Reader, ReaderKind};
 use node::shard::Shard;
@@ -190,10 +191,11 @@ impl Service for TransformService {
 
     fn transforms_for_mirror(&self, shard: &Rc<Shard>, mirror: &str, topic: &str) -> bool {
         self.refresh(shard);
-        self.transforms.borrow().values().any(|one| {
-            let definition = one.definition();
-            definition.input_topic == topic && definition.mirror.as_deref() == Some(mirror)
-        })
+        redaction::on_mirror(&self.all(), (mirror, topic), false).is_some()
+    }
+
+    fn topic_transforms(&self, shard: &Shard, settings: &config::Config) -> Vec<TopicTransform> {
+        redaction::topic_transforms(shard, settings)
     }
 
     fn read_for_mirror(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
@@ -213,18 +215,16 @@ impl TransformService {
     /// `None` if the mirror gets the stored records.
     fn read_transformed(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
         self.refresh(shard);
-        let transforms = self.transforms.borrow();
-        let topic: &str = read.partition.topic();
-        let of_topic = || {
-            let all = transforms.values();
-            all.filter(|one| one.definition().input_topic == topic)
-        };
-        let is_own = |one: &&Rc<Running>| one.definition().mirror.as_deref() == Some(read.mirror);
-        if let Some(running) = of_topic().find(is_own) {
+        let (all, topic) = (self.all(), &**read.partition.topic());
+        let find = |mirror: &str| redaction::on_mirror(&all, (mirror, topic), read.is_retry);
+        if let Some(running) = find(read.mirror) {
             return Some(mirrored::read(shard, running, read));
         }
         // The transform may be meant for this mirror, which has been renamed.
-        let reason = of_topic().find_map(|one| mirrored::missing_mirror(shard, one))?;
+        let reason = all.iter().find_map(|one| {
+            mirrored::missing_mirror(shard, one)?;
+            mirrored::missing_mirror(shard, find(one.definition().mirror.as_ref()?)?)
+        })?;
         Some(Box::pin(std::future::ready(Err(reason))))
     }
 

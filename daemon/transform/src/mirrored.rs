@@ -13,6 +13,7 @@ use storage::disk::Clock;
 use transform::Processor;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
+use transform::redaction::DEAD_LETTER_SUFFIX;
 
 use super::lane::{read_pass, source, wait_for_input};
 use super::limits::BACKOFF;
@@ -36,6 +37,7 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
     let (shard, partition) = (Rc::clone(shard), Rc::clone(read.partition));
     let (mirror, range) = (read.mirror.to_owned(), read.range.clone());
     let (bytes_max, acknowledged_offset) = (read.bytes_max, read.acknowledged_offset);
+    let is_retry = read.is_retry;
     Box::pin(async move {
         let (service, now) = (shard.service::<TransformService>(), shard.clock().now());
         let confirmed = service
@@ -51,6 +53,7 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
             range: range.clone(),
             bytes_max,
             acknowledged_offset,
+            is_retry,
         };
         if let Some(transformed) = service.read_transformed(&shard, &read) {
             return transformed.await;
@@ -126,14 +129,22 @@ async fn next_piece(
         source.producer_id(Stream::Rejected),
         source.dead_letters(&pass),
     );
-    let sent = writer::send_letters(shard, running, partition, producer_id, &letters).await;
+    let (definition, topic) = (running.definition(), &**partition.topic());
+    // A module would reject its own letters again for ever, and they must not change its state.
+    let is_inherited_module = definition.builtin.is_none()
+        && definition.input_topic != topic
+        && topic.ends_with(DEAD_LETTER_SUFFIX);
+    let sent = match is_inherited_module {
+        true => Ok(()),
+        false => writer::send_letters(shard, running, partition, producer_id, &letters).await,
+    };
     let generation = running.with_processor(|processor| processor.generation());
     let kept = sent.and_then(|()| {
         let mut cache = running.cache.borrow_mut();
         let inserted = cache.insert(key, &pass, generation.unwrap_or(0));
         inserted.map_err(|error| error.to_string())
     });
-    if kept.is_err() {
+    if kept.is_err() || is_inherited_module {
         running.with_processor(Processor::reset);
     }
     kept

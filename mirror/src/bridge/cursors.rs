@@ -110,6 +110,11 @@ struct Source {
 }
 
 impl Source {
+    fn encode(&self, now: &Now) -> Vec<u8> {
+        let (offset, marks) = (self.cursor.to_be_bytes(), self.marks.encode(now));
+        [&[VERSION][..], &offset, &marks].concat()
+    }
+
     /// Reports the offsets below `end` that were not skipped.
     fn report_delivered(&mut self, key: SourceKey, end: i64, outcomes: &mut Outcomes) {
         while let Some(gap) = self.skipped.front().filter(|gap| gap.start <= end).cloned() {
@@ -189,6 +194,19 @@ impl Cursors {
         if let Some(mut source) = self.sources.remove(&key) {
             source.report_delivered(key, source.cursor, &mut self.outcomes);
         }
+    }
+
+    pub(super) fn retire(&mut self, now: &Now, key: SourceKey, end: i64) -> Option<Vec<u8>> {
+        let source = self.sources.get(&key)?;
+        if source.stored_offset < end || source.queued > 0 || self.unsaved.contains(&key) {
+            return None;
+        }
+        self.faults.remove(&key);
+        self.sources.remove(&key).map(|source| source.encode(now))
+    }
+
+    pub(super) fn read_offset(&self, key: SourceKey) -> Option<i64> {
+        self.sources.get(&key).map(|source| source.read_offset)
     }
 
     /// These offsets were gone before they were read.
@@ -303,10 +321,7 @@ impl Cursors {
             let source = self.sources.get(key);
             Save {
                 key: *key,
-                value: source.map(|one| {
-                    let (offset, marks) = (one.cursor.to_be_bytes(), one.marks.encode(now));
-                    [&[VERSION][..], &offset, &marks].concat()
-                }),
+                value: source.map(|one| one.encode(now)),
                 offset: source.map_or(0, |one| one.cursor),
             }
         };

@@ -16,10 +16,13 @@ mod open;
 mod publish;
 #[cfg(test)]
 mod tests;
+mod unstorable;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+pub use self::unstorable::Dropped;
+use self::unstorable::Skipped;
 use crate::encode::{self, Acknowledgement, Delivery};
 use crate::framing::{
     CONNECT, FrameStatus, FramingError, NO_CONNECT, check_connect_flags, decode, poll_frame,
@@ -41,6 +44,8 @@ pub struct ConnectionOptions {
     pub keep_alive_seconds_max: u16,
     /// Largest quality that is taken.
     pub qos_max: Qos,
+    /// Before MQTT 5, a message that can never be stored is acknowledged; otherwise it disconnects.
+    pub drops_unstorable: bool,
 }
 
 /// What the owner is to do.
@@ -58,6 +63,8 @@ pub enum Output {
         /// The message.
         message: Message,
     },
+    /// Report a message that can never be stored.
+    Dropped(Box<Dropped>),
     /// Store that the identifier is free; then [`Connection::handle_released`].
     Release(u16),
     /// Take the subscriptions; then [`Connection::handle_subscribed`].
@@ -126,6 +133,8 @@ pub struct Connection {
     is_overrun: bool,
     /// The last thing that was refused, for the log.
     fault: Option<Box<FramingError>>,
+    /// The oversized message that is being discarded.
+    skipped: Option<Box<Skipped>>,
     out: Vec<u8>,
     outputs: VecDeque<Output>,
 }
@@ -148,6 +157,7 @@ impl Connection {
             keeps_session: false,
             is_overrun: false,
             fault: None,
+            skipped: None,
             out: Vec::new(),
             outputs: VecDeque::new(),
         }
@@ -163,7 +173,7 @@ impl Connection {
         };
         match packet {
             Ok(packet) => self.handle_packet(packet),
-            Err(error) => self.handle_framing_error(&error),
+            Err(error) => self.handle_undecoded(frame, &error),
         }
     }
 
@@ -356,6 +366,9 @@ impl Connection {
     pub fn poll_frame(&self, buffer: &[u8]) -> Result<FrameStatus, FramingError> {
         if self.state == State::New && buffer.first().is_some_and(|first| *first != CONNECT) {
             return Err(NO_CONNECT);
+        }
+        if self.skipped.is_some() {
+            return Ok(FrameStatus::HeaderMissing);
         }
         poll_frame(buffer, self.frame_bytes_max())
     }

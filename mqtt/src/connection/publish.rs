@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::{Connection, Output, State};
 use crate::encode::{self, Acknowledgement};
+use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
 use crate::limits::{RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX};
 use crate::message::{Message, Qos};
@@ -38,7 +39,12 @@ impl Connection {
         }
         let is_denied = is_reserved(&message.topic);
         if is_denied {
-            self.note("clients cannot publish to $SYS", ReasonCode::NotAuthorized);
+            let (text, reason) = ("clients cannot publish to $SYS", ReasonCode::NotAuthorized);
+            if let Some(packet_id) = packet_id.filter(|_| self.drops_unstorable()) {
+                let (topic, fault) = (message.topic.to_string(), FramingError::Rule(text, reason));
+                return self.drop_publish((message.qos, packet_id), topic, fault);
+            }
+            self.note(text, reason);
         }
         match packet_id {
             Some(packet_id) => self.admit(message, packet_id, dup),
@@ -58,25 +64,33 @@ impl Connection {
         if self.version == Version::V5 && is_beyond && !self.inbound.knows(packet_id) {
             return self.handle_overrun();
         }
-        let digest = digest(&message);
-        match self
-            .inbound
-            .handle_publish(message.qos, packet_id, dup, digest)
-        {
-            Admission::Publish(token) if is_reserved(&message.topic) => {
+        match self.take_token((message.qos, packet_id), dup, digest(&message)) {
+            Some(token) if is_reserved(&message.topic) => {
                 self.handle_published(token, ReasonCode::NotAuthorized);
             }
-            Admission::Publish(token) => self.outputs.push_back(Output::Publish {
+            Some(token) => self.outputs.push_back(Output::Publish {
                 token: Some(token),
                 exactly_once_id: is_exact.then_some(packet_id),
                 message,
             }),
+            None => {}
+        }
+    }
+
+    /// `None` for a retransmission or a publish beyond the limit, which are handled here.
+    pub(super) fn take_token(
+        &mut self,
+        (qos, packet_id): (Qos, u16),
+        dup: bool,
+        digest: u32,
+    ) -> Option<PublishToken> {
+        match self.inbound.handle_publish(qos, packet_id, dup, digest) {
+            Admission::Publish(token) => return Some(token),
             Admission::Waiting => {}
-            Admission::Again => {
-                self.acknowledge(message.qos, packet_id, ReasonCode::Success);
-            }
+            Admission::Again => self.acknowledge(qos, packet_id, ReasonCode::Success),
             Admission::Exceeded => self.handle_overrun(),
         }
+        None
     }
 
     fn resolve_alias(&mut self, alias: u16, message: &mut Message) -> Result<(), ReasonCode> {

@@ -13,6 +13,7 @@ const OPTIONS: ConnectionOptions = ConnectionOptions {
     packet_bytes_max: 1000,
     keep_alive_seconds_max: 0,
     qos_max: Qos::ExactlyOnce,
+    drops_unstorable: true,
 };
 
 fn new() -> Connection {
@@ -538,4 +539,79 @@ fn clients_cannot_publish_to_sys_except_the_state_of_a_bridge() {
     assert_eq!(connection.poll_output(), None);
     connection.handle_frame(1, &publish(once(2), "$SYS/broker/connection/site/state"));
     token(&mut connection);
+}
+
+fn publish_to(topic: &str, id: QosPid, payload: &[u8]) -> Vec<u8> {
+    let topic = TopicName::try_from(topic).unwrap();
+    frame3(&v3::Publish::new(id, topic, payload.to_vec().into()).into())
+}
+
+#[test]
+fn an_oversized_message_is_acknowledged_in_its_turn_however_it_is_split() {
+    let large = publish_to(&"t".repeat(300), once(0x0102), &[0xc0, 0].repeat(600));
+    let stream = [&large[..], &[0xc0, 0]].concat();
+    for step in [1, 2, 7, 303, 5000] {
+        let mut connection = open(&connect3(), Vec::new());
+        connection.handle_frame(1, &publish3(once(7), false));
+        let earlier = token(&mut connection);
+        let (mut used, mut arrived) = (0, 0);
+        while used < large.len() {
+            assert!(arrived < stream.len() && connection.poll_output().is_none());
+            arrived = stream.len().min(arrived + step);
+            used += connection
+                .skip_oversized(1, &stream[used..arrived])
+                .unwrap_or(0);
+        }
+        assert_eq!(used, large.len());
+        assert!(matches!(connection.poll_output(), Some(Output::Dropped(_))));
+        assert!(connection.poll_send().is_empty());
+        connection.handle_published(earlier, ReasonCode::Success);
+        assert_eq!(connection.poll_send(), [0x40, 2, 0, 7, 0x40, 2, 1, 2]);
+    }
+    assert_eq!(
+        open(&connect5(), Vec::new()).skip_oversized(1, &large),
+        None
+    );
+}
+
+#[test]
+fn a_name_that_cannot_be_stored_is_dropped_or_disconnects_as_chosen() {
+    for topic in ["$SYS/x", "a\r", &"a".repeat(513), &"/".repeat(40)] {
+        for drops in [true, false] {
+            let mut connection = open(&connect3(), Vec::new());
+            connection.options.drops_unstorable = drops;
+            connection.handle_frame(1, &publish_to(topic, exactly(3), b"x"));
+            assert_eq!(connection.is_open(), drops, "{topic:?}");
+            assert_eq!(
+                connection.poll_send() == [0x50, 2, 0, 3],
+                drops,
+                "{topic:?}"
+            );
+        }
+    }
+    for malformed in [
+        &b"\x32\x04\0\0\0\x01"[..],
+        b"\x32\x05\0\x01#\0\x01",
+        b"\x32\x05\0\x01\0\0\x01",
+    ] {
+        let mut connection = open(&connect3(), Vec::new());
+        connection.handle_frame(1, malformed);
+        assert!(!connection.is_open(), "{malformed:?}");
+    }
+}
+
+#[test]
+fn only_mqtt_3_1_may_set_dup_on_other_packets_than_publish() {
+    let connect31 = b"\x10\x0f\0\x06MQIsdp\x03\x02\0\x0a\0\x01c";
+    for frame in [
+        &b"\x6a\x02\0\x01"[..],
+        b"\x8a\x06\0\x01\0\x01a\x01",
+        b"\xaa\x05\0\x01\0\x01a",
+    ] {
+        for (connect, is_allowed) in [(&connect31[..], true), (&connect3(), false)] {
+            let mut connection = open(connect, vec![1]);
+            connection.handle_frame(1, frame);
+            assert_eq!(connection.is_open(), is_allowed, "{frame:?}");
+        }
+    }
 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchReadError, BatchView, DecompressLimits, Record};
-use mqtt::mapping::{Mapping, Outgoing, OutgoingRule};
+use mqtt::mapping::OutgoingRule;
 use mqtt::record::StoredMessage;
 
 use crate::access::Access;
@@ -18,18 +18,18 @@ use crate::acl::Operation;
 const NO_CLIENT_ID: &str = "\0";
 
 /// A Kafka topic that MQTT subscribers read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct SubscribedTopic<'a> {
     name: &'a str,
-    rule: Option<&'a OutgoingRule>,
+    rules: Vec<Option<OutgoingRule>>,
 }
 
 impl<'a> SubscribedTopic<'a> {
-    /// `None` if no rule of either direction names the topic.
+    /// `rules` has the topic's publish rule, or none, in each set of rules that may apply.
     #[must_use]
-    pub fn find(incoming: &Mapping, outgoing: &'a Outgoing, name: &'a str) -> Option<Self> {
-        let rule = outgoing.rule(name);
-        (rule.is_some() || incoming.may_make(name)).then_some(Self { name, rule })
+    pub fn new(name: &'a str, mut rules: Vec<Option<OutgoingRule>>) -> Self {
+        rules.dedup();
+        Self { name, rules }
     }
 
     /// The first MQTT topic in a batch to which the producer may not publish.
@@ -44,21 +44,27 @@ impl<'a> SubscribedTopic<'a> {
     ) -> Result<Option<Arc<str>>, BatchReadError> {
         let mut scratch = Vec::new();
         for record in batch.records(limits, &mut scratch)? {
-            if let Some(topic) = self.denied(access, &record?) {
+            let (record, mut rules) = (record?, self.rules.iter());
+            if let Some(topic) = rules.find_map(|one| self.denied(access, one.as_ref(), &record)) {
                 return Ok(Some(topic));
             }
         }
         Ok(None)
     }
 
-    fn denied(&self, access: &Access, record: &Record<'_>) -> Option<Arc<str>> {
+    fn denied(
+        &self,
+        access: &Access,
+        rule: Option<&OutgoingRule>,
+        record: &Record<'_>,
+    ) -> Option<Arc<str>> {
         // The value does not choose the topic, and would be copied.
         let record = Record {
             value: None,
             ..*record
         };
         let by_header = StoredMessage::read(&record).map(|stored| stored.message.topic);
-        let by_rule = self.rule.and_then(|rule| rule.message(self.name, &record));
+        let by_rule = rule.and_then(|rule| rule.message(self.name, &record));
         let by_rule = by_rule.map(|stored| stored.message.topic);
         match by_header.filter(|topic| Some(topic) != by_rule.as_ref()) {
             Some(topic) => {

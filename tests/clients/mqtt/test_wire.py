@@ -156,7 +156,7 @@ def test_an_unknown_level_is_told_so(port, level):
     packet(0x82, b"\0\1"), packet(0x82, b"\0\1" + string("a#") + b"\1"), packet(0xF0, b""),
     packet(0x00, b""), packet(0xC0, b"x"), packet(0x30, string("a" * 600) + b"x"),
     packet(0x10, string("MQTT") + b"\4\2\0\0" + string("x")), b"\x30\xff\xff\xff\x7f",
-    publish_packet("a", bytes(4_200_000), 1, 1)[:50_000],
+    publish_packet("a", bytes(4_200_000))[:50_000],
 ])
 def test_a_packet_that_breaks_a_rule_ends_the_connection(port, bad):
     one = Client(port, fresh("bad"))

@@ -18,6 +18,7 @@ const OPTIONS: ConnectionOptions = ConnectionOptions {
     packet_bytes_max: 1024,
     keep_alive_seconds_max: 0,
     qos_max: Qos::ExactlyOnce,
+    drops_unstorable: true,
 };
 
 /// Feeds the stream and plays the server around the connection.
@@ -81,7 +82,7 @@ fn carry_out(connection: &mut Connection, open: &mut Vec<PublishToken>) -> bool 
                 connection.handle_unsubscribed(unsubscribe.packet_id, &reasons);
             }
             Output::Received(packet_id) => connection.send_pubrel(packet_id, ReasonCode::Success),
-            Output::Delivered(_) | Output::Completed(_) => {}
+            Output::Delivered(_) | Output::Completed(_) | Output::Dropped(_) => {}
             Output::Close(_) => is_closed = true,
         }
     }

@@ -6,7 +6,9 @@ use mqtt::mapping::{Mapping, Outgoing};
 
 use super::Key;
 use super::values::{boolean, number, set, size, unless};
-use crate::value::{MQTT, WEBSOCKET, clean, expected, list, listen_address, milliseconds, path};
+use crate::value::{
+    MQTT, WEBSOCKET, clean, expected, list, listen_address, milliseconds, one_of, path,
+};
 
 /// `SCHEME://HOST[:PORT]`, separated by commas.
 fn origins(text: &str) -> Result<Arc<[String]>, String> {
@@ -140,6 +142,18 @@ pub(super) static KEYS: &[Key] = &[
         help: "Number of topics from which rules create no more; their messages then go to the \
                topic mqtt",
         apply: |config, text| set(&mut config.mqtt_topics_max, number(text, 0, 1_000_000)),
+    },
+    Key {
+        name: "mqtt.when.refused",
+        flag: None,
+        default: "drop",
+        value: "drop|disconnect",
+        help: "What an MQTT 3 client gets for a message that can never be stored: an \
+               acknowledgement, or a disconnect, after which it sends the message again",
+        apply: |config, text| {
+            let parsed = one_of(text, &[("drop", false), ("disconnect", true)]);
+            set(&mut config.mqtt_disconnects_when_refused, parsed)
+        },
     },
     Key {
         name: "mqtt.use.added.partitions",

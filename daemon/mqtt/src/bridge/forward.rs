@@ -13,12 +13,14 @@ use mirror::{Now, SourceKey};
 use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
+use runtime::lock::lock;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::reads::{self, Query, Selector};
+use super::sources::{Followed, NO_END, Sources};
 use super::state::{self, Holds, Stored, log_key};
 use crate::limits::{
     MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_RETRY_PAUSE,
@@ -37,6 +39,7 @@ enum Task {
 pub(super) struct Forward {
     config: BridgeConfig,
     selector: Arc<Selector>,
+    followed: Mutex<Followed>,
     shard: ShardId,
     core: Mutex<Forwarder>,
     faults: Mutex<BTreeMap<Task, String>>,
@@ -54,6 +57,7 @@ impl Forward {
         Self {
             config: config.clone(),
             selector: Arc::new(Selector::new(config, all)),
+            followed: Mutex::default(),
             shard,
             core: Mutex::new(Forwarder::new(config.forward.options)),
             faults: Mutex::default(),
@@ -153,32 +157,80 @@ impl Forward {
     async fn follow_catalog(self: &Arc<Self>, control: &Arc<Control>, mut stored: Stored) {
         let (mut tasks, mut version) = (JoinSet::new(), None);
         let mut watchers: BTreeMap<SourceKey, AbortHandle> = BTreeMap::new();
+        *lock(&self.followed) = Followed::default();
         loop {
-            let config = self.config.clone();
             let found = self.on_shard(control, move |shard| async move {
-                Ok(state::sources(shard, config, version).await)
+                Ok(Sources::after(&shard, version).await)
             });
             // It fails only when the process ends.
-            let Ok((found_version, sources)) = found.await else {
-                return;
-            };
-            version = Some(found_version);
-            let deleted = watchers.keys().filter(|key| !sources.contains_key(key));
-            for key in deleted.copied().collect::<Vec<_>>() {
-                if let Some(watcher) = watchers.remove(&key) {
+            let Ok(sources) = found.await else { return };
+            version = Some(sources.catalog.version());
+            let all = sources.all(&self.config.forward.selection.filters);
+            watchers.retain(|key, watcher| {
+                let stays = self.keep_source(*key, all.get(key).map(|one| one.1), &mut stored);
+                if !stays {
                     watcher.abort();
                 }
-                self.faults().remove(&Task::Open(key));
-                self.core().handle_source_deleted(key);
-            }
+                stays
+            });
             while tasks.try_join_next().is_some() {}
-            for (key, topic) in sources {
-                watchers.entry(key).or_insert_with(|| {
-                    let (source, cursor) = ((key, topic), stored.remove(&key));
-                    tasks.spawn(Arc::clone(self).watch(Arc::clone(control), source, cursor))
-                });
+            for (key, (topic, end)) in all {
+                let cursor = stored
+                    .get(&key)
+                    .and_then(|one| StoredCursor::decode(one).ok());
+                let start = cursor.map(|one| one.offset());
+                if end == NO_END || start.is_some_and(|start| start < end) {
+                    watchers.entry(key).or_insert_with(|| {
+                        lock(&self.followed).starts.insert(key, start.unwrap_or(0));
+                        let (source, cursor) = ((key, topic), stored.remove(&key));
+                        tasks.spawn(Arc::clone(self).watch(Arc::clone(control), source, cursor))
+                    });
+                }
+                // A retired partition is polled until it is done.
+                version = version.filter(|_| end == NO_END || !watchers.contains_key(&key));
+            }
+            lock(&self.followed).version = sources.history.version();
+            drop(sources);
+            if version.is_none() {
+                sleep(MQTT_FORWARD_RETRY_PAUSE).await;
             }
         }
+    }
+
+    /// Whether a partition is still read, given its [`Sources::end`]; `None` if it was deleted.
+    fn keep_source(&self, key: SourceKey, end: Option<i64>, stored: &mut Stored) -> bool {
+        match end {
+            None => self.core().handle_source_deleted(key),
+            Some(NO_END) => return true,
+            Some(end) => match self.core().retire_source(&self.now(), key, end) {
+                Some(cursor) => drop(stored.insert(key, cursor)),
+                None => return true,
+            },
+        }
+        self.faults().remove(&Task::Open(key));
+        lock(&self.followed).starts.remove(&key);
+        false
+    }
+
+    /// The next messages of a partition, or none while older ones of another come first.
+    async fn read_in_order(
+        self: Arc<Self>,
+        shard: Rc<Shard>,
+        next: (SourceKey, i64),
+    ) -> Result<mirror::bridge::Chunk, String> {
+        let filters = &self.config.forward.selection.filters[..];
+        let end = |offset| {
+            lock(&self.followed).sendable_end(&shard, (&self.core(), filters), (next.0, offset))
+        };
+        let first_end = end(next.1);
+        if first_end <= next.1 {
+            return Ok(mirror::bridge::Chunk::default());
+        }
+        let chunk = reads::read(Rc::clone(&shard), Arc::clone(&self.selector), next, end).await?;
+        if chunk.end_offset >= first_end {
+            self.core().retry_reads();
+        }
+        Ok(chunk)
     }
 
     /// Opens a partition and tells the core how it grows.
@@ -236,7 +288,7 @@ impl Forward {
         }
     }
 
-    async fn read(&self, control: &Control) {
+    async fn read(self: &Arc<Self>, control: &Control) {
         let (mut pause, mut is_downloading) = (DownloadPause::default(), false);
         loop {
             let next = self.core().poll_read();
@@ -253,8 +305,8 @@ impl Forward {
                 }
                 continue;
             };
-            let selector = Arc::clone(&self.selector);
-            let read = self.on_shard(control, move |shard| reads::read(shard, selector, next));
+            let own = Arc::clone(self);
+            let read = self.on_shard(control, move |shard| own.read_in_order(shard, next));
             let read = read.await;
             match &read {
                 Ok(chunk) if chunk.end_offset <= next.1 => is_downloading = true,

@@ -16,6 +16,7 @@ mod losses;
 mod metrics;
 mod reads;
 mod session;
+mod sources;
 mod state;
 mod uplink;
 

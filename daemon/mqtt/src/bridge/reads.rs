@@ -19,8 +19,8 @@ use mirror::bridge::{Chunk, DeadLetters, LogBounds, Message};
 use mirror::limits::TOPIC_BYTES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
 use mqtt::forward::{Selected, Selection};
+use mqtt::history::{Decoder, is_dead_letter};
 use mqtt::limits::BRIDGE_CHUNK_BYTES;
-use mqtt::mapping::OutgoingRule;
 use mqtt::record::{RETAIN, StoredMessage};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
@@ -31,11 +31,12 @@ use node::{dead_letter, housekeeping};
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
+use super::sources::name_of;
 use super::state::log_key;
 use crate::limits::{
     MQTT_CALL_TIMEOUT, MQTT_FORWARD_LEADER_WAIT, MQTT_FORWARD_READ_BYTES, MQTT_WATCH_WAIT,
 };
-use crate::refusals;
+use crate::{refusals, rules};
 
 /// Header of a dead letter: `BRIDGE/PARTITION/OFFSET` of its record.
 const BRIDGE_HEADER: &[u8] = b"_bridge";
@@ -217,32 +218,37 @@ impl Selector {
     }
 }
 
-/// The next messages of a partition.
+/// The next messages of a partition, up to the `sendable_end` of the first offset that exists.
 pub(super) async fn read(
     shard: Rc<Shard>,
     selector: Arc<Selector>,
     (key, offset): (SourceKey, i64),
+    sendable_end: impl Fn(i64) -> i64,
 ) -> Result<Chunk, String> {
     let bytes = MQTT_FORWARD_READ_BYTES as u64;
     let _memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
     let (bounds, _, pieces) = ask(Rc::clone(&shard), key, Query::Records(offset)).await?;
+    rules::settled(&shard).await;
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&key.topic_id.0);
     let topic: &str = &topic.ok_or("it was deleted")?.name;
-    let (rule, clock) = (
-        shard.config().mqtt_publish_rules.rule(topic),
-        shard.expiry_clock(),
-    );
+    let (history, clock) = (rules::history(&shard), shard.expiry_clock());
+    let decoder = history.decoder(topic, name_of(key));
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     let mut unnamed = Vec::new();
-    chunk.end_offset = visit(&pieces, first_offset, |record| {
-        if let Some(stored) = message_of(topic, rule, record, &mut unnamed) {
+    let end = sendable_end(first_offset).max(first_offset);
+    let visited = visit(&pieces, first_offset, |batch, record| {
+        if record.offset >= end {
+            return false;
+        }
+        if let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed) {
             bytes += selector.add(&mut chunk, record.offset, stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;
+    chunk.end_offset = visited.min(end);
     for offsets in unnamed {
         let source = LostFrom {
             key: log_key(key),
@@ -265,7 +271,7 @@ pub(super) async fn read(
 fn visit(
     pieces: &[Bytes],
     first_offset: i64,
-    mut take: impl FnMut(&Record<'_>) -> bool,
+    mut take: impl FnMut(&BatchHeader, &Record<'_>) -> bool,
 ) -> Result<i64, String> {
     let (mut next, mut scratch) = (first_offset, Vec::new());
     for piece in pieces {
@@ -282,7 +288,7 @@ fn visit(
                 };
                 for record in records {
                     let record = record.map_err(|error| failed(&error))?;
-                    if record.offset >= first_offset && !take(&record) {
+                    if record.offset >= first_offset && !take(view.header(), &record) {
                         return Ok(record.offset + 1);
                     }
                 }
@@ -297,32 +303,21 @@ fn visit(
 /// A record whose key gives no topic name is added to `unnamed`.
 fn message_of(
     topic: &str,
-    rule: Option<&OutgoingRule>,
-    record: &Record<'_>,
+    decoder: &Decoder<'_>,
+    (batch, record): (&BatchHeader, &Record<'_>),
     unnamed: &mut Vec<std::ops::Range<i64>>,
 ) -> Option<StoredMessage> {
-    let is_letter = || {
-        record
-            .headers
-            .last()
-            .is_some_and(|one| one.key == ERROR_HEADER)
-    };
-    if topic.ends_with(DEAD_LETTER_SUFFIX) && is_letter() {
+    if is_dead_letter(topic, record) {
         return None;
     }
-    StoredMessage::read(record).or_else(|| {
-        let mapped = rule?.message(topic, record);
-        if mapped.is_none() {
-            let offset = record.offset;
-            match unnamed.last_mut() {
-                Some(last) if last.end == offset => last.end += 1,
-                Some(_) | None => unnamed.push(offset..offset + 1),
-            }
-            refusals::UNDELIVERABLE.reached(format_args!(
-                "topic {topic} offset {offset}: its key gives no valid MQTT topic name"
-            ));
+    decoder.message(batch, record).unwrap_or_else(|error| {
+        let offset = record.offset;
+        match unnamed.last_mut() {
+            Some(last) if last.end == offset => last.end += 1,
+            Some(_) | None => unnamed.push(offset..offset + 1),
         }
-        mapped
+        refusals::UNDELIVERABLE.reached(format_args!("topic {topic} offset {offset}: {error}"));
+        None
     })
 }
 

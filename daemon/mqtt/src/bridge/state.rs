@@ -10,18 +10,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
-use kafka_lite::catalog::{MQTT_SESSIONS_TOPIC, is_internal};
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
 use mirror::bridge::{Hold, Save, StoredCursor};
-use mqtt::session::{PartitionName, SessionKey};
+use mqtt::session::{Cursor, PartitionName, SessionKey};
 use node::controller;
 use node::peers::{self, Call};
 use node::readers::{
     Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
-use runtime::notify::Notify;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::room::Unmirrored;
@@ -42,7 +41,6 @@ pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
 pub(crate) struct Forwarding {
     /// On the shard that owns the bridge's name.
     stored: RefCell<BTreeMap<String, Stored>>,
-    catalog_changed: Notify,
     /// In a cluster: the bridges that forward.
     pub(super) bridges: RefCell<Vec<Arc<BridgeTask>>>,
 }
@@ -72,17 +70,25 @@ pub(super) fn log_key(key: SourceKey) -> LogKey {
 
 /// Whether a topic may hold messages that a bridge forwards.
 fn is_source(shard: &Shard, bridge: &BridgeConfig, topic: &str) -> bool {
-    let config = shard.config();
-    let may_feed = |filter: &String| {
-        config.mqtt_rules.may_feed(topic, filter)
-            || config.mqtt_publish_rules.may_feed(topic, filter)
-    };
-    bridge.forward.selection.filters.iter().any(may_feed) && !is_internal(topic)
+    super::sources::is_selected(shard, &bridge.forward.selection.filters, topic)
 }
 
 impl Forwarding {
-    pub(crate) fn handle_catalog_changed(&self) {
-        self.catalog_changed.notify();
+    /// The stored cursors of the bridges whose names this shard owns.
+    pub(crate) fn cursors(&self) -> Vec<Cursor> {
+        let cursor = |(key, value): (&SourceKey, &Vec<u8>)| {
+            let (name, offset) = (
+                super::sources::name_of(*key),
+                StoredCursor::decode(value).ok()?.offset(),
+            );
+            Some(Cursor { name, offset })
+        };
+        self.stored
+            .borrow()
+            .values()
+            .flatten()
+            .filter_map(cursor)
+            .collect()
     }
 }
 
@@ -235,28 +241,6 @@ async fn write(
         })
         .await;
     Ok(())
-}
-
-/// The catalog's version and the partitions that a bridge reads, once the version is not `known`.
-pub(super) async fn sources(
-    shard: Rc<Shard>,
-    bridge: BridgeConfig,
-    known: Option<u64>,
-) -> (u64, BTreeMap<SourceKey, Arc<str>>) {
-    let is_new = || Some(shard.catalog().version()) != known;
-    forwarding(&shard).catalog_changed.until(is_new).await;
-    let (catalog, mut sources) = (shard.catalog(), BTreeMap::new());
-    for topic in (catalog.topics()).filter(|one| is_source(&shard, &bridge, &one.name)) {
-        let (topic_id, name) = (Uuid(topic.topic_id), Arc::<str>::from(&*topic.name));
-        for partition in (0..).take(topic.partitions.len()) {
-            let key = SourceKey {
-                topic_id,
-                partition,
-            };
-            sources.insert(key, Arc::clone(&name));
-        }
-    }
-    (catalog.version(), sources)
 }
 
 /// Takes the announcements of other nodes.

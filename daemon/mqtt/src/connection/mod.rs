@@ -38,7 +38,7 @@ use super::registry::{Holder, user_key};
 use super::retained::Admission;
 use super::sender::Sender;
 use super::turn::UnderWay;
-use super::{deliver, exact, home, now_ms, open, refusals, subscribe};
+use super::{deliver, exact, home, now_ms, open, refusals, subscribe, unstorable};
 use crate::MqttService;
 use crate::limits::MQTT_READ_AHEAD_BYTES;
 
@@ -290,13 +290,17 @@ impl MqttConnection {
             // Not even looked at: the bound of its size is still that of a CONNECT.
             return None;
         }
+        let now_ms = now_ms(shard);
+        if let Some(skipped) = core.skip_oversized(now_ms, rest) {
+            return Some(skipped);
+        }
         match core.poll_frame(rest) {
             Ok(FrameStatus::Complete { end }) => {
                 let frame = rest.get(..end)?;
                 if !core.can_take(*frame.first()?) {
                     return None;
                 }
-                core.handle_frame(now_ms(shard), frame);
+                core.handle_frame(now_ms, frame);
                 shard
                     .service::<MqttService>()
                     .metrics
@@ -333,6 +337,11 @@ impl MqttConnection {
                         Taken::MustWait(output) => *self.held.borrow_mut() = Some(output),
                         Taken::Yes => metrics.count_received_publish(payload_bytes),
                     }
+                }
+                Output::Dropped(dropped) => {
+                    let (topic, fault) = (&dropped.topic, &dropped.fault);
+                    refusals::report(self.peer(), &self.client_id(), fault);
+                    unstorable::drop_message(shard, self, format_args!("topic {topic:?}: {fault}"));
                 }
                 Output::Open(connect) => open::start(shard, self, connect),
                 Output::Close(closing) => self.handle_close(shard, closing),

@@ -16,7 +16,9 @@ mod sources;
 
 pub(super) use self::outbox::{release, send};
 pub(super) use self::saving::{Unsaved, schedule_save};
-pub(super) use self::sources::{handle_topic_created, has_room_for, open_sources};
+pub(super) use self::sources::{
+    handle_rules_changed, handle_topic_created, has_room_for, open_sources,
+};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -39,6 +41,7 @@ use super::member::Memberships;
 use super::owed::Owed;
 use super::refusals;
 use super::router::{Registration, Subscriber};
+use super::rules::order::Gate;
 use super::sessions::name_of;
 use super::sys::SysFeed;
 
@@ -56,6 +59,7 @@ pub(super) struct Deliveries {
     turn: Rc<MemoryBudget>,
     /// That source waits here for the window.
     room: Notify,
+    gate: Gate,
     /// Where the session goes on in partitions that are not read yet, or not any more.
     cursors: RefCell<Vec<Cursor>>,
     /// What was made behind this version of the catalog, while the client was away, has no cursor
@@ -93,6 +97,7 @@ impl Deliveries {
             connection: OnceCell::new(),
             turn: MemoryBudget::new("turn", 1),
             room: Notify::default(),
+            gate: Gate::default(),
             cursors: RefCell::new(session.cursors.clone()),
             made_behind: Cell::new(if is_new {
                 u64::MAX
@@ -213,6 +218,7 @@ impl Deliveries {
         self.ended.set(true);
         self.cursors.replace(self.current_cursors());
         self.sources.take();
+        self.gate.wake();
         if let Some(registration) = self.registration.get() {
             registration.end();
         }
@@ -257,6 +263,20 @@ impl Deliveries {
         let cursors = self.cursors.borrow();
         let found = cursors.iter().find(|cursor| cursor.name == name);
         found.map(|cursor| cursor.offset)
+    }
+
+    /// The first unsent offset of a partition. While the session resumes, any may still be opened.
+    fn position(&self, name: PartitionName) -> Option<i64> {
+        let attached = self.registration.get().and_then(|one| one.cursor(name));
+        let is_resuming = self.made_behind.get() < u64::MAX;
+        attached.or_else(|| is_resuming.then(|| self.cursor(name).unwrap_or(0)))
+    }
+
+    /// Calls `visit` with the filters that are not shared.
+    fn with_filters<T>(&self, visit: impl FnOnce(&[&str]) -> T) -> T {
+        let subscriptions = self.subscriptions.borrow();
+        let own = subscriptions.all().iter().filter(|one| !one.is_shared());
+        visit(&Vec::from_iter(own.map(|one| one.filter.as_str())))
     }
 
     /// How the message at an offset is delivered; `None` when no subscription matches.

@@ -89,8 +89,8 @@ pub(super) fn serve(
     let mut handled = 0;
     // A partition that waits for the window is not overtaken by the others.
     let read = read.filter(|_| deliveries.turn.used_bytes() == 0);
-    match (context.pending(), read) {
-        (Some(Pending { offsets, .. }), Some(read)) if read.holds(offsets.start) => {
+    match (context.sendable(), read) {
+        (Some(Ok(Pending { offsets, .. })), Some(read)) if read.holds(offsets.start) => {
             let end = offsets.end.min(read.end);
             let messages = read.range(offsets.start..end);
             let rest = context.send_run(messages, end, None);
@@ -135,6 +135,16 @@ impl Context<'_> {
         self.deliveries.registration.get()?.pending(self.name())
     }
 
+    /// The pending records that may be sent now, or the partition whose older ones come first.
+    fn sendable(self) -> Option<Result<Pending, PartitionName>> {
+        let (deliveries, pending) = (self.deliveries, (self.name(), self.pending()?));
+        Some(
+            deliveries
+                .gate
+                .admit(self.shard, pending, |name| deliveries.position(name)),
+        )
+    }
+
     /// The pending records below `end` are sent or skipped.
     fn consume(self, end: i64) {
         let (deliveries, name) = (self.deliveries, self.name());
@@ -142,6 +152,7 @@ impl Context<'_> {
             return;
         };
         registration.consume(self.shard, name, end);
+        deliveries.gate.handle_moved(name);
         if deliveries.outbound.borrow().has_resends()
             && let Some(cursor) = registration.cursor(name)
         {
@@ -153,7 +164,16 @@ impl Context<'_> {
     /// Reads and sends until nothing is pending, or the connection or the partition ends.
     async fn read_all(self) {
         let mut pause = DownloadPause::default();
-        while self.pending().is_some() {
+        while let Some(sendable) = self.sendable() {
+            if let Err(first) = sendable {
+                Box::pin(
+                    self.deliveries
+                        .gate
+                        .wait(self.shard, first, pause.next_pause()),
+                )
+                .await;
+                continue;
+            }
             let turn = self.deliveries.turn.reserve(1).await;
             // Boxed, so that its state takes no memory while other partitions have the turn.
             let served = Box::pin(self.read_turn()).await;
@@ -183,7 +203,9 @@ impl Context<'_> {
             deliveries.matching(topic, is_own, (name, offset)).is_some()
         };
         let mut turn_end = i64::MAX;
-        while let Some(pending) = self.pending().filter(|one| one.offsets.start < turn_end) {
+        while let Some(Ok(pending)) = self.sendable()
+            && pending.offsets.start < turn_end
+        {
             let read = messages::read(self.shard, self.source.place, &pending, is_wanted).await?;
             let Some(read) = read else { return Ok(false) };
             turn_end = turn_end.min(read.decoded_end);

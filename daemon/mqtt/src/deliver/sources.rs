@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
+use mqtt::history::History;
 use mqtt::reason::ReasonCode;
 use mqtt::routing::Progress;
 use mqtt::session::{Cursor, PartitionName};
@@ -20,8 +21,9 @@ use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, end_offset, start_offset};
 use crate::limits::MQTT_OWN_SOURCES_MAX;
 use crate::router::offline::{self, Known};
+use crate::rules::order::{self, Opening};
 use crate::sessions::name_of;
-use crate::{MqttService, messages, refusals};
+use crate::{MqttService, messages, refusals, rules};
 
 /// Whether there is memory for the partitions that a further filter would have read.
 pub(crate) fn has_room_for(shard: &Rc<Shard>, deliveries: &Deliveries, filter: &str) -> bool {
@@ -57,6 +59,28 @@ pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
     }
 }
 
+/// Subscribers read the topics that new rules fill for them, from the change on.
+pub(crate) fn handle_rules_changed(shard: &Rc<Shard>, previous: &History, topics: &[Arc<Topic>]) {
+    for connection in shard.service::<MqttService>().connections() {
+        let Some(deliveries) = connection.deliveries_if_any() else {
+            continue;
+        };
+        let since = deliveries.made_behind.get();
+        let gained = deliveries.with_filters(|filters| {
+            let of_topic =
+                |one: &Arc<Topic>| order::gained(shard, (previous, one), (filters, since));
+            Vec::from_iter(topics.iter().flat_map(of_topic))
+        });
+        for (place, start) in gained {
+            let range = (
+                deliveries.cursor(name_of(place)).unwrap_or(start),
+                Some(start),
+            );
+            add_source(shard, &connection, &deliveries, place, range, None);
+        }
+    }
+}
+
 /// The partitions of a topic that may hold messages of the subscriber and are not read yet.
 fn places(
     shard: &Rc<Shard>,
@@ -73,7 +97,7 @@ fn places(
 }
 
 /// Reads the partitions that may hold messages of the subscriber: from its cursors where it has
-/// some, from its beginning what was made while it was away, else from the end.
+/// some, from their first such message those that it gained while it was away, else from the end.
 pub(crate) async fn open_sources(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
@@ -86,16 +110,28 @@ pub(crate) async fn open_sources(
     }
     let catalog = shard.catalog();
     let topics: Vec<Arc<Topic>> = catalog.topics().cloned().collect();
+    let last_cut = |name| rules::history(shard).last_cut(name);
     begin_filters(shard, deliveries).await;
     for topic in topics {
-        let is_made = topic.partitions_made_at > deliveries.made_behind.get();
-        for (place, name) in places(shard, deliveries, &topic) {
-            let known = deliveries.cursor(name).or_else(|| is_made.then_some(0));
+        let (since, cursor) = (deliveries.made_behind.get(), |name| deliveries.cursor(name));
+        let openings =
+            deliveries.with_filters(|all| order::openings(shard, &topic, (all, since), cursor));
+        for opening in openings {
+            let Opening {
+                place,
+                start: known,
+                is_retired,
+            } = opening;
+            let name = name_of(place);
+            if deliveries.sources.borrow().contains_key(&name) {
+                continue;
+            }
             let end = match known {
                 Some(_) => end_offset(shard, place).await,
                 None => start_offset(shard, place).await,
             };
             let range = match (known, end) {
+                (Some(next), Ok(end)) if is_retired && next >= end.max(last_cut(name)) => continue,
                 // The position in an unreadable partition must not be forgotten.
                 (Some(next), end) => (next, end.ok()),
                 (None, Ok(end)) => (end, Some(end)),
@@ -114,6 +150,7 @@ pub(crate) async fn open_sources(
         deliveries.cursors.take();
         deliveries.subscriptions.borrow_mut().activate();
         deliveries.made_behind.set(u64::MAX);
+        deliveries.gate.wake();
     }
 }
 
@@ -167,5 +204,6 @@ fn add_source(
     let mut sources = deliveries.sources.borrow_mut();
     sources.insert(name, Rc::clone(&source));
     drop(sources);
+    deliveries.gate.forget_passed();
     pending::serve(shard, connection, deliveries, &source, None);
 }

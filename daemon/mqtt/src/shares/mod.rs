@@ -22,8 +22,9 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::Topic;
 use mqtt::filter::split_shared;
+use mqtt::history::History;
 use mqtt::reason::ReasonCode;
-use mqtt::session::{Group as KeptGroup, PartitionName};
+use mqtt::session::{Cursor, Group as KeptGroup, PartitionName};
 use mqtt::share::ShareGroup;
 
 use crate::MqttService;
@@ -36,6 +37,7 @@ use self::reading::Source;
 use super::messages::Deliverable;
 use super::registry::Holder;
 use super::router::Registration;
+use super::rules::order::Gate;
 use super::sessions;
 use super::{home, refusals};
 use crate::limits::MQTT_GROUPS_MAX;
@@ -60,6 +62,7 @@ struct Group {
     questions: RefCell<BTreeMap<Holder, CallAnswer<Option<Given>>>>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
     registration: OnceCell<Registration>,
+    gate: Gate,
     /// What was made behind this version of the catalog, while the broker did not know the group,
     /// has no cursor and is read from its beginning; `u64::MAX` when that is done.
     made_behind: Cell<u64>,
@@ -131,6 +134,15 @@ impl Shares {
         shown.map(|group| group.status()).collect()
     }
 
+    /// The cursors of all groups.
+    pub(super) fn cursors(&self) -> Vec<Cursor> {
+        let groups = self.groups.borrow();
+        groups
+            .values()
+            .flat_map(|one| one.rules.borrow().cursors())
+            .collect()
+    }
+
     fn group(&self, name: &str) -> Option<Rc<Group>> {
         self.groups.borrow().get(name).cloned()
     }
@@ -174,6 +186,7 @@ impl Group {
             questions: RefCell::default(),
             sources: RefCell::default(),
             registration: OnceCell::new(),
+            gate: Gate::default(),
             made_behind: Cell::new(kept.catalog_version),
             ended: Cell::new(false),
             end: Notify::default(),
@@ -371,5 +384,14 @@ pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
 pub(super) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
     for group in shard.service::<MqttService>().shares.all() {
         reading::open_new(shard, &group, topic);
+    }
+}
+
+/// Groups read the topics that new rules fill for them, from the change on.
+pub(super) fn handle_rules_changed(shard: &Rc<Shard>, previous: &History, topics: &[Arc<Topic>]) {
+    for group in shard.service::<MqttService>().shares.all() {
+        for topic in topics {
+            reading::open_gained(shard, &group, (previous, topic));
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::Topic;
 use mqtt::filter::matches;
+use mqtt::history::History;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Progress;
@@ -22,6 +23,7 @@ use runtime::notify::Notify;
 use super::super::fetch::{start_offset, wait_until_retry};
 use super::super::messages::{self, Deliverable, Messages};
 use super::super::router::{Registration, Subscriber};
+use super::super::rules::order::{self, Opening};
 use super::super::sessions::name_of;
 use super::{Group, kept};
 
@@ -42,10 +44,17 @@ pub(super) struct Source {
 pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -> bool {
     let topics: Vec<Arc<Topic>> = shard.catalog().topics().cloned().collect();
     for topic in topics {
-        let is_made = topic.partitions_made_at > group.made_behind.get();
-        for (place, name) in messages::places(shard, &topic, [&*group.filter].into_iter()) {
-            if is_made {
-                let _next: i64 = group.rules.borrow_mut().handle_opened(name, 0);
+        let cursor = |name| group.rules.borrow().next_offset(name);
+        let openings = order::openings(
+            shard,
+            &topic,
+            (&[&*group.filter], group.made_behind.get()),
+            cursor,
+        );
+        for Opening { place, start, .. } in openings {
+            let name = name_of(place);
+            if let Some(start) = start {
+                let _next: i64 = group.rules.borrow_mut().handle_opened(name, start);
             }
             let Ok(end) = start_offset(shard, place).await else {
                 if shard.is_clustered() {
@@ -62,6 +71,7 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -
         }
     }
     group.made_behind.set(u64::MAX);
+    group.gate.wake();
     true
 }
 
@@ -69,6 +79,14 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -
 pub(super) fn open_new(shard: &Rc<Shard>, group: &Rc<Group>, topic: &Arc<Topic>) {
     for (place, _) in messages::places(shard, topic, [&*group.filter].into_iter()) {
         add_source(shard, group, place, (0, 0));
+    }
+}
+
+/// Reads a topic that new rules fill for the group.
+pub(super) fn open_gained(shard: &Rc<Shard>, group: &Rc<Group>, change: (&History, &Topic)) {
+    for (place, start) in order::gained(shard, change, (&[&*group.filter], group.made_behind.get()))
+    {
+        add_source(shard, group, place, (start, start));
     }
 }
 
@@ -99,6 +117,7 @@ fn add_source(
         registration
     });
     registration.attach(shard, place, Progress::at(next));
+    group.gate.forget_passed();
 }
 
 impl Subscriber for Group {
@@ -149,6 +168,16 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
         && wait_for_question(group, &source.room, false).await
         && let Some(pending) = registration.pending(name)
     {
+        // Until the group is open, any partition may still be added.
+        let unopened = (group.made_behind.get() < u64::MAX).then_some(0);
+        let cursor = |other| registration.cursor(other).or(unopened);
+        let pending = match group.gate.admit(shard, (name, pending), cursor) {
+            Ok(pending) => pending,
+            Err(first) => {
+                group.gate.wait(shard, first, pause.next_pause()).await;
+                continue;
+            }
+        };
         let is_wanted = |_, stored: &StoredMessage| matches(&group.filter, &stored.message.topic);
         let Ok(read) = messages::read(shard, source.place, &pending, is_wanted).await else {
             match group.wait_until_retry(shard, source.place).await {
@@ -167,6 +196,7 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
             }
         }
         registration.consume(shard, name, read.end);
+        group.gate.handle_moved(name);
         kept::schedule_save(shard, group);
     }
 }

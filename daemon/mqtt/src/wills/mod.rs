@@ -132,8 +132,11 @@ pub(super) async fn connect(
 fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> Option<LastWill> {
     let will = connect.will.as_ref()?;
     let mut message = will.message.clone();
-    let mapping = &shard.service::<MqttService>().mapping;
-    mapping.remove_forged_properties(&mut message);
+    let history = crate::rules::history(shard);
+    history
+        .rules()
+        .incoming
+        .remove_forged_properties(&mut message);
     let listener = &connection.session.listener;
     let login = match (listener.is_table(), listener.takes_passwords()) {
         (false, _) => LoginKind::PasswordFile,

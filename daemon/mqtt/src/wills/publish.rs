@@ -29,9 +29,11 @@ use security::revocation;
 
 use super::wills;
 use crate::fetch::end_offset;
-use crate::publish::{OwnRecord, is_without_controller, outcome_of, place_of, report, retaining};
+use crate::publish::{
+    OwnRecord, RULES_POSTPONED, is_without_controller, outcome_of, place_of, report, retaining,
+};
 use crate::retained::{self, Admission};
-use crate::{MqttService, home, refusals, sessions};
+use crate::{MqttService, home, refusals, rules, sessions};
 
 /// Publishes the will, unless the `unsettled` attempt has done so or its user may no longer.
 pub(super) async fn attempt(
@@ -52,8 +54,10 @@ pub(super) async fn attempt(
         return Attempt::Finished;
     }
     let user = will.user_name();
+    let _appending = rules::enter(shard).await;
     match place_of(shard, Publisher { client_id, user }, &will.message).await {
         Ok((place, target)) => publish(shard, client_id, will, (place, &target)).await,
+        Err(RULES_POSTPONED) => Attempt::Failed(None),
         Err(code) if is_without_controller(shard, code) => Attempt::Failed(None),
         Err(code) => refused(client_id, code),
     }

@@ -15,7 +15,7 @@ use node::{controller, ingest};
 
 use crate::fetch::for_each_record;
 use crate::publish::OwnRecord;
-use crate::{MqttService, refusals, sessions, topics};
+use crate::{refusals, rules, sessions, topics};
 
 /// What is to be stored of a will, if anything. Makes sure that `__mqtt_sessions` is loaded.
 pub(super) async fn form_of(
@@ -45,10 +45,11 @@ async fn prepare(
     }
     sessions::wait_until_loaded(shard).await;
     let (message, user) = (&will.message, will.user_name());
-    let mapping = &shard.service::<MqttService>().mapping;
-    let mut target = mapping.target(&message.topic, Publisher { client_id, user });
+    rules::settled(shard).await;
+    let target = rules::target(shard, &message.topic, Publisher { client_id, user });
+    let mut target = target.ok_or("the rule for its transform is not in force yet")?;
     let is_refused = topics::find(shard, &target) == topics::Found::Refused;
-    if is_refused && !ingest::is_name_transformed(shard, &target.topic) {
+    if is_refused && rules::may_fall_back(shard, &target.topic) {
         target = target.fall_back();
     }
     let Some(deployment) = ingest::deployment(shard, &target.topic) else {

@@ -15,11 +15,12 @@ use bytes::Bytes;
 use config::Config;
 use kafka_lite::catalog::Topic;
 use kafka_lite::record_batch::TimestampedOffset;
+use security::kafka::publish::SubscribedTopic;
 use tier::extent::Batches;
 use tier::{State, TierError};
 
 use super::Shard;
-use crate::ingest::Incoming;
+use crate::ingest::{Incoming, TopicTransform};
 use crate::partition::{Leadership, Partition};
 use crate::readers::PositionStore;
 
@@ -44,6 +45,8 @@ pub struct MirrorRead<'a> {
     pub bytes_max: Option<usize>,
     /// The mirror will not ask for offsets below this one again.
     pub acknowledged_offset: i64,
+    /// It sends its own dead letters again.
+    pub is_retry: bool,
 }
 
 /// The state of one feature on one shard. Every hook does nothing by default.
@@ -132,6 +135,16 @@ pub trait Service: 'static {
     /// Takes a client's batch. Batches of one partition must be passed on in their order.
     fn handle_validation(&self, _shard: &Rc<Shard>, incoming: Incoming) {
         incoming.append_validated();
+    }
+
+    /// See [`crate::ingest::topic_transforms`].
+    fn topic_transforms(&self, _shard: &Shard, _settings: &Config) -> Vec<TopicTransform> {
+        Vec::new()
+    }
+
+    /// See [`crate::ingest::subscribed_topic`].
+    fn subscribed_topic<'a>(&self, _shard: &Shard, _topic: &'a str) -> Option<SubscribedTopic<'a>> {
+        None
     }
 
     /// Whether [`Service::read_for_mirror`] may drop records of a topic.

@@ -246,7 +246,7 @@ impl ShardState {
     }
 
     /// Waits until all that the first catalog places here is open.
-    pub(crate) async fn wait_until_open(&self) {
+    pub async fn wait_until_open(&self) {
         self.opening.taken().await;
     }
 

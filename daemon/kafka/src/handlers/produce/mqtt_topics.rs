@@ -12,7 +12,6 @@ use node::partition::AppendFault;
 use node::shard::Shard;
 use security::access::Access;
 use security::acl::Operation;
-use security::kafka::publish::SubscribedTopic;
 
 /// Errors: the denial, or why the records cannot be checked.
 pub(super) fn check(
@@ -24,10 +23,9 @@ pub(super) fn check(
     if !session.is_restricted() {
         return Ok(());
     }
-    let (config, catalog) = (shard.config(), shard.catalog());
-    let topic = catalog.topic_by_id(&location.topic_id.0).and_then(|topic| {
-        SubscribedTopic::find(&config.mqtt_rules, &config.mqtt_publish_rules, &topic.name)
-    });
+    let catalog = shard.catalog();
+    let topic = catalog.topic_by_id(&location.topic_id.0);
+    let topic = topic.and_then(|topic| node::ingest::subscribed_topic(shard, &topic.name));
     // The partition refuses what is not a batch.
     let (Some(topic), Ok(batch)) = (topic, BatchView::new(batch)) else {
         return Ok(());

@@ -1,0 +1,111 @@
+//! What keeps MQTT messages from being stored as the operator intends.
+
+use std::time::Duration;
+
+use crate::limits::{CLIENT_ID_CHARS_MAX, DROPPING_CLIENTS_MAX, REFUSAL_WARNING_TIME};
+use crate::{Facts, Finding, text};
+
+/// What ends the warning about a rule that bypasses a transform.
+pub const BYPASS_ADVICE: &str = "give the new topic the same transform, or undo the change; if it \
+    is intended, route these messages by a rule with untransformed=true";
+
+/// The facts of one shard.
+#[derive(Debug, Default)]
+pub struct Intake {
+    /// The clients whose messages were dropped recently.
+    pub drops: Vec<ClientDrops>,
+    /// Why the configured rules are not in force.
+    pub postponed_rules: Option<String>,
+    /// One sentence for each rule that routes messages past a transform.
+    pub bypasses: Vec<String>,
+}
+
+/// The dropped messages of one client.
+#[derive(Clone, Debug)]
+pub struct ClientDrops {
+    client_id: String,
+    count: u64,
+    last_at: Duration,
+    last_reason: String,
+}
+
+/// The latest clients of a shard whose messages were dropped, the newest last.
+#[derive(Debug, Default)]
+pub struct Drops(Vec<ClientDrops>);
+
+impl Drops {
+    /// A message that can never be stored was dropped.
+    pub fn handle_dropped(&mut self, now: Duration, client_id: &str, reason: &str) {
+        let client_id: String = client_id.chars().take(CLIENT_ID_CHARS_MAX).collect();
+        let known = self.0.iter().position(|one| one.client_id == client_id);
+        let earlier = known.map_or(0, |index| self.0.remove(index).count);
+        if self.0.len() >= DROPPING_CLIENTS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(ClientDrops {
+            client_id,
+            count: earlier + 1,
+            last_at: now,
+            last_reason: reason.to_owned(),
+        });
+    }
+
+    /// Those that are still a warning.
+    pub fn recent(&self, now: Duration) -> Vec<ClientDrops> {
+        let is_recent = |one: &&ClientDrops| now < one.last_at + REFUSAL_WARNING_TIME;
+        self.0.iter().filter(is_recent).cloned().collect()
+    }
+}
+
+pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
+    let all = || facts.shards.iter().map(|one| &one.mqtt_intake);
+    let bypasses = all().flat_map(|one| &one.bypasses);
+    let bypasses = bypasses.map(|one| Finding::warning("mqtt rules", one).advise(BYPASS_ADVICE));
+    let postponed = all().flat_map(|one| &one.postponed_rules).map(|reason| {
+        let detail = format!("the configured MQTT rules are not in force yet: {reason}");
+        Finding::warning("mqtt rules", detail)
+            .advise("the broker retries; check the disk and `sluice cluster health`")
+    });
+    let drops = of_drops(all().flat_map(|one| &one.drops).collect());
+    bypasses.chain(postponed).chain(drops).collect()
+}
+
+fn of_drops(mut all: Vec<&ClientDrops>) -> Option<Finding> {
+    let last = *all.iter().max_by_key(|one| one.last_at)?;
+    let own = all.extract_if(.., |one| one.client_id == last.client_id);
+    let count = text::count(own.map(|one| one.count).sum::<u64>(), "message");
+    let (client_id, reason) = (&last.client_id, &last.last_reason);
+    let mut detail = format!("dropped {count} of MQTT client {client_id:?} ({reason})");
+    let mut others = Vec::from_iter(all.iter().map(|one| format!("{:?}", one.client_id)));
+    others.sort_unstable();
+    others.dedup();
+    if others.len() > 5 {
+        others.splice(5.., ["others".to_owned()]);
+    }
+    if !others.is_empty() {
+        detail = format!("{detail}, and messages of {}", others.join(", "));
+    }
+    let advice = "fix the client or what refuses it: MQTT 3 cannot report a refusal, so the client \
+                  does not know";
+    Some(Finding::warning("mqtt clients", detail).advise(advice))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DROPPING_CLIENTS_MAX, Drops, Duration, REFUSAL_WARNING_TIME, of_drops};
+
+    #[test]
+    fn the_newest_client_is_named_even_when_the_table_is_full() {
+        let (mut drops, now) = (Drops::default(), Duration::from_secs(1));
+        for number in 0..1000 {
+            drops.handle_dropped(Duration::ZERO, &number.to_string(), "denied");
+        }
+        drops.handle_dropped(now, "boiler", "denied");
+        drops.handle_dropped(now, "boiler", "too large");
+        let recent = drops.recent(now);
+        assert_eq!(recent.len(), DROPPING_CLIENTS_MAX);
+        let detail = of_drops(recent.iter().collect()).unwrap().detail;
+        assert!(detail.starts_with("dropped 2 messages of MQTT client \"boiler\" (too large)"));
+        assert!(drops.recent(now + REFUSAL_WARNING_TIME).is_empty());
+    }
+}

@@ -1,0 +1,151 @@
+//! Which records a bridge reads across changes of the MQTT rules, and in which order.
+//!
+//! A topic that has lost its publish rule is *retired*: the bridge sends what was stored under the
+//! rule, and then leaves its cursor as an orphan, so that a mistyped rule loses nothing.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
+use kafka_lite::primitive::Uuid;
+use mirror::SourceKey;
+use mirror::bridge::Forwarder;
+use mqtt::history::{History, Order};
+use mqtt::session::PartitionName;
+use node::shard::Shard;
+
+use crate::MqttService;
+use crate::rules::{self, order};
+
+/// The end of what is read of a partition that is not retired.
+pub(super) const NO_END: i64 = i64::MAX;
+
+pub(super) fn name_of(key: SourceKey) -> PartitionName {
+    PartitionName {
+        topic_id: key.topic_id.0,
+        partition: key.partition,
+    }
+}
+
+fn key_of(name: PartitionName) -> SourceKey {
+    SourceKey {
+        topic_id: Uuid(name.topic_id),
+        partition: name.partition,
+    }
+}
+
+/// The topics and rules at one moment.
+pub(super) struct Sources {
+    pub(super) catalog: Arc<CatalogSnapshot>,
+    pub(super) history: Arc<History>,
+}
+
+impl Sources {
+    pub(super) fn new(shard: &Shard) -> Self {
+        Self {
+            catalog: shard.catalog(),
+            history: rules::history(shard),
+        }
+    }
+
+    /// Waits until the catalog's version is not `known`.
+    pub(super) async fn after(shard: &Rc<Shard>, known: Option<u64>) -> Self {
+        let is_new = || Some(shard.catalog().version()) != known && !rules::is_changing(shard);
+        shard
+            .service::<MqttService>()
+            .rules
+            .changed
+            .until(is_new)
+            .await;
+        Self::new(shard)
+    }
+
+    /// The end of the records that a bridge with these filters reads in a partition.
+    pub(super) fn end(&self, filters: &[String], topic: &Topic, partition: i32) -> i64 {
+        let filters = Vec::from_iter(filters.iter().map(String::as_str));
+        let (history, topic_id) = (&self.history, topic.topic_id);
+        if topic.is_internal() {
+            0
+        } else if order::is_fed(history, topic, &filters)
+            || history.had_publishers(&topic_id, &filters)
+        {
+            NO_END
+        } else {
+            history.backlog_end(
+                PartitionName {
+                    topic_id,
+                    partition,
+                },
+                &filters,
+            )
+        }
+    }
+
+    /// Every partition, with its topic's name and its [`Sources::end`].
+    pub(super) fn all(&self, filters: &[String]) -> BTreeMap<SourceKey, (Arc<str>, i64)> {
+        let mut all = BTreeMap::new();
+        for topic in self.catalog.topics() {
+            for partition in (0..).take(topic.partitions.len()) {
+                let (topic_id, end) = (Uuid(topic.topic_id), self.end(filters, topic, partition));
+                all.insert(
+                    SourceKey {
+                        topic_id,
+                        partition,
+                    },
+                    (Arc::clone(&topic.name), end),
+                );
+            }
+        }
+        all
+    }
+}
+
+/// Whether a bridge with these filters holds a topic's new records. This node's settings count too,
+/// since they come into force when it becomes the home.
+pub(super) fn is_selected(shard: &Shard, filters: &[String], name: &str) -> bool {
+    let (sources, settings) = (Sources::new(shard), shard.settings());
+    let is_wanted = |filter: &String| {
+        settings.mqtt_rules.may_feed(name, filter)
+            || settings.mqtt_publish_rules.may_feed(name, filter)
+    };
+    let topic = sources.catalog.topic(name).filter(|one| !one.is_internal());
+    topic.is_some_and(|one| filters.iter().any(is_wanted) || sources.end(filters, one, 0) == NO_END)
+}
+
+/// The partitions that a bridge has decided to read.
+#[derive(Default)]
+pub(super) struct Followed {
+    /// Of the history that the decision was based on.
+    pub(super) version: u64,
+    /// The stored offset of each, which counts until the partition is open.
+    pub(super) starts: BTreeMap<SourceKey, i64>,
+}
+
+impl Followed {
+    /// The end of the records from `offset` on that may be queued now.
+    pub(super) fn sendable_end(
+        &self,
+        shard: &Rc<Shard>,
+        (core, filters): (&Forwarder, &[String]),
+        (key, offset): (SourceKey, i64),
+    ) -> i64 {
+        let sources = Sources::new(shard);
+        let topic = sources.catalog.topic_by_id(&key.topic_id.0);
+        let Some(topic) = topic.filter(|_| sources.history.version() == self.version) else {
+            return offset;
+        };
+        let cursor = |name| {
+            let start = *self.starts.get(&key_of(name))?;
+            Some(core.read_offset(key_of(name)).unwrap_or(start))
+        };
+        let position = (&*topic.name, name_of(key), offset);
+        match Order::default().sendable_end(&sources.history, position, cursor) {
+            Ok(end) => end.min(sources.end(filters, topic, key.partition)),
+            Err(first) => {
+                order::check_cut(shard, first);
+                offset
+            }
+        }
+    }
+}
