@@ -10,7 +10,7 @@ from support.consumer_group import RETRIABLE, Member, converge, describe
 from support.kafka import Connection
 from support.kafka_cluster import KafkaCluster
 
-INCONSISTENT_GROUP_PROTOCOL, UNKNOWN_MEMBER_ID, UNSUPPORTED_VERSION = 23, 25, 35
+UNKNOWN_MEMBER_ID, UNSUPPORTED_VERSION = 25, 35
 INVALID_REQUEST, NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, GROUP_MAX_SIZE_REACHED = 42, 68, 69, 81
 FENCED_INSTANCE_ID, GROUP_SUBSCRIBED_TO_TOPIC, FENCED_MEMBER_EPOCH = 82, 86, 110
 UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, STALE_MEMBER_EPOCH = 111, 112, 113
@@ -64,9 +64,9 @@ def fetch(kafka, group, member_id=None, epoch=-1):
     return found.error_code, [one.committed_offset for t in found.topics for one in t.partitions]
 
 
-def join_classic(kafka, group):
+def join_classic(kafka, group, assignor="range"):
     fields = {"session_timeout_ms": 30_000, "rebalance_timeout_ms": 30_000, "member_id": ""}
-    protocols = [{"name": "range", "metadata": bytes(6) + b"\xff" * 4}]
+    protocols = [{"name": assignor, "metadata": bytes(6) + b"\xff" * 4}]
     return kafka.ask(
         "JoinGroup", 3, group_id=group, protocol_type="consumer", protocols=protocols, **fields
     )
@@ -210,14 +210,21 @@ def start_group(broker, kafka, name="billing"):
     return members
 
 
-def test_groups_with_members_do_not_mix_the_protocols(tmp_path):
+def test_a_group_with_a_custom_assignor_keeps_its_protocol(tmp_path):
     with Broker(tmp_path) as broker, Connection(broker.bootstrap) as kafka:
-        start_group(broker, kafka)
-        assert join_classic(kafka, "billing").error_code == INCONSISTENT_GROUP_PROTOCOL
-        wait_until(lambda: join_classic(kafka, "old").error_code == 0, "a classic member")
+        kafka.ask("FindCoordinator", 2, key="old", key_type=0)
+        joined = wait_until(
+            lambda: (one := join_classic(kafka, "old", "stream")).error_code == 0 and one,
+            "a member",
+        )
+        sender = {"member_id": joined.member_id, "generation_id": joined.generation_id}
+        tasks = {"member_id": joined.member_id, "assignment": bytes(9) + b"\5tasks"}
+        assert not kafka.ask(
+            "SyncGroup", 2, group_id="old", assignments=[tasks], **sender
+        ).error_code
         member = Member(kafka, "old", topics=["billing"])
         assert member.heartbeat() == GROUP_ID_NOT_FOUND
-        assert "group.protocol=classic" in member.message
+        assert "custom assignor" in member.message
 
 
 @pytest.mark.default

@@ -46,7 +46,7 @@ impl Coordinator {
         });
     }
 
-    fn check_join(&self, request: &JoinGroupRequest) -> Result<i32, GroupError> {
+    pub(super) fn check_join(&self, request: &JoinGroupRequest) -> Result<i32, GroupError> {
         let partition = self.check_group(&request.group_id)?;
         let timeouts = self.options.session_timeout_min_ms..=self.options.session_timeout_max_ms;
         if !timeouts.contains(&request.session_timeout_ms) {
@@ -67,7 +67,9 @@ impl Coordinator {
             let instance_id = request.group_instance_id.as_ref();
             let replaced = || group.static_members.get(instance_id?);
             let member = group.members.get(&request.member_id);
-            member.or_else(|| group.members.get(replaced()?))
+            let member = member.or_else(|| group.members.get(replaced()?));
+            let protocols = member.map(|member| member.protocols.as_slice());
+            protocols.or_else(|| group.consumer()?.classic_protocols(&request.member_id))
         });
         let pending =
             group.is_some_and(|group| group.pending_members.contains_key(&request.member_id));

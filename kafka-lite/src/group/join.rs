@@ -12,7 +12,7 @@ use super::request::{JoinGroupReply, JoinGroupRequest, Reply, ReplyToken};
 use super::state::{Group, GroupState};
 
 /// First version in which a new dynamic member must come back with the id it is given.
-const KNOWN_MEMBER_ID_VERSION: i16 = 4;
+pub(super) const KNOWN_MEMBER_ID_VERSION: i16 = 4;
 /// First version that can tell a returning leader to skip the assignment.
 const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 
@@ -34,6 +34,14 @@ pub(super) fn uuid_text(uuid: u128) -> String {
         part(20..32),
     ]
     .join("-")
+}
+
+pub(super) fn new_member_id(request: &JoinGroupRequest, uuid: u128) -> String {
+    let prefix = request
+        .group_instance_id
+        .as_ref()
+        .unwrap_or(&request.client_id);
+    format!("{prefix}-{}", uuid_text(uuid))
 }
 
 impl Group {
@@ -129,11 +137,7 @@ impl Group {
         request: &JoinGroupRequest,
         uuid: u128,
     ) {
-        let prefix = request
-            .group_instance_id
-            .as_ref()
-            .unwrap_or(&request.client_id);
-        let new_id = format!("{prefix}-{}", uuid_text(uuid));
+        let new_id = new_member_id(request, uuid);
         let existing = request
             .group_instance_id
             .as_ref()

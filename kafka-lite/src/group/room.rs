@@ -9,9 +9,9 @@
 
 use super::error::GroupError;
 use super::limits::GroupLimit;
-use super::member::{Member, protocol_bytes};
+use super::member::protocol_bytes;
 use super::offsets::{Offsets, undecided_bytes};
-use super::request::{JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest};
+use super::request::{JoinGroupRequest, OffsetCommitRequest, Protocol, SyncGroupRequest};
 use super::{Coordinator, limits};
 
 /// Bytes of the names and metadata in the records of a commit, a record for each entry.
@@ -27,17 +27,17 @@ fn record_bytes(request: &OffsetCommitRequest) -> usize {
 }
 
 impl Coordinator {
-    /// Whether a join fits. `before` is the member that it continues or replaces; `takes_place`
-    /// says that it is one more.
+    /// Whether a join fits. `before` are the protocols of the member that it continues or replaces;
+    /// `takes_place` says that it is one more.
     pub(super) fn fits_join(
         &self,
         request: &JoinGroupRequest,
-        before: Option<&Member>,
+        before: Option<&[Protocol]>,
         takes_place: bool,
     ) -> bool {
         let new_group = !self.groups.contains_key(request.group_id.as_str());
         let bytes = protocol_bytes(&request.protocols);
-        let bytes_before = before.map_or(0, |member| protocol_bytes(&member.protocols));
+        let bytes_before = before.map_or(0, protocol_bytes);
         let growth_bytes = bytes.saturating_sub(bytes_before)
             + if takes_place {
                 limits::MEMBER_OVERHEAD_BYTES

@@ -9,7 +9,7 @@
 //!                   6. only members wait for a sync, and only while the sync timer runs.
 //!                   7. nobody awaits a sync, and no assignment is on its way to the log, outside
 //!                      CompletingRebalance.
-//!                   8. a consumer group (KIP-848) has no classic members.
+//!                   8. a consumer group (KIP-848) keeps all members itself, also classic ones.
 //! Source            `ClassicGroup` of Apache Kafka 4.x.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -28,6 +28,12 @@ impl Group {
         token: ReplyToken,
         request: &SyncGroupRequest,
     ) {
+        if let Some(consumer) = self.consumer_mut() {
+            let reply = consumer
+                .handle_classic_sync(context, request)
+                .unwrap_or_else(sync_error);
+            return context.effects.reply(token, Reply::SyncGroup(reply));
+        }
         if let Err(error) = self.check_sync(request) {
             return context
                 .effects
@@ -110,11 +116,15 @@ impl Group {
     /// What the member has to be told; REBALANCE_IN_PROGRESS counts as a sign of life too.
     pub(super) fn handle_heartbeat(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         request: &HeartbeatRequest,
     ) -> Result<(), GroupError> {
         if self.state == GroupState::Dead {
             return Err(GroupError::CoordinatorNotAvailable);
+        }
+        self.downgrade_if_classic(context);
+        if let Some(consumer) = self.consumer_mut() {
+            return consumer.handle_classic_heartbeat(context, request);
         }
         self.check_member(&request.member_id, request.group_instance_id.as_deref())?;
         if request.generation_id != self.generation_id {

@@ -79,6 +79,15 @@ impl<'a> Reader<'a> {
         self.array(field).map(i64::from_be_bytes)
     }
 
+    /// Returns their number.
+    pub(super) fn skip_nullable_bytes(
+        &mut self,
+        field: &'static str,
+    ) -> Result<usize, RecordError> {
+        let length = self.length(field, true)?.unwrap_or(0);
+        self.take(field, length).map(<[u8]>::len)
+    }
+
     fn unsigned_varint(&mut self, field: &'static str) -> Result<u32, RecordError> {
         let mut value = 0_u32;
         for shift in [0_u32, 7, 14, 21, 28] {

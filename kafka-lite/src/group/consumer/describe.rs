@@ -29,6 +29,8 @@ pub struct ConsumerMemberDescription {
     pub member_id: String,
     /// Its instance id, if static.
     pub instance_id: Option<String>,
+    /// Its client uses the classic protocol.
+    pub is_classic: bool,
     /// Its rack.
     pub rack_id: Option<String>,
     /// -2 for a static member that has left.
@@ -89,6 +91,7 @@ impl Coordinator {
         let members = (consumer.members.iter()).map(|(id, member)| ConsumerMemberDescription {
             member_id: id.clone(),
             instance_id: member.instance_id.clone(),
+            is_classic: member.classic.is_some(),
             rack_id: member.rack_id.clone(),
             member_epoch: member.epoch,
             client_id: member.client_id.clone(),

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ConsumerGroup;
 use super::assignor::{Assignor, Subscriber};
+use super::classic::Classic;
 use super::member::{Member, Subscription};
 use super::records::Key;
+use super::regex;
 use super::request::{
     ConsumerHeartbeatReply, ConsumerHeartbeatRequest, JOIN_EPOCH, LEAVE_EPOCH, Partitions, Refusal,
     STATIC_LEAVE_EPOCH, TopicMetadata, TopicView,
@@ -24,11 +26,15 @@ use crate::group::{Coordinator, Now};
 
 /// What a heartbeat that passed its checks will change.
 #[derive(Default)]
-struct Update {
+pub(super) struct Update {
+    /// The group, if it is a classic one with members now.
+    converted: Option<ConsumerGroup>,
+    /// Set if the request is a JoinGroup.
+    pub(super) classic: Option<Classic>,
     /// The member that it continues or, if static, replaces.
     existing_id: Option<String>,
     /// The subscription and its topics, if they were resolved again.
-    subscription: Option<(Subscription, BTreeSet<String>)>,
+    pub(super) subscription: Option<(Subscription, BTreeSet<String>)>,
     /// The topics of the whole group, if they were computed again.
     topics: Option<BTreeMap<String, TopicMetadata>>,
 }
@@ -42,7 +48,7 @@ impl Coordinator {
         request: &ConsumerHeartbeatRequest,
         view: &dyn TopicView,
     ) {
-        let (partition, update) = match self.check_consumer_heartbeat(request, view) {
+        let (partition, mut update) = match self.check_consumer_heartbeat(request, view) {
             Ok(checked) => checked,
             Err(Refusal(error, message)) => {
                 let reply = ConsumerHeartbeatReply {
@@ -56,12 +62,15 @@ impl Coordinator {
             self.insert_group(&request.group_id, partition);
         }
         self.with_group(now, &request.group_id, |group, context| {
+            if let Some(converted) = update.converted.take() {
+                group.upgrade(converted);
+            }
             let consumer = group.use_consumer_protocol();
             let reply = match request.member_epoch {
                 LEAVE_EPOCH | STATIC_LEAVE_EPOCH => consumer.leave(context, request),
                 _ => consumer.heartbeat(context, request, update, view.version()),
             };
-            consumer.writes.hold(token, reply);
+            consumer.writes.hold(token, Reply::ConsumerHeartbeat(reply));
             group.store_consumer_group(context);
         });
     }
@@ -72,23 +81,54 @@ impl Coordinator {
         view: &dyn TopicView,
     ) -> Result<(i32, Update), Refusal> {
         request.validate()?;
+        self.check_names(request)?;
+        let partition = self.check_partition(&request.group_id)?;
+        let (group, new) = (
+            self.groups.get(request.group_id.as_str()),
+            ConsumerGroup::default(),
+        );
+        let classic =
+            group.filter(|one| !one.members.is_empty() && request.member_epoch == JOIN_EPOCH);
+        let converted = classic.map(|one| one.to_consumer_group(view)).transpose()?;
+        let consumer = match &converted {
+            Some(converted) => converted,
+            None => self.consumer_group_for(request)?.unwrap_or(&new),
+        };
+        let update = self.plan_heartbeat(consumer, request, consumer.identify(request)?, view)?;
+        Ok((
+            partition,
+            Update {
+                converted,
+                ..update
+            },
+        ))
+    }
+
+    pub(super) fn check_names(&self, request: &ConsumerHeartbeatRequest) -> Result<(), Refusal> {
         if request.longest_name_bytes() > limits::NAME_BYTES_MAX {
             self.effects
                 .note_limit(GroupLimit::RequestSize, &request.group_id);
             let message = format!("A name is longer than {} bytes.", limits::NAME_BYTES_MAX);
             return Err(Refusal::new(GroupError::InvalidRequest, message));
         }
-        let partition = self.check_partition(&request.group_id)?;
-        let new = ConsumerGroup::default();
-        let consumer = self.consumer_group_for(request)?.unwrap_or(&new);
+        Ok(())
+    }
+
+    /// What a heartbeat will change, if that is within the limits.
+    pub(super) fn plan_heartbeat(
+        &self,
+        consumer: &ConsumerGroup,
+        request: &ConsumerHeartbeatRequest,
+        existing_id: Option<String>,
+        view: &dyn TopicView,
+    ) -> Result<Update, Refusal> {
         if consumer.writes.is_backlogged(consumer.members.len()) {
             self.effects
                 .note_limit(GroupLimit::AppendsInFlight, &request.group_id);
             return Err(GroupError::CoordinatorNotAvailable.into());
         }
-        let existing_id = consumer.identify(request)?;
         if request.member_epoch < JOIN_EPOCH {
-            return Ok((partition, Update::default()));
+            return Ok(Update::default());
         }
         let update = consumer.plan(request, existing_id, view)?;
         let (is_new, (member_bytes, growth_bytes)) = (
@@ -101,7 +141,7 @@ impl Coordinator {
             let message = "The group exceeds a limit of the broker; see the broker's log.";
             return Err(Refusal::new(GroupError::GroupMaxSizeReached, message));
         }
-        Ok((partition, update))
+        Ok(update)
     }
 
     /// The group of a heartbeat; `None` if a join creates it or converts an empty classic group.
@@ -123,16 +163,18 @@ impl Coordinator {
             (None | Some(GroupState::Empty), None) => {
                 not_found("The consumer group does not exist.")
             }
-            (Some(_), None) => not_found(
-                "The group has members with group.protocol=classic. Stop all of them first.",
-            ),
+            (Some(_), None) if request.member_epoch == JOIN_EPOCH => {
+                Err(GroupError::CoordinatorLoadInProgress.into())
+            }
+            // It has expired, and the group has become classic. It may join again.
+            (Some(_), None) => Err(GroupError::UnknownMemberId.into()),
         }
     }
 }
 
 impl Group {
     /// The consumer group, into which an empty classic group is converted first.
-    fn use_consumer_protocol(&mut self) -> &mut ConsumerGroup {
+    pub(super) fn use_consumer_protocol(&mut self) -> &mut ConsumerGroup {
         if self.consumer().is_none() {
             self.pending_members.clear();
             self.protocol_type = Some(CONSUMER_PROTOCOL_TYPE.to_owned());
@@ -163,7 +205,12 @@ impl ConsumerGroup {
         }
         match instance_id.and_then(|id| self.static_member(id)) {
             None => Ok(None),
-            Some((id, member)) if member.epoch == STATIC_LEAVE_EPOCH => Ok(Some(id.clone())),
+            // A classic static member closes without leaving.
+            Some((id, member))
+                if member.epoch == STATIC_LEAVE_EPOCH || member.classic.is_some() =>
+            {
+                Ok(Some(id.clone()))
+            }
             Some((id, _)) => {
                 let message = format!("Member {id} still uses the instance id.");
                 Err(Refusal::new(GroupError::UnreleasedInstanceId, message))
@@ -209,6 +256,7 @@ impl ConsumerGroup {
             existing_id,
             subscription,
             topics,
+            ..Update::default()
         })
     }
 
@@ -242,7 +290,7 @@ impl ConsumerGroup {
         )
     }
 
-    fn heartbeat(
+    pub(super) fn heartbeat(
         &mut self,
         context: &Context<'_>,
         request: &ConsumerHeartbeatRequest,
@@ -252,7 +300,11 @@ impl ConsumerGroup {
         let mut is_changed = update.existing_id.is_none();
         let mut member = self.take_member(request, update.existing_id);
         let mut is_updated = member.update_client(request) || request.member_epoch == JOIN_EPOCH;
+        is_updated |= std::mem::replace(&mut member.classic, update.classic).is_some();
         if let Some((subscription, topics)) = update.subscription {
+            if subscription == member.subscription {
+                self.share_new_topics(&(&topics - &member.topics), catalog_version);
+            }
             is_changed |= subscription != member.subscription || topics != member.topics;
             (member.subscription, member.topics) = (subscription, topics);
             member.resolved_at = Some(catalog_version);
@@ -262,7 +314,7 @@ impl ConsumerGroup {
             member.update_metadata_bytes();
             self.writes.mark(Key::Member(request.member_id.clone()));
         }
-        member.session_deadline_ms = session_deadline_ms(context);
+        member.session_deadline_ms = session_deadline_ms(&member, context);
         self.members.insert(request.member_id.clone(), member);
         if let Some(topics) = update.topics {
             let hash = metadata_hash(&topics);
@@ -279,6 +331,37 @@ impl ConsumerGroup {
         self.reconcile(context, request)
     }
 
+    /// Presumes that the other members may describe new topics too, so that one assignment covers
+    /// them all. Each gets partitions only after its own heartbeat has checked that.
+    fn share_new_topics(&mut self, topics: &BTreeSet<String>, catalog_version: u64) {
+        let mut matches: BTreeMap<String, Vec<&String>> = BTreeMap::new();
+        for (id, member) in self.members.iter_mut().take_while(|_| !topics.is_empty()) {
+            if member.resolved_at == Some(catalog_version) || member.classic.is_some() {
+                continue;
+            }
+            let mut added = Vec::from_iter(topics.intersection(&member.subscription.names));
+            if let Some(pattern) = &member.subscription.regex {
+                added.extend(
+                    matches
+                        .entry(pattern.clone())
+                        .or_insert_with(|| {
+                            let regex = regex::compile(pattern);
+                            let is_match =
+                                |name: &&String| regex.as_ref().is_ok_and(|one| one.is_match(name));
+                            topics.iter().filter(is_match).collect()
+                        })
+                        .iter(),
+                );
+            }
+            if !added.is_empty() {
+                member.topics.extend(added.into_iter().cloned());
+                member.resolved_at = None;
+                member.update_metadata_bytes();
+                self.writes.mark(Key::Member(id.clone()));
+            }
+        }
+    }
+
     /// Takes the member out of the group. A static member's successor inherits its partitions.
     fn take_member(
         &mut self,
@@ -293,7 +376,7 @@ impl ConsumerGroup {
                 ..Member::default()
             };
         };
-        if member.epoch == STATIC_LEAVE_EPOCH {
+        if member.epoch == STATIC_LEAVE_EPOCH || id != request.member_id {
             self.writes.mark_member(&id);
             self.writes.mark_member(&request.member_id);
             (member.epoch, member.previous_epoch) = (JOIN_EPOCH, JOIN_EPOCH);
@@ -375,7 +458,7 @@ impl ConsumerGroup {
             Some(member) if request.member_epoch == STATIC_LEAVE_EPOCH => {
                 member.release(&mut self.held);
                 member.epoch = STATIC_LEAVE_EPOCH;
-                member.session_deadline_ms = session_deadline_ms(context);
+                member.session_deadline_ms = session_deadline_ms(member, context);
                 self.writes.mark(Key::Current(request.member_id.clone()));
             }
             _ => self.remove_member(&request.member_id),
@@ -387,8 +470,13 @@ impl ConsumerGroup {
     }
 }
 
-pub(super) fn session_deadline_ms(context: &Context<'_>) -> u64 {
-    (context.now.monotonic_ms).saturating_add(context.options.consumer_session_timeout_ms)
+pub(super) fn session_deadline_ms(member: &Member, context: &Context<'_>) -> u64 {
+    let own_ms = member
+        .classic
+        .as_ref()
+        .map(|one| one.session_timeout_ms.unsigned_abs());
+    let timeout_ms = own_ms.map_or(context.options.consumer_session_timeout_ms, u64::from);
+    context.now.monotonic_ms.saturating_add(timeout_ms)
 }
 
 /// Bytes for the assignments of all partitions of these topics.

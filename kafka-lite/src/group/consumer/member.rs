@@ -8,10 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assignor::Assignor;
+use super::classic::Classic;
 use super::regex;
 use super::request::{ConsumerHeartbeatRequest, Partitions, Refusal, TopicView};
 use crate::group::error::GroupError;
 use crate::group::limits;
+use crate::group::member::protocol_bytes;
 use crate::primitive::Uuid;
 
 /// Partitions, each with the member epoch in which it was assigned.
@@ -72,6 +74,8 @@ pub(super) struct Member {
     pub(super) topics: BTreeSet<String>,
     /// The version of the view that gave `topics`; `None` after a load.
     pub(super) resolved_at: Option<u64>,
+    /// Set if the client uses the classic protocol.
+    pub(super) classic: Option<Classic>,
     /// Bytes of all of the above.
     pub(super) metadata_bytes: usize,
     pub(super) epoch: i32,
@@ -99,7 +103,9 @@ impl Member {
     }
 
     pub(super) fn deadline_ms(&self) -> u64 {
-        (self.session_deadline_ms).min(self.revocation_deadline_ms.unwrap_or(u64::MAX))
+        let rejoin_ms = self.classic.as_ref().and_then(|one| one.rejoin_deadline_ms);
+        let others = rejoin_ms.into_iter().chain(self.revocation_deadline_ms);
+        others.fold(self.session_deadline_ms, u64::min)
     }
 
     pub(super) fn is_reconciled(&self, assignment_epoch: i32) -> bool {
@@ -113,6 +119,10 @@ impl Member {
         let names = optional.chain([&self.client_id, &self.client_host]);
         self.metadata_bytes = limits::CONSUMER_MEMBER_OVERHEAD_BYTES
             + names.map(String::len).sum::<usize>()
+            + self
+                .classic
+                .as_ref()
+                .map_or(0, |one| protocol_bytes(&one.protocols))
             + self.subscription.memory_bytes(&self.topics);
     }
 
@@ -151,10 +161,14 @@ impl Member {
         Err(Refusal::new(GroupError::FencedMemberEpoch, message))
     }
 
+    pub(super) fn rebalance_deadline_ms(&self, now_ms: u64) -> u64 {
+        let timeout_ms = u64::try_from(self.rebalance_timeout_ms).unwrap_or(0);
+        now_ms.saturating_add(timeout_ms.max(limits::REBALANCE_TIMEOUT_MIN_MS))
+    }
+
     /// Starts the rebalance timeout, if there is something to revoke.
     pub(super) fn start_revocation_timer(&mut self, now_ms: u64) {
-        let timeout_ms = u64::try_from(self.rebalance_timeout_ms).unwrap_or(0);
-        let deadline_ms = now_ms.saturating_add(timeout_ms.max(limits::REBALANCE_TIMEOUT_MIN_MS));
+        let deadline_ms = self.rebalance_deadline_ms(now_ms);
         self.revocation_deadline_ms = (!self.revoking.is_empty()).then_some(deadline_ms);
     }
 

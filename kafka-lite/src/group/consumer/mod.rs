@@ -2,7 +2,7 @@
 //!
 //! What it is        the members of such a group. Offsets, timers and the memory budget are shared
 //!                   with classic groups: a `Group` without classic members holds it.
-//! What it is not    for mixed groups: only an empty group changes its protocol.
+//!                   Clients of the classic protocol take part through `classic`.
 //! Invariants        1. a partition is held by at most one member, and `held` lists those that are.
 //!                   2. a member has a revocation deadline exactly while it has to revoke.
 //!                   3. a retired group has no members.
@@ -10,9 +10,12 @@
 //! Reading order     `request`, here, `heartbeat`, `member`, `assignor`, `store`.
 
 mod assignor;
+mod classic;
 mod describe;
+mod embedded;
 mod heartbeat;
 mod member;
+mod migration;
 mod records;
 mod regex;
 mod request;
@@ -97,7 +100,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// An administrator removes a member with LeaveGroup.
+    /// LeaveGroup, from a classic member or an administrator.
     pub(super) fn handle_leave(&mut self, leaving: &LeavingMember) -> Result<(), GroupError> {
         let member_id = match leaving.group_instance_id.as_deref() {
             Some(instance_id) if leaving.member_id.is_empty() => {
@@ -123,7 +126,8 @@ impl ConsumerGroup {
         /// First version of OffsetCommit whose clients understand STALE_MEMBER_EPOCH.
         const MEMBER_EPOCH_VERSION: i16 = 9;
         let member = self.member(&request.member_id, None)?;
-        if !is_transactional && request.api_version < MEMBER_EPOCH_VERSION {
+        let knows_epochs = !is_transactional && member.classic.is_none();
+        if knows_epochs && request.api_version < MEMBER_EPOCH_VERSION {
             return Err(GroupError::UnsupportedVersion);
         }
         let epoch = request.generation_id;
@@ -133,10 +137,10 @@ impl ConsumerGroup {
             .flat_map(|topic| (topic.partitions.iter()).map(|one| (topic.topic_id, one.partition)));
         let is_current = epoch == member.epoch
             || (epoch < member.epoch && partitions.all(|one| member.has_held_since(&one, epoch)));
-        match (is_current && epoch > 0, is_transactional) {
+        match (is_current && epoch > 0, knows_epochs) {
             (true, _) => Ok(()),
-            (false, true) => Err(GroupError::IllegalGeneration),
-            (false, false) => Err(GroupError::StaleMemberEpoch),
+            (false, false) => Err(GroupError::IllegalGeneration),
+            (false, true) => Err(GroupError::StaleMemberEpoch),
         }
     }
 

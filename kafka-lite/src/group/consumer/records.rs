@@ -9,13 +9,16 @@ use bytes::Bytes;
 
 use super::ConsumerGroup;
 use super::assignor::Assignor;
+use super::classic::Classic;
 use super::member::{Held, Member, Subscription};
 use super::request::Partitions;
+use crate::group::request::Protocol;
 use crate::group::wire::{Reader, RecordError, Writer};
 use crate::primitive::Uuid;
 
 /// The tag of fields that Kafka does not have, far above its own.
 const OWN_TAG: u32 = 10_000;
+const CLASSIC_TAG: u32 = OWN_TAG + 1;
 
 /// What a record stores. The strings are member ids.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -141,7 +144,7 @@ fn write_names(writer: &mut Writer, names: &BTreeSet<String>) {
     names.iter().for_each(|name| writer.string(name));
 }
 
-fn read_names(reader: &mut Reader<'_>) -> Result<BTreeSet<String>, RecordError> {
+pub(super) fn read_names(reader: &mut Reader<'_>) -> Result<BTreeSet<String>, RecordError> {
     let count = reader.array_length("topics", 1)?;
     (0..count).map(|_| reader.string("topic")).collect()
 }
@@ -156,12 +159,43 @@ fn write_member(writer: &mut Writer, member: &Member) {
     writer.nullable_string(subscription.regex.as_deref());
     writer.int32(member.rebalance_timeout_ms);
     writer.nullable_string(subscription.assignor.map(Assignor::name));
-    if member.topics == subscription.names {
-        return writer.tags(&[]);
+    let mut tags = Vec::new();
+    if member.topics != subscription.names {
+        let mut topics = Writer::default().flexible();
+        write_names(&mut topics, &member.topics);
+        tags.push((OWN_TAG, topics.finish()));
     }
-    let mut topics = Writer::default().flexible();
-    write_names(&mut topics, &member.topics);
-    writer.tags(&[(OWN_TAG, topics.finish())]);
+    tags.extend(
+        member
+            .classic
+            .as_ref()
+            .map(|one| (CLASSIC_TAG, write_classic(one))),
+    );
+    writer.tags(&tags);
+}
+
+fn write_classic(classic: &Classic) -> Bytes {
+    let mut writer = Writer::default();
+    writer.int32(classic.session_timeout_ms);
+    writer.count(classic.protocols.len());
+    for protocol in &classic.protocols {
+        writer.string(&protocol.name);
+        writer.byte_array(&protocol.metadata);
+    }
+    writer.finish()
+}
+
+fn read_classic(reader: &mut Reader<'_>) -> Result<Classic, RecordError> {
+    reader.set_flexible(false);
+    let mut classic = Classic {
+        session_timeout_ms: reader.int32("session timeout")?,
+        ..Classic::default()
+    };
+    for _ in 0..reader.array_length("protocols", 1)? {
+        let (name, metadata) = (reader.string("protocol")?, reader.bytes("metadata")?);
+        classic.protocols.push(Protocol { name, metadata });
+    }
+    Ok(classic)
 }
 
 fn read_member(reader: &mut Reader<'_>, member: &mut Member) -> Result<(), RecordError> {
@@ -179,9 +213,12 @@ fn read_member(reader: &mut Reader<'_>, member: &mut Member) -> Result<(), Recor
         regex: regex.filter(|pattern| !pattern.is_empty()),
         assignor: assignor.as_deref().and_then(Assignor::named),
     };
+    member.classic = None;
     reader.tags(|tag, mut field| {
-        if tag == OWN_TAG {
-            member.topics = read_names(&mut field)?;
+        match tag {
+            OWN_TAG => member.topics = read_names(&mut field)?,
+            CLASSIC_TAG => member.classic = Some(read_classic(&mut field)?),
+            _ => {}
         }
         Ok(())
     })
@@ -214,12 +251,15 @@ fn read_current(reader: &mut Reader<'_>, member: &mut Member) -> Result<(), Reco
     Ok(())
 }
 
-fn write_numbers(writer: &mut Writer, numbers: &[i32]) {
+pub(super) fn write_numbers(writer: &mut Writer, numbers: &[i32]) {
     writer.count(numbers.len());
     numbers.iter().for_each(|number| writer.int32(*number));
 }
 
-fn read_numbers(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<i32>, RecordError> {
+pub(super) fn read_numbers(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+) -> Result<Vec<i32>, RecordError> {
     let count = reader.array_length(field, 4)?;
     (0..count).map(|_| reader.int32(field)).collect()
 }

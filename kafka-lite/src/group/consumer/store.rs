@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use super::ConsumerGroup;
 use super::heartbeat::session_deadline_ms;
 use super::records::Key;
-use super::request::ConsumerHeartbeatReply;
 use crate::group::effects::{Change, Context, Effects};
 use crate::group::error::GroupError;
+use crate::group::rebalance::join_error;
 use crate::group::records::{RecordError, group_tombstone};
 use crate::group::request::{Record, Reply, ReplyToken};
 use crate::group::state::Group;
@@ -23,7 +23,7 @@ use crate::group::subscription::CONSUMER_PROTOCOL_TYPE;
 use crate::group::{Coordinator, limits};
 use crate::primitive::Uuid;
 
-type Replies = Vec<(ReplyToken, ConsumerHeartbeatReply)>;
+type Replies = Vec<(ReplyToken, Reply)>;
 
 /// Changed records, and the replies that wait for them.
 #[derive(Debug, Default)]
@@ -56,8 +56,12 @@ impl Writes {
         }
     }
 
-    pub(super) fn hold(&mut self, token: ReplyToken, reply: ConsumerHeartbeatReply) {
-        let partitions = reply.assignment.as_ref().map_or(0, BTreeSet::len);
+    pub(super) fn hold(&mut self, token: ReplyToken, reply: Reply) {
+        let partitions = if let Reply::ConsumerHeartbeat(reply) = &reply {
+            reply.assignment.as_ref().map_or(0, BTreeSet::len)
+        } else {
+            0
+        };
         self.next.bytes += limits::PENDING_WRITE_BYTES + partitions * size_of::<(Uuid, i32)>();
         self.next.replies.push((token, reply));
         self.retry_ms = None;
@@ -75,8 +79,14 @@ impl Writes {
 
 fn send(effects: &mut Effects, replies: Replies, error: Option<GroupError>) {
     for (token, reply) in replies {
-        let reply = error.map_or(reply, ConsumerHeartbeatReply::from);
-        effects.reply(token, Reply::ConsumerHeartbeat(reply));
+        let reply = match (error, reply) {
+            (None, reply) => reply,
+            (Some(error), Reply::JoinGroup(join)) => {
+                Reply::JoinGroup(join_error(&join.member_id, error))
+            }
+            (Some(error), _) => Reply::ConsumerHeartbeat(error.into()),
+        };
+        effects.reply(token, reply);
     }
 }
 
@@ -109,7 +119,7 @@ impl ConsumerGroup {
         }
     }
 
-    fn retire(&mut self) {
+    pub(super) fn retire(&mut self) {
         let member_ids: Vec<String> = self.members.keys().cloned().collect();
         member_ids.iter().for_each(|id| self.remove_member(id));
 
@@ -200,7 +210,7 @@ impl Group {
             // Only a record that was skipped as corrupt can leave a partition with two owners.
             member.assigned.retain(|one, _| consumer.held.insert(*one));
             member.revoking.retain(|one, _| consumer.held.insert(*one));
-            member.session_deadline_ms = session_deadline_ms(context);
+            member.session_deadline_ms = session_deadline_ms(member, context);
             member.start_revocation_timer(context.now.monotonic_ms);
             member.update_metadata_bytes();
         }

@@ -21,6 +21,7 @@ use crate::handlers::measured::{self, Built};
 
 /// The type of a member that uses the consumer protocol.
 const CONSUMER_MEMBER: i8 = 1;
+const CLASSIC_MEMBER: i8 = 0;
 
 type Found = Result<ConsumerGroupDescription, GroupError>;
 
@@ -112,7 +113,11 @@ fn member<'a>(catalog: &'a CatalogSnapshot, member: &'a ConsumerMemberDescriptio
         subscribed_topic_regex: member.topic_regex.as_deref().map(Into::into),
         assignment: assignment(catalog, &member.assignment),
         target_assignment: assignment(catalog, &member.target),
-        member_type: CONSUMER_MEMBER,
+        member_type: if member.is_classic {
+            CLASSIC_MEMBER
+        } else {
+            CONSUMER_MEMBER
+        },
     }
 }
 

@@ -22,11 +22,27 @@ use super::{Reply, RequestContext, by_topic, client_host, code_of, submit_with_s
 use crate::transaction_service::is_enabled;
 
 /// The topics of the coordinator's shard, with the rights of a client on any shard.
-struct View {
+pub(super) struct View {
     catalog: Arc<CatalogSnapshot>,
     access: Access,
     /// The version of the catalog that `access` is from.
     access_version: u64,
+}
+
+impl View {
+    /// Takes the client's rights. The result is called on the coordinator's shard.
+    pub(super) fn prepare(
+        shard: &Rc<Shard>,
+        request: &RequestContext,
+    ) -> impl FnOnce(&Shard) -> Self + use<> {
+        let access = request.connection.session().access(shard);
+        let access_version = shard.catalog().version();
+        move |there| Self {
+            catalog: there.catalog(),
+            access,
+            access_version,
+        }
+    }
 }
 
 impl TopicView for View {
@@ -70,19 +86,13 @@ pub(crate) fn consumer_group_heartbeat(shard: &Rc<Shard>, request: &RequestConte
     }
     let heartbeat = convert(request, &body);
     let member_id = heartbeat.member_id.clone();
-    let access = request.connection.session().access(shard);
-    let access_version = shard.catalog().version();
+    let view = View::prepare(shard, request);
     submit_with_shard(
         shard,
         &body.group_id,
         reply,
         move |there, coordinator, now, token| {
-            let view = View {
-                catalog: there.catalog(),
-                access,
-                access_version,
-            };
-            coordinator.handle_consumer_heartbeat(now, token, &heartbeat, &view);
+            coordinator.handle_consumer_heartbeat(now, token, &heartbeat, &view(there));
         },
         |reply| {
             if let group::Reply::ConsumerHeartbeat(reply) = reply {

@@ -14,7 +14,8 @@ use kafka_lite::group::{self, GroupError, LeavingMember, Protocol};
 use kafka_lite::primitive::Text;
 use node::shard::Shard;
 
-use super::{Reply, RequestContext, client_host, code_of, submit};
+use super::consumer_heartbeat::View;
+use super::{Reply, RequestContext, client_host, code_of, submit, submit_with_shard};
 
 fn owned(text: &Text<'_>) -> String {
     text.as_ref().to_owned()
@@ -49,11 +50,14 @@ pub(crate) fn join_group(shard: &Rc<Shard>, request: &RequestContext, reply: Rep
     let member_id = join.member_id.clone();
     let uuid = uuid::Uuid::new_v4().as_u128();
     let version = request.version;
-    submit(
+    let view = View::prepare(shard, request);
+    submit_with_shard(
         shard,
         &body.group_id,
         reply,
-        move |coordinator, now, token| coordinator.handle_join_group(now, token, &join, uuid),
+        move |there, coordinator, now, token| {
+            coordinator.handle_join_any_group(now, token, (&join, uuid), &view(there));
+        },
         |reply| {
             if let group::Reply::JoinGroup(join) = reply {
                 Some(join)
