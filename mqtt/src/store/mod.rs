@@ -80,6 +80,8 @@ struct Client {
     session: Option<Session>,
     /// The log has a [`SendWindow`] record, which needs a tombstone of its own.
     has_window: bool,
+    /// The end of its connection was set at the load, and the log does not have it.
+    is_end_unstored: bool,
     /// An intent is kept only while it is unsettled, since a client may have many.
     intents: BTreeMap<u16, Option<Box<Intent>>>,
 }
@@ -169,6 +171,7 @@ impl SessionStore {
         let mut members = Vec::new();
         for (client_id, client) in &mut self.clients {
             if let Some(session) = &mut client.session {
+                client.is_end_unstored = session.ended_at_ms.is_none();
                 session.ended_at_ms.get_or_insert(now_ms);
                 members.extend(memberships(client_id, session));
             }
@@ -284,18 +287,26 @@ impl SessionStore {
         Change::of(SessionKey::Intent(client_id.to_owned(), packet_id), None)
     }
 
-    /// Deletes the sessions that have expired, with one change for each.
+    /// Deletes the sessions that have expired, with one change for each. Stores the ends that a
+    /// load has set, or else each restart would renew those sessions.
     pub fn expire(&mut self, clock: impl ExpiryClock) -> Vec<Change> {
-        let mut expired = Vec::new();
+        let (mut expired, mut changes) = (Vec::new(), Vec::new());
         for (client_id, client) in &mut self.clients {
             if let Some(session) = &mut client.session {
                 session.begin_anew_after_setting(&clock);
                 if session.is_expired(&clock) {
                     expired.push(Arc::clone(client_id));
+                } else if std::mem::take(&mut client.is_end_unstored)
+                    && session.ended_at_ms.is_some()
+                    && session.expiry_seconds < u32::MAX
+                {
+                    let key = SessionKey::Session(client_id.to_string());
+                    changes.push(Change::of(key, Some(session.encode())));
                 }
             }
         }
-        expired.iter().map(|one| self.discard(one)).collect()
+        changes.extend(expired.iter().map(|one| self.discard(one)));
+        changes
     }
 
     fn discard(&mut self, client_id: &str) -> Change {

@@ -504,3 +504,18 @@ fn a_subscription_matches_only_what_was_published_after_it() {
         }
     }
 }
+
+#[test]
+fn restarts_do_not_renew_a_session_that_was_connected_at_a_crash() {
+    let (mut broker, start_ms) = (Broker::default(), 1_800_000_000_000_i64);
+    broker.open(CLIENT, false, 100, start_ms);
+    let counts = [0, 60_000, 120_000].map(|later_ms| {
+        broker.crash(&mut Random(1), start_ms + later_ms);
+        for change in broker.store.expire(start_ms + later_ms) {
+            broker.append(|_| change);
+        }
+        broker.commit();
+        broker.store.count()
+    });
+    assert_eq!(counts, [1, 1, 0]);
+}
