@@ -87,6 +87,9 @@ pub const SETTLE_AFTER: Duration = Duration::from_secs(600);
 /// How often housekeeping asks whether a compacted log is due for a round.
 pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
+/// Space is short for compaction when at most one part in this many is left.
+pub const COMPACTION_SHORT_SPACE_PARTS: u64 = 4;
+
 /// Pause of a log after a failed round of compaction.
 pub const COMPACTION_RETRY_PAUSE: Duration = Duration::from_secs(600);
 

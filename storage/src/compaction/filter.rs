@@ -16,6 +16,7 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchView, DecompressLimits, Record, emptied,
 };
 
+use super::expiry::Horizons;
 use super::key_map::KeyMap;
 use crate::retention::WallClock;
 
@@ -42,6 +43,7 @@ pub(crate) struct Filter<'a> {
     pub(crate) aborted: &'a AbortedSet,
     /// Producers of which a transactional batch has stayed since their last marker.
     pub(crate) with_batches: BTreeSet<i64>,
+    pub(super) horizons: Horizons,
     pub(crate) unreadable_seen: bool,
     pub(crate) records_read: u64,
     pub(crate) records_kept: u64,
@@ -63,6 +65,7 @@ impl Filter<'_> {
         if header.next_offset() > self.end_offset || header.is_placeholder() {
             return Outcome::Verbatim;
         }
+        self.horizons.add(header.delete_horizon(), self.clock);
         if header.is_control() {
             return self.apply_to_marker(batch);
         }
@@ -204,6 +207,9 @@ impl Filter<'_> {
         let mut builder = BatchBuilder::rewrite(batch.header()).ok()?;
         if let Some(horizon) = horizon {
             builder.set_delete_horizon(horizon);
+            // With a retention of 0 too, it takes another round.
+            self.horizons
+                .add(Some(horizon.saturating_add(1)), self.clock);
         }
         let mut scratch = std::mem::take(&mut self.scratch);
         let records = batch

@@ -14,6 +14,7 @@
 //!                   (horizon).
 //! Reading order     `plan`, [`compact_log`], `filter`, `swap`.
 
+mod expiry;
 mod filter;
 mod key_map;
 mod pace;
@@ -26,7 +27,9 @@ mod writer;
 
 pub use kafka_lite::producer::AbortedTransaction;
 pub use pace::Pace;
-pub use plan::{CompactionFacts, CompactionPlan, CompactionRules, plan_compaction};
+pub use plan::{
+    CompactionFacts, CompactionPlan, CompactionRules, Reclaim, plan_compaction, plan_reclaiming,
+};
 pub(crate) use record::SwitchRecord;
 pub use round::{CompactionFigures, CompactionJob, compact_log};
 pub(crate) use stream::BatchStream;

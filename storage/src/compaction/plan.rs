@@ -44,6 +44,39 @@ pub struct CompactionPlan {
     pub dirty_ratio: f64,
 }
 
+/// The dirty ratio that is enough while space is short. A lower one would wear the disk out.
+const SHORT_SPACE_DIRTY_RATIO: f64 = 0.25;
+
+/// Reasons for a round beside the topic's dirty ratio and lag.
+#[derive(Clone, Copy, Debug)]
+pub struct Reclaim {
+    /// The disk or `storage.bytes.max` is nearly full.
+    pub is_space_short: bool,
+    /// [`super::CompactionFigures::expiry_ms`] of the last round, if it is known.
+    pub expiry_ms: Option<i64>,
+    /// The clock by which delete horizons pass.
+    pub clock: WallClock,
+}
+
+impl Reclaim {
+    fn has_expired(&self) -> bool {
+        self.clock.is_synchronised
+            && self
+                .expiry_ms
+                .map_or(self.is_space_short, |ms| ms <= self.clock.now_ms)
+    }
+
+    /// Whether to close the active segment, so that a round can take it.
+    pub fn closes_segment(&self, active_bytes: u32, closed: &[ClosedSegment]) -> bool {
+        /// Below this, most of its file is padding.
+        const ACTIVE_BYTES_MIN: u32 = 64 * 1024;
+        let closed_bytes: u64 = closed.iter().map(|one| u64::from(one.size_bytes)).sum();
+        self.is_space_short
+            && active_bytes >= ACTIVE_BYTES_MIN
+            && u64::from(active_bytes) > closed_bytes
+    }
+}
+
 /// Decides whether a round over this log is due.
 ///
 /// Without a believable clock no lag can be measured: a log with `min.compaction.lag.ms` waits.
@@ -51,6 +84,21 @@ pub fn plan_compaction(
     facts: &CompactionFacts<'_>,
     rules: &CompactionRules,
     clock: WallClock,
+) -> Option<CompactionPlan> {
+    let reclaim = Reclaim {
+        is_space_short: false,
+        expiry_ms: None,
+        clock,
+    };
+    plan_reclaiming(facts, rules, clock, reclaim)
+}
+
+/// As [`plan_compaction`], also when space is short or tombstones and markers have expired.
+pub fn plan_reclaiming(
+    facts: &CompactionFacts<'_>,
+    rules: &CompactionRules,
+    clock: WallClock,
+    reclaim: Reclaim,
 ) -> Option<CompactionPlan> {
     let cleanable = facts.closed.iter().take_while(|segment| {
         segment.next_offset <= facts.end_offset && is_old_enough(segment, rules, clock)
@@ -66,14 +114,18 @@ pub fn plan_compaction(
         }
         end_offset = segment.next_offset;
     }
-    if dirty_bytes == 0 {
+    let has_expired =
+        reclaim.has_expired() && clean_bytes > 0 && end_offset >= facts.first_dirty_offset;
+    if dirty_bytes == 0 && !has_expired {
         return None;
     }
     let dirty_ratio = ratio(dirty_bytes, clean_bytes + dirty_bytes);
     let is_overdue = clock.is_synchronised
         && first_dirty_timestamp
             .is_some_and(|timestamp| age_ms(timestamp, clock) > rules.max_compaction_lag_ms);
-    (is_overdue || dirty_ratio > rules.min_cleanable_dirty_ratio).then_some(CompactionPlan {
+    let is_dirty = dirty_ratio > rules.min_cleanable_dirty_ratio
+        || reclaim.is_space_short && dirty_ratio > SHORT_SPACE_DIRTY_RATIO;
+    (is_overdue || has_expired || is_dirty).then_some(CompactionPlan {
         first_dirty_offset: facts.first_dirty_offset,
         end_offset,
         dirty_ratio,

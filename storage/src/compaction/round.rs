@@ -12,6 +12,7 @@ use std::rc::Rc;
 use kafka_lite::producer::{AbortedSet, AbortedTransaction};
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
 
+use super::expiry::Horizons;
 use super::filter::{Filter, Outcome};
 use super::key_map::KeyMap;
 use super::pace::Pace;
@@ -61,6 +62,8 @@ pub struct CompactionFigures {
     pub was_stopped: bool,
     /// The map filled before the planned end: another round is due at once.
     pub map_was_full: bool,
+    /// When the tombstones and markers that it has kept need a round; `None` if that is unknown.
+    pub expiry_ms: Option<i64>,
 }
 
 /// Runs one round; `owner` replaces sources by their output in its list, group by group.
@@ -95,6 +98,7 @@ pub async fn compact_log<D: Disk, C: Clock>(
         active_producers: job.active_producers,
         aborted: &aborted,
         with_batches: BTreeSet::new(),
+        horizons: Horizons::default(),
         unreadable_seen: false,
         records_read: 0,
         records_kept: 0,
@@ -131,6 +135,7 @@ pub async fn compact_log<D: Disk, C: Clock>(
         figures.bytes_before += bytes;
         figures.bytes_after += bytes_after;
     }
+    figures.expiry_ms = filter.horizons.next_round_ms(&job.rules, job.clock);
     figures.records_read = filter.records_read;
     figures.records_kept = filter.records_kept;
     Ok(figures)

@@ -11,16 +11,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use storage::compaction::{
-    CompactionFacts, CompactionPlan, CompactionRules, Pace, plan_compaction,
+    CompactionFacts, CompactionFigures, CompactionPlan, CompactionRules, Pace, Reclaim,
+    plan_reclaiming,
 };
 use storage::disk::Clock;
 use storage::{CompactionRequest, LogKey};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
-use super::cursors::{COMPACTED, Cursor};
+use super::cursors::{COMPACTED, Cursor, EXPIRY};
 use super::{ages, holds, is_kept_whole, is_sound};
 use crate::limits::{
     COMPACTION_BYTES_PER_SECOND, COMPACTION_CHECK_INTERVAL, COMPACTION_RETRY_PAUSE,
+    COMPACTION_SHORT_SPACE_PARTS,
 };
 use crate::partition::Partition;
 use crate::shard::Shard;
@@ -29,12 +31,14 @@ use crate::shard::Shard;
 pub(super) async fn run(shard: Rc<Shard>) {
     let mut cleaner = Cleaner {
         clean_ends: COMPACTED.all(&shard),
+        expiries: EXPIRY.all(&shard),
         shard,
         pauses: BTreeMap::new(),
         interrupted: BTreeSet::new(),
     };
     loop {
         monoio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
+        cleaner.close_segments().await;
         while let Some(partition) = cleaner.dirtiest() {
             if cleaner.shard.is_stopping() {
                 return;
@@ -52,6 +56,8 @@ struct Cleaner {
     shard: Rc<Shard>,
     /// Where the last round of each log ended.
     clean_ends: BTreeMap<LogKey, Cursor>,
+    /// When each log needs a round although nothing is written to it.
+    expiries: BTreeMap<LogKey, Cursor>,
     /// Logs whose round failed, and until when they wait.
     pauses: BTreeMap<LogKey, Duration>,
     /// Logs whose last round gave way to a copy. The next one does not, or a copy that keeps
@@ -60,19 +66,48 @@ struct Cleaner {
 }
 
 impl Cleaner {
-    fn dirtiest(&self) -> Option<Rc<Partition>> {
+    fn candidates(&self) -> Vec<Rc<Partition>> {
         let now = self.shard.clock().now();
-        let partitions = self.shard.state().partitions().all();
+        let mut partitions = self.shard.state().partitions().all();
         let waits = |partition: &Partition| {
             let until = self.pauses.get(&partition.log().key());
             until.is_some_and(|until| *until > now)
         };
+        partitions.retain(|partition| {
+            let is_compact = partition.config().cleanup_policy.is_compact;
+            is_compact && !is_kept_whole(partition) && is_sound(partition) && !waits(partition)
+        });
         partitions
+    }
+
+    fn reclaim(&self, partition: &Partition) -> Reclaim {
+        let budget = self.shard.state().engine().disk_budget();
+        let expiry = self.expiries.get(&partition.log().key());
+        Reclaim {
+            is_space_short: budget.has_at_most_left(COMPACTION_SHORT_SPACE_PARTS),
+            expiry_ms: expiry.and_then(|cursor| cursor.offset_in(partition.log())),
+            clock: ages::horizon_clock(&self.shard, &mut rules(partition)),
+        }
+    }
+
+    /// The active segments of many partitions could otherwise take all space.
+    async fn close_segments(&self) {
+        for partition in self.candidates() {
+            let segments = partition.log().segments();
+            let active_bytes = segments.active.map_or(0, |one| one.size_bytes);
+            if self
+                .reclaim(&partition)
+                .closes_segment(active_bytes, &segments.closed)
+                && let Err(error) = partition.log().close_segment().await
+            {
+                debug!(?partition, %error, "failed to close a segment for compaction");
+            }
+        }
+    }
+
+    fn dirtiest(&self) -> Option<Rc<Partition>> {
+        self.candidates()
             .into_iter()
-            .filter(|partition| {
-                let is_compact = partition.config().cleanup_policy.is_compact;
-                is_compact && !is_kept_whole(partition) && is_sound(partition) && !waits(partition)
-            })
             .filter_map(|partition| {
                 let plan = self.plan(&partition, partition.replica().compactable_end())?;
                 Some((partition, plan.dirty_ratio))
@@ -103,7 +138,7 @@ impl Cleaner {
             end_offset,
             earliest_dirty_timestamp: None,
         };
-        plan_compaction(&facts, &rules(partition), clock)
+        plan_reclaiming(&facts, &rules(partition), clock, self.reclaim(partition))
     }
 
     async fn compact(&mut self, partition: &Partition) {
@@ -146,16 +181,11 @@ impl Cleaner {
         drop((permit, pace));
         match compacted {
             Ok(figures) if figures.first_dirty_offset > before => {
-                info!(
-                    ?partition,
-                    bytes_before = figures.bytes_before,
-                    bytes_after = figures.bytes_after,
-                    clean_end = figures.first_dirty_offset,
-                    "compacted"
-                );
-                let cursor = cursor.moved_to(figures.first_dirty_offset);
-                self.clean_ends.insert(key, cursor);
-                self.keep_end(key, Some(cursor)).await;
+                self.finish(partition, cursor, figures).await;
+            }
+            Ok(figures) if !figures.was_stopped => {
+                self.finish(partition, cursor, figures).await;
+                self.pause(key, COMPACTION_RETRY_PAUSE);
             }
             Ok(_) if gave_way => {
                 self.interrupted.insert(key);
@@ -166,6 +196,37 @@ impl Cleaner {
                 warn!(?partition, %error, "compaction failed");
                 self.pause(key, COMPACTION_RETRY_PAUSE);
             }
+        }
+    }
+
+    async fn finish(&mut self, partition: &Partition, start: Cursor, figures: CompactionFigures) {
+        let (key, end) = (
+            partition.log().key(),
+            start.moved_to(figures.first_dirty_offset),
+        );
+        self.keep_expiry(key, figures.expiry_ms.map(|ms| start.moved_to(ms)))
+            .await;
+        self.clean_ends.insert(key, end);
+        self.keep_end(key, Some(end)).await;
+        if figures.bytes_after < figures.bytes_before {
+            self.shard.state().engine().handle_space_freed();
+        }
+        info!(
+            ?partition,
+            bytes_before = figures.bytes_before,
+            bytes_after = figures.bytes_after,
+            clean_end = figures.first_dirty_offset,
+            "compacted"
+        );
+    }
+
+    async fn keep_expiry(&mut self, key: LogKey, expiry: Option<Cursor>) {
+        let before = self.expiries.remove(&key);
+        self.expiries.extend(expiry.map(|cursor| (key, cursor)));
+        if before != expiry
+            && let Err(error) = EXPIRY.set(&self.shard, key, expiry).await
+        {
+            warn!(%error, "failed to save when the tombstones of a log expire");
         }
     }
 
@@ -188,6 +249,7 @@ impl Cleaner {
         let is_gone = |key: &&LogKey| engine.log(**key).is_none();
         let gone: Vec<LogKey> = self.clean_ends.keys().filter(is_gone).copied().collect();
         for key in gone {
+            self.keep_expiry(key, None).await;
             self.keep_end(key, None).await;
             self.clean_ends.remove(&key);
             self.pauses.remove(&key);

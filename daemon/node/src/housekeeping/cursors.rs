@@ -14,6 +14,9 @@ use crate::shard::Shard;
 /// How far a log is compacted, exclusive.
 pub(super) const COMPACTED: LogCursors = LogCursors(b"compacted/");
 
+/// When the tombstones and markers of a log need a round: ms since 1970 in place of an offset.
+pub(super) const EXPIRY: LogCursors = LogCursors(b"expiry/");
+
 /// Where the step of the scrub began that found damage.
 pub(super) const DAMAGED: LogCursors = LogCursors(b"damaged/");
 
