@@ -206,6 +206,9 @@ pub const SIDE_PAYLOAD_BYTES_MAXIMUM: usize = 4 * 1024;
 /// Longest key or value of a cursor in bytes.
 pub const CURSOR_BYTES_MAXIMUM: usize = 4 * 1024;
 
+/// Time after its last transaction from which a producer is the first to be evicted, in ms.
+pub(crate) const ENDED_PRODUCER_KEPT_MS: i64 = 15 * 60 * 1000;
+
 /// Entries in one node's loss list. Beyond that, the nearest ranges are merged, or else the oldest
 /// entry goes into a summary.
 pub(crate) const LOSS_ENTRIES_MAX: usize = 1024;

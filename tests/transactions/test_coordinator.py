@@ -167,7 +167,7 @@ def test_ids_beyond_the_memory_are_refused_and_known_ones_go_on(make_site):
         wire, codes = producer.connection(producer.coordinator), []
         for first in range(0, 5000, 50):
             for number in range(first, first + 50):
-                fields = {"transactional_id": f"job-{number:032}", "transaction_timeout_ms": 1000}
+                fields = {"transactional_id": f"{number:<2000}", "transaction_timeout_ms": 1000}
                 wire.send("InitProducerId", 4, **fields)
             codes += [wire.receive("InitProducerId", 4)[0].error_code for _ in range(50)]
         assert set(codes) == {0, COORDINATOR_NOT_AVAILABLE}
@@ -176,7 +176,7 @@ def test_ids_beyond_the_memory_are_refused_and_known_ones_go_on(make_site):
         producer.write("t", ["served"])
         producer.commit()
         assert committed(producer, site, "t") == ["served"]
-    assert node.metrics().total("sluice_transactional_ids_bytes") < 1.3e6
+    assert node.metrics().total("sluice_transactional_ids_bytes") < 9e6
     wait_until(lambda: "transactional ids is exhausted" in node.status_text(), "the warning")
 
 
@@ -299,3 +299,25 @@ def test_librdkafka_sends_offsets_after_their_coordinator_has_died(make_site):
     threading.Thread(target=transact, args=[2], daemon=True).start()
     wait_until(lambda: offsets == [1, 2], "the second transaction", 60)
     wait_until(lambda: dead.node_id not in site.brokers(), "the dead broker to leave the metadata")
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_a_dead_partition_of_the_last_transaction_keeps_no_other_open(make_cluster, is_fenced):
+    cluster = make_cluster()
+    cluster.create_topic("t", 1, 3)
+    cluster.create_topic("single", 1, 1)
+    with Transactor(cluster.bootstrap, "id") as producer:
+        assert producer.init(600_000 if is_fenced else 15_000) == 0
+        producer.write("t", ["first"])
+        producer.write("single", ["first"])
+        cluster.leader("single").kill()
+        producer.commit()
+        producer.write("t", ["second"])
+        if is_fenced:
+            fields = {"transactional_id": "id", "transaction_timeout_ms": 1000}
+            response = producer.connection(producer.coordinator).ask("InitProducerId", 4, **fields)
+            assert response.error_code == CONCURRENT_TRANSACTIONS
+        assert committed(producer, cluster, "t") == ["first"]
+        assert producer.end(commit=True) != 0
+        cluster.start()
+        assert committed(producer, cluster, "single") == ["first"]

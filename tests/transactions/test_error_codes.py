@@ -331,3 +331,12 @@ def test_a_transaction_ends_although_one_of_its_topics_was_deleted(site, topic, 
     producer.write(topic, ["next"])
     producer.commit()
     assert committed(site, topic) == ["kept", "next"]
+
+
+def test_version_1_cannot_abort_a_transaction_whose_first_addition_was_lost(topic, start):
+    """librdkafka sends this abort after a fault, and takes the response as fatal."""
+    producer = start(1)
+    producer.write(topic, ["earlier"])
+    producer.commit()
+    producer.wait_until_stable(topic)
+    assert producer.end(commit=False) == INVALID_TXN_STATE

@@ -258,6 +258,22 @@ impl ProducerTable {
         Some(producer_id)
     }
 
+    /// Forgets the producers whose last transaction ended before `before_ms`; returns how many.
+    /// They have no batch to retry, and the coordinator fences them.
+    pub fn evict_ended(&mut self, before_ms: i64) -> usize {
+        let Some(transactions) = &mut self.transactions else {
+            return 0;
+        };
+        let count = self.entries.len();
+        self.entries.retain(|id, entry| {
+            entry.last_append_ms >= before_ms
+                || transactions.open.contains_key(id)
+                || transactions.ended.iter().any(|one| one.producer_id == *id)
+                || transactions.coordinator_epochs.remove(id).is_none()
+        });
+        count - self.entries.len()
+    }
+
     /// Forgets batches at and above `log_end_offset` (exclusive end), after the log was cut there.
     pub fn handle_truncated(&mut self, log_end_offset: i64) -> Truncation {
         if let Some(transactions) = &mut self.transactions {

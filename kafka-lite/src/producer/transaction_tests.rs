@@ -177,3 +177,16 @@ fn headers_are_found_in_pieces_that_split_a_batch() {
         assert_eq!(ids, [1, 2, 3]);
     }
 }
+
+#[test]
+fn only_a_producer_whose_marker_is_old_and_released_is_evicted_early() {
+    let mut table = table();
+    table.release_markers(2);
+    assert_eq!(table.evict_ended(6), 0);
+    end(&mut table, 3, 3, true);
+    assert_eq!(table.evict_ended(6), 0);
+    table.release_markers(4);
+    assert_eq!([table.evict_ended(5), table.evict_ended(6)], [0, 1]);
+    table.record(&header(3, 0, false), 4, None, 5);
+    assert_eq!(table.evict_ended(6), 0);
+}

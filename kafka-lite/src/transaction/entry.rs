@@ -233,14 +233,22 @@ impl Entry {
         let now_ms = context.now.monotonic_ms;
         let is_late =
             |one: &mut (Token, Waiting)| one.1.deadline_ms().is_some_and(|at| at <= now_ms);
-        for (token, _) in self.waiting.extract_if(.., is_late) {
+        for (token, late) in Vec::from_iter(self.waiting.extract_if(.., is_late)) {
+            // The old producer is fenced now, although the new one has to wait for the markers.
+            if let Waiting::Markers(_, request) = late
+                && let Request::Init { current, .. } = *request
+                && self.stored.status == Status::Ongoing
+            {
+                self.abort(context, Event::Aborted);
+                self.stored.previous = current;
+            }
             context.reply(token, Err(TransactionError::Concurrent), false);
         }
         if self.markers_at_ms().is_some_and(|at| at <= now_ms) {
             self.send_markers(context);
         }
         if self.abort_at_ms().is_some_and(|at| at <= now_ms) {
-            self.decide(context, Event::TimedOut, true);
+            self.abort(context, Event::TimedOut);
         }
         if self.write_at_ms.is_some_and(|at| at <= now_ms) {
             self.request_write();
@@ -248,7 +256,7 @@ impl Entry {
     }
 
     fn abort_at_ms(&self) -> Option<u64> {
-        let may_abort = self.stored.status == Status::Ongoing && self.stored.decision.is_none();
+        let may_abort = self.stored.status == Status::Ongoing;
         may_abort.then(|| self.started_ms + u64::from(self.stored.timeout_ms.unsigned_abs()))
     }
 

@@ -29,6 +29,15 @@ pub const MARKER_LINGER_MAX_MS: u64 = 20;
 /// Pause before a failed append is repeated, in ms.
 pub const APPEND_RETRY_MS: u64 = 200;
 
+/// The memory for idle ids, as a multiple of that for the ids in use. It is taken as they come.
+pub const IDLE_MEMORY_FACTOR: usize = 7;
+
+/// Ids that expire or are evicted at once, each with a tombstone.
+pub const REMOVALS_MAX: usize = 512;
+
+/// Least time between two searches for such ids, in ms.
+pub const REMOVAL_PAUSE_MS: u64 = 1_000;
+
 /// How long an id must have been idle to be evicted when the memory is full, in ms.
 pub const EVICTION_IDLE_MS: u64 = 15 * 60 * 1_000;
 

@@ -13,9 +13,11 @@
 
 mod entry;
 mod filter;
+mod idle;
 pub mod limits;
 pub mod records;
 mod request;
+mod retention;
 mod rules;
 mod state;
 #[cfg(test)]
@@ -26,7 +28,8 @@ use std::sync::Arc;
 
 use self::entry::{Context, Entry};
 pub use self::filter::Filter;
-use self::limits::{EVICTION_IDLE_MS, EXPIRY_INTERVAL_MS, ID_BYTES_MAX, WAITING_REQUESTS_MAX};
+use self::idle::IdleIds;
+use self::limits::{EXPIRY_INTERVAL_MS, ID_BYTES_MAX, WAITING_REQUESTS_MAX};
 pub use self::request::{
     Append, AppendId, Event, MarkerOrder, Output, Producer, Reply, Request, Token, TopicPartition,
     TransactionError, Verification, Verified,
@@ -45,7 +48,7 @@ pub struct Options {
     pub timeout_max_ms: i32,
     /// `transactional.id.expiration.ms`.
     pub id_expiration_ms: i64,
-    /// Memory for ids and their partitions. New ids leave an eighth of it for partitions.
+    /// Memory for the ids in use and their partitions; see also [`limits::IDLE_MEMORY_FACTOR`].
     pub memory_bytes_max: usize,
 }
 
@@ -57,7 +60,9 @@ pub struct Coordinator {
     /// The ids for which [`Self::poll_append`] has a record.
     changed: BTreeSet<Arc<str>>,
     tombstones: VecDeque<Arc<str>>,
+    idle: IdleIds,
     expiry_at_ms: u64,
+    eviction_at_ms: u64,
 }
 
 impl Coordinator {
@@ -77,6 +82,8 @@ impl Coordinator {
             timers: BTreeSet::new(),
             changed: BTreeSet::new(),
             tombstones: VecDeque::new(),
+            idle: IdleIds::new(),
+            eviction_at_ms: 0,
             expiry_at_ms: now.monotonic_ms + EXPIRY_INTERVAL_MS,
         }
     }
@@ -106,6 +113,7 @@ impl Coordinator {
     /// id, and the partitions abort what they have open, which no coordinator claims any more.
     pub fn load_lost_record(&mut self, offset: i64) {
         self.invalidate(|entry| entry.offset < offset);
+        self.forget_idle(usize::MAX, |_, idle| idle.offset < offset);
     }
 
     /// Aborts all open transactions and fences their producers, because partitions may have lost or
@@ -160,10 +168,10 @@ impl Coordinator {
     #[must_use]
     pub fn needs_producer_id(&self, id: &str, request: &Request) -> bool {
         let is_init = matches!(request, Request::Init { .. });
-        let is_nearly_exhausted = |entry: &Entry| entry.stored.producer.epoch >= i16::MAX - 2;
+        let is_nearly_exhausted = |stored: Transaction| stored.producer.epoch >= i16::MAX - 2;
         self.context.spare_producer_id.is_none()
             && (is_init || matches!(request, Request::End { .. }))
-            && (self.entries.get(id)).map_or(is_init, |entry| is_nearly_exhausted(entry))
+            && self.get(id).map_or(is_init, is_nearly_exhausted)
     }
 
     /// Supplies an id that no producer ever had.
@@ -191,6 +199,7 @@ impl Coordinator {
             self.context.report(&id.into(), Event::Backpressure);
             return Err(TransactionError::Unavailable);
         }
+        self.activate(id);
         let is_known = self.entries.contains_key(id);
         match request {
             Request::Init { timeout_ms, .. }
@@ -215,12 +224,9 @@ impl Coordinator {
 
     /// Adds an id whose first epoch is yet to be given out.
     fn create(&mut self, id: Arc<str>) -> Result<(), TransactionError> {
-        let bytes_max = self.context.options.memory_bytes_max;
-        while self.context.memory_bytes + id.len() > bytes_max - bytes_max.div_euclid(8) {
-            if !self.evict_one() {
-                self.context.report(&id, Event::OutOfMemory);
-                return Err(TransactionError::Unavailable);
-            }
+        if !self.reserve_for(&id) {
+            self.context.report(&id, Event::OutOfMemory);
+            return Err(TransactionError::Unavailable);
         }
         let producer_id = self.context.spare_producer_id.take();
         let stored = Transaction {
@@ -241,21 +247,6 @@ impl Coordinator {
         Ok(())
     }
 
-    fn evict_one(&mut self) -> bool {
-        let now_ms = self.context.now.monotonic_ms;
-        let entries = self.entries.values();
-        let idle =
-            entries.filter(|one| one.is_idle() && now_ms - one.changed_ms >= EVICTION_IDLE_MS);
-        let oldest = idle.min_by_key(|one| (one.changed_ms, one.offset));
-        let Some(id) = oldest.map(|one| Arc::clone(&one.id)) else {
-            return false;
-        };
-        self.remove(&id);
-        self.context.report(&id, Event::Evicted);
-        self.tombstones.push_back(id);
-        true
-    }
-
     /// Takes the offset at which a record was committed, or `None` if that is not known. Commits
     /// are reported in the order of the log.
     pub fn handle_appended(&mut self, now: Now, append: &AppendId, offset: Option<i64>) {
@@ -272,6 +263,9 @@ impl Coordinator {
     /// Whether this coordinator will see to the end of a transaction that a partition has open. If
     /// none does, the partition aborts it. The answer needs a confirmation of the leadership.
     pub fn claim(&mut self, now: Now, producer: Producer, partition: &TopicPartition) -> bool {
+        if let Some(id) = self.idle.id_of(producer) {
+            self.activate(&id);
+        }
         let has_producer = |stored: &Transaction| {
             let decided = stored.decision.as_ref().map(|one| one.producer);
             let known = [Some(stored.producer), stored.previous, decided];
@@ -281,7 +275,7 @@ impl Coordinator {
             return false;
         };
         let (id, stored) = (Arc::clone(&entry.id), &entry.stored);
-        let is_decided = (stored.decision.iter()).any(|one| one.partitions.contains(partition));
+        let is_decided = (stored.decision.iter()).any(|one| one.ends(producer, partition));
         if !entry.is_epoch_committed() || is_decided {
             return true;
         }
@@ -299,7 +293,7 @@ impl Coordinator {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
         let first = self.timers.first().map(|one| one.0);
-        let expiry = (!self.entries.is_empty()).then_some(self.expiry_at_ms);
+        let expiry = (self.entries.len() + self.idle.count > 0).then_some(self.expiry_at_ms);
         first.into_iter().chain(expiry).min()
     }
 
@@ -315,25 +309,6 @@ impl Coordinator {
             if let Some(clock) = clock {
                 self.expire(now, clock);
             }
-        }
-    }
-
-    fn expire(&mut self, now: Now, clock: &dyn ExpiryClock) {
-        let expiration_ms = self.context.options.id_expiration_ms;
-        // An id that was just in use survives a clock that jumps ahead.
-        let idle_min_ms = EXPIRY_INTERVAL_MS.min(expiration_ms.unsigned_abs());
-        let is_expired = |entry: &Entry| {
-            let age_ms = clock.age_ms(entry.stored.update_timestamp_ms);
-            let idle_ms = now.monotonic_ms - entry.changed_ms;
-            let is_old = age_ms.is_some_and(|age_ms| age_ms >= expiration_ms);
-            entry.is_idle()
-                && (is_old && idle_ms >= idle_min_ms || idle_ms >= expiration_ms.unsigned_abs())
-        };
-        let expired = self.entries.values().filter(|one| is_expired(one));
-        let expired: Vec<_> = expired.map(|one| Arc::clone(&one.id)).collect();
-        for id in expired {
-            self.remove(&id);
-            self.tombstones.push_back(id);
         }
     }
 
@@ -371,19 +346,37 @@ impl Coordinator {
 
     /// The state of an id, which may not be committed yet.
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<&Transaction> {
-        self.entries.get(id).map(|entry| &entry.stored)
+    pub fn get(&self, id: &str) -> Option<Transaction> {
+        let active = self.entries.get(id).map(|entry| entry.stored.clone());
+        active.or_else(|| Some(self.idle.get(id)?.transaction()))
     }
 
-    /// All ids with their states, in order.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Transaction)> {
-        self.entries.iter().map(|(id, one)| (&**id, &one.stored))
+    /// All ids with their states.
+    pub fn all(&self) -> impl Iterator<Item = (String, Transaction)> {
+        let active = self
+            .entries
+            .iter()
+            .map(|(id, one)| (id.to_string(), one.stored.clone()));
+        active.chain(self.idle.rows().map(|(id, one)| (id, one.transaction())))
     }
 
-    /// The memory that counts against the budget.
+    /// The numbers of ids that are idle, that have an open transaction, and that wait for markers.
+    #[must_use]
+    pub fn counts(&self) -> [usize; 3] {
+        let states = || self.entries.values().map(|entry| &entry.stored);
+        let idle = states().filter(|one| one.is_finished()).count();
+        let ongoing = states().filter(|one| one.status == Status::Ongoing).count();
+        [
+            idle + self.idle.count,
+            ongoing,
+            self.entries.len() - idle - ongoing,
+        ]
+    }
+
+    /// The memory of all ids.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
-        self.context.memory_bytes
+        self.context.memory_bytes + self.idle.memory_bytes
     }
 
     /// Changes an entry, and keeps the timers and the totals in step.
@@ -408,6 +401,7 @@ impl Coordinator {
     }
 
     fn insert(&mut self, entry: Entry) {
+        self.limit_entries();
         self.context.memory_bytes += entry.memory_bytes();
         self.entries.insert(Arc::clone(&entry.id), Box::new(entry));
     }
@@ -418,6 +412,8 @@ impl Coordinator {
             if let Some(due_ms) = entry.due_ms() {
                 self.timers.remove(&(due_ms, entry.id));
             }
+        } else {
+            self.idle.remove(id);
         }
     }
 }

@@ -200,6 +200,19 @@ impl Entry {
         context.report(&self.id, event);
     }
 
+    /// Aborts the open transaction and fences its producer. If the markers of the one before are
+    /// still outstanding, it is *abandoned*: markers of its own could overtake those, so each
+    /// partition aborts it when it finds that no coordinator claims it.
+    pub(super) fn abort(&mut self, context: &mut Context, event: Event) {
+        if self.stored.decision.is_none() {
+            return self.decide(context, event, true);
+        }
+        self.raise_epoch(context);
+        (self.stored.status, self.connection) = (Status::Aborted, 0);
+        self.stored.partitions.0.clear();
+        context.report(&self.id, event);
+    }
+
     const fn raise_epoch(&mut self, context: &Context) {
         self.stored.previous = Some(self.stored.producer);
         self.stored.producer.epoch = self.stored.producer.epoch.saturating_add(1);

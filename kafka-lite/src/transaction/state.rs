@@ -1,5 +1,7 @@
 //! The stored state of one transactional id.
 
+use serde::{Deserialize, Serialize};
+
 use super::request::{Producer, TopicPartition};
 use crate::catalog::TopicId;
 
@@ -16,7 +18,7 @@ pub const STATE_NAMES: [&str; 8] = [
 ];
 
 /// Where the newest transaction of an id stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
     /// The producer has not begun one.
     Empty,
@@ -71,7 +73,7 @@ pub struct Transaction {
     pub status: Status,
     /// Its partitions while it is open.
     pub partitions: Partitions,
-    /// Its outcome or, while it is open, that of the one before.
+    /// Its outcome or, if it is open or was abandoned, that of the one before.
     pub decision: Option<Box<Decision>>,
     /// When it began, in ms since 1970; -1 before the first.
     pub start_timestamp_ms: i64,
@@ -115,6 +117,14 @@ impl Partitions {
         let of_topic = |one: &TopicPartitions| one.topic.len() + 4 * one.indexes.capacity();
         let topics: usize = self.0.iter().map(of_topic).sum();
         topics + self.0.capacity() * size_of::<TopicPartitions>()
+    }
+}
+
+impl Decision {
+    /// Whether its marker will end what a producer has open in a partition.
+    pub(super) fn ends(&self, open: Producer, partition: &TopicPartition) -> bool {
+        let is_later = self.raises_epoch && open.epoch >= self.producer.epoch;
+        open.id == self.producer.id && !is_later && self.partitions.contains(partition)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The coordinator against a log in memory.
 
-use super::limits::{COMPLETION_DELAY_MS, MARKER_WAIT_MS};
+use super::limits::{COMPLETION_DELAY_MS, IDLE_MEMORY_FACTOR, MARKER_WAIT_MS};
 use super::*;
 use crate::api::list_transactions::ListTransactionsRequest;
 use crate::error_code::ErrorCode;
@@ -195,7 +195,7 @@ impl Site {
     }
 
     fn state(&self) -> &'static str {
-        self.core.get(ID).map_or("none", Transaction::state_name)
+        self.core.get(ID).map_or("none", |one| one.state_name())
     }
 }
 
@@ -432,26 +432,64 @@ fn a_lost_registration_is_adopted_while_its_epoch_lasts_and_an_orphan_afterwards
 }
 
 #[test]
-fn full_memory_refuses_new_ids_until_a_finished_one_has_been_idle() {
+fn a_program_that_fills_the_table_loses_only_its_own_oldest_ids() {
+    let (mut site, quiet) = Site::with_v2_producer();
+    site.core.context.options.memory_bytes_max = 4 << 10;
+    let mut states = Vec::new();
+    for number in 0..1_500 {
+        let id = format!("zähler-{number}");
+        let token = site.send_for(&id, init(None));
+        site.now.timestamp_ms += 10_000;
+        site.wait(10_000);
+        assert!(site.responses[&token].is_ok(), "{id}");
+        states.push((site.core.get(&id), id));
+        if number % 700 == 0 {
+            site.fail_over();
+        }
+    }
+    assert!(site.core.memory_bytes() <= (IDLE_MEMORY_FACTOR + 1) << 12);
+    let kept = site.core.all().count() - 1;
+    assert!((500..1_000).contains(&kept), "{kept}");
+    for (state, id) in states.iter().rev().take(kept) {
+        assert_eq!(&site.core.get(id), state);
+    }
+    assert!(site.core.claim(site.now, quiet, &partition(0)));
+    site.producer(end(quiet, true, true));
+    site.lose_last_record();
+    assert_eq!(site.core.counts(), [0; 3]);
+}
+
+#[test]
+fn ids_that_come_too_fast_to_be_evicted_are_refused() {
     let mut site = Site::new();
-    let producer = site.producer(init(None));
-    site.producer(add(producer, 0));
-    site.producer(end(producer, true, false));
-    let ask = |site: &mut Site, number: u32| {
-        let token = site.send_for(&format!("id-{number:03}"), init(None));
+    site.core.context.options.memory_bytes_max = 2 << 10;
+    let refused = (0..1_000).find(|number| {
+        let token = site.send_for(&format!("id-{number}"), init(None));
         site.flush();
-        site.responses[&token]
-    };
-    let refused = (0..100)
-        .find(|number| ask(&mut site, *number).is_err())
-        .unwrap();
-    assert!(site.core.memory_bytes() <= 16 << 10);
-    assert_eq!(ask(&mut site, refused), Err(TransactionError::Unavailable));
-    site.wait(EVICTION_IDLE_MS);
-    assert!(ask(&mut site, refused).is_ok());
-    site.fail_over();
-    assert!(site.core.get("id-000").is_none() && site.core.get("id-005").is_some());
-    assert_eq!(site.state(), "PrepareCommit");
+        site.responses[&token] == Err(TransactionError::Unavailable)
+    });
+    assert_eq!(refused, Some(site.core.all().count()));
+}
+
+#[test]
+fn outstanding_markers_delay_neither_the_next_timeout_nor_the_fencing() {
+    for is_fenced in [false, true] {
+        let (mut site, first) = Site::with_v2_producer();
+        site.ask(verify(first, 0, true)).unwrap();
+        let second = site.producer(end(first, true, true));
+        site.ask(verify(second, 0, true)).unwrap();
+        assert!(site.core.claim(site.now, second, &partition(0)));
+        if is_fenced {
+            site.send(init(None));
+        }
+        site.wait(if is_fenced { MARKER_WAIT_MS } else { 60_000 });
+        site.fail_over();
+        assert!(!site.core.claim(site.now, second, &partition(0)));
+        assert!(site.ask(end(second, true, true)).is_err());
+        assert!(site.core.claim(site.now, first, &partition(0)));
+        assert!(site.write_markers().0.is_commit);
+        assert_eq!(site.state(), "CompleteAbort");
+    }
 }
 
 #[test]
@@ -487,10 +525,7 @@ fn bad_requests_and_records_are_refused() {
     let producer = site.producer(init(None));
     site.producer(add(producer, 0));
     let value = site.log[1].value.as_ref().unwrap();
-    assert_eq!(
-        records::decode_value(value).ok().as_ref(),
-        site.core.get(ID)
-    );
+    assert_eq!(records::decode_value(value).ok(), site.core.get(ID));
     assert!((0..value.len()).all(|cut| records::decode_value(&value[..cut]).is_err()));
     assert_eq!(records::encode_key("a"), [0, 0, 0, 1, b'a'][..]);
 }
@@ -504,7 +539,7 @@ fn filters_select_by_state_producer_age_and_whole_id() {
         let mut request = ListTransactionsRequest::default();
         change(&mut request);
         let filter = Filter::new(&request, site.now.timestamp_ms + 10);
-        filter.map(|filter| filter.matches(ID, site.core.get(ID).unwrap()))
+        filter.map(|filter| filter.matches(ID, &site.core.get(ID).unwrap()))
     };
     let pattern =
         |text: &'static str| matches(&|one| one.transactional_id_pattern = Some(text.into()));

@@ -243,6 +243,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             return;
         }
         let logs: Vec<Rc<Log<D>>> = self.logs.borrow().values().map(Rc::clone).collect();
+        // Flink leaves a producer behind at every checkpoint. Those must not displace devices.
+        let before_ms = self.producer_now_ms() - crate::limits::ENDED_PRODUCER_KEPT_MS;
+        let ended = logs
+            .iter()
+            .map(|log| log.state.borrow_mut().producers.evict_ended(before_ms));
+        let ended: usize = ended.sum();
+        self.producers.remove(ended);
+        let surplus = surplus.saturating_sub(ended);
         let devices = super::devices::evict(&logs, surplus);
         self.producers.remove(devices);
         let surplus = surplus - devices;

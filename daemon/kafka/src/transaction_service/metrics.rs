@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use kafka_lite::transaction::{Event, Status};
+use kafka_lite::transaction::Event;
 use node::limit_events::Limit;
 use node::shard::Shard;
 use runtime::metrics::{Collector, Family, Kind};
@@ -39,7 +39,8 @@ pub(super) static OVERDUE_MARKER: Limit = Limit::new(
 pub(super) static ORPHAN: Limit = Limit::new(
     "transaction_orphan",
     "an open transaction that no coordinator knows was aborted in a partition",
-    "harmless after a failover; after a forced recovery its other partitions may have committed it",
+    "harmless after a failover or while a partition is down; after a forced recovery its other \
+     partitions may have committed it",
 );
 
 static ENDED: Family = Family {
@@ -110,20 +111,16 @@ fn collect(service: &TransactionService, collector: &mut Collector) {
     ] {
         collector.number(&ENDED, &[("outcome", outcome)], counter.get());
     }
-    let (mut idle, mut ongoing, mut ending, mut bytes) = (0, 0, 0, 0);
+    let (mut totals, mut bytes) = ([0; 3], 0);
     for coordinator in service.coordinators.borrow().values() {
         coordinator.inspect(|core| {
             bytes += core.memory_bytes() as u64;
-            for (_, transaction) in core.iter() {
-                match transaction.status == Status::Ongoing {
-                    true => ongoing += 1,
-                    false if transaction.is_finished() => idle += 1,
-                    false => ending += 1,
-                }
+            for (total, count) in totals.iter_mut().zip(core.counts()) {
+                *total += count as u64;
             }
         });
     }
-    for (state, count) in [("idle", idle), ("ongoing", ongoing), ("ending", ending)] {
+    for (state, count) in ["idle", "ongoing", "ending"].into_iter().zip(totals) {
         collector.number(&IDS, &[("state", state)], count);
     }
     collector.number(&MEMORY_USED, &[], bytes);

@@ -210,7 +210,7 @@ impl<H: Host> TransactionCoordinator<H> {
     fn act_before_commit(self: &Rc<Self>, id: &str, slot: &ResponseSlot) {
         let decision = self.inspect(|core| {
             let decided = core.get(id).filter(|one| one.status != Status::Ongoing);
-            decided?.decision.clone()
+            decided?.decision
         });
         let Some(decision) = decision.filter(|_| slot.filled.seen() == 0) else {
             return;

@@ -69,9 +69,9 @@ async fn list_all(
     for partition in 0..PARTITION_COUNT {
         let filter = Arc::clone(&filter);
         let listed = read(shard, partition, move |core| {
-            let matching = core.iter().filter(|(id, one)| filter.matches(id, one));
+            let matching = core.all().filter(|(id, one)| filter.matches(id, one));
             let states = matching.map(|(id, one)| list_transactions::TransactionState {
-                transactional_id: id.to_owned().into(),
+                transactional_id: id.into(),
                 producer_id: one.producer.id,
                 transaction_state: one.state_name().into(),
             });
@@ -105,7 +105,7 @@ async fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Buil
         }
         let found = read(shard, partition, move |core| {
             let states = wanted.iter().map(|id| match core.get(id) {
-                Some(transaction) => described(id, transaction),
+                Some(transaction) => described(id, &transaction),
                 None => refused(id, ErrorCode::TransactionalIdNotFound),
             });
             states.collect::<Vec<_>>()

@@ -1,0 +1,97 @@
+"""What programs with transactions leave behind over days: ids, markers and tombstones."""
+
+import copy
+
+import pytest
+
+from life.timeline import DAY, HOUR, MINUTE, WEEK, Timeline
+from support import Broker, wait_until
+from support.kafka import Connection, Record, batch
+from support.transactions import Transactor
+
+
+def gateway(directory, settings=None):
+    timeline = Timeline(directory)
+    broker = Broker(directory, {"memory": "130M", "shards": 1} | (settings or {}))
+    broker.prefix = ["env", *(f"{name}={text}" for name, text in timeline.environment().items())]
+    return broker, timeline
+
+
+def take_ids(broker, numbers):
+    with Connection(broker.bootstrap) as wire:
+        for number in numbers:
+            name = f"kafka-sink-0-{number}"
+            wire.send("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=900_000)
+        assert {wire.receive("InitProducerId", 4)[0].error_code for _ in numbers} == {0}
+
+
+@pytest.mark.parametrize("hours", [pytest.param(9, marks=pytest.mark.default), 167])
+def test_an_id_every_ten_seconds_displaces_no_other(tmp_path, hours):
+    broker, timeline = gateway(tmp_path)
+    with broker, Transactor(broker.bootstrap, "quiet") as quiet:
+        broker.cli("topic", "create", "t")
+        for name in "abcd":
+            with Transactor(broker.bootstrap, name) as of_each_coordinator:
+                assert of_each_coordinator.init() == 0
+        assert quiet.init() == 0
+        quiet.write("t", ["before"])
+        resumed = copy.copy(quiet)
+        quiet.commit()
+        for hour in range(hours):
+            take_ids(broker, range(360 * hour, 360 * (hour + 1)))
+            timeline.skip(HOUR)
+        broker.stop()
+        broker.start()
+        resumed.commit()
+        quiet.write("t", ["after"])
+        quiet.commit()
+
+        def count():
+            return broker.metrics().total("sluice_transactional_ids")
+
+        wait_until(lambda: count() == 360 * hours + 5, "all ids")
+        print(broker.metrics().total("sluice_transactional_ids_bytes"), "bytes")
+        timeline.skip(WEEK)
+        wait_until(lambda: timeline.skip(MINUTE) or count() == 0, "their expiry")
+
+
+@pytest.mark.default
+def test_tombstones_expire_in_a_log_that_gets_no_more_records(tmp_path):
+    broker, timeline = gateway(tmp_path)
+
+    def wait_for_keys(*keys):
+        def attempt():
+            timeline.skip(MINUTE)
+            with Connection(broker.bootstrap) as connection:
+                return tuple(one.key for one in connection.read("t")) == keys
+
+        wait_until(attempt, f"the keys {keys}")
+
+    with broker:
+        broker.cli("topic", "create", "t", "-c", "cleanup.policy=compact", "-c", "segment.ms=60000")
+        with Connection(broker.bootstrap) as connection:
+            rows = (b"gone", b"1"), (b"gone", None), (b"kept", b"2")
+            now_ms = int(timeline.now() * 1000)
+            connection.produce("t", 0, batch(Record(*row, now_ms) for row in rows))
+        wait_for_keys(b"gone", b"kept")
+        wait_until(lambda: "compacted" in broker.log_file.read_text(), "the end of the round")
+        broker.stop()
+        broker.start()
+        timeline.skip(2 * DAY)
+        wait_for_keys(b"kept")
+
+
+def test_short_space_compacts_a_log_below_its_dirty_ratio(tmp_path):
+    broker, timeline = gateway(tmp_path, {"storage.bytes.max": "8M"})
+    with broker:
+        configs = ["-c", "cleanup.policy=compact", "-c", "min.cleanable.dirty.ratio=1"]
+        broker.cli("topic", "create", "t", *configs)
+
+        def is_accepted():
+            timeline.skip(5)
+            record = Record(b"key", bytes(100_000), int(timeline.now() * 1000))
+            with Connection(broker.bootstrap) as connection:
+                return connection.try_produce("t", 0, batch([record])).error_code == 0
+
+        for _ in range(160):
+            wait_until(is_accepted, "space for a record")
