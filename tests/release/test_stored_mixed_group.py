@@ -9,8 +9,9 @@ from pathlib import Path
 
 import stored
 
-from cluster.test_consumer_protocol import join_classic, start_group
+from cluster.test_consumer_protocol import UNKNOWN_MEMBER_ID, join_classic, start_group
 from support import Broker, wait_until
+from support.consumer_group import describe
 from support.kafka import Connection, Record, batch
 
 ARCHIVE = Path(__file__).parent / "mixed-group.tar.xz"
@@ -34,9 +35,11 @@ def test_the_members_keep_their_protocols(tmp_path):
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
     with Broker(tmp_path, stored.KEEP_FOREVER) as broker, Connection(broker.bootstrap) as kafka:
-        members = wait_until(
-            lambda: kafka.ask("ConsumerGroupDescribe", 1, group_ids=["billing"]).groups[0].members,
-            "the group",
-        )
-        assert sorted(one.member_type for one in members) == [0, 1, 1]
+        members = wait_until(lambda: describe(kafka, "billing").members, "the group")
+        responses = [
+            kafka.ask("Heartbeat", 2, group_id="billing", member_id=name, generation_id=epoch)
+            for name, (epoch, *_) in members.items()
+        ]
+        # Only the classic member may send that request.
+        assert sorted(one.error_code for one in responses) == [0] + [UNKNOWN_MEMBER_ID] * 2
         assert kafka.read("t")[-1].key == b"kept"
