@@ -39,16 +39,15 @@ impl Coordinator {
     }
 
     fn deactivate_idle(&mut self) {
-        let idle = self
-            .entries
-            .extract_if(.., |_, one| one.is_idle() && one.due_ms().is_none());
-        for (id, entry) in idle {
-            self.context.memory_bytes -= entry.memory_bytes();
-            self.idle.insert(
-                &id,
-                Idle::new(&entry.stored, entry.offset, entry.changed_ms),
-            );
-        }
+        self.entries.retain(|id, entry| {
+            let is_idle = entry.is_idle() && entry.due_ms().is_none();
+            if is_idle {
+                self.context.memory_bytes -= entry.memory_bytes();
+                let state = Idle::new(&entry.stored, entry.offset, entry.changed_ms);
+                self.idle.insert(id, state);
+            }
+            !is_idle
+        });
     }
 
     /// Whether a new id fits. The last eighth is for the partitions of open transactions, and for
