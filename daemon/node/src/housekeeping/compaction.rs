@@ -126,7 +126,10 @@ impl Cleaner {
         };
         let map_bytes = self.shard.budgets().plan.compaction_bytes;
         let mut rules = rules(partition);
-        let clock = ages::horizon_clock(&self.shard, &mut rules);
+        let mut clock = ages::horizon_clock(&self.shard, &mut rules);
+        // A round without a clock keeps all tombstones.
+        clock.is_synchronised &= holds::tombstones_from(&self.shard, partition)
+            .is_none_or(|held| held >= plan.end_offset);
         let request = CompactionRequest {
             plan,
             rules,

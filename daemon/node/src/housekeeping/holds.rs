@@ -5,11 +5,24 @@ use crate::shard::Shard;
 
 /// First offset that replicas must keep as it is, so that any of them can rebuild a sent batch.
 pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
-    partition.holds(shard).compaction_end(|| {
-        let available_bytes = shard.state().engine().disk_budget().available_bytes();
-        partition.config().cleanup_policy.is_compact
-            && available_bytes > partition.log().size_bytes()
-    })
+    partition
+        .holds(shard)
+        .compaction_end(|| has_space(shard, partition))
+}
+
+/// First offset whose tombstone must stay, or else a destination would keep the deleted key.
+pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
+    let readers = partition.readers().into_iter();
+    let known = readers.filter(|one| one.is_known && has_space(shard, partition));
+    known
+        .map(|one| one.hold_from)
+        .chain(hold_from(shard, partition))
+        .min()
+}
+
+fn has_space(shard: &Shard, partition: &Partition) -> bool {
+    let available_bytes = shard.state().engine().disk_budget().available_bytes();
+    partition.config().cleanup_policy.is_compact && available_bytes > partition.log().size_bytes()
 }
 
 /// First offset that only a `when_full` setting lets go from the disk.
