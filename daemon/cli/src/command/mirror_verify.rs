@@ -1,5 +1,6 @@
 //! `sluice mirror verify`: its arguments and its report.
 
+mod omitted;
 mod run;
 mod session;
 
@@ -112,9 +113,11 @@ impl VerifyArguments {
             return Ok(Output::new(self.output).report(&report)?);
         }
         let results = run.compare()?;
+        let omitted = omitted::table(&self.admin, &self.name, self.topic.as_deref())?;
         let report = tabulate(
             report.field("DOWNLOADED-BYTES", run.downloaded_bytes),
             &results,
+            omitted,
             self.output,
         );
         let printed = Output::new(self.output).report(&report);
@@ -147,7 +150,12 @@ impl VerifyArguments {
     }
 }
 
-fn tabulate(report: Report, results: &[(Source, Findings)], format: Format) -> Report {
+fn tabulate(
+    report: Report,
+    results: &[(Source, Findings)],
+    omitted: Table,
+    format: Format,
+) -> Report {
     let mut partitions = Table::new(HEADINGS);
     let mut missing = Table::new(&["TOPIC", "PARTITION", "FIRST-OFFSET", "LAST-OFFSET"]);
     let mut open = Table::new(&["TOPIC", "PARTITION", "RECORDS", "REASON", "MEANING"]);
@@ -176,6 +184,7 @@ fn tabulate(report: Report, results: &[(Source, Findings)], format: Format) -> R
         ("PARTITIONS", partitions),
         ("MISSING-RANGES", missing),
         ("NOT-JUDGED", open),
+        ("NOT-COMPARED", omitted),
     ];
     let shown = tables
         .into_iter()
