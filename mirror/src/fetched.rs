@@ -3,7 +3,7 @@
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 
 /// Calls `visit` with each record from `offset` on, markers included, until it returns false.
 /// Returns where the next fetch starts.
@@ -45,10 +45,19 @@ pub(crate) fn visit_records(
 
 /// The base offset of the first batch.
 pub(crate) fn first_offset(response: &FetchResponse<'_>) -> Option<i64> {
+    first_header(response).map(|header| header.base_offset)
+}
+
+/// Whether a Sluice centre says that it has lost the fetched offset.
+pub(crate) fn is_lost(response: &FetchResponse<'_>, offset: i64) -> bool {
+    first_header(response).is_some_and(|one| one.is_placeholder() && one.base_offset <= offset)
+}
+
+fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
     let mut partitions = response.responses.iter().flat_map(|one| &one.partitions);
     let bytes = partitions.next()?.records.as_ref()?.contiguous();
     let (view, _) = BatchView::split_first(bytes.as_ref()).ok()??;
-    Some(view.header().base_offset)
+    Some(*view.header())
 }
 
 /// The offset in a response about one partition.

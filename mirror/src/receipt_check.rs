@@ -6,7 +6,7 @@
 //! record of each receipt from the newest back, and a backward scan between two receipts.
 //!
 //! Invariants        1. only a log that ends before the newest receipt, or another writer's record
-//!                      in its place, is a loss. Retention and compaction cause neither.
+//!                      or a placeholder in its place, is a loss. Retention and compaction are not.
 //!                   2. a search that is cut short reports too much as lost, never too little.
 
 use std::ops::Range;
@@ -16,7 +16,7 @@ use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
 
-use crate::fetched::visit_records;
+use crate::fetched::{is_lost, visit_records};
 use crate::limits::{LOSS_SEARCH_BYTES, RECEIPT_FETCHES_FAILED_MAX};
 use crate::output::ConnectionId;
 use crate::progress::{Progress, Receipt, Receipts, Target};
@@ -190,6 +190,9 @@ impl ReceiptCheck {
                     is_own = is_there.then(|| source_offset(record).is_some());
                     false
                 })?;
+                if is_lost(response, receipt.target_offset) {
+                    is_own = Some(false);
+                }
                 Ok(self.handle_probed(receipts, receipt, is_own))
             }
             Step::Scan(offset) => {
