@@ -55,6 +55,10 @@ pub(crate) const MQTT_PUBLISHER_PAUSE_MAX: Duration = Duration::from_millis(100)
 /// Pause after a read that found nothing, as at a new leader whose high watermark is still lower.
 pub(crate) const MQTT_EMPTY_READ_PAUSE: Duration = Duration::from_millis(1);
 
+/// Time from the load of the sessions to the scan of their backlogs, in which a start or a failover
+/// ends.
+pub(crate) const MQTT_OFFLINE_SCAN_DELAY: Duration = Duration::from_secs(1);
+
 /// Memory in bytes of an offline session in the router, and of each filter, beside the text.
 pub(crate) const MQTT_OFFLINE_ENTRY_BYTES: u64 = 200;
 

@@ -195,6 +195,9 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
     shares::settle_loaded(shard, &members);
     sessions.is_loaded.set(true);
     sessions.loaded.take();
+    drop(monoio::spawn(crate::router::offline::add_loaded(
+        Rc::clone(shard),
+    )));
 }
 
 /// Returns when this shard knows the stored sessions and groups.

@@ -18,7 +18,9 @@ use node::append::Location;
 use node::shard::Shard;
 
 use super::{Registration, router};
-use crate::limits::{MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_PARTITION_BYTES};
+use crate::limits::{
+    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_PARTITION_BYTES, MQTT_OFFLINE_SCAN_DELAY,
+};
 use crate::registry::owner_of;
 use crate::sessions::name_of;
 use crate::{MqttService, home, messages};
@@ -174,6 +176,16 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Sessi
         }
     }
     known
+}
+
+/// Matches the backlogs of the stored sessions while their records exist, so that a deletion is
+/// listed as their loss even if no client returns.
+pub(crate) async fn add_loaded(shard: Rc<Shard>) {
+    monoio::time::sleep(MQTT_OFFLINE_SCAN_DELAY).await;
+    if shard.is_clustered() || shard.config().serves_mqtt() {
+        router(&shard).offline.is_complete.set(false);
+        add_all(&shard);
+    }
 }
 
 /// Adds the sessions that were loaded from the log, so that the first client that returns after a
