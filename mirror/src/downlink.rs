@@ -117,6 +117,8 @@ pub enum DownlinkOutput {
     Missed {
         /// Which partition.
         lane: SourceKey,
+        /// The centre's id of the topic; zero if it has none.
+        topic_id: kafka_lite::primitive::Uuid,
         /// Deleted offsets; or, if empty, where the centre may have lost unread records.
         offsets: std::ops::Range<i64>,
     },

@@ -137,6 +137,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "storage",
             "transform",

@@ -1,6 +1,7 @@
 //! Records that do not reach their destination, or not usably, although no link has a fault.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use storage::readers::{Reader, ReaderKind};
 
@@ -15,6 +16,12 @@ pub struct Forwarding {
     pub not_started: Vec<String>,
     /// One for each mirror; only on shard 0.
     pub selections: Vec<Selection>,
+    /// Only on shard 0.
+    pub missing_inputs: Vec<MissingInput>,
+    /// Downlinks, each with a pattern that has matched no topic of the centre; only on shard 0.
+    pub unmatched_downlinks: Vec<(String, String)>,
+    /// Of the partitions that the shard leads.
+    pub rejected: Vec<Rejected>,
     /// Of the partitions that the shard leads.
     pub dead_letters: Vec<DeadLetters>,
     /// Mirrors without `schemas.url`, each with a subject whose ids only the local registry knows.
@@ -36,6 +43,37 @@ pub struct Selection {
     pub unmatched: Vec<String>,
     /// The topics that it could forward and does not.
     pub left_out: Vec<String>,
+}
+
+/// A transform whose input topic does not exist.
+#[derive(Debug)]
+pub struct MissingInput {
+    /// Its name.
+    pub transform: String,
+    /// That topic.
+    pub topic: String,
+    /// The topics that it could read.
+    pub others: Vec<String>,
+}
+
+/// A partition with dead letters that no command sends again.
+#[derive(Debug)]
+pub struct Rejected {
+    /// Who writes to it.
+    pub by: Rejecter,
+    /// Its topic.
+    pub topic: String,
+    /// What it holds.
+    pub offsets: Range<i64>,
+}
+
+/// A writer of [`Rejected`] records, with its name.
+#[derive(Debug)]
+pub enum Rejecter {
+    /// A transform.
+    Transform(String),
+    /// A mirror's downlink.
+    Downlink(String),
 }
 
 /// Dead letters that nobody has asked to send again.
@@ -69,6 +107,11 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
         findings.push(Finding::warning(&format!("schemas {mirror}"), detail).advise(advice));
     }
     findings.extend(dead_letters(facts));
+    findings.extend(
+        shards(facts)
+            .flat_map(|one| &one.rejected)
+            .filter_map(rejected),
+    );
     findings.extend(late_readers(facts));
     findings
 }
@@ -89,6 +132,26 @@ fn dead_letters(facts: &Facts) -> Option<Finding> {
         most.mirrors.first()?
     );
     Some(Finding::warning("losses", detail).advise(advice))
+}
+
+fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
+    let (failure, remedy) = match by {
+        Rejecter::Transform(name) => (
+            format!("transform {name} failed on"),
+            format!("see `sluice transform logs {name}`"),
+        ),
+        Rejecter::Downlink(name) => (
+            format!("downlink {name} could not store"),
+            "check the settings of the local topic".to_owned(),
+        ),
+    };
+    let records = count(offsets.end.abs_diff(offsets.start), "record");
+    let detail = format!("{failure} {records}, now in its dead-letter topic {topic}");
+    let advice = format!(
+        "{remedy}; `sluice topic trim {topic} --offset {}` gives them up",
+        offsets.end
+    );
+    (!offsets.is_empty()).then(|| Finding::warning("losses", detail).advise(advice))
 }
 
 fn late_readers(facts: &Facts) -> Vec<Finding> {
@@ -117,9 +180,40 @@ fn late_readers(facts: &Facts) -> Vec<Finding> {
 
 /// The same on every node.
 pub(crate) fn selections(facts: &Facts) -> impl Iterator<Item = Finding> {
-    shards(facts)
-        .flat_map(|one| &one.selections)
-        .filter_map(selection)
+    // The centre's other topics are not known here, so a mistake looks like a topic to come.
+    let downlink = |(mirror, pattern): &(String, String)| {
+        let detail = format!("no topic of the centre has matched {pattern} of the downlink yet");
+        Finding::ok(&format!("topics {mirror}"), detail)
+    };
+    shards(facts).flat_map(move |shard| {
+        let mirrors = shard.selections.iter().filter_map(selection);
+        mirrors
+            .chain(shard.missing_inputs.iter().map(missing_input))
+            .chain(shard.unmatched_downlinks.iter().map(downlink))
+    })
+}
+
+/// As with a mirror that matches nothing, it is a warning once there is a topic that may be meant.
+fn missing_input(
+    MissingInput {
+        transform,
+        topic,
+        others,
+    }: &MissingInput,
+) -> Finding {
+    let name = format!("topics {transform}");
+    let Some(closest) = others
+        .iter()
+        .min_by_key(|one| strsim::osa_distance(topic, one))
+    else {
+        return Finding::ok(&name, format!("topic {topic} does not exist yet"));
+    };
+    let detail = format!(
+        "the input {topic} of transform {transform} does not exist; the closest name is {closest}"
+    );
+    Finding::warning(&name, detail).advise(format!(
+        "correct its input topic, or run `sluice topic create {topic}`"
+    ))
 }
 
 /// A pattern may be meant for a topic that comes later. So it is a warning only if the mirror

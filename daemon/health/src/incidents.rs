@@ -100,18 +100,12 @@ const COUNTERS: &[Counter] = counters! {
         "make sure that only one copy of this gateway runs";
     MIRROR_LIMIT_METRIC => Refusal,
         "mirror {name} left partitions out {count}", "time", "raise `memory`";
-    "sluice_mirror_downlink_dead_letters_total" => Loss,
-        "downlink {name} could not store {count}", "record",
-        "check the settings of the local topic; the broker's log has the reason";
     SESSIONS_LOST_METRIC => Loss,
         "bridge {name} lost its session and the messages queued in it {count}", "time",
         "enable persistence at the bridged broker";
     "sluice_mqtt_bridge_dead_letters_total" => Loss,
         "bridge {name} could not forward {count}, now in a dead-letter topic", "message",
         "the header `_error` of each has the reason";
-    "sluice_transform_dead_letters_total" => Loss,
-        "transform {name} failed on {count}, now in its dead-letter topic", "record",
-        "see `sluice transform logs`";
     "sluice_transform_rejected_records_total" => Refusal,
         "transform {name} rejected {count}", "record", "see `sluice transform logs`";
     "sluice_disk_failures_total" => Repeated,

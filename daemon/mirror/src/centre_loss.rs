@@ -2,11 +2,16 @@
 
 use std::rc::Rc;
 
-use node::losses::{self, Cause, Recipient, RecipientKind};
+use kafka_lite::primitive::Uuid;
+use mirror::SourceKey;
+use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
+use node::shard::Shard;
+use storage::LogKey;
 
 use super::connection::Host;
 use super::runner::Runner;
 use super::sources::Source;
+use super::state::with_keeper;
 
 impl Runner {
     /// The mirror forgets a range only when the list has it durably.
@@ -42,4 +47,41 @@ impl Runner {
             .partition
             .record_loss(mirror, offsets, Cause::CentreLost);
     }
+}
+
+/// A mirror that is forgotten replays nothing. To be called on the leader of the state topic.
+pub(super) async fn list_forgotten(
+    shard: &Rc<Shard>,
+    name: &str,
+    topic_id: [u8; 16],
+) -> Result<(), String> {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic_by_id(&topic_id) else {
+        return Ok(());
+    };
+    for partition in (0..).take(topic.partitions.len()) {
+        let source = SourceKey {
+            topic_id: Uuid(topic_id),
+            partition,
+        };
+        let lost = with_keeper(Rc::clone(shard), |keeper| {
+            keeper.lost_at_centre(name, source)
+        });
+        for offsets in lost.await? {
+            let (key, topic) = (
+                LogKey {
+                    topic_id,
+                    partition,
+                },
+                topic.name.to_string(),
+            );
+            let mirror = Recipient::new(RecipientKind::Mirror, name);
+            losses::record(
+                shard,
+                Loss::new(LostFrom { key, topic }, mirror, offsets, Cause::Forgotten),
+            );
+        }
+    }
+    losses::flush(shard).await;
+    Ok(())
 }

@@ -156,10 +156,18 @@ impl DownlinkRunner {
             DownlinkOutput::DeadLetter { lane, topic, batch } => {
                 self.spawn_for(lane, Rc::clone(self).dead_letter(lane, topic, batch));
             }
-            DownlinkOutput::Missed { lane, offsets } => {
+            DownlinkOutput::Missed {
+                lane,
+                topic_id,
+                offsets,
+            } => {
                 if let Some(source) = self.sources.active(lane) {
-                    let loss =
-                        crate::losses::of_downlink(&self.config().name, &source.partition, offsets);
+                    let loss = crate::losses::of_downlink(
+                        &self.config().name,
+                        &source.partition,
+                        topic_id,
+                        offsets,
+                    );
                     node::losses::record(self.shard(), loss);
                 }
             }

@@ -1,7 +1,8 @@
 //! What the mirrors of a shard contribute to the health checks.
 
+use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
-use health::forwarding::{DeadLetters, Forwarding, Selection};
+use health::forwarding::{DeadLetters, Forwarding, Rejected, Rejecter, Selection};
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror::downlink::matches;
@@ -21,12 +22,42 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
         if shard.id() == 0 {
             facts.selections.push(selection(shard, config));
         }
+        add_downlink(shard, config, facts);
     }
     for partition in shard.state().partitions().all() {
         // The dead letters of transforms and bridges are not named after a topic.
         let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
         if partition.is_ready() && source.is_some_and(|one| shard.catalog().topic(one).is_some()) {
             add_dead_letters(service, &partition, facts);
+        }
+    }
+}
+
+fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
+    let Some(topics) = topics_of(config) else {
+        return;
+    };
+    let catalog = shard.catalog();
+    for pattern in topics.patterns().iter().filter(|_| shard.id() == 0) {
+        let mut copied = catalog
+            .topics()
+            .filter_map(|one| topics.centre_of(&one.name));
+        if !copied.any(|name| matches(pattern, name)) {
+            facts
+                .unmatched_downlinks
+                .push((config.name.clone(), pattern.to_owned()));
+        }
+    }
+    for partition in shard.state().partitions().all() {
+        let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
+        let is_copied =
+            |name: &str| topics.centre_of(name).is_some() && catalog.topic(name).is_some();
+        if partition.is_ready() && source.is_some_and(is_copied) {
+            facts.rejected.push(Rejected {
+                by: Rejecter::Downlink(config.name.clone()),
+                topic: partition.topic().to_string(),
+                offsets: partition.first_offset()..partition.high_watermark(),
+            });
         }
     }
 }

@@ -305,6 +305,7 @@ impl MirrorService {
         let downlinks = self.downlinks.borrow().clone();
         for runner in &runners {
             naming::check_patterns(shard, runner);
+            runner.register_topics();
         }
         for partition in shard.state().partitions().all() {
             if !partition.is_ready() {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use kafka_lite::primitive::Uuid;
 use mirror::{MirrorStatus, Outcome, Outcomes};
 use node::losses::{self, Cause, Certainty, Loss, Recipient, RecipientKind};
 use node::partition::Partition;
@@ -44,13 +45,21 @@ impl Runner {
 }
 
 /// The entry for [`mirror::DownlinkOutput::Missed`].
-pub(super) fn of_downlink(mirror: &str, partition: &Partition, offsets: Range<i64>) -> Loss {
+pub(super) fn of_downlink(
+    mirror: &str,
+    partition: &Partition,
+    topic_id: Uuid,
+    offsets: Range<i64>,
+) -> Loss {
     let (cause, certainty) = match offsets.is_empty() {
         true => (Cause::CentreLost, Certainty::Possible),
         false => (Cause::CentreDeleted, Certainty::Lost),
     };
     let downlink = Recipient::new(RecipientKind::Downlink, mirror);
-    partition
-        .loss(downlink, offsets, cause)
-        .with_certainty(certainty)
+    let mut loss = partition.loss(downlink, offsets, cause);
+    // A topic that the centre creates again has the same offsets for other records.
+    if let Some(source) = loss.source.as_mut().filter(|_| !topic_id.is_zero()) {
+        source.key.topic_id = topic_id.0;
+    }
+    loss.with_certainty(certainty)
 }

@@ -62,6 +62,7 @@ impl PositionStore for MirrorService {
 
     fn forget(&self, shard: Rc<Shard>, name: String, topic_id: [u8; 16]) -> StoreTask<()> {
         Box::pin(async move {
+            crate::centre_loss::list_forgotten(&shard, &name, topic_id).await?;
             let (key, value) = StateKeeper::registration(&name, Uuid(topic_id), false);
             let is_stored = state::write_state(&shard, key, value).await;
             is_stored
@@ -115,11 +116,25 @@ impl Runner {
         })
     }
 
+    /// Covers the topics that other nodes lead, since their settings may lack this mirror.
+    pub(super) fn register_topics(&self) {
+        let (shard, catalog) = (self.shard(), self.shard().catalog());
+        if shard.is_clustered() && shard.id() == 0 && !shard.config().is_witness {
+            for topic in catalog
+                .topics()
+                .filter(|one| self.config().priority_of(&one.name).is_some())
+            {
+                self.register_topic(Uuid(topic.topic_id));
+            }
+        }
+    }
+
     /// Stores that this mirror reads a topic, for the partitions that have no cursor yet.
     pub(super) fn register_topic(&self, topic_id: Uuid) {
         if !self.registered.borrow_mut().insert(topic_id) {
             return;
         }
+        let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
         let (key, value) = StateKeeper::registration(&self.config().name, topic_id, true);
         let shard = Rc::clone(self.shard());
         drop(monoio::spawn(async move {
@@ -127,6 +142,9 @@ impl Runner {
                 && !state::write_state(&shard, key.clone(), value.clone()).await
             {
                 monoio::time::sleep(MIRROR_STATE_RETRY).await;
+            }
+            if shard.id() == 0 {
+                node::readers::announce(&shard, reader, topic_id.0).await;
             }
         }));
     }

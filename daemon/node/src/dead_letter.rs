@@ -9,7 +9,7 @@ use crate::shard::Shard;
 use crate::{controller, peers};
 
 /// The end of the name of every dead-letter topic.
-pub(crate) const TOPIC_SUFFIX: &str = ".dead-letter";
+pub const TOPIC_SUFFIX: &str = ".dead-letter";
 
 /// Appends a batch to the first partition of a dead-letter topic, which is created if it is
 /// missing: one that takes what others refuse for its size.

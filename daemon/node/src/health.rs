@@ -133,6 +133,12 @@ fn cluster_facts(report: ClusterReport) -> Cluster {
     }
 }
 
+/// Whether the disk takes this many bytes without using its reserve.
+pub fn has_space(shard: &Shard, bytes: u64) -> bool {
+    let engine = shard.state().engine();
+    engine.full_since().is_none() && engine.disk_budget().device_bytes() >= bytes
+}
+
 /// The journal commits completed since the start, and whether more are due.
 pub fn journal_progress(shard: &Shard) -> (u64, bool) {
     let engine = shard.state().engine();

@@ -123,6 +123,9 @@ pub(crate) const LOSS_POSITIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two checks for those positions.
 pub(crate) const LOSS_POSITIONS_PAUSE: Duration = Duration::from_millis(20);
 
+/// Time in which a node that was cut off gets the lists of the others.
+pub(crate) const LOSS_ESTIMATE_DELAY: Duration = Duration::from_secs(10);
+
 /// Uptime after a loss in which a start aborts the open transactions. It covers a slow recovery,
 /// and a crash before the aborts are stored.
 pub(crate) const UNHANDLED_LOSS_AGE_MAX: Duration = Duration::from_secs(15 * 60);

@@ -35,6 +35,11 @@ const HARMLESS: &[(&str, &str)] = &[
         "cluster_rebuilds",
         "the check `repair` warns if records were kept aside",
     ),
+    ("transform_dead_letters_total", "as mirror_dead_letters_"),
+    (
+        "mirror_downlink_dead_letters_total",
+        "as mirror_dead_letters_",
+    ),
     ("group_lags_omitted", "only metrics are left out"),
     (
         "mirror_dead_letters_",

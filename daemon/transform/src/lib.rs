@@ -11,6 +11,7 @@
 
 mod births;
 mod calls;
+mod facts;
 mod ingest;
 mod lane;
 mod limits;
@@ -156,6 +157,10 @@ impl Service for TransformService {
         }
     }
 
+    fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
+        facts::report(shard, &self.all(), &mut facts.forwarding);
+    }
+
     fn position_store(&self) -> Option<&dyn PositionStore> {
         Some(self)
     }
@@ -269,7 +274,15 @@ impl TransformService {
         for retired in previous.values() {
             retired.is_retired.set(true);
             let reader = Reader::new(ReaderKind::Transform, retired.name());
+            // A declared one keeps its checkpoints, as an orphan.
+            let is_deleted = !is_declared(&retired.deployment)
+                && transforms
+                    .values()
+                    .all(|one| one.deployment.id != retired.deployment.id);
             for partition in shard.state().partitions().all() {
+                if is_deleted {
+                    partition.record_deleted_reader(&reader);
+                }
                 partition.remove_position(&reader);
             }
             let definition = retired.definition();

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use kafka_lite::catalog::TRANSFORMS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use node::readers::{
-    Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
+    self, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
 use storage::LogKey;
@@ -52,10 +52,8 @@ impl PositionStore for TransformService {
         let store = self.store.borrow().clone();
         Box::pin(async move {
             let all = store.ok_or(NOT_LOADED)?.checkpoints().await?.into_iter();
-            let wanted = all.filter(|(key, ..)| keys.binary_search(key).is_ok());
-            Ok(wanted
-                .map(|(key, id, offset)| (key, name_of(id), Position::at(offset)))
-                .collect())
+            let all = all.map(|(key, id, offset)| (key, name_of(id), Position::at(offset)));
+            Ok(readers::positions_in(&keys, all))
         })
     }
 

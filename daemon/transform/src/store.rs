@@ -169,6 +169,10 @@ impl Store {
     pub(super) async fn write(&self, key: &[u8], value: Bytes) -> Result<Bytes, String> {
         let key = self.key_when_loaded(key).await?;
         if matches!(key, StateKey::Chunk { .. }) {
+            // This topic may use the disk's reserve, which is meant for positions.
+            if !node::health::has_space(&self.shard, value.len() as u64) {
+                return Err("the disk is full".to_owned());
+            }
             if let Some(entry) = self.entries.borrow_mut().get_mut(&key) {
                 entry.written_at = self.shard.clock().now();
             }

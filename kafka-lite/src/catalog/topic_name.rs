@@ -85,7 +85,7 @@ pub fn is_internal(name: &str) -> bool {
 pub fn is_bookkeeping(name: &str) -> bool {
     matches!(
         name,
-        OFFSETS_TOPIC | TRANSACTIONS_TOPIC | MIRROR_TOPIC | MQTT_SESSIONS_TOPIC
+        OFFSETS_TOPIC | TRANSACTIONS_TOPIC | MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | TRANSFORMS_TOPIC
     )
 }
 

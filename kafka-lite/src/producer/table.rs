@@ -142,6 +142,8 @@ pub struct ProducerDescription {
     pub producer_epoch: i16,
     /// Last sequence; -1 for none.
     pub last_sequence: i32,
+    /// First offset of its last batch.
+    pub last_batch_offset: Option<i64>,
     /// Time of the last append, ms since 1970.
     pub last_timestamp: i64,
     /// The highest coordinator epoch in its markers; -1 for none.
@@ -325,6 +327,7 @@ impl ProducerTable {
                 producer_id: *producer_id,
                 producer_epoch: entry.epoch,
                 last_sequence: entry.last_sequence(),
+                last_batch_offset: entry.last().map(|last| last.base_offset),
                 last_timestamp: entry.last_append_ms,
                 coordinator_epoch: self.coordinator_epoch(*producer_id),
                 transaction_start: self.open(*producer_id).map(|open| open.first_offset),

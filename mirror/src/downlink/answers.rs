@@ -71,8 +71,11 @@ impl Downlink {
             Locating::LostStart if wanted < offset => {
                 self.counters.gaps += 1;
                 let (lane, offsets) = (inlet.key, wanted..offset);
-                self.outputs
-                    .push_back(super::DownlinkOutput::Missed { lane, offsets });
+                self.outputs.push_back(super::DownlinkOutput::Missed {
+                    lane,
+                    topic_id: inlet.cursor.identity.topic_id,
+                    offsets,
+                });
                 inlet.skip(now, (wanted, offset), offset);
             }
             Locating::LostStart => inlet.phase = Phase::Locating(Locating::LostEnd),

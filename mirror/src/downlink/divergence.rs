@@ -332,8 +332,11 @@ impl Downlink {
         self.counters.gaps += 1;
         inlet.cursor.gaps += 1;
         let (lane, offsets) = (inlet.key, offset..offset);
-        self.outputs
-            .push_back(super::DownlinkOutput::Missed { lane, offsets });
+        self.outputs.push_back(super::DownlinkOutput::Missed {
+            lane,
+            topic_id: inlet.cursor.identity.topic_id,
+            offsets,
+        });
         inlet.rewind(now, offset, matched);
     }
 }

@@ -4,12 +4,13 @@
 //! Forgetting leaves the cursors, so a mirror that is configured again sends nothing twice.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use kafka_lite::primitive::Uuid;
 
 use super::key::{KIND_LANE, KIND_REGISTRATION};
 use super::{
-    LaneKey, Progress, ProgressTable, Reader, StateKeeper, StateKey, StateRecord, VERSION,
+    LaneKey, Progress, ProgressTable, Reader, Receipts, StateKeeper, StateKey, StateRecord, VERSION,
 };
 use crate::output::SourceKey;
 
@@ -22,6 +23,17 @@ impl StateKeeper {
     pub fn registration(mirror: &str, topic_id: Uuid, is_reading: bool) -> StateRecord {
         let key = StateKey::Registration(mirror.to_owned(), topic_id);
         (key.encode(), vec![u8::from(is_reading)])
+    }
+
+    /// The offsets of a partition that a mirror's centre has lost, and that await a replay.
+    #[must_use]
+    pub fn lost_at_centre(&self, mirror: &str, source: SourceKey) -> Vec<Range<i64>> {
+        let mut prefix =
+            StateKey::Receipts(mirror.to_owned(), LaneKey { source, lane: 0 }).encode();
+        prefix.truncate(prefix.len() - size_of::<i32>());
+        let lanes = self.table.starting_with(prefix);
+        let receipts = lanes.filter_map(|(_, value)| Receipts::decode(value).ok());
+        receipts.flat_map(|one| one.lost).collect()
     }
 
     /// Each mirror that reads a partition, and the first offset that the centre may lack.

@@ -246,7 +246,10 @@ impl Loss {
         self.source.is_some()
             && self.offsets.is_empty()
             && self.certainty == Certainty::Possible
-            && matches!(self.cause, Cause::Recovery | Cause::CentreLost)
+            && matches!(
+                self.cause,
+                Cause::Recovery | Cause::CentreLost | Cause::TopicDeleted
+            )
     }
 
     /// See [`RecipientKind::Nobody`].

@@ -165,11 +165,15 @@ impl Ledger {
         })
     }
 
-    /// Removes offsets that the log had lost for `cause`, and has again.
-    pub fn revoke(&mut self, key: LogKey, cause: Cause, offsets: &Range<i64>) -> bool {
-        let all = Recipient::all();
+    /// Removes offsets that a recipient had lost for `cause`, and can have again.
+    pub fn revoke(
+        &mut self,
+        (key, recipient): (LogKey, &Recipient),
+        cause: Cause,
+        offsets: &Range<i64>,
+    ) -> bool {
         self.withdraw_if(offsets, |one| {
-            one.stream() == (Some(key), &all) && one.cause == cause
+            one.stream() == (Some(key), recipient) && one.cause == cause
         })
     }
 
@@ -206,6 +210,12 @@ impl Ledger {
     pub fn has_cause(&self, key: LogKey, cause: Cause) -> bool {
         let mut entries = self.lists.values().flat_map(|list| &list.entries);
         entries.any(|one| one.key() == Some(key) && one.cause == cause)
+    }
+
+    /// Whether any node has an entry of this partition and recipient.
+    pub fn has_entry(&self, key: Option<LogKey>, recipient: &Recipient) -> bool {
+        let mut entries = self.lists.values().flat_map(|list| &list.entries);
+        entries.any(|one| one.stream() == (key, recipient))
     }
 
     fn entries(&self, is_wanted: impl Fn(&Loss) -> bool) -> Vec<Loss> {

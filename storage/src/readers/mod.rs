@@ -9,11 +9,14 @@ mod report;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::backlog::Backlog;
 pub use self::holds::{Holds, LocalHold};
 pub use self::report::{Lag, Report, Summary};
+use crate::log_key::LogKey;
 use crate::room::Unmirrored;
 
 /// What a reader does with records.
@@ -100,6 +103,33 @@ impl Position {
             ..Self::at(offset)
         }
     }
+}
+
+/// A partition, the stored name of a reader, and its position there.
+pub type StoredPosition = (LogKey, String, Position);
+
+/// The positions in the partitions `keys`. Readers read whole topics, so one that has a position in
+/// any partition of a topic is at the start of the others, such as those that were added later.
+pub fn positions_in(
+    keys: &[LogKey],
+    all: impl Iterator<Item = StoredPosition>,
+) -> Vec<StoredPosition> {
+    let mut topics: BTreeMap<_, BTreeMap<String, BTreeMap<i32, Position>>> = BTreeMap::new();
+    for (key, name, position) in all {
+        let readers = topics.entry(key.topic_id).or_default();
+        readers
+            .entry(name)
+            .or_default()
+            .insert(key.partition, position);
+    }
+    let mut positions = Vec::new();
+    for key in keys {
+        for (name, stored) in topics.get(&key.topic_id).into_iter().flatten() {
+            let position = stored.get(&key.partition).copied().unwrap_or_default();
+            positions.push((*key, name.clone(), position));
+        }
+    }
+    positions
 }
 
 /// A reader that the settings give a topic.

@@ -56,7 +56,14 @@ async fn look(
     partition: Rc<Partition>,
     now_ms: i64,
 ) -> Result<Vec<ProducerDescription>, ErrorCode> {
-    Ok(partition.log().describe_producers(now_ms))
+    let mut producers = partition.log().describe_producers(now_ms);
+    // Kafka derives this state from the log, so a mirror takes it as proof that the batch exists.
+    let lost = partition.lost_offsets();
+    let is_lost = |offset: i64| lost.iter().any(|range| range.contains(&offset));
+    producers.retain(|one| {
+        one.transaction_start.is_some() || !one.last_batch_offset.is_some_and(is_lost)
+    });
+    Ok(producers)
 }
 
 fn response(

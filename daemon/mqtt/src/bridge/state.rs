@@ -145,15 +145,11 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
     sessions::wait_until_loaded(&shard).await;
     let mut positions = Vec::new();
     for (bridge, stored) in forwarding(&shard).stored.borrow().iter() {
-        positions.extend(keys.iter().filter_map(|key| {
-            let (topic_id, partition) = (Uuid(key.topic_id), key.partition);
-            let cursor = StoredCursor::decode(stored.get(&SourceKey {
-                topic_id,
-                partition,
-            })?);
-            let offset = cursor.map_or(0, |cursor| cursor.offset());
-            Some((*key, bridge.clone(), Position::keeping_all(offset)))
-        }));
+        let all = stored.iter().map(|(key, value)| {
+            let offset = StoredCursor::decode(value).map_or(0, |cursor| cursor.offset());
+            (log_key(*key), bridge.clone(), Position::keeping_all(offset))
+        });
+        positions.extend(node::readers::positions_in(&keys, all));
     }
     Ok(positions)
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use kafka_lite::catalog::{Applied, MQTT_SESSIONS_TOPIC};
+use kafka_lite::catalog::{Applied, MQTT_SESSIONS_TOPIC, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
@@ -12,9 +12,12 @@ use storage::{LogKey, OnCorruption, join_parts};
 
 use super::{Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind, flush, locked, record};
 use crate::dead_letter::TOPIC_SUFFIX;
-use crate::limits::{LOSS_POSITIONS_PAUSE, LOSS_POSITIONS_TIMEOUT};
+use crate::limits::{LOSS_ESTIMATE_DELAY, LOSS_POSITIONS_PAUSE, LOSS_POSITIONS_TIMEOUT};
 use crate::partition::Partition;
 use crate::shard::Shard;
+
+/// The name in the entry by which a leader shows that it has listed a deleted partition's backlogs.
+const BY_LEADER: &str = "leader";
 
 impl Partition {
     /// The certain loss of offsets of this partition.
@@ -52,16 +55,36 @@ impl Partition {
 
     /// Takes offsets off the list that the log had lost for `cause`, and has again.
     pub fn revoke_loss(&self, offsets: Range<i64>, cause: Cause) {
+        self.revoke_loss_of(&Recipient::all(), offsets, cause);
+    }
+
+    /// The offsets that the log itself has lost.
+    pub fn lost_offsets(&self) -> Vec<Range<i64>> {
+        let is_own = |one: &Loss| {
+            one.key() == Some(self.log().key()) && one.recipient.kind == RecipientKind::All
+        };
+        let listed = self
+            .shard()
+            .map(|shard| shard.process().losses.select(is_own));
+        listed
+            .into_iter()
+            .flatten()
+            .map(|one| one.offsets)
+            .collect()
+    }
+
+    pub(crate) fn revoke_loss_of(&self, recipient: &Recipient, offsets: Range<i64>, cause: Cause) {
         let Some(shard) = self
             .shard()
             .filter(|one| one.process().losses.generation() > 0)
         else {
             return;
         };
-        let was_listed = locked(&shard)
-            .0
-            .ledger
-            .revoke(self.log().key(), cause, &offsets);
+        let was_listed =
+            locked(&shard)
+                .0
+                .ledger
+                .revoke((self.log().key(), recipient), cause, &offsets);
         if was_listed {
             super::handle_changed(&shard);
         }
@@ -219,10 +242,12 @@ pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]
     let generation = shard.process().losses.generation();
     // The catalog waits meanwhile, so one timeout is the most.
     let mut may_wait = true;
+    let mut estimates = Vec::new();
     for change in applied {
         let Applied::TopicDeleted(topic) = change else {
             continue;
         };
+        record_offline_partitions(shard, topic);
         let (partitions, indexes) = (
             shard.state().partitions(),
             (0..).take(topic.partitions.len()),
@@ -232,24 +257,92 @@ pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]
             if may_wait && partition.is_ready() && !offsets.is_empty() {
                 may_wait = partition.wait_for_positions().await;
             }
-            partition
-                .record_with_timestamps(shard, &offsets, Cause::TopicDeleted)
-                .await;
+            let is_leader = partition.is_ready() || !partition.replica().has_peers();
+            if is_leader {
+                partition.remember_cause(shard, &offsets, Cause::TopicDeleted);
+                partition
+                    .record_with_timestamps(shard, &offsets, Cause::TopicDeleted)
+                    .await;
+            } else {
+                estimates.extend(partition.losses_by(shard, &offsets, Cause::TopicDeleted));
+            }
             if !partition.readers().is_empty() {
                 // It shows `record_interrupted_deletion` that the backlogs are accounted for.
                 let stored = partition.first_offset()..partition.log().log_end_offset();
-                partition.store_cause(stored, Cause::TopicDeleted);
+                let nobody = Recipient::new(
+                    RecipientKind::Nobody,
+                    if is_leader { BY_LEADER } else { "" },
+                );
+                partition.record_loss(nobody, stored, Cause::TopicDeleted);
             }
         }
+    }
+    if !estimates.is_empty() {
+        drop(monoio::spawn(record_estimates(Rc::clone(shard), estimates)));
     }
     if shard.process().losses.generation() != generation {
         flush(shard).await;
     }
 }
 
+/// A replica without a leader may only have been cut off, while a leader has listed exact backlogs.
+async fn record_estimates(shard: Rc<Shard>, estimates: Vec<Loss>) {
+    monoio::time::sleep(LOSS_ESTIMATE_DELAY).await;
+    let by_leader = Recipient::new(RecipientKind::Nobody, BY_LEADER);
+    for loss in estimates {
+        let is_listed = locked(&shard).0.ledger.has_entry(loss.key(), &by_leader);
+        if !is_listed {
+            record(&shard, loss);
+        }
+    }
+}
+
+/// The controller's leader accounts for the partitions of which no replica is up.
+fn record_offline_partitions(shard: &Rc<Shard>, topic: &Topic) {
+    if !shard.is_clustered() || !shard.controller().is_some_and(|one| one.is_leading()) {
+        return;
+    }
+    let is_up = |node: i32| node == shard.node_id() || crate::peers::is_up(shard, node);
+    let all = (0..).zip(topic.partitions.iter());
+    for (partition, _) in all.filter(|(_, one)| !one.replicas.iter().any(|at| is_up(at.node_id))) {
+        let key = LogKey {
+            topic_id: topic.topic_id,
+            partition,
+        };
+        record_for_selected(
+            shard,
+            &LostFrom {
+                key,
+                topic: topic.name.to_string(),
+            },
+            &(0..0),
+        );
+    }
+}
+
+/// Lists offsets of a deleted partition as possibly lost to each reader that the settings give it.
+fn record_for_selected(shard: &Rc<Shard>, source: &LostFrom, offsets: &Range<i64>) {
+    for selection in
+        crate::readers::stores(shard).flat_map(|one| one.selected(shard, &source.topic))
+    {
+        let recipient = (&selection.reader).into();
+        let loss = Loss::new(
+            source.clone(),
+            recipient,
+            offsets.clone(),
+            Cause::TopicDeleted,
+        );
+        record(shard, loss.with_certainty(Certainty::Possible));
+    }
+}
+
 /// Records what was appended since [`record_deleted_topics`], as the partition closes.
 pub(crate) fn record_topic_deletion(shard: &Rc<Shard>, partition: &Partition) {
-    let offsets = partition.offsets_to_account_for(shard);
+    let mut offsets = partition.offsets_to_account_for(shard);
+    // An entry that has gone into a sum would count again.
+    if let Some((recorded, _)) = locked(shard).0.deletions.remove(&partition.log().key()) {
+        offsets.start = offsets.start.max(recorded.end);
+    }
     let losses = partition.losses_by(shard, &offsets, Cause::TopicDeleted);
     for loss in losses
         .into_iter()
@@ -257,7 +350,6 @@ pub(crate) fn record_topic_deletion(shard: &Rc<Shard>, partition: &Partition) {
     {
         record(shard, loss);
     }
-    locked(shard).0.deletions.remove(&partition.log().key());
 }
 
 /// For a log of a deleted topic that a start finds. If a crash came before
@@ -268,19 +360,9 @@ pub(crate) async fn record_interrupted_deletion(shard: &Rc<Shard>, key: LogKey) 
         return;
     };
     let (topic, generation) = (log.name().to_string(), shard.process().losses.generation());
-    for selection in crate::readers::stores(shard).flat_map(|one| one.selected(shard, &topic)) {
-        let source = LostFrom {
-            key,
-            topic: topic.clone(),
-        };
-        let offsets = log.log_start_offset()..log.log_end_offset();
-        let loss = Loss::new(
-            source,
-            (&selection.reader).into(),
-            offsets,
-            Cause::TopicDeleted,
-        );
-        record(shard, loss.with_certainty(Certainty::Possible));
+    let offsets = log.log_start_offset()..log.log_end_offset();
+    if !offsets.is_empty() {
+        record_for_selected(shard, &LostFrom { key, topic }, &offsets);
     }
     if shard.process().losses.generation() != generation {
         flush(shard).await;

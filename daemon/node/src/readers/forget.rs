@@ -11,6 +11,7 @@ use super::load::{StoreRequest, call_store, reload};
 use super::{Reader, ReaderKind, store_of};
 use crate::limits::POSITIONS_CALL_TIMEOUT;
 use crate::losses::{self, Cause};
+use crate::partition::Partition;
 use crate::peers::{self, Call};
 use crate::route;
 use crate::shard::Shard;
@@ -230,5 +231,39 @@ impl ForgetCall {
             reload(shard);
         }
         Some(survey)
+    }
+}
+
+impl Partition {
+    /// Lists the backlog of a reader that an operator has deleted. It does nothing on a follower.
+    pub fn record_deleted_reader(&self, reader: &Reader) {
+        let log = (self.role(), self.first_offset());
+        let stored = self
+            .registered
+            .positions
+            .borrow()
+            .resolve(log, &[], |_| None);
+        if let Some(state) = stored
+            .iter()
+            .find(|one| one.reader == *reader && one.is_known)
+        {
+            let undelivered = state.position..self.last_stable_offset();
+            self.record_loss(reader.into(), undelivered, Cause::Forgotten);
+        }
+    }
+
+    /// What the log still has for a forgotten reader that is configured again is waiting, not lost.
+    pub(super) fn resume_forgotten(&self, kind: ReaderKind) {
+        let readers = self.readers().into_iter();
+        for state in
+            readers.filter(|one| one.reader.kind == kind && one.is_known && !one.is_orphaned)
+        {
+            // Only a transform can be deployed again at a later offset.
+            let first = match kind == ReaderKind::Transform {
+                true => state.position,
+                false => self.first_offset(),
+            };
+            self.revoke_loss_of(&(&state.reader).into(), first..i64::MAX, Cause::Forgotten);
+        }
     }
 }

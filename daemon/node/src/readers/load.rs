@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::primitive::Uuid;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -78,8 +79,43 @@ impl StoreCall {
     }
 }
 
+/// A reader has stored that it reads the topic with this id.
+#[derive(Clone, Serialize, Deserialize)]
+struct Registered(Reader, [u8; 16]);
+
+impl Call for Registered {
+    const ID: u16 = 193;
+    type Response = ();
+}
+
+impl Registered {
+    fn handle(&self, shard: &Shard) {
+        let (Self(reader, topic_id), catalog) = (self, shard.catalog());
+        let count = catalog
+            .topic_by_id(topic_id)
+            .map_or(0, |topic| topic.partitions.len());
+        let find = |index| shard.state().partitions().get(Uuid(*topic_id), index);
+        let mut partitions = (0..).take(count).filter_map(find);
+        if partitions.any(|one| one.readers().iter().all(|state| state.reader != *reader)) {
+            reload(shard);
+        }
+    }
+}
+
+/// Makes a stored reader known to the nodes whose settings lack it, so that they keep its records.
+pub async fn announce(shard: &Rc<Shard>, reader: Reader, topic_id: [u8; 16]) {
+    peers::call_others(shard, Registered(reader, topic_id), POSITIONS_CALL_TIMEOUT).await;
+}
+
 pub(super) fn serve(shard: &Shard) {
     serve_leader::<StoreCall>(shard);
+    peers::serve(shard, |shard, _from, call: Registered, _| async move {
+        for target in 0..shard.shard_count() {
+            let call = call.clone();
+            shard.call(target, move |there| call.handle(there)).await;
+        }
+        ((), Bytes::new())
+    });
 }
 
 pub(super) async fn call_store(
@@ -184,6 +220,7 @@ impl Loader {
                 });
                 let positions = &partition.registered.positions;
                 (positions.borrow_mut()).handle_loaded((store.kind(), role), own, &selected);
+                partition.resume_forgotten(store.kind());
                 self.note_orphans(shard, partition, store.kind());
                 report::sample(shard, partition, true);
             }

@@ -19,20 +19,18 @@ use runtime::notify::Notify;
 use storage::LogKey;
 use storage::readers::{Backlog, Holds, Positions, Role};
 pub use storage::readers::{
-    Lag, LocalHold, Position, Reader, ReaderKind, ReaderState, Report, Selection, Summary,
+    Lag, LocalHold, Position, Reader, ReaderKind, ReaderState, Report, Selection, StoredPosition,
+    Summary, positions_in,
 };
 use storage::room::Unmirrored;
 
 pub use self::forget::{ForgetError, forget};
-pub use self::load::reload;
+pub use self::load::{announce, reload};
 pub(crate) use self::report::sample;
 pub use self::report::{of_cluster, of_node, of_shard};
 use crate::partition::{Partition, remote_log};
 use crate::shard::Shard;
 use crate::shard::service::Service;
-
-/// A partition, the stored name of a reader, and its position there.
-pub type StoredPosition = (LogKey, String, Position);
 
 /// Work on a state topic; the error is a sentence for the operator.
 pub type StoreTask<T> = Pin<Box<dyn Future<Output = Result<T, String>>>>;
