@@ -94,3 +94,15 @@ def test_retention_continues_while_an_older_release_leads_the_state(make_cluster
         restart(site, node, table)
         run_retention(node)
         assert count(node) == 1
+
+
+def test_a_new_topic_is_held_by_a_leader_whose_topics_are_mistyped(make_cluster):
+    site = make_site(make_cluster, mirror_table())
+    first = site.nodes[0]
+    first.tables = mirror_table(topic="mqt")
+    site.start()
+    site.create_topic(TOPIC, replicas=[1])
+    first.cli("produce", TOPIC, stdin="1\n")
+    wait_for_readers(first, "orphaned_records", mirror=1)
+    run_retention(first)
+    assert count(first) == 1

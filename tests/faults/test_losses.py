@@ -126,7 +126,7 @@ def test_a_session_that_resumes_below_the_log_start_may_have_missed_messages(tmp
         leave_session(broker, "valve", "plant/a")
         publish(broker.mqtt_port, numbered(1, 21))
         broker.stop()
-        broker.start()
+        broker.start("--mqtt-listen=off")
         broker.cli("topic", "trim", "mqtt", "--offset", 15)
         broker.kill()
         broker.start()
@@ -179,3 +179,24 @@ def test_a_kill_during_the_deletion_of_a_topic_leaves_its_backlog_listed(tmp_pat
         assert {one[:6] for one in entries(gateway)} == {
             ("t", 0, 9, "mirror", "hq", "topic_deleted")
         }
+
+
+def test_a_session_that_stays_offline_after_a_restart_is_listed(tmp_path):
+    with Broker(tmp_path) as broker:
+        leave_session(broker, "valve", "plant/a")
+        publish(broker.mqtt_port, numbered(0, 20))
+        broker.stop()
+        broker.start()
+        # The scan of the backlogs shows nowhere.
+        time.sleep(8)
+        broker.cli("topic", "delete", "mqtt")
+        wait_for_entries(broker, ("mqtt", 0, 19, "mqtt_session", "valve", "topic_deleted", "lost"))
+
+
+def test_the_deletion_of_more_partitions_than_the_list_holds_counts_each_once(tmp_path):
+    with Broker(tmp_path, tables=mirror_table(f"127.0.0.1:{free_port()}")) as gateway:
+        gateway.cli("topic", "create", "t", "--partitions=1030")
+        lines = "".join(f'{{"partition":{index},"value":"1"}}\n' for index in range(1030))
+        gateway.cli("produce", "t", "-f", "json", stdin=lines)
+        gateway.cli("topic", "delete", "t")
+        assert gateway.admin_json("/losses")["lost_records"] == 1030

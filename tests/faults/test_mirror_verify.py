@@ -10,6 +10,8 @@ import pytest
 
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
+from support.losses import wait_for_entries
+from support.readers import wait_for_readers
 from support.verification import advised_commands, follow_advice, verify
 
 
@@ -175,3 +177,65 @@ def test_waiting_records_are_not_missing_and_refusals_name_their_cause(tmp_path)
         assert "cannot reach the centre" in refusal("hq")
         gateway.cli("mirror", "pause", "hq")
         assert "the mirror is paused" in refusal("hq")
+
+
+@pytest.mark.parametrize("files", ["journal/*/*", "logs/events-0*/*.log"])
+def test_a_centre_that_has_lost_files_is_noticed(tmp_path, files):
+    with site(tmp_path) as (gateway, centre):
+        forward(gateway, 10)
+        centre.stop()
+        if "journal" in files:
+            centre.start()
+            forward(gateway, 10)
+            centre.kill()
+        for file in centre.data_dir.glob(files):
+            if "checkpoint" not in file.name:
+                file.unlink()
+        gateway.cli("mirror", "pause", "hq")
+        centre.start()
+        centre.cli("consume", "events", "--offset", "start:end")
+        wait_until(lambda: centre.admin_json("/losses")["losses"], "the damage")
+        gateway.cli("mirror", "resume", "hq")
+        follow_advice(gateway)
+        assert verify(gateway) == {"present": 20 if "journal" in files else 10}
+
+
+def test_a_loss_at_the_centre_stays_on_record_when_its_topic_is_forgotten(tmp_path):
+    def omitted():
+        report = json.loads(gateway.cli("mirror", "verify", "hq", "--output=json").stdout)
+        return [(row["topic"], row["records"], row["reason"]) for row in report["not_compared"]]
+
+    with site(tmp_path) as (gateway, centre):
+        forward(gateway, 30)
+        centre.cli("topic", "delete", "events")
+        assert verify(gateway) == {"missing": 30}
+        gateway.stop()
+        gateway.tables += 'topics = ["other"]\n'
+        gateway.start()
+        wait_for_readers(gateway, "orphaned_topics", mirror=["events"])
+        assert omitted() == [("events", None, "orphaned")]
+        gateway.cli("mirror", "forget", "hq")
+        wait_for_entries(gateway, ("events", 0, 29, "mirror", "hq", "forgotten", "lost"))
+        assert omitted() == [("events", 30, "lost")]
+
+
+def test_a_downlink_lists_the_same_offsets_of_a_recreated_topic_again(tmp_path):
+    def wait_for_copies(count):
+        command = ("consume", "orders", "--offset", "start:end", "-f", "x")
+        wait_until(lambda: gateway.cli(*command, check=False).stdout.count("x") == count, "copies")
+
+    keys = 'topics = ["orders"]\nmetadata.max.age.ms = 500\nfetch.max.wait.ms = 300\n'
+    with site(tmp_path, f"[mirror.downlink]\n{keys}") as (gateway, centre):
+        assert "no topic of the centre has matched orders" in gateway.status_text()
+        for copied in (0, 6):
+            centre.cli("topic", "create", "orders")
+            produce(centre, 1, topic="orders")
+            wait_for_copies(copied + 1)
+            gateway.stop()
+            produce(centre, 25, topic="orders")
+            centre.cli("topic", "trim", "orders", "--offset", 21)
+            gateway.start()
+            wait_for_copies(copied + 6)
+            centre.cli("topic", "delete", "orders")
+        assert gateway.admin_json("/losses")["lost_records"] == 40
+        assert "has matched" not in gateway.status_text()

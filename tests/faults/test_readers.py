@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import time
 
 import pytest
@@ -9,11 +10,13 @@ import pytest
 from support import Broker, wait_until
 from support.forwarding import numbered, publish
 from support.kafka import Connection, Record, batch
+from support.losses import wait_for_entries
 from support.old_releases import old_binary
 from support.readers import (
     FAST_RETENTION,
     FORGET,
     TOPIC,
+    TRANSFORM,
     all_tables,
     count,
     mirror_table,
@@ -122,6 +125,7 @@ def test_a_paused_transform_has_lag_and_holds_until_it_is_deleted(tmp_path):
         gateway.cli("transform", "delete", "copy")
         wait_until(lambda: count(gateway) == 0, "retention")
         assert readers(gateway, "name") == {}
+        wait_for_entries(gateway, (TOPIC, 1, 2, "transform", "copy", "forgotten", "lost"))
 
 
 def test_a_forgotten_mirror_that_returns_sends_nothing_twice(tmp_path):
@@ -181,3 +185,96 @@ def test_forgetting_frees_a_full_disk(loop_disk, tmp_path):
         wait_for_readers(gateway, "orphaned_records", mirror=20)
         gateway.cli(*FORGET["mirror"])
         wait_until(lambda: len(list(disk.mount.glob(f"data/logs/{TOPIC}-0*/*.log"))) <= 1, "space")
+
+
+def test_a_transform_is_forgotten_on_a_full_disk(loop_disk, tmp_path):
+    disk = loop_disk(megabytes=256)
+    with Broker(tmp_path / "gateway", {"data.dir": str(disk.mount / "data")}, TRANSFORM) as gateway:
+        gateway.cli("topic", "create", TOPIC, "out")
+        wait_until(lambda: has_records(gateway, "__sluice_transforms"), "a checkpoint")
+        restart(gateway, "")
+        fill(disk.mount / "ballast", leave_bytes=0)
+        with Connection(gateway.bootstrap, 5) as kafka, pytest.raises((OSError, AssertionError)):
+            for _ in range(10_000):
+                kafka.produce(TOPIC, 0, batch([Record(None, os.urandom(30_000), -1)]))
+        gateway.cli(*FORGET["transform"])
+        wait_for_readers(gateway, "name")
+
+
+def has_records(gateway, topic):
+    return gateway.cli("consume", topic, "--offset", "start:end", check=False).stdout
+
+
+def test_orphans_hold_a_partition_that_is_added_later(tmp_path):
+    with Broker(tmp_path, FAST_RETENTION, all_tables()) as gateway:
+        gateway.cli("topic", "create", TOPIC, "out")
+        publish(gateway.mqtt_port, [("plant/a", b"{}")])
+        for topic in ("out", "__mqtt_sessions"):
+            wait_until(lambda topic=topic: has_records(gateway, topic), topic)
+        wait_for_lane(gateway)
+        restart(gateway, "")
+        gateway.cli("topic", "alter", TOPIC, "--partitions=2")
+        wait_for_readers(gateway, "partitions", mirror=2, bridge=2, transform=2)
+
+
+def test_compaction_keeps_a_tombstone_until_it_is_mirrored(tmp_path):
+    configs = "cleanup.policy=compact delete.retention.ms=1 segment.ms=1000"
+    flags = [f"-c{one}" for one in (*configs.split(), "min.cleanable.dirty.ratio=0")]
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path, FAST_RETENTION, mirror_table(centre.bootstrap)) as gateway,
+        Connection(gateway.bootstrap) as kafka,
+    ):
+
+        def write(key, value):
+            for topic in (TOPIC, "control"):
+                kafka.produce(topic, 0, batch([Record(key, value, int(time.time() * 1000))]))
+
+        def is_dropped(topic):
+            write(b"other", b"1")
+            time.sleep(1)
+            return all(one.key != b"badge" for one in kafka.read(topic))
+
+        gateway.cli("topic", "create", TOPIC, "control", *flags)
+        wait_for_lane(gateway)
+        gateway.cli("mirror", "pause", "hq")
+        write(b"badge", None)
+        wait_until(lambda: is_dropped("control"), "two rounds of compaction")
+        assert not is_dropped(TOPIC)
+        gateway.cli("mirror", "resume", "hq")
+        wait_until(lambda: is_dropped(TOPIC), "the end of the hold")
+        with Connection(centre.bootstrap) as remote:
+            assert remote.read(TOPIC)[0][:2] == (b"badge", None)
+
+
+def test_the_backlog_of_a_forgotten_mirror_that_returns_is_waiting_again(tmp_path):
+    with Broker(tmp_path, tables=mirror_table()) as gateway:
+        gateway.cli("topic", "create", TOPIC)
+        gateway.cli("produce", TOPIC, stdin="1\n" * 5)
+        wait_for_lane(gateway)
+        restart(gateway, "")
+        wait_for_readers(gateway, "orphaned_records", mirror=5)
+        gateway.cli(*FORGET["mirror"])
+        gateway.cli("topic", "trim", TOPIC, "--offset", 2)
+        restart(gateway, mirror_table())
+        wait_for_entries(gateway, (TOPIC, 0, 1, "mirror", "hq", "forgotten", "lost"))
+
+
+@pytest.mark.default
+def test_a_mistyped_input_and_dead_letters_warn_until_the_advice_is_followed(tmp_path):
+    def follow_advice():
+        pattern = r"`sluice (topic [^`]*)`"
+        [command] = wait_until(lambda: re.findall(pattern, gateway.status_text()), "the advice")
+        gateway.cli(*command.split())
+        assert not re.findall(pattern, gateway.status_text())
+
+    with Broker(tmp_path, tables=TRANSFORM) as gateway:
+        gateway.cli("topic", "create", "out")
+        assert "closest name" not in gateway.status_text()
+        gateway.cli("topic", "create", "alarms", "mqt")
+        assert "the closest name is mqt" in gateway.status_text()
+        follow_advice()
+        gateway.cli("produce", TOPIC, stdin="{no JSON\n")
+        wait_until(lambda: has_records(gateway, "copy.dead-letter"), "the dead letter")
+        restart(gateway, TRANSFORM)
+        follow_advice()
