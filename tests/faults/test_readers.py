@@ -214,7 +214,9 @@ def test_orphans_hold_a_partition_that_is_added_later(tmp_path):
         wait_for_lane(gateway)
         restart(gateway, "")
         gateway.cli("topic", "alter", TOPIC, "--partitions=2")
-        wait_for_readers(gateway, "partitions", mirror=2, bridge=2, transform=2)
+        gateway.cli("produce", TOPIC, "-f", "json", stdin='{"partition":1,"value":"{}"}\n' * 2)
+        for kind in FORGET:
+            wait_until(lambda k=kind: readers(gateway, "orphaned_records").get(k, 0) >= 2, kind)
 
 
 def test_compaction_keeps_a_tombstone_until_it_is_mirrored(tmp_path):

@@ -130,7 +130,7 @@ impl Partition {
     fn remember_cause(&self, shard: &Shard, offsets: &Range<i64>, cause: Cause) {
         let (mut state, _) = locked(shard);
         let entry = state.deletions.entry(self.log().key());
-        let (known, known_cause) = entry.or_insert((offsets.clone(), cause));
+        let (known, known_cause) = entry.or_insert_with(|| (offsets.clone(), cause));
         if offsets.end > known.end {
             let start = if *known_cause == cause {
                 known.start

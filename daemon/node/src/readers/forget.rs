@@ -91,7 +91,7 @@ pub async fn forget(
 ) -> Result<BTreeMap<String, u64>, ForgetError> {
     let scope = topic
         .as_ref()
-        .map_or("any topic".to_owned(), |one| format!("topic {one}"));
+        .map_or_else(|| "any topic".to_owned(), |one| format!("topic {one}"));
     let no_position = || ForgetError::NoPosition(reader.clone(), scope.clone());
     let store = store_of(shard, reader.kind).ok_or_else(no_position)?;
     let stored_name = store.stored_name(&reader.name);

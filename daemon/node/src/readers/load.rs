@@ -229,7 +229,7 @@ impl Loader {
     }
 
     fn refresh_later(&mut self, shard: &Shard) {
-        (self.refresh_at).get_or_insert(shard.clock().now() + POSITIONS_REFRESH_INTERVAL);
+        (self.refresh_at).get_or_insert_with(|| shard.clock().now() + POSITIONS_REFRESH_INTERVAL);
     }
 
     fn note_orphans(&mut self, shard: &Shard, partition: &Partition, kind: ReaderKind) {
@@ -252,7 +252,7 @@ impl Loader {
             self.logged_failures.remove(&kind);
             return;
         };
-        (failing.borrow_mut().entry(kind)).or_insert(shard.clock().now());
+        (failing.borrow_mut().entry(kind)).or_insert_with(|| shard.clock().now());
         if is_overdue(shard, kind) && self.logged_failures.insert(kind) {
             warn!(
                 reason,

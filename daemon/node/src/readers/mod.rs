@@ -174,7 +174,8 @@ impl Partition {
     /// The upload's position is stored in the log itself.
     fn upload(&self, shard: &Shard) -> Option<ReaderState> {
         let (state, remote) = (self.tier_state()?, remote_log(shard));
-        let uploaded = remote.map_or(state.end_offset(), |one| one.uploaded_end(self, &state));
+        let uploaded =
+            remote.map_or_else(|| state.end_offset(), |one| one.uploaded_end(self, &state));
         let stays = !shard.config().tier.drops_oldest;
         Some(ReaderState {
             reader: Reader::new(ReaderKind::Upload, ""),
