@@ -151,6 +151,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "health",
             "kafka-lite",
             "storage",
             "transform",

@@ -19,20 +19,18 @@ use runtime::notify::Notify;
 use storage::LogKey;
 use storage::readers::{Backlog, Holds, Positions, Role};
 pub use storage::readers::{
-    Lag, LocalHold, Position, Reader, ReaderKind, ReaderState, Report, Selection, Summary,
+    Lag, LocalHold, Position, Reader, ReaderKind, ReaderState, Report, Selection, StoredPosition,
+    Summary, positions_in,
 };
 use storage::room::Unmirrored;
 
 pub use self::forget::{ForgetError, forget};
-pub use self::load::reload;
+pub use self::load::{announce, reload};
 pub(crate) use self::report::sample;
 pub use self::report::{of_cluster, of_node, of_shard};
 use crate::partition::{Partition, remote_log};
 use crate::shard::Shard;
 use crate::shard::service::Service;
-
-/// A partition, the stored name of a reader, and its position there.
-pub type StoredPosition = (LogKey, String, Position);
 
 /// Work on a state topic; the error is a sentence for the operator.
 pub type StoreTask<T> = Pin<Box<dyn Future<Output = Result<T, String>>>>;
@@ -176,7 +174,8 @@ impl Partition {
     /// The upload's position is stored in the log itself.
     fn upload(&self, shard: &Shard) -> Option<ReaderState> {
         let (state, remote) = (self.tier_state()?, remote_log(shard));
-        let uploaded = remote.map_or(state.end_offset(), |one| one.uploaded_end(self, &state));
+        let uploaded =
+            remote.map_or_else(|| state.end_offset(), |one| one.uploaded_end(self, &state));
         let stays = !shard.config().tier.drops_oldest;
         Some(ReaderState {
             reader: Reader::new(ReaderKind::Upload, ""),
