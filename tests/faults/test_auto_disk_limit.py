@@ -1,6 +1,7 @@
 """`storage.bytes.max = "auto"` on a small disk that other files share."""
 
 import os
+import time
 
 import pytest
 
@@ -18,7 +19,7 @@ def test_intake_goes_on_beyond_the_size_of_the_disk_and_after_a_restart(tmp_path
             os.posix_fallocate(file.fileno(), 0, 300 << 20)
         settings = {"data.dir": str(disk.mount / "data"), "storage.bytes.max": "auto"}
         broker = Broker(tmp_path, settings | {"storage.pack": "off"})
-        records = batch([Record(None, os.urandom(1_000_000))])
+        records = batch([Record(None, os.urandom(1_000_000), time.time_ns() // 10**6)])
         for count in (500, 100):
             with broker, Connection(broker.bootstrap) as kafka:
                 broker.cli("produce", "t", stdin="first\n")

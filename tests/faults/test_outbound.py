@@ -204,3 +204,31 @@ def test_a_downlink_polls_more_often_than_the_nat_forgets(tmp_path, enter, behin
     before = nat.from_centre_bytes
     time.sleep(12)
     assert nat.connections == 3 and nat.from_centre_bytes > before
+
+
+def test_a_refused_object_crosses_the_link_only_once(tmp_path, enter, monkeypatch):
+    bucket, is_full, asked = enter(s3.Bucket(tmp_path)), True, []
+
+    def handle_expect_100(handler):
+        asked.append(handler.path)
+        if is_full:
+            handler.send_error(403)
+        return not is_full and http.server.BaseHTTPRequestHandler.handle_expect_100(handler)
+
+    monkeypatch.setattr(s3._Handler, "handle_expect_100", handle_expect_100)
+    broker = enter(Broker(tmp_path / "gateway", bucket.settings))
+    tiered.create(broker, "t")
+    produce(broker, "t", ["first"])
+    wait_until(bucket.log_keys, "the first upload")
+    denied = s3.error(403, "AccessDenied")
+    bucket.fault = lambda method, _key: denied if is_full and method == "PUT" else None
+    tiered.fill(broker, "t", range(2000))
+
+    def sent_after(attempts):
+        wait_until(lambda: len(asked) >= attempts, "further attempts")
+        return broker.metrics().total("sluice_tier_sent_bytes_total")
+
+    before = sent_after(1)
+    assert sent_after(len(asked) + 3) - before < 30_000
+    is_full = False
+    tiered.wait_until_evicted(broker, "t")

@@ -74,13 +74,8 @@ pub(crate) const MIRROR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// earlier if nothing at all comes.
 pub(crate) const MIRROR_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// First and longest pause before a bearer token is requested again after a failure.
-pub(crate) const MIRROR_TOKEN_RETRY: (Duration, Duration) =
-    (Duration::from_secs(2), Duration::from_secs(1800));
-
-/// That pause grows only to this time for each byte of the failed attempt. A standing refusal then
-/// costs under 1 MB a day, and an outage, which costs nothing, delays nothing.
-pub(crate) const MIRROR_TOKEN_PAUSE_PER_BYTE: Duration = Duration::from_millis(150);
+/// Shortest pause before a bearer token is requested again after a failure.
+pub(crate) const MIRROR_TOKEN_RETRY: Duration = Duration::from_secs(2);
 
 /// Time that the operator's request waits for a mirror that is still loading its state; it is then
 /// refused. Below the admin API's own timeout.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::oauth::TokenSource;
-use kafka_lite::backoff::Backoff;
 use mirror::Login;
+use mirror::refusal::Streak;
 use node::shard::Shard;
 use outbound::Meter;
 use runtime::io::helper_thread::Helper;
@@ -19,7 +19,7 @@ use storage::disk::Clock;
 use tracing::warn;
 
 use super::MirrorService;
-use super::limits::{MIRROR_TOKEN_PAUSE_PER_BYTE, MIRROR_TOKEN_RETRY};
+use super::limits::MIRROR_TOKEN_RETRY;
 
 /// The token of one mirror on one shard.
 pub(super) struct Token {
@@ -29,7 +29,7 @@ pub(super) struct Token {
     /// Counts fetches, not bytes: one at a time.
     turn: Rc<MemoryBudget>,
     due: Cell<Duration>,
-    backoff: Cell<Backoff>,
+    refusals: Cell<Streak>,
     /// Bytes that the mirror has not counted yet.
     pub(super) meter: Meter,
     /// Why the last fetch failed, if it did.
@@ -45,7 +45,7 @@ impl Token {
             helper,
             turn: MemoryBudget::new("token", 1),
             due: Cell::default(),
-            backoff: Cell::default(),
+            refusals: Cell::default(),
             meter: Meter::default(),
             failure: RefCell::default(),
             has_token: Cell::new(false),
@@ -56,7 +56,7 @@ impl Token {
     pub(super) fn replace_source(&self, source: Arc<TokenSource>) {
         self.source.replace(source);
         self.due.take();
-        self.backoff.take();
+        self.refusals.take();
     }
 
     /// Fetches a token if one is due. While that fails, an earlier token is still tried.
@@ -98,19 +98,18 @@ impl Token {
             })
             .await;
         self.meter.add((sent, received));
-        let mut backoff = self.backoff.take();
-        let pause = if let Ok((_, refresh)) = &fetched {
-            *refresh
-        } else {
-            let (first, longest) = MIRROR_TOKEN_RETRY;
-            let bytes = u32::try_from(sent + received).unwrap_or(u32::MAX);
-            let longest = (MIRROR_TOKEN_PAUSE_PER_BYTE * bytes).clamp(first, longest);
-            let pause = backoff.fail(&mut outbound::jitter(), first, longest);
-            if bytes > 0 {
-                self.backoff.set(backoff);
+        let mut refusals = self.refusals.get();
+        let pause = match &fetched {
+            Ok((_, refresh)) => {
+                refusals = Streak::default();
+                *refresh
             }
-            pause
+            // An outage costs no bytes, and so delays nothing.
+            Err(_) => refusals
+                .fail(shard.clock().now(), sent + received)
+                .max(MIRROR_TOKEN_RETRY),
         };
+        self.refusals.set(refusals);
         self.due.set(shard.clock().now() + pause);
         let before = self.failure.replace(fetched.as_ref().err().cloned());
         match fetched {

@@ -4,6 +4,7 @@
 //! from the configured file alone. The file is read for each request, and the TLS and proxy files
 //! for each connection, so renewing them needs no reload.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
@@ -17,11 +18,11 @@ use tier::s3::{self, Endpoint, Outcome, Reply, Signed};
 use tier::store::{Request, Response, Store, TierError};
 
 use crate::blocking::BlockingStream;
-use crate::http::persistent::Exchange;
+use crate::http::persistent::{EXPECT, Exchange};
 use crate::http::{self, HttpError};
 use crate::limits::{
     TIER_ATTEMPTS, TIER_EMPTY_PAGES_MAX, TIER_IDLE_TIMEOUT, TIER_RESPONSE_TIMEOUT,
-    TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND,
+    TIER_RETRY_PAUSE, TIER_SLOWEST_BYTES_PER_SECOND, TIER_SMALL_BODY_BYTES,
 };
 use crate::{Meter, explain, jitter};
 
@@ -48,6 +49,8 @@ pub struct Client {
     idle: Mutex<Vec<(BlockingStream, Instant)>>,
     /// The store's time at an instant, since it refused this machine's.
     store_time: Mutex<Option<(i64, Instant)>>,
+    /// The last large upload was refused, so the next one asks before it sends its body.
+    asks_first: AtomicBool,
 }
 
 impl Traffic {
@@ -81,6 +84,7 @@ impl Client {
             address,
             idle: Mutex::default(),
             store_time: Mutex::default(),
+            asks_first: AtomicBool::new(false),
         })
     }
 
@@ -114,7 +118,7 @@ impl Client {
             let mut stream = self.connection(traffic)?;
             let signed_ms = self.signing_time_ms();
             let signed = self.endpoint.sign(request, token, &credentials, signed_ms);
-            let result = match send(&mut stream, &signed, traffic) {
+            let result = match send(&mut stream, &signed, &self.asks_first, traffic) {
                 Ok(Exchange {
                     response,
                     date,
@@ -197,6 +201,7 @@ impl Store for Client {
 fn send(
     stream: &mut BlockingStream,
     signed: &Signed,
+    asks_first: &AtomicBool,
     traffic: &mut Traffic,
 ) -> Result<Exchange, HttpError> {
     // On a slow link most of the body is still in the socket's buffer when the wait begins.
@@ -210,16 +215,26 @@ fn send(
         .header
         .as_ref()
         .map(|(name, value)| (*name, value.as_str()));
+    let is_large = signed.body.len() > TIER_SMALL_BODY_BYTES;
+    let expect = (is_large && asks_first.load(Ordering::Relaxed)).then_some(EXPECT);
+    let headers = Vec::from_iter(header.into_iter().chain(expect));
     let request = http::Request {
         method: signed.method,
         path: &signed.target,
         host: &signed.host,
-        headers: header.as_slice(),
+        headers: &headers,
         body: &signed.body,
     };
     traffic.requests += 1;
     let result = request.exchange(&mut *stream, signed.response_bytes_max);
     traffic.take_from(stream.meter());
+    if is_large && let Ok(Exchange { response, .. }) = &result {
+        // 417 refuses the question itself.
+        asks_first.store(
+            response.status >= 300 && response.status != 417,
+            Ordering::Relaxed,
+        );
+    }
     result
 }
 

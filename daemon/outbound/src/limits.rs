@@ -53,3 +53,6 @@ pub(crate) const TIER_SLOWEST_BYTES_PER_SECOND: u64 = 16 * 1024;
 
 /// An idle connection to the bucket is not used after this time; S3 closes it after 20 s.
 pub(crate) const TIER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Bytes of an upload that is sent at once although the previous one was refused.
+pub(crate) const TIER_SMALL_BODY_BYTES: usize = 4 * 1024;

@@ -20,7 +20,38 @@ pub struct Exchange {
     pub is_reusable: bool,
 }
 
+/// With this header, the server can refuse a request before its body is sent.
+pub(crate) const EXPECT: (&str, &str) = ("Expect", "100-continue");
+
 impl Request<'_> {
+    /// Returns the head of the final response, and whether the whole body was sent.
+    fn send_body(
+        &self,
+        reader: &mut BufReader<impl Read + Write>,
+    ) -> Result<(Head, bool), HttpError> {
+        let is_timeout = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
+        // A server that ignores the header waits for the body.
+        if self.headers.contains(&EXPECT) && !reader.fill_buf().is_err_and(|one| is_timeout(&one)) {
+            let head = read_head(reader)?;
+            if head.status >= 300 {
+                return Ok((head, false));
+            } else if head.status != 100 {
+                return Err(HttpError::Incomplete);
+            }
+        }
+        // A server that refuses may respond and close before it has read the body.
+        let sent = reader.get_mut().write_all(self.body);
+        if sent.as_ref().is_err_and(is_timeout) {
+            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+        }
+        loop {
+            let head = read_head(reader)?;
+            if head.status != 100 {
+                return Ok((head, sent.is_ok()));
+            }
+        }
+    }
+
     /// As [`Request::send`], but leaves the connection open. `bytes_max` limits the body.
     ///
     /// # Errors
@@ -31,16 +62,8 @@ impl Request<'_> {
         bytes_max: usize,
     ) -> Result<Exchange, HttpError> {
         stream.write_all(self.head("keep-alive").as_bytes())?;
-        // A server that refuses may respond and close before it has read the body.
-        let sent = stream.write_all(self.body);
-        if sent
-            .as_ref()
-            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-        {
-            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
-        }
         let mut reader = BufReader::new(stream);
-        let head = read_head(&mut reader)?;
+        let (head, is_sent) = self.send_body(&mut reader)?;
         let mut body = Vec::new();
         let length = head
             .content_length
@@ -68,7 +91,7 @@ impl Request<'_> {
             date: head.date,
             content_range: head.content_range,
             bucket_region: head.bucket_region,
-            is_reusable: is_delimited && !head.is_last && sent.is_ok() && head.status < 300,
+            is_reusable: is_delimited && !head.is_last && is_sent && head.status < 300,
         })
     }
 }
@@ -88,7 +111,6 @@ fn read_head(reader: &mut impl BufRead) -> Result<Head, HttpError> {
     loop {
         read_line(reader, &mut text)?;
         match Head::parse(&text) {
-            Ok(Some(head)) if head.status == 100 => text.clear(),
             Ok(Some(head)) => return Ok(head),
             Ok(None) => {}
             Err(_) => return Err(HttpError::NotHttp(text)),
