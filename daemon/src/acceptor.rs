@@ -102,6 +102,7 @@ async fn accept_all(
             }
             Ok((stream, peer)) => {
                 is_told = false;
+                node::site::wait_until_current(&shard).await;
                 place(&shard, stream, peer.ip(), protocol, Arc::clone(&listener)).await;
             }
             Err(_shut_down) if shard.is_stopping() => break,

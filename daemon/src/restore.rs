@@ -134,8 +134,8 @@ pub(crate) fn apply_read_only(config: &mut Config) {
     if is_marked_read_only(&config.data_dir) {
         tracing::warn!("this is a read-only restore: no uploads, mirrors or bridges");
         (config.tier.is_read_only, config.tier.link) = (true, None);
-        config.mirrors.clear();
-        config.mqtt_bridges.clear();
+        config.is_rehearsal = true;
+        config.remove_uplinks();
     }
 }
 

@@ -22,6 +22,7 @@ mod page;
 pub mod process_info;
 mod readers;
 mod recovery;
+mod site;
 mod tier;
 mod transforms;
 mod transport;
@@ -140,6 +141,7 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
         .route("/tier", get(tier::status))
         .route("/tier/claim", get(tier::claim).post(tier::claim))
         .route("/tier/flush", get(tier::flush).post(tier::flush))
+        .merge(site::routes())
         .route("/losses", get(losses::list))
         .route("/mqtt", get(mqtt::status))
         .route("/mirrors", get(mirrors::status))

@@ -9,12 +9,15 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use config::load::Setting;
+use config::site::is_site_key;
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::numa::Place;
 use serde_json::json;
 
 static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
+/// The revision of the applied site settings, if there are any.
+static SITE_REVISION: Mutex<Option<u64>> = Mutex::new(None);
 /// `--config`, as an absolute path.
 static FILE: OnceLock<Option<String>> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
@@ -92,6 +95,19 @@ pub fn replace_setting(reloaded: Setting) {
     }
 }
 
+/// Records the site settings that have come into force.
+pub fn replace_site_settings(config: &config::Config, source: &node::site::Source) {
+    let mut all = settings();
+    all.retain(|one| !is_site_key(&one.key) || config::keys::find(&one.key).is_some());
+    for setting in config.site_text.settings() {
+        match all.iter_mut().find(|one| one.key == setting.key) {
+            Some(known) => *known = setting,
+            None => all.push(setting),
+        }
+    }
+    *lock(&SITE_REVISION) = source.applied;
+}
+
 pub(crate) fn settings() -> MutexGuard<'static, Vec<Setting>> {
     SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -111,6 +127,7 @@ pub(crate) fn description() -> serde_json::Value {
         "io_driver": DRIVER.get(),
         "layout": lock(&LAYOUT).as_ref().map(layout_json),
         "settings": *settings(),
+        "site_revision": *lock(&SITE_REVISION),
     })
 }
 

@@ -33,6 +33,7 @@ pub mod registry;
 pub mod route;
 pub mod security;
 mod shared;
+pub mod site;
 mod tables;
 pub mod text_file;
 pub mod tier;
@@ -201,6 +202,12 @@ pub struct Config {
     pub mqtt_bridges: Vec<mqtt_bridge::BridgeConfig>,
     /// The `[[transform]]` tables.
     pub transforms: Vec<transform::TransformConfig>,
+    /// The mirrors, bridges, MQTT rules and transforms as they were written.
+    pub site_text: site::SiteText,
+    /// `site.files.dir`
+    pub site_files_dir: PathBuf,
+    /// The data directory is a read-only restore, so no mirror or bridge may run.
+    pub is_rehearsal: bool,
     /// The `[tier]` table.
     pub tier: tier::TierConfig,
     /// `threads.pin`

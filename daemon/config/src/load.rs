@@ -22,6 +22,7 @@ use super::keys::{self, Key, find};
 use super::listener::{ListenerConfig, check_listeners};
 use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
+use super::site::{RULE_KEYS, SiteText, TEXT_BYTES_MAX};
 use super::tables::{Source, Table as _};
 use super::toml_text::valid_toml;
 use super::transform::{TransformConfig, check_declared};
@@ -44,6 +45,7 @@ struct Values {
     transforms: Vec<TransformConfig>,
     /// The keys of those tables.
     table_settings: Vec<Setting>,
+    site_text: SiteText,
 }
 
 /// One key with its origin. No value is a secret: those are named by their file, or hidden.
@@ -176,6 +178,48 @@ pub fn check_contents(files: &[(PathBuf, Vec<u8>)]) -> Result<Config, ConfigErro
     values.into_config()
 }
 
+/// Reads a file of site settings as valid TOML.
+///
+/// # Errors
+/// One line that names the file, and the line if there is one.
+pub fn read_site(name: &str, source: impl io::Read) -> Result<String, String> {
+    let bytes = text_file::read_bytes(source, TEXT_BYTES_MAX as u64);
+    let bytes = bytes.map_err(|reason| format!("{name}: {reason}"))?;
+    text_of(Path::new(name), &bytes).map_err(|error| error.0)
+}
+
+/// Parses a file that holds only site settings. The other fields of the result are empty; see
+/// [`Config::resolve_site`].
+///
+/// # Errors
+/// One line that names the key, the file and the line.
+pub fn parse_site(name: &str, bytes: &[u8]) -> Result<Config, String> {
+    let (text, mut found) = (read_site(name, bytes)?, Vec::new());
+    if let Ok(table) = DeTable::parse(&text) {
+        flatten("", table.get_ref(), &mut found);
+    }
+    let of_node = found.iter().filter(|(key, ..)| {
+        key == ListenerConfig::TABLE || find(key).is_some_and(|key| !RULE_KEYS.contains(&key.name))
+    });
+    if let Some((key, _, span)) = of_node.min_by_key(|(_, _, span)| span.start) {
+        return Err(format!(
+            "{key} in file {name} line {}: not a site setting; set it in each node's configuration",
+            line_of(&text, span)
+        ));
+    }
+    let (mut values, mut config) = (Values::default(), Config::default());
+    let added = values.add_text(Path::new(name), &text);
+    let rules = RULE_KEYS.into_iter().filter_map(find);
+    let applied = added.and_then(|()| values.apply_keys(rules, &mut config));
+    applied.map_err(|error| error.0)?;
+    Ok(Config {
+        mirrors: values.mirrors,
+        mqtt_bridges: values.bridges,
+        transforms: values.transforms,
+        ..config
+    })
+}
+
 /// The files to read, in order.
 fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, ConfigError> {
     match named {
@@ -263,6 +307,7 @@ impl Values {
             &mut self.listeners,
             &mut self.table_settings,
         )?;
+        self.site_text.add_tables(&source, table.get_ref());
         let mut found = Vec::new();
         flatten("", table.get_ref(), &mut found);
         found.retain(|(key, _, _)| {
@@ -316,16 +361,30 @@ impl Values {
         }
     }
 
-    fn into_config(self) -> Result<Config, ConfigError> {
-        let mut config = Config::default();
-        for key in keys::all() {
+    fn apply_keys(
+        &self,
+        keys: impl Iterator<Item = &'static Key>,
+        config: &mut Config,
+    ) -> Result<(), ConfigError> {
+        config.site_text.clone_from(&self.site_text);
+        for key in keys {
             let given = self.by_key.get(key.name);
             let (value, place) = given.map_or((key.default, "its default"), |(value, place)| {
                 (value.as_str(), place.as_str())
             });
-            (key.apply)(&mut config, value)
+            (key.apply)(config, value)
                 .map_err(|reason| ConfigError(format!("{} in {place}: {reason}", key.name)))?;
+            if given.is_some() && RULE_KEYS.contains(&key.name) {
+                config.site_text.add_rules(key.name, value, place);
+            }
         }
+        Ok(())
+    }
+
+    fn into_config(self) -> Result<Config, ConfigError> {
+        let mut config = Config::default();
+        self.apply_keys(keys::all(), &mut config)?;
+        let locate = |error| ConfigError(self.site_text.locate(error));
         config.files = self.files;
         config.mqtt_bridges = self.bridges;
         config.listeners = self.listeners;
@@ -344,10 +403,11 @@ impl Values {
             let name = kafka_lite::topic_config::TIER_SYSTEM_CONFIG.to_owned();
             config.broker_configs.insert(name, "true".to_owned());
         }
-        settle_directions(&mut config.mirrors).map_err(ConfigError)?;
-        check_bridges(&config).map_err(ConfigError)?;
+        settle_directions(&mut config.mirrors).map_err(locate)?;
+        check_bridges(&config).map_err(locate)?;
         config.transforms = self.transforms;
-        check_declared(&config).map_err(ConfigError)?;
+        check_declared(&config).map_err(locate)?;
+        (config.reveal_variables(&Config::default())).map_err(ConfigError)?;
         check_listeners(&config).map_err(ConfigError)?;
         if config.is_witness {
             cluster::reduce_to_witness(&mut config);
@@ -397,7 +457,7 @@ pub(super) fn flatten(prefix: &str, table: &DeTable<'_>, found: &mut Vec<Found>)
     }
 }
 
-fn single_value(value: &Spanned<DeValue<'_>>) -> Option<String> {
+pub(super) fn single_value(value: &Spanned<DeValue<'_>>) -> Option<String> {
     match value.get_ref() {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => {

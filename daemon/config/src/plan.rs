@@ -404,7 +404,8 @@ mod tests {
         // One answer of the largest size that the mirror takes.
         assert!(plan.mirror_responses_bytes() >= 8 << 20);
         let none = ShardPlan::new(130 * 1000 * 1000, 1, false);
-        assert_eq!((none.mirror_bytes, none.mirror_lanes_max()), (0, 0));
+        assert_eq!(none.mirror_bytes, 0);
+        assert_eq!(none.mirrors_need_bytes(), plan.mirror_bytes);
     }
 
     #[test]

@@ -129,13 +129,16 @@ impl Source<'_> {
         Ok(one)
     }
 
-    fn place(&self, span: &Range<usize>) -> String {
+    pub(super) fn place(&self, span: &Range<usize>) -> String {
         format!("file {} line {}", self.file, line_of(self.text, span))
     }
 }
 
 /// The value with this full name.
-fn find<'a, 'de>(root: &'a DeTable<'de>, name: &str) -> Option<&'a Spanned<DeValue<'de>>> {
+pub(super) fn find<'a, 'de>(
+    root: &'a DeTable<'de>,
+    name: &str,
+) -> Option<&'a Spanned<DeValue<'de>>> {
     let mut parts = name.split('.');
     let mut found = root.get(parts.next()?)?;
     for part in parts {

@@ -47,6 +47,10 @@ const POOL_PERCENT: u64 = 25;
 pub struct TransformConfig {
     /// `file`; empty for a built-in.
     pub file: PathBuf,
+    /// What that file held when a running node last read its settings.
+    pub contents: Option<transform::ModuleHash>,
+    /// Its size then.
+    pub file_bytes: usize,
     /// The other keys.
     pub definition: Definition,
 }
@@ -247,7 +251,10 @@ pub fn check_memory<'a>(
 /// One line that names the transform.
 pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
     let mut sizes = Vec::new();
-    for TransformConfig { file, definition } in &config.transforms {
+    for TransformConfig {
+        file, definition, ..
+    } in &config.transforms
+    {
         if definition.builtin.is_some() {
             sizes.push((definition, 0));
             continue;

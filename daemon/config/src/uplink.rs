@@ -11,7 +11,7 @@ use crate::tier::TierConfig;
 use crate::tls::file_set::FileSet;
 
 /// A part whose files are needed together.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Uplink {
     /// The connections of a mirror, its downlink and its fleet record.
     Mirror(Box<MirrorConfig>),

@@ -40,6 +40,12 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     findings.extend(if_known("configuration", &facts.start_refusal, |place| {
         place.as_deref().map(node::next_start)
     }));
+    findings.extend(
+        facts
+            .process
+            .settings_problem
+            .map(|(detail, advice)| Finding::warning("configuration", detail).advise(advice)),
+    );
     findings.extend(takeovers::examine(facts));
     findings.extend(crate::mqtt::examine(facts));
     findings.extend(node::clock(facts));

@@ -52,6 +52,8 @@ pub struct Process {
     pub is_clock_unset: bool,
     /// Keys and their values in force, for display only. Empty for a user who may not see them.
     pub settings: Vec<(String, String)>,
+    /// Why the site settings in force are not the intended ones, with advice.
+    pub settings_problem: Option<(&'static str, &'static str)>,
     /// `storage.discard`
     pub discards_records: bool,
     /// `io_uring` or `epoll`.

@@ -30,6 +30,7 @@ pub mod route;
 pub mod shard;
 pub mod shard_state;
 mod shared_settings;
+pub mod site;
 pub mod state;
 mod storage_metrics;
 mod suspects;

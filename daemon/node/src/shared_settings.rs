@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 
 use crate::controller;
 use crate::shard::Shard;
 
 /// The catalog's entries: the key is a node id in decimal, the value big-endian CRC-32C.
-/// Further ones may be appended, so a value may lack the last ones.
+/// Earlier releases lack the last ones, and the [`site_version`] that follows them.
+/// The value of a witness is empty.
 /// Raise the number when one covers something else: during a rolling upgrade, each build
 /// then compares only its own kind.
 const SPACE: &str = "settings-2";
@@ -33,18 +34,37 @@ const PARTS: [&str; 5] = [
 /// Pause between attempts while the controller has no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Stores this node's checksums and host name. A witness stores no records, so it may differ.
+/// Stores this node's host name, and its checksums whenever its settings change. A witness stores
+/// no records, so it may differ.
 pub(crate) async fn register(shard: Rc<Shard>) {
-    let host = store(
-        Rc::clone(&shard),
-        HOSTS_SPACE,
-        config::machine_name().into_bytes(),
-    );
-    drop(monoio::spawn(host));
-    if !shard.config().is_witness {
-        let checksums = shard.config().shared_checksums();
-        store(shard, SPACE, checksums.map(u32::to_be_bytes).concat()).await;
+    let (host, changed) = (config::machine_name().into_bytes(), &shard.site.changed);
+    loop {
+        let (seen, mut value) = (changed.seen(), Vec::new());
+        if !shard.config().is_witness {
+            let checksums = shard.settings().shared_checksums();
+            value.extend(checksums.map(u32::to_be_bytes).concat());
+            value.extend(crate::site::version_in_force(&shard).to_be_bytes());
+        }
+        while changed.seen() == seen {
+            let is_stored = store(&shard, [(HOSTS_SPACE, &host), (SPACE, &value)]).await;
+            if changed.seen() == seen {
+                let pause = (!is_stored).then_some(RETRY_INTERVAL);
+                changed.wait_at_most(pause).await;
+            }
+        }
     }
+}
+
+/// The version of the catalog whose site settings a node had when it stored this value.
+fn site_version(value: &[u8]) -> Option<u64> {
+    let bytes = value.get(PARTS.len() * size_of::<u32>()..)?.first_chunk()?;
+    Some(u64::from_be_bytes(*bytes))
+}
+
+/// Whether the release that a node last ran takes site settings from the catalog.
+pub(crate) fn reads_site(catalog: &CatalogSnapshot, node: i32) -> bool {
+    let value = catalog.entry(SPACE, &node.to_string());
+    value.is_some_and(|value| value.is_empty() || site_version(value).is_some())
 }
 
 /// The host name of a node, if it has registered one.
@@ -56,22 +76,24 @@ pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Optio
     Some(String::from_utf8_lossy(host).into_owned())
 }
 
-/// Sets this node's entry in a space, unless the catalog has it.
-async fn store(shard: Rc<Shard>, space: &'static str, value: Vec<u8>) {
-    let key = shard.node_id().to_string();
-    while shard.catalog().entry(space, &key) != Some(&value) {
-        let (key, value) = (key.clone(), value.clone());
-        let stored = controller::change(&shard, move |catalog, context| {
-            let view = catalog.view();
-            let layers = view.layers(context.node_id, &context.static_configs);
-            let mut planner = context.planner(catalog, layers);
-            let command = planner.set_entry(space, &key, Some(value.clone()));
-            (command.into_iter().collect(), ())
-        });
-        // The catalog shows whether it worked.
-        let _outcome: Result<(), _> = stored.await;
-        monoio::time::sleep(RETRY_INTERVAL).await;
+/// Sets this node's entries in these spaces; returns whether the catalog had them already.
+async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 2]) -> bool {
+    let (key, catalog) = (shard.node_id().to_string(), shard.catalog());
+    let mut missing = Vec::from(entries.map(|(space, value)| (space, value.clone())));
+    missing.retain(|(space, value)| catalog.entry(space, &key) != Some(value));
+    if missing.is_empty() {
+        return true;
     }
+    let stored = controller::change(shard, move |catalog, context| {
+        let view = catalog.view();
+        let layers = view.layers(context.node_id, &context.static_configs);
+        let mut planner = context.planner(catalog, layers);
+        let set = |(space, value)| planner.set_entry(space, &key, Some(value)).ok();
+        (missing.iter().cloned().filter_map(set).collect(), ())
+    });
+    // The catalog shows whether it worked.
+    let _outcome: Result<(), _> = stored.await;
+    false
 }
 
 /// One sentence for each part of the settings in which the members differ.
@@ -81,7 +103,10 @@ pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = Str
         for (node, value) in catalog.entries(SPACE) {
             let is_member = node.parse().is_ok_and(|node| !catalog.is_removed(node));
             let checksum = value.chunks(size_of::<u32>()).nth(index);
-            if let Some(checksum) = checksum.filter(|_| is_member) {
+            // A node that has yet to take the applied settings does so by itself.
+            let is_current =
+                site_version(value).unwrap_or(0) == catalog.entries_changed_at(SITE_SPACE);
+            if let Some(checksum) = checksum.filter(|_| is_member && is_current) {
                 let nodes = by_checksum.entry(checksum).or_default();
                 nodes.push(format!("node {node}"));
             }

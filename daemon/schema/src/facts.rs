@@ -8,7 +8,8 @@ use crate::store::Store;
 
 /// Each mirror that would forward ids which only this registry knows, with one such subject.
 pub(crate) fn untranslated(shard: &Shard, store: &Store) -> Vec<(String, String)> {
-    let mirrors = shard.config().mirrors.iter();
+    let settings = shard.settings();
+    let mirrors = settings.mirrors.iter();
     let mirrors = mirrors.filter(|one| one.schemas.options().is_none());
     let found = mirrors.filter_map(|mirror| {
         let subject = first_forwarded(shard, mirror, store.issued_subjects())?;

@@ -55,7 +55,7 @@ impl Settings {
             access,
             now_ms: shard.wall_clock_ms(),
             bytes_max: index_bytes_max(shard),
-            keeps_deleted: !shard.config().mirrors.is_empty(),
+            keeps_deleted: !shard.settings().mirrors.is_empty(),
         }
     }
 

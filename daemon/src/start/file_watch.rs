@@ -16,6 +16,7 @@ use config::tls::file_set::FileSet;
 use config::uplink::Uplink;
 use health::certificates::Files;
 use runtime::metrics::{Collector, Family, Kind};
+use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::not_started::{NotStarted, no_answer};
@@ -40,41 +41,75 @@ struct Watch {
     failure: Option<(String, Instant)>,
 }
 
-/// Starts one task on the control thread for each owner of files.
-pub(super) async fn start(
-    admin: &Arc<Admin>,
-    listeners: Vec<Arc<Listener>>,
-) -> Result<(), NotStarted> {
-    let config = &admin.process.config;
-    let listeners = listeners.into_iter();
-    let listeners = listeners.map(|one| (FileSet::of_listener(&one.config), Owner::Listener(one)));
-    let uplinks = Uplink::all(config)
-        .into_iter()
-        .map(|one| (one.files(), Owner::Uplink(one)));
-    let interval = CERTIFICATE_CHECK_INTERVAL / config.timeout_divisor();
-    for (files, owner) in listeners.chain(uplinks) {
-        let admin = Arc::clone(admin);
-        let mut watch = Watch::new(owner, files);
-        watch.load(&admin).await;
-        // An owner without files fails while the system's authorities are missing.
-        if watch.files.is_empty() && watch.failure.is_none() {
-            continue;
-        }
-        watch.log_expiries();
-        lock(&admin.files).push(Arc::clone(&watch.state));
-        let state = Arc::clone(&watch.state);
+/// The tasks on the control thread, one for each owner of files.
+pub(super) struct FileWatch {
+    uplinks: Vec<(Uplink, Option<Task>)>,
+}
+
+type Task = (JoinHandle<()>, Arc<Mutex<Files>>);
+
+impl FileWatch {
+    pub(super) async fn start(
+        admin: &Arc<Admin>,
+        listeners: &[Arc<Listener>],
+    ) -> Result<Self, NotStarted> {
+        let shared = Arc::clone(admin);
         let registered = admin.control.ask(0, move |shard| {
-            shard.register_collector(move |collector| collect(&lock(&state), collector));
+            shard.register_collector(move |collector| {
+                for files in lock(&shared.files).iter() {
+                    collect(&lock(files), collector);
+                }
+            });
         });
         registered.await.map_err(no_answer)?;
-        tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(interval).await;
-                watch.check(&admin).await;
-            }
-        });
+        for listener in listeners {
+            let files = FileSet::of_listener(&listener.config);
+            spawn(admin, Owner::Listener(Arc::clone(listener)), files).await;
+        }
+        let mut watch = Self {
+            uplinks: Vec::new(),
+        };
+        watch.follow(admin).await;
+        Ok(watch)
     }
-    Ok(())
+
+    /// Watches the uplinks of the settings in force, and no others.
+    pub(super) async fn follow(&mut self, admin: &Arc<Admin>) {
+        let wanted = Uplink::all(&admin.process.settings());
+        let gone = self
+            .uplinks
+            .extract_if(.., |(uplink, _)| !wanted.contains(uplink));
+        for (task, state) in gone.filter_map(|(_, task)| task) {
+            task.abort();
+            lock(&admin.files).retain(|one| !Arc::ptr_eq(one, &state));
+        }
+        for uplink in wanted {
+            if self.uplinks.iter().all(|(known, _)| *known != uplink) {
+                let task = spawn(admin, Owner::Uplink(uplink.clone()), uplink.files()).await;
+                self.uplinks.push((uplink, task));
+            }
+        }
+    }
+}
+
+async fn spawn(admin: &Arc<Admin>, owner: Owner, files: FileSet) -> Option<Task> {
+    let interval = CERTIFICATE_CHECK_INTERVAL / admin.process.config.timeout_divisor();
+    let (admin, mut watch) = (Arc::clone(admin), Watch::new(owner, files));
+    watch.load(&admin).await;
+    // An owner without files fails while the system's authorities are missing.
+    if watch.files.is_empty() && watch.failure.is_none() {
+        return None;
+    }
+    watch.log_expiries();
+    let state = Arc::clone(&watch.state);
+    lock(&admin.files).push(Arc::clone(&state));
+    let task = tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(interval).await;
+            watch.check(&admin).await;
+        }
+    });
+    Some((task, state))
 }
 
 fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {

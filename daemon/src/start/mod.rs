@@ -20,6 +20,8 @@ mod not_started;
 mod prepare;
 mod read_only;
 mod reload;
+mod site_checks;
+mod site_settings;
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
@@ -52,10 +54,12 @@ use tokio::task::JoinSet;
 use tracing::{error, info};
 
 use self::announce::announce;
+use self::file_watch::FileWatch;
 use self::not_started::{NotStarted, failure, no_answer, refused, usage};
 pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
-use self::reload::Reloader;
+use self::reload::{ConfigFiles, Reloader};
+use self::site_settings::SiteSettings;
 use crate::acceptor;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
 use crate::service_manager::{self, StatusLine, watchdog};
@@ -98,25 +102,14 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     admin::process_info::set_driver(driver.name());
     let bridges = bridge::build(&prepared.config, prepared.sizes.shards);
     let control = Arc::new(Control::new(&process).map_err(usage)?);
-    let supervision = hang_up.map(|hang_up| Supervision {
+    let supervision = Supervision {
         hang_up,
-        reloader: Reloader {
-            flags: flags.clone(),
-            config: prepared.loaded.clone(),
-            control: Arc::clone(&control),
-            bridges: bridges.clone(),
-            listeners: prepared
-                .listeners
-                .tables
-                .iter()
-                .map(|one| Arc::clone(&one.listener))
-                .collect(),
-        },
+        files: ConfigFiles::new(flags.clone(), prepared.loaded.clone()),
         serving: match prepared.config.is_witness {
             true => "Serving as a witness".to_owned(),
             false => format!("Serving Kafka on {}", prepared.kafka_address),
         },
-    });
+    };
     let next_start = next_start::NextStart::new(flags.clone(), prepared.loaded.clone());
     let admin = Admin {
         process: Arc::clone(&process),
@@ -148,34 +141,38 @@ fn tune_allocator_for(shards: u16) {
     }
 }
 
-/// The signals that stop the broker and, under a service manager, the one that reloads.
+/// The signals that stop the broker and the one that reloads, unless a terminal's end may send it.
 fn open_signals() -> std::io::Result<(StopSignals, Option<StopSignals>)> {
-    if !service_manager::is_present() {
+    if !service_manager::is_present() && !process::is_hang_up_ignored() {
         return Ok((StopSignals::block_and_open()?, None));
     }
     let (stop, hang_up) = StopSignals::block_and_open_with_hang_up_apart()?;
     Ok((stop, Some(hang_up)))
 }
 
-/// The additional work under a service manager.
+/// What reloads and a service manager need.
 struct Supervision {
-    hang_up: StopSignals,
-    reloader: Reloader,
+    hang_up: Option<StopSignals>,
+    files: ConfigFiles,
     /// The status line of a healthy broker.
     serving: String,
 }
 
-impl Supervision {
-    /// Reports readiness, then feeds the watchdog and reloads until the result is dropped.
-    fn start(self) -> Result<JoinSet<()>, NotStarted> {
-        let hang_up = self.hang_up.register().map_err(failure("signals"))?;
-        let status = Arc::new(StatusLine::ready(self.serving));
-        let control = Arc::clone(&self.reloader.control);
-        let mut tasks = JoinSet::new();
+/// Reports readiness, then feeds the watchdog and reloads until `tasks` is dropped.
+fn supervise(
+    tasks: &mut JoinSet<()>,
+    hang_up: StopSignals,
+    reloader: Reloader,
+    serving: String,
+) -> Result<(), NotStarted> {
+    let hang_up = hang_up.register().map_err(failure("signals"))?;
+    let status = Arc::new(StatusLine::ready(serving));
+    if service_manager::is_present() {
+        let control = Arc::clone(&reloader.site.admin.control);
         tasks.spawn(watchdog::run(control, Arc::clone(&status)));
-        tasks.spawn(self.reloader.run(hang_up, status));
-        Ok(tasks)
     }
+    tasks.spawn(reloader.run(hang_up, status));
+    Ok(())
 }
 
 /// Serves inside the control runtime until the end, and leaves the mark of a clean stop.
@@ -183,7 +180,7 @@ fn serve_all(
     runtime: &Runtime,
     prepared: Prepared,
     admin: Admin,
-    supervision: Option<Supervision>,
+    supervision: Supervision,
     signals: StopSignals,
     process: &Arc<Process>,
 ) -> Result<(), NotStarted> {
@@ -201,7 +198,7 @@ fn serve_all(
         ..
     } = prepared;
     announce(
-        &config,
+        &config.with_site_of(&process.settings()),
         kafka_address,
         &listeners,
         admin.driver,
@@ -283,6 +280,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         clock: node::clock::NodeClock::new(data.root()),
         losses: node::losses::Losses::default(),
         repairs: node::repair::Repairs::new(data.root()),
+        site: node::site::SiteState::default(),
         settings: Mutex::new(Arc::new(config.clone())),
         config,
     };
@@ -392,7 +390,7 @@ fn wait_for_one(
 /// Serves until a signal or a failure, then stops everything.
 async fn serve(
     admin: Admin,
-    supervision: Option<Supervision>,
+    supervision: Supervision,
     kafka: TcpListener,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
@@ -401,8 +399,14 @@ async fn serve(
     let admin_listener = listeners.admin.take();
     let tables = std::mem::take(&mut listeners.tables);
     let (control, admin) = (Arc::clone(&admin.control), Arc::new(admin));
-    let secured = tables.iter().map(|one| Arc::clone(&one.listener));
-    file_watch::start(&admin, secured.collect()).await?;
+    let secured = Vec::from_iter(tables.iter().map(|one| Arc::clone(&one.listener)));
+    let watch = FileWatch::start(&admin, &secured).await?;
+    let site = SiteSettings::new(Arc::clone(&admin), supervision.files, watch);
+    let mut tasks = site.start();
+    let current = control.run(0, |shard| async move {
+        node::site::wait_until_current(&shard).await
+    });
+    current.await.map_err(no_answer)?;
     match process.config.is_witness {
         true => drop(kafka),
         false => accept(&control, kafka, listeners).await?,
@@ -415,13 +419,19 @@ async fn serve(
         admin::start(listener, Listener::keyed("admin.listen"), &admin)
             .map_err(failure("admin.listen"))?;
     }
-    let supervision = supervision.map(Supervision::start).transpose()?;
+    if let Some(hang_up) = supervision.hang_up {
+        let reloader = Reloader {
+            site,
+            listeners: secured,
+        };
+        supervise(&mut tasks, hang_up, reloader, supervision.serving)?;
+    }
     tokio::spawn(read_only::watch(Arc::clone(process)));
     let reason = wait_for_end(signals, process)
         .await
         .map_err(failure("failed to handle signals"))?;
     info!("stopping");
-    drop((bridges, supervision));
+    drop((bridges, tasks));
     bridge::save_cursors(&admin.bridges, &control).await;
     membership::record_rejection(process);
     let Some(line) = reason else {

@@ -87,6 +87,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
     check_named_files(&config).map_err(usage)?;
+    config.hash_modules();
     for line in warnings(&config) {
         warn!("{line}");
     }

@@ -1,4 +1,4 @@
-//! SIGHUP under a service manager: reloads passwords, certificates and the log level.
+//! SIGHUP: reloads the site settings, passwords, certificates and the log level.
 //!
 //! Each item is reloaded on its own. One that cannot be read keeps its old value, and the log and
 //! the status line say why. Only connections whose credentials have ended are closed.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use access::Listener;
 use admin::process_info;
-use config::load::{self, Flags};
+use config::load::{self, Flags, Setting};
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use config::uplink::Uplink;
@@ -22,17 +22,44 @@ use runtime::sys::process::StopSignals;
 use tokio::io::unix::AsyncFd;
 use tracing::{error, info, warn};
 
+use super::site_settings::SiteSettings;
 use super::wait_for_signal;
 use crate::log;
 use crate::service_manager::{self, StatusLine};
 
+/// The sources of the node's configuration.
+pub(super) struct ConfigFiles {
+    flags: Flags,
+    /// The configuration as it was loaded at the start.
+    pub(super) at_start: Config,
+    is_piped: bool,
+}
+
+impl ConfigFiles {
+    pub(super) fn new(flags: Flags, at_start: Config) -> Self {
+        let mut files = at_start.files.iter().filter_map(|one| one.metadata().ok());
+        Self {
+            flags,
+            is_piped: files.any(|file| !file.is_file()),
+            at_start,
+        }
+    }
+
+    /// What they say now; `None` if the configuration came from a pipe, which is empty by now.
+    pub(super) fn load(&self) -> Result<Option<(Config, Vec<Setting>)>, String> {
+        if self.is_piped {
+            return Ok(None);
+        }
+        let variables = environment::as_text(std::env::vars_os());
+        let loaded = variables
+            .and_then(|variables| load::load_with_settings(&self.flags, variables.into_iter()));
+        loaded.map(Some).map_err(|error| error.to_string())
+    }
+}
+
 /// What a reload reads and updates.
 pub(super) struct Reloader {
-    pub(super) flags: Flags,
-    /// The configuration as it was loaded at the start. Its file names stay in force.
-    pub(super) config: Config,
-    pub(super) control: Arc<Control>,
-    pub(super) bridges: Vec<Arc<BridgeTask>>,
+    pub(super) site: Arc<SiteSettings>,
     pub(super) listeners: Vec<Arc<Listener>>,
 }
 
@@ -46,49 +73,58 @@ impl Reloader {
                 error!(reason, "reload failed; the previous value stays in force");
             }
             if errors.is_empty() {
-                info!("reloaded passwords, certificates and the log level");
+                info!("reloaded passwords, certificates and the log level, and the site settings");
             }
             status.reloaded(errors.into_iter().next());
         }
     }
 
     async fn reload(&self) -> Vec<String> {
-        let mut results = vec![self.reload_log_level(), self.reload_mqtt_passwords().await];
-        for uplink in Uplink::all(&self.config) {
+        let admin = &self.site.admin;
+        let mut results = vec![
+            self.reload_files().await,
+            self.reload_mqtt_passwords().await,
+        ];
+        for uplink in Uplink::all(&admin.process.settings()) {
             // A token may be missing until its program has run.
             if !matches!(uplink, Uplink::Token(_)) {
-                results.push(reload_uplink(&self.control, &self.bridges, &uplink).await);
+                results.push(reload_uplink(&admin.control, &admin.bridges, &uplink).await);
             }
         }
         for listener in &self.listeners {
-            results.push(reload_listener(&self.control, listener).await);
+            results.push(reload_listener(&admin.control, listener).await);
         }
         results.into_iter().filter_map(Result::err).collect()
     }
 
-    fn reload_log_level(&self) -> Result<(), String> {
-        let variables = environment::as_text(std::env::vars_os());
-        let loaded = variables
-            .and_then(|variables| load::load_with_settings(&self.flags, variables.into_iter()));
-        let (mut config, settings) = loaded.map_err(|error| error.to_string())?;
-        log::set_level(&config.log_level)?;
+    async fn reload_files(&self) -> Result<(), String> {
+        let Some((config, settings)) = self.site.files.load()? else {
+            return Ok(());
+        };
+        let at_start = &self.site.files.at_start;
+        let mut fixed = Box::new(config.with_site_of(at_start));
+        let level = std::mem::replace(&mut fixed.log_level, at_start.log_level.clone());
+        fixed.files.clone_from(&at_start.files);
+        self.site.reload(Arc::new(config)).await?;
+        log::set_level(&level)?;
         let level = settings.into_iter().filter(|one| one.key == "log.level");
         level.for_each(process_info::replace_setting);
-        config.log_level.clone_from(&self.config.log_level);
-        config.files.clone_from(&self.config.files);
-        if config != self.config {
-            warn!("the configuration has changes other than log.level; they need a restart");
+        if *fixed != *at_start {
+            warn!(
+                "the configuration has changes other than log.level and the site settings; they \
+                 need a restart"
+            );
         }
         Ok(())
     }
 
     async fn reload_mqtt_passwords(&self) -> Result<(), String> {
-        let Some(file) = &self.config.mqtt_password_file else {
+        let Some(file) = &self.site.files.at_start.mqtt_password_file else {
             return Ok(());
         };
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
         let reload = |shard: &Rc<Shard>| shard.service::<MqttService>().reload_passwords();
-        on_all_shards(&self.control, reload).await
+        on_all_shards(&self.site.admin.control, reload).await
     }
 }
 
@@ -128,10 +164,13 @@ async fn reload_mirror(control: &Control, mirror: &MirrorConfig) -> Result<(), S
     let name = mirror.name.clone();
     let security = Security::load(mirror);
     let security = security.map_err(|reason| format!("mirror.{reason} (mirror {name})"))?;
-    let security = Arc::new(security);
+    let (security, mirror) = (Arc::new(security), Arc::new(mirror.clone()));
     on_all_shards(control, move |shard| {
-        let mirrors = shard.service::<MirrorService>();
-        mirrors.replace_security(&name, &security);
+        // By now, the name may belong to a mirror to another centre.
+        if shard.settings().mirrors.contains(&mirror) {
+            let mirrors = shard.service::<MirrorService>();
+            mirrors.replace_security(&name, &security);
+        }
     })
     .await
 }

@@ -57,7 +57,7 @@ fn own_rate(shard: &Shard) -> Option<u64> {
 
 /// The largest body for which link limits stay meaningful.
 pub(crate) fn request_bytes_max(shard: &Shard) -> usize {
-    let config = shard.config();
+    let config = shard.settings();
     let mirror = config
         .mirrors
         .iter()

@@ -83,8 +83,6 @@ pub struct TransformService {
     lanes: RefCell<BTreeMap<LaneKey, Rc<Lane>>>,
     /// Lanes may have to be started.
     changed: Notify,
-    /// What the transforms of the process take from the other budgets.
-    share_bytes: Cell<u64>,
     takeovers: Takeovers,
     queues: IngestQueues,
     offers: Offers,
@@ -160,6 +158,11 @@ impl Service for TransformService {
 
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
         facts::report(shard, &self.all(), &mut facts.forwarding);
+    }
+
+    fn handle_settings_changed(&self, _shard: &Rc<Shard>, _previous: &config::Config) {
+        self.is_current.set(false);
+        self.changed.notify();
     }
 
     fn position_store(&self) -> Option<&dyn PositionStore> {
@@ -239,27 +242,31 @@ impl TransformService {
         let sizes = all
             .iter()
             .map(|one| (one.definition(), one.code_bytes.get()));
-        let bytes = memory::needed_bytes(shard, sizes);
-        if self.share_bytes.replace(bytes) != bytes {
-            memory::take(shard, bytes);
-        }
+        shard.set_transform_bytes(memory::needed_bytes(shard, sizes));
     }
 
-    /// Follows the catalog, if it has changed.
+    /// Follows the catalog and the settings, if they have changed.
     fn refresh(&self, shard: &Rc<Shard>) {
         if self.is_current.replace(true) {
             return;
         }
         let (catalog, mut previous) = (shard.catalog(), self.transforms.take());
         let (mut transforms, mut on_ingest) = (BTreeMap::new(), BTreeMap::new());
-        for (name, deployment) in deployments(&shard.config().transforms, &catalog) {
+        let declared = &shard.settings().transforms;
+        for (name, deployment) in deployments(declared, &catalog) {
+            let config = declared.iter().find(|one| one.definition.name == name);
+            let contents = config
+                .and_then(|one| one.contents)
+                .unwrap_or(deployment.module);
             let running = match previous.get(&name) {
-                Some(same) if same.deployment == deployment => previous.remove(&name),
+                Some(same) if same.deployment == deployment && same.contents == contents => {
+                    previous.remove(&name)
+                }
                 Some(_) | None => None,
             };
             let running = running.unwrap_or_else(|| {
                 readers::reload(shard);
-                Running::start(shard, deployment)
+                Running::start(shard, deployment, contents)
             });
             let is_paused = catalog.entry(PAUSED, &name).is_some();
             running.is_paused.set(is_paused);
@@ -273,6 +280,8 @@ impl TransformService {
         former.retain(|_, until| now < *until);
         for retired in previous.values() {
             retired.is_retired.set(true);
+            // The position of a declared one stays, without a name.
+            readers::reload(shard);
             let reader = Reader::new(ReaderKind::Transform, retired.name());
             // A declared one keeps its checkpoints, as an orphan.
             let is_deleted = !is_declared(&retired.deployment)
@@ -291,8 +300,7 @@ impl TransformService {
             }
         }
         self.formerly_on_ingest.replace(former);
-        let versions = [DEPLOYMENTS, PAUSED].map(|space| catalog.entries_changed_at(space));
-        self.version.set(versions.into_iter().max().unwrap_or(0));
+        self.version.set(version_in_force(shard, &catalog));
         self.transforms.replace(transforms);
         self.on_ingest.replace(on_ingest);
         let lanes = self.lanes.borrow();
@@ -322,6 +330,20 @@ impl TransformService {
     }
 }
 
+/// The version of the catalog at the last change of a transform, such that the shard has that
+/// change and all earlier ones. Applied settings come into force a moment after their commit.
+fn version_in_force(shard: &Shard, catalog: &CatalogSnapshot) -> u64 {
+    let declared = node::site::version_in_force(shard);
+    let deployed = [DEPLOYMENTS, PAUSED].map(|space| catalog.entries_changed_at(space));
+    match node::site::pending_version(shard) {
+        Some(pending) => deployed
+            .into_iter()
+            .fold(declared, u64::max)
+            .min(pending - 1),
+        None => deployed.into_iter().fold(declared, u64::max),
+    }
+}
+
 /// The partitions of a topic that this shard leads.
 fn led_partitions(shard: &Shard, topic: &str) -> Vec<Rc<Partition>> {
     let catalog = shard.catalog();
@@ -346,10 +368,13 @@ fn deployments(
             Err(reason) => error!(transform = name, reason, "failed to decode a deployment"),
         }
     }
-    for TransformConfig { file, definition } in declared {
+    for TransformConfig {
+        file, definition, ..
+    } in declared
+    {
         let deployment = Deployment {
             id: declared_id(&definition.name),
-            // It only names the module in the cache.
+            // It only tells the dead letters of different modules apart.
             module: ModuleHash::of(file.as_os_str().as_encoded_bytes()),
             module_bytes: 0,
             definition: definition.clone(),

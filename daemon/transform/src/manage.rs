@@ -73,7 +73,7 @@ pub async fn deploy(
     let bytes = module_to_store(shard, &definition, bytes)?;
     let (name, catalog) = (definition.name.clone(), shard.catalog());
     let compiler = compiler(shard).map_err(Refusal::Unavailable)?;
-    let all = deployments(&shard.config().transforms, &catalog);
+    let all = deployments(&shard.settings().transforms, &catalog);
     let replaced = all.get(&name);
     replaced.map_or(Ok(()), refuse_declared)?;
     let others = all.values().filter(|other| other.definition.name != name);
@@ -86,9 +86,9 @@ pub async fn deploy(
     definition
         .check()
         .and_then(|()| definition.check_among(all.values().map(|one| &one.definition)))
-        .and_then(|()| check_mirror(shard.config(), &definition))
+        .and_then(|()| check_mirror(&shard.settings(), &definition))
         .and_then(|()| check_memory(&compiler.pool, sizes))
-        .and_then(|()| memory::check_fits(shard, share_bytes))
+        .and_then(|()| shard.check_share(&shard.settings(), share_bytes))
         .map_err(Refusal::Invalid)?;
 
     let hashed = bytes.clone();
@@ -135,6 +135,66 @@ pub async fn deploy(
         is_replacement: replaced.is_some(),
         notices,
     })
+}
+
+/// Checks site settings against the deployed transforms and the node's memory; returns warnings.
+///
+/// # Errors
+/// A declared transform conflicts with a deployed one, or something does not fit.
+pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String>, String> {
+    let (current, catalog, mut warnings) = (shard.settings(), shard.catalog(), Vec::new());
+    let all = deployments(&next.transforms, &catalog);
+    for added in next
+        .transforms
+        .iter()
+        .filter(|one| !current.transforms.contains(one))
+    {
+        let name = &added.definition.name;
+        let checked = added
+            .definition
+            .check_among(all.values().map(|one| &one.definition));
+        checked.map_err(|reason| next.site_text.locate(format!("transform {name}: {reason}")))?;
+        if catalog.entry(DEPLOYMENTS, name).is_some() {
+            warnings.push(format!(
+                "transform {name} takes the place of a deployed one"
+            ));
+        }
+    }
+    for Deployment { definition, .. } in all.values() {
+        let [before, after] = [&*current, next].map(|one| check_mirror(one, definition));
+        if let (Ok(()), Err(reason)) = (before, after) {
+            let name = &definition.name;
+            warnings.push(format!(
+                "transform {name}: {reason}; deploy it again or delete it"
+            ));
+        }
+    }
+    let sizes = all.values().map(
+        |Deployment {
+             definition,
+             module_bytes,
+             ..
+         }| {
+            let declared = next
+                .transforms
+                .iter()
+                .find(|one| one.definition == *definition);
+            (
+                definition,
+                declared.map_or(*module_bytes, |one| one.file_bytes),
+            )
+        },
+    );
+    if next.transforms != current.transforms {
+        let pool = config::transform::pool_of(shard.process().memory_bytes);
+        check_memory(&pool, sizes.clone())?;
+    }
+    let compiled = sizes.map(|(one, bytes)| match one.builtin {
+        Some(_) => (one, 0),
+        None => (one, Module::compiled_bytes(bytes)),
+    });
+    shard.check_share(next, memory::needed_bytes(shard, compiled))?;
+    Ok(warnings)
 }
 
 /// The uploaded module, or the placeholder of a built-in.
@@ -268,7 +328,7 @@ async fn patiently<T>(
 
 /// Writes the catalog entry, unless another deployment has come in between and conflicts with it.
 async fn commit(shard: &Rc<Shard>, deployment: &Deployment) -> Result<(), Refusal> {
-    let (declared, deployment) = (shard.config().transforms.clone(), deployment.clone());
+    let (declared, deployment) = (shard.settings().transforms.clone(), deployment.clone());
     change(shard, move |catalog| {
         let all = deployments(&declared, catalog);
         let definition = &deployment.definition;
@@ -324,7 +384,7 @@ pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<(), Refusal> {
 /// # Errors
 /// The transform does not exist.
 pub fn find(shard: &Shard, name: &str) -> Result<Deployment, Refusal> {
-    let found = deployments(&shard.config().transforms, &shard.catalog()).remove(name);
+    let found = deployments(&shard.settings().transforms, &shard.catalog()).remove(name);
     let name = config::value::printable(name);
     found.ok_or_else(|| Refusal::NotFound(format!("there is no transform named {name}")))
 }
@@ -333,7 +393,8 @@ fn refuse_declared(deployment: &Deployment) -> Result<(), Refusal> {
     let name = &deployment.definition.name;
     match is_declared(deployment) {
         true => Err(Refusal::Invalid(format!(
-            "transform {name} is declared in the configuration; change it there and restart"
+            "transform {name} is declared in the configuration; change it there and reload, or with \
+             `sluice site apply`"
         ))),
         false => Ok(()),
     }

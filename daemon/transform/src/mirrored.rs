@@ -23,7 +23,8 @@ use super::{TransformService, writer};
 /// Says so if the mirror that a transform names is not configured.
 pub(super) fn missing_mirror(shard: &Shard, running: &Running) -> Option<String> {
     let (name, mirror) = (running.name(), running.definition().mirror.as_ref()?);
-    let mut configured = shard.config().mirrors.iter();
+    let settings = shard.settings();
+    let mut configured = settings.mirrors.iter();
     configured.all(|one| one.name != *mirror).then(|| {
         format!(
             "transform {name} is for the mirror {mirror}, which is not configured; deploy it again \

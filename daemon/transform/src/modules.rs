@@ -105,10 +105,11 @@ impl Compiler {
 pub(super) async fn processor(
     shard: &Rc<Shard>,
     deployment: &Deployment,
+    contents: ModuleHash,
 ) -> Result<(Processor, usize), String> {
     let definition = &deployment.definition;
     if definition.builtin.is_none() {
-        let module = get(shard, deployment).await?;
+        let module = get(shard, deployment, contents).await?;
         return Ok((new_processor(&module, definition), module.charged_bytes()));
     }
     let pool = shard.call(HOME_SHARD, |home: &Rc<Shard>| {
@@ -117,18 +118,28 @@ pub(super) async fn processor(
     Ok((Processor::builtin(definition, &pool.await?)?, 0))
 }
 
-async fn get(shard: &Rc<Shard>, deployment: &Deployment) -> Result<Arc<Module>, String> {
+async fn get(
+    shard: &Rc<Shard>,
+    deployment: &Deployment,
+    contents: ModuleHash,
+) -> Result<Arc<Module>, String> {
     let deployment = deployment.clone();
     let loaded = run_on(shard, HOME_SHARD, async move |home: Rc<Shard>| {
         let fetch = fetch(&home, &deployment);
-        compiler(&home)?.load(&home, deployment.module, fetch).await
+        // A file may have changed since it was hashed, so no deployed transform may share it.
+        let contents = match is_declared(&deployment) {
+            true => ModuleHash::of(&[contents.0, deployment.module.0].concat()),
+            false => contents,
+        };
+        compiler(&home)?.load(&home, contents, fetch).await
     });
     loaded.await
 }
 
 async fn fetch(shard: &Rc<Shard>, deployment: &Deployment) -> Result<Bytes, String> {
     if is_declared(deployment) {
-        let mut declared = shard.config().transforms.iter();
+        let settings = shard.settings();
+        let mut declared = settings.transforms.iter();
         let found = declared.find(|one| one.definition.name == deployment.definition.name);
         let file = found.map(|one| one.file.clone()).unwrap_or_default();
         let read = compiler(shard)?.helper.run(move || read_module(&file));

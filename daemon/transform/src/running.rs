@@ -40,6 +40,8 @@ impl Backoff {
 /// A deployment on this shard.
 pub(super) struct Running {
     pub(super) deployment: Deployment,
+    /// Names the module in the cache. The file of a declared one may get other contents.
+    pub(super) contents: transform::ModuleHash,
     /// Tells the log of this object from those of other shards, nodes and deployments.
     pub(super) log_id: u64,
     /// `None` until the module is loaded.
@@ -64,10 +66,15 @@ pub(super) struct Running {
 
 impl Running {
     /// Begins to load the module.
-    pub(super) fn start(shard: &Rc<Shard>, deployment: Deployment) -> Rc<Self> {
+    pub(super) fn start(
+        shard: &Rc<Shard>,
+        deployment: Deployment,
+        contents: transform::ModuleHash,
+    ) -> Rc<Self> {
         let running = Rc::new(Self {
             code_bytes: Cell::new(Module::compiled_bytes(deployment.module_bytes)),
             deployment,
+            contents,
             log_id: uuid::Uuid::new_v4().as_u64_pair().1,
             processor: RefCell::default(),
             must_forget: Cell::new(false),
@@ -87,7 +94,7 @@ impl Running {
     async fn load(self: Rc<Self>, shard: Rc<Shard>) {
         let mut backoff = Backoff::new();
         while !self.is_retired.get() {
-            match modules::processor(&shard, &self.deployment).await {
+            match modules::processor(&shard, &self.deployment, self.contents).await {
                 Ok((processor, code_bytes)) => {
                     self.code_bytes.set(code_bytes);
                     self.processor.replace(Some(processor));

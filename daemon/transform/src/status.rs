@@ -296,7 +296,7 @@ async fn check_topic(shard: &Rc<Shard>, transform: &str, name: &str) -> Result<(
 pub async fn list(shard: &Rc<Shard>) -> Value {
     let (shards, silent) = of_cluster(shard, StatusCall::default()).await;
     let catalog = shard.catalog();
-    let all = deployments(&shard.config().transforms, &catalog);
+    let all = deployments(&shard.settings().transforms, &catalog);
     let describe = |(name, deployment): (&String, &Deployment)| {
         let is_paused = catalog.entry(PAUSED, name).is_some();
         let warnings = super::redaction::warnings(shard, &deployment.definition);

@@ -25,7 +25,12 @@ use crate::topic_config::ConfigMap;
 
 /// A command starts with the protocol version that introduced it, so that an older release can
 /// tell it from corruption.
-const COMMAND_VERSIONS: RangeInclusive<u8> = 1..=3;
+const COMMAND_VERSIONS: RangeInclusive<u8> = 1..=SITE_VERSION;
+/// The version of a command that changes [`SITE_SPACE`]. A release that ignored those entries would
+/// forward records by outdated settings.
+const SITE_VERSION: u8 = 4;
+/// The space of the entries that hold the applied site settings.
+pub const SITE_SPACE: &str = "site";
 const MAGIC: [u8; 4] = *b"SLCT";
 const SNAPSHOT_VERSION: u16 = 1;
 /// A snapshot in which [`Additions`] follow the content.
@@ -69,7 +74,10 @@ impl Command {
     /// # Errors
     /// [`CatalogFormatError::Malformed`] when memory runs out; nothing else is known.
     pub fn encode(&self) -> Result<Vec<u8>, CatalogFormatError> {
-        let version = u8::try_from(self.protocol_version()).map_err(malformed)?;
+        let version = match matches!(self, Self::SetEntry { space, .. } if space == SITE_SPACE) {
+            true => SITE_VERSION,
+            false => u8::try_from(self.protocol_version()).map_err(malformed)?,
+        };
         postcard::to_extend(self, vec![version]).map_err(malformed)
     }
 

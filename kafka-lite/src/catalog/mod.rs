@@ -32,7 +32,7 @@ pub use command::{
     Availability, Command, FinishedMove, NodeRegistration, NodeState, PartitionAssignment, Replica,
     TopicId,
 };
-pub use encode::CatalogFormatError;
+pub use encode::{CatalogFormatError, SITE_SPACE};
 pub use moves::Move;
 pub use plan::{CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
 pub use roles::NodeRole;

@@ -103,7 +103,10 @@ pub(super) async fn run_doctor(admin: &Admin) -> Result<(), Refusal> {
     let (facts, mirrors) = verdict::gather(admin, Scope::Site).await;
     let mirrors = Vec::from_iter(mirrors.into_iter().map(|(status, _)| status));
     let (verdict, mirrors) = (health::examine(&facts), json!({ "mirrors": mirrors }));
-    let (config, probe) = (admin.process.config.clone(), admin.doctor);
+    let (config, probe) = (
+        config::Config::clone(&admin.process.settings()),
+        admin.doctor,
+    );
     if !std::mem::replace(&mut doctor_state().is_running, true) {
         drop(spawn_blocking(move || {
             let findings = probe(config, process_info::description(), mirrors, verdict);

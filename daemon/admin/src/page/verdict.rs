@@ -146,6 +146,7 @@ fn describe_process(admin: &Admin) -> Process {
         now_ms,
         is_clock_unset: now_ms < WALL_CLOCK_PLAUSIBLE_MS,
         settings: settings.collect(),
+        settings_problem: admin.process.settings_problem(),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),
         resident_bytes: ResidentMemory::default().bytes().unwrap_or(0),

@@ -299,9 +299,8 @@ pub(super) async fn find_mirrors(asker: Rc<Asker>) -> Vec<(Value, Option<u64>)> 
     let nodes = answers.map(|(node, json)| (node, serde_json::from_str(&json).unwrap_or_default()));
     let with_cap = |status: Value| {
         let name = status.get("name").and_then(Value::as_str);
-        let config = asker
-            .shard
-            .config()
+        let settings = asker.shard.settings();
+        let config = settings
             .mirrors
             .iter()
             .find(|one| Some(one.name.as_str()) == name);
@@ -323,7 +322,7 @@ pub(super) async fn mirrors(visit: &mut Visit) -> Result<String, Refusal> {
             move |name: &str| {
                 let source = name.strip_suffix(DEAD_LETTER_SUFFIX);
                 let is_topic = source.is_some_and(|source| shard.catalog().topic(source).is_some());
-                is_topic && !shard.config().mirrors.is_empty()
+                is_topic && !shard.settings().mirrors.is_empty()
             }
         };
         topic_rows(asker, access, String::new(), is_mirrored)

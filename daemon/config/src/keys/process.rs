@@ -19,6 +19,14 @@ pub(super) static KEYS: &[Key] = &[
         apply: |config, text| set(&mut config.node_id, number(text, 0, 0x7fff_ffff)),
     },
     Key {
+        name: "site.files.dir",
+        flag: None,
+        default: "/etc/sluice/site-files",
+        value: "DIR",
+        help: "Directory of the passwords, certificates and modules that `sluice site apply` may name",
+        apply: |config, text| set(&mut config.site_files_dir, crate::value::path(text)),
+    },
+    Key {
         name: "memory",
         flag: None,
         default: "auto",

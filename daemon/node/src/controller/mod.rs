@@ -293,6 +293,11 @@ impl Controller {
         self.partition.is_ready()
     }
 
+    /// Whether this node has had all changes that were committed before its start.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.get()
+    }
+
     /// Finds or creates the controller's log and replays what is known to be committed. A member
     /// needs no other node for that.
     ///

@@ -123,7 +123,7 @@ pub(crate) fn trouble(shard: &Shard) -> Option<String> {
     }
 }
 
-fn missing_quorum(shard: &Shard) -> Option<String> {
+pub(crate) fn missing_quorum(shard: &Shard) -> Option<String> {
     let voters = controller_voters(shard);
     let down: Vec<i32> = voters
         .iter()

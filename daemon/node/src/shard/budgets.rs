@@ -27,6 +27,7 @@ pub struct ShardBudgets {
     pub plan: ShardPlan,
     /// What transforms have taken.
     share: Cell<Share>,
+    has_mirrors: Cell<bool>,
     /// Requests from the socket until their answer is written. Used up: sockets are not read.
     pub requests: Rc<MemoryBudget>,
     /// What requests that fit a read buffer may take beyond that: clients that send large ones
@@ -89,6 +90,7 @@ impl ShardBudgets {
         Self {
             plan,
             share: Cell::default(),
+            has_mirrors: Cell::new(plan.mirror_bytes > 0),
             requests: MemoryBudget::new("requests", plan.requests_bytes - small_bytes),
             small_requests: MemoryBudget::new("small_requests", small_bytes),
             long_polls: MemoryBudget::new("long_polls", plan.requests_bytes >> 1),
@@ -147,13 +149,15 @@ impl ShardBudgets {
         }
     }
 
-    /// Lends a share of the requests' and responses' memory to transforms.
-    pub(super) fn set_share(&self, share: Share) {
-        self.share.set(share);
+    /// Lends a share of the requests' and responses' memory to transforms and added uplinks.
+    /// Returns whether the share has changed.
+    pub(super) fn set_share(&self, share: Share, has_mirrors: bool) -> bool {
+        self.has_mirrors.set(has_mirrors);
         let reserves = [&self.small_requests, &self.small_responses];
         for budget in self.elastic().into_iter().chain(reserves) {
             budget.set_lent_bytes(budget.limit_bytes() - share.rest_of(budget.limit_bytes()));
         }
+        self.share.replace(share) != share
     }
 
     /// The large budgets for which clients wait, and are not refused.
@@ -182,11 +186,11 @@ impl ShardBudgets {
             &self.mqtt_sources,
             &self.mqtt_reads,
             &self.waiting_appends,
-            &self.mirror_reads,
-            &self.mirror_responses,
             &self.peer_calls,
         ];
-        for budget in all.into_iter().filter(|budget| budget.limit_bytes() > 0) {
+        let of_mirrors = [&self.mirror_reads, &self.mirror_responses].into_iter();
+        let all = (all.into_iter()).chain(of_mirrors.filter(|_| self.has_mirrors.get()));
+        for budget in all.filter(|budget| budget.limit_bytes() > 0) {
             let labels = [("budget", budget.name())];
             collector.number(&LIMIT, &labels, budget.own_bytes());
             collector.number(&USED, &labels, budget.used_bytes());
@@ -197,6 +201,7 @@ impl ShardBudgets {
         for (name, bytes) in self.plan.self_accounted() {
             let bytes = match name {
                 "partitions" | "mqtt" => self.share.get().rest_of(bytes),
+                "mirrors" if self.has_mirrors.get() => self.plan.mirrors_need_bytes(),
                 _ => bytes,
             };
             collector.number(&PLAN, &[("budget", name)], bytes);

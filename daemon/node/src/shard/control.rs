@@ -75,14 +75,8 @@ impl Control {
         shard: ShardId,
         task: impl FnOnce(Rc<Shard>) -> F + Send + 'static,
     ) -> Result<T, NoAnswer> {
-        self.ask_later(shard, |shard, answer| {
-            let task = task(Rc::clone(shard));
-            drop(monoio::spawn(async move {
-                // The asker may have given up.
-                let _gone: Result<(), T> = answer.send(task.await);
-            }));
-        })
-        .await
+        let asked = tokio::time::timeout(SHARD_ANSWER_TIMEOUT, self.run(shard, task));
+        asked.await.unwrap_or(Err(NoAnswer { shard }))
     }
 
     /// Like [`Control::ask`], for an answer that comes later.
@@ -116,6 +110,25 @@ impl Control {
         result.await.map_err(|_| NoAnswer { shard })
     }
 
+    /// Like [`Control::ask_async`], without a time limit.
+    ///
+    /// # Errors
+    /// [`NoAnswer`] when the shard has dropped the task.
+    pub async fn run<T: Send + 'static, F: Future<Output = T> + 'static>(
+        &self,
+        shard: ShardId,
+        task: impl FnOnce(Rc<Shard>) -> F + Send + 'static,
+    ) -> Result<T, NoAnswer> {
+        self.call(shard, |shard, answer| {
+            let task = task(Rc::clone(shard));
+            drop(monoio::spawn(async move {
+                // The asker may have given up.
+                let _gone: Result<(), T> = answer.send(task.await);
+            }));
+        })
+        .await
+    }
+
     /// The first trouble of any shard; not to answer is one.
     pub async fn ask_all(&self, question: fn(&Shard) -> Option<String>) -> Option<String> {
         for shard in self.shards() {
@@ -134,11 +147,12 @@ impl Control {
     /// The first shard that did not answer.
     pub async fn run_on_all<F: Future<Output = ()> + 'static>(
         &self,
-        task: fn(Rc<Shard>) -> F,
+        task: impl FnOnce(Rc<Shard>) -> F + Clone + Send + 'static,
     ) -> Result<(), NoAnswer> {
         let mut running = Vec::new();
         for shard in self.shards() {
             let (answer, result) = oneshot::channel();
+            let task = task.clone();
             let message: Message = Box::new(move |shard: &Rc<Shard>| {
                 let shard = Rc::clone(shard);
                 monoio::spawn(async move {

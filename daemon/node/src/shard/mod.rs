@@ -90,6 +90,8 @@ pub struct Process {
     pub config: Config,
     /// The configuration with the site settings that are in force.
     pub settings: Mutex<Arc<Config>>,
+    /// Where those are from.
+    pub site: crate::site::SiteState,
     /// Who this broker is.
     pub identity: Identity,
     /// Why a member's data directory may hold less than the node has acknowledged.
@@ -128,7 +130,7 @@ pub struct Process {
     pub mqtt_connections_max: u64,
     /// HTTP connections that are open at once at most.
     pub http_connections_max: u64,
-    /// What transforms take from the limits on partitions and MQTT connections.
+    /// What transforms and added uplinks take from the limits on partitions and MQTT connections.
     pub transform_share: share::CurrentShare,
     /// Whether `mqtt.topics.max` was reached when an MQTT client last wanted another topic.
     pub mqtt_topics_full: AtomicBool,
@@ -149,6 +151,8 @@ pub struct Shard {
     id: ShardId,
     process: Arc<Process>,
     pub(crate) settings: RefCell<Arc<Config>>,
+    pub(crate) site: crate::site::ShardSite,
+    transform_bytes: Cell<u64>,
     outgoing: RefCell<Vec<Outgoing>>,
     pressure: Pressure,
     congested: Cell<usize>,
@@ -216,6 +220,8 @@ impl Shard {
         Rc::new(Self {
             id: parts.id,
             settings: RefCell::new(parts.process.settings()),
+            site: crate::site::ShardSite::default(),
+            transform_bytes: Cell::new(0),
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),
             pressure: Pressure::default(),

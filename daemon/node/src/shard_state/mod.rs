@@ -148,6 +148,7 @@ impl ShardState {
             losses::start(shard);
         }
         crate::readers::serve(shard);
+        crate::site::requests::serve(shard);
         state.open_placed(shard).await;
         state.settle_orphans(shard).await;
         housekeeping::look_at_known_damage(shard).await;
@@ -208,6 +209,7 @@ impl ShardState {
             });
         }
         let snapshot = controller.snapshot();
+        crate::site::load(shard, &snapshot);
         for target in 0..shard.shard_count() {
             let snapshot = Arc::clone(&snapshot);
             shard.send(target, move |there| there.state().receive_catalog(snapshot));
@@ -218,7 +220,7 @@ impl ShardState {
         Ok(())
     }
 
-    fn receive_catalog(&self, snapshot: Arc<CatalogSnapshot>) {
+    pub(crate) fn receive_catalog(&self, snapshot: Arc<CatalogSnapshot>) {
         let mut current = self.catalog.borrow_mut();
         let is_newer = current
             .as_ref()

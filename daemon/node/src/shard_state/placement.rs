@@ -241,6 +241,7 @@ impl ShardState {
             }
             service.handle_catalog_changed();
         }
+        crate::site::handle_catalog_changed(shard);
         shard.readers.changed.notify();
     }
 

@@ -95,7 +95,7 @@ impl StopSignals {
 }
 
 /// Whether whoever started the process wants it to outlive its terminal.
-fn is_hang_up_ignored() -> bool {
+pub fn is_hang_up_ignored() -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::uninit();
     // SAFETY: a null new action only asks; the call fills the old one, or fails.
     let asked = unsafe { libc::sigaction(libc::SIGHUP, std::ptr::null(), action.as_mut_ptr()) };

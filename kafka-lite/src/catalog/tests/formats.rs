@@ -87,8 +87,8 @@ fn every_command_round_trips_and_damage_never_panics() {
         assert!(Command::decode(&longer).is_err());
     }
     assert_eq!(
-        Command::decode(&[4, 2]),
-        Err(CatalogFormatError::Version { got: 4 })
+        Command::decode(&[5, 2]),
+        Err(CatalogFormatError::Version { got: 5 })
     );
 }
 

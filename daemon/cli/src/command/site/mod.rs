@@ -9,6 +9,7 @@ mod init;
 mod join;
 mod plan;
 mod service;
+mod settings;
 
 use clap::Subcommand;
 
@@ -24,6 +25,12 @@ pub enum SiteCommand {
     Init(Box<InitArguments>),
     /// Install a bundle on this machine and restart the service
     Join(JoinArguments),
+    /// Print the mirrors, bridges, MQTT rules and declared transforms that are in force
+    Export(settings::ExportArguments),
+    /// Put such settings in force on all nodes, without a restart
+    Apply(settings::ApplyArguments),
+    /// Return to the settings before the last apply
+    Rollback(settings::RollbackArguments),
 }
 
 impl SiteCommand {
@@ -31,6 +38,9 @@ impl SiteCommand {
         match self {
             Self::Init(arguments) => arguments.run(),
             Self::Join(arguments) => arguments.run(),
+            Self::Export(arguments) => arguments.run(),
+            Self::Apply(arguments) => arguments.run(),
+            Self::Rollback(arguments) => arguments.run(),
         }
     }
 }

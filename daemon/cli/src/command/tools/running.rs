@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use config::load::{self, Flags, Setting};
+use config::site::{confine, is_site_key};
 use config::{Config, keys};
 use health::Finding;
 use rustix::process::geteuid;
@@ -74,10 +75,35 @@ impl Examined {
             },
             mismatch: settings.and_then(|settings| changes(broker, settings, &overridden)),
             config: loaded
-                .map(|(config, _)| config)
+                .map(|(config, _)| with_applied_settings(config, broker))
                 .map_err(|error| error.to_string()),
         }
     }
+}
+
+fn has_applied_settings(broker: &Snapshot) -> bool {
+    (broker.process.get("site_revision")).is_some_and(|revision| !revision.is_null())
+}
+
+/// Applied settings take the place of those in the files. They come from whoever responds on the
+/// admin port, so they are left out unless their files are ones that `sluice site apply` may name.
+fn with_applied_settings(config: Config, broker: &Snapshot) -> Config {
+    if !has_applied_settings(broker) {
+        return config;
+    }
+    let applied = broker.get_json("/site").ok().and_then(|export| {
+        let mut applied = load::parse_site("export", text(&export, "text")?.as_bytes()).ok()?;
+        confine::check(
+            &applied.site_text,
+            &[&config.site_text],
+            &config.site_files_dir,
+        )
+        .ok()?;
+        // An export lacks their variables, and the broker's verdict covers them.
+        applied.transforms.clear();
+        config.resolve_site(&applied, None).ok()
+    });
+    applied.unwrap_or_else(|| config.with_site_of(&Config::default()))
 }
 
 fn is_same_file(named: &Path, used: Option<&Path>) -> bool {
@@ -118,8 +144,13 @@ fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option
     let is_changed = |key: &&str| {
         in_force.get(key).copied() != loaded.get(key).map(String::as_str)
             && !overridden.contains(key)
+            && !(is_site_key(key) && has_applied_settings(broker))
     };
     let mut changed: Vec<&str> = keys.into_iter().filter(is_changed).collect();
+    let advice = match changed.iter().all(|key| is_site_key(key)) {
+        true => "the checks are about the files; reload or restart the broker to apply them",
+        false => "the checks are about the files; restart the broker to apply them",
+    };
     if changed.len() > NAMED_KEYS_MAX {
         changed.truncate(NAMED_KEYS_MAX);
         changed.push("and more");
@@ -128,6 +159,5 @@ fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option
         "the files have changed since the broker started: {}",
         changed.join(", ")
     );
-    let advice = "the checks are about the files; restart the broker to apply them";
     (!changed.is_empty()).then(|| Finding::warning(NAME, detail).advise(advice))
 }

@@ -1,0 +1,174 @@
+//! `GET /site`, `POST /site/apply` and `POST /site/rollback`
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Extension, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use config::site::TEXT_BYTES_MAX;
+use config::value::printable;
+use node::readers::{self, Report};
+use node::shard::Shard;
+use node::site::apply::{self, Action, Outcome, Refusal};
+use security::access::Resource;
+use security::acl::Operation;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::Admin;
+use super::access::Caller;
+use super::mirrors::{axum_json, failed};
+
+/// JSON may need six bytes for each one of the text.
+const BODY_BYTES_MAX: usize = 7 * TEXT_BYTES_MAX;
+
+/// Each error repeats the name of the file.
+const NAME_CHARACTERS_MAX: usize = 200;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ApplyRequest {
+    text: String,
+    file: Option<String>,
+    #[serde(default)]
+    dry_run: bool,
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RollbackRequest {
+    dry_run: bool,
+    to_files: bool,
+}
+
+pub(super) fn routes() -> Router<Arc<Admin>> {
+    Router::new()
+        .route("/site", get(export))
+        .route("/site/apply", post(apply))
+        .route("/site/rollback", post(rollback))
+}
+
+async fn export(State(admin): State<Arc<Admin>>, Extension(caller): Extension<Caller>) -> Response {
+    if let Err(denial) = caller.require(Operation::DescribeConfigs, Resource::CLUSTER) {
+        return denial.into_response();
+    }
+    let export = |shard| async move { apply::export(&shard).await };
+    match admin.control.run(0, export).await {
+        Ok(Ok(text)) => axum_json(&json!({ "text": text })),
+        Ok(Err(refusal)) => refuse(refusal),
+        Err(no_answer) => failed(&no_answer),
+    }
+}
+
+async fn apply(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Response {
+    let request: ApplyRequest = match read(body).await {
+        Ok(request) => request,
+        Err(refusal) => return refuse(refusal),
+    };
+    // That is what a failed `sluice site export > FILE` leaves.
+    if request.text.trim().is_empty() && !request.force {
+        let reason = "the file is empty; to remove all site settings, add --force";
+        return refuse(Refusal::Invalid(reason.to_owned()));
+    }
+    let name = printable(request.file.as_deref().unwrap_or("site.toml"));
+    let action = Action::Apply {
+        name: name.chars().take(NAME_CHARACTERS_MAX).collect(),
+        text: request.text,
+        is_forced: request.force,
+    };
+    change(&admin, &caller, action, request.dry_run).await
+}
+
+async fn rollback(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Response {
+    let request: RollbackRequest = match read(body).await {
+        Ok(request) => request,
+        Err(refusal) => return refuse(refusal),
+    };
+    let action = match request.to_files {
+        true => Action::UseFiles,
+        false => Action::Rollback,
+    };
+    change(&admin, &caller, action, request.dry_run).await
+}
+
+async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
+    let invalid = |cause: String| Refusal::Invalid(format!("invalid request: {cause}"));
+    let bytes = to_bytes(body, BODY_BYTES_MAX).await;
+    let bytes = bytes.map_err(|error| invalid(error.to_string()))?;
+    let json: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
+    serde_json::from_slice(json).map_err(|error| invalid(error.to_string()))
+}
+
+async fn change(admin: &Admin, caller: &Caller, action: Action, is_dry: bool) -> Response {
+    let forced = match action {
+        Action::Apply {
+            is_forced: true, ..
+        } => ", forced",
+        Action::Apply { .. } | Action::Rollback | Action::UseFiles => "",
+    };
+    // The change goes on if the client leaves.
+    let changed = admin.control.run(0, move |shard: Rc<Shard>| async move {
+        let waiting = readers::of_cluster(&shard).await;
+        let outcome = apply::change(&shard, action, is_dry).await;
+        outcome.map(|outcome| (outcome, waiting))
+    });
+    let (outcome, waiting) = match changed.await {
+        Ok(Ok(result)) => result,
+        Ok(Err(refusal)) => return refuse(refusal),
+        Err(no_answer) => return failed(&no_answer),
+    };
+    let state = match (outcome.committed, outcome.revision) {
+        (false, _) if is_dry => "dry run".to_owned(),
+        (false, _) => "not applied".to_owned(),
+        (true, Some(revision)) => format!("revision {revision}"),
+        (true, None) => "the nodes' files".to_owned(),
+    };
+    let changes = Vec::from_iter(outcome.changes.iter().map(ToString::to_string));
+    (caller.detail).get_or_init(|| format!("{state}{forced}: {}", changes.join(", ")));
+    if !is_dry && !outcome.failed_uplinks.is_empty() {
+        return refuse(Refusal::Unavailable(format!(
+            "{}; nothing was changed; to apply the settings anyway, add --force",
+            outcome.failed_uplinks.join("; ")
+        )));
+    }
+    axum_json(&describe(&outcome, &waiting))
+}
+
+/// Adds to each change the records that waited for its reader before it.
+fn describe(outcome: &Outcome, waiting: &Report) -> Value {
+    let mut body = json!(outcome);
+    let rows = body.get_mut("changes").and_then(Value::as_array_mut);
+    let rows = rows.into_iter().flatten().filter_map(Value::as_object_mut);
+    for (row, change) in rows.zip(&outcome.changes) {
+        let found = waiting
+            .readers
+            .iter()
+            .find(|one| one.reader.kind.name() == change.kind && *one.reader.name == *change.name);
+        let records = found.map(|one| one.lag.records);
+        row.insert("waiting_records".to_owned(), json!(records));
+    }
+    body
+}
+
+fn refuse(refusal: Refusal) -> Response {
+    let (status, reason) = match refusal {
+        Refusal::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
+        Refusal::Unavailable(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+    };
+    (status, reason + "\n").into_response()
+}

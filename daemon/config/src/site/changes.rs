@@ -1,0 +1,202 @@
+//! What differs between two site settings, and what that does to waiting records.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use transform::Place;
+
+use super::RULE_KEYS;
+use super::text::{BRIDGE, Entry, MIRROR, Section};
+use crate::Config;
+use crate::transform::TransformConfig;
+use crate::uplink::Uplink;
+
+/// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
+const OFFLINE_KEYS: [&str; 19] = [
+    "batch.",
+    "compression",
+    "create.",
+    "downlink.",
+    "filters",
+    "forward",
+    "keep.",
+    "linger.",
+    "month.",
+    "name",
+    "partitions",
+    "rate.",
+    "schemas.topics",
+    "site",
+    "status.",
+    "target",
+    "topic",
+    "when.",
+    "windows",
+];
+
+/// A mirror, bridge, transform or list of rules that differs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// `add`, `change` or `remove`.
+    pub action: String,
+    /// `mirror`, `bridge`, `transform` or `rules`.
+    pub kind: String,
+    /// Its name; for rules, their key.
+    pub name: String,
+    /// The lines that go, after `- `, and those that come, after `+ `. None holds a secret.
+    pub lines: Vec<String>,
+    /// Sentences on what happens to records.
+    pub effects: Vec<String>,
+}
+
+impl std::fmt::Display for Change {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{} {} {}", self.action, self.kind, self.name)
+    }
+}
+
+/// All changes from `old` to `new`.
+pub fn between(old: &Config, new: &Config) -> Vec<Change> {
+    let rules = RULE_KEYS.into_iter();
+    let mut changes = Vec::from_iter(rules.filter_map(|key| of_rules(key, old, new)));
+    let sections = [old, new]
+        .into_iter()
+        .flat_map(|one| &one.site_text.sections);
+    let names = BTreeSet::from_iter(sections.map(|one| (one.table, one.noun(), one.name())));
+    for (table, kind, name) in names {
+        let [before, after] = [old, new].map(|one| one.site_text.section(table, name));
+        let mut lines = Vec::from_iter(only_in(before, after).map(|line| format!("- {line}")));
+        lines.extend(only_in(after, before).map(|line| format!("+ {line}")));
+        let effects = effects(table, name, [old, new]);
+        if !lines.is_empty() || !effects.is_empty() {
+            let action = match (before, after) {
+                (None, _) => "add",
+                (_, None) => "remove",
+                _ => "change",
+            };
+            changes.push(Change {
+                action: action.to_owned(),
+                kind: kind.to_owned(),
+                name: name.to_owned(),
+                lines,
+                effects,
+            });
+        }
+    }
+    changes
+}
+
+/// The uplinks of `new` that connect or log in differently than in `old`.
+pub fn changed_uplinks(old: &Config, new: &Config) -> Vec<Uplink> {
+    let is_changed = |uplink: &Uplink| {
+        let (table, name) = match uplink {
+            Uplink::Mirror(mirror) | Uplink::Registry(mirror) => (MIRROR, &mirror.name),
+            Uplink::Bridge(bridge) => (BRIDGE, &bridge.name),
+            Uplink::Token(_) | Uplink::Bucket(_) => return false,
+        };
+        let [before, after] = [old, new].map(|one| one.site_text.section(table, name));
+        let mut lines = only_in(before, after).chain(only_in(after, before));
+        lines.any(|line| !OFFLINE_KEYS.iter().any(|key| line.starts_with(key)))
+    };
+    Uplink::all(new).into_iter().filter(is_changed).collect()
+}
+
+/// The keys of `one` that `other` lacks or has with other values, as `key = value`.
+fn only_in(one: Option<&Section>, other: Option<&Section>) -> impl Iterator<Item = String> {
+    let mut lines = Vec::new();
+    if let Some(one) = one {
+        for entry in one.entries.iter().filter(|entry| entry.key != "name") {
+            let same = other.and_then(|other| other.entry(&entry.key));
+            if same.is_none_or(|same| same.values != entry.values) {
+                lines.push(format!("{} = {}", entry.key, one.shown(entry)));
+            }
+        }
+    }
+    lines.into_iter()
+}
+
+fn of_rules(key: &str, old: &Config, new: &Config) -> Option<Change> {
+    let [before, after] = [old, new].map(|config| {
+        let entry = config.site_text.rules.iter().find(|one| one.key == key);
+        Vec::from_iter(entry.into_iter().flat_map(Entry::rules))
+    });
+    // The order of rules matters, so only the equal lines at both ends are left out.
+    let is_equal = |(one, other): &(&&str, &&str)| one == other;
+    let head = before.iter().zip(&after).take_while(is_equal).count();
+    let (before, after) = (before.get(head..)?, after.get(head..)?);
+    let tail = before.iter().rev().zip(after.iter().rev());
+    let tail = tail.take_while(is_equal).count();
+    let lines = [('-', before), ('+', after)].into_iter();
+    let lines = Vec::from_iter(lines.flat_map(|(sign, rules)| {
+        let differing = rules.iter().take(rules.len() - tail);
+        differing.map(move |rule| format!("{sign} {rule}"))
+    }));
+    let effect = "The rules apply to new messages. Stored ones stay in their topics, and sessions \
+                  and bridges still get them.";
+    (!lines.is_empty()).then(|| Change {
+        action: "change".to_owned(),
+        kind: "rules".to_owned(),
+        name: key.to_owned(),
+        lines,
+        effects: vec![effect.to_owned()],
+    })
+}
+
+fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
+    match table {
+        MIRROR => Vec::new(), //MIRROR_EFFECTS
+        BRIDGE => Vec::new(), //BRIDGE_EFFECTS
+        _ => {
+            let is_named = |one: &&TransformConfig| one.definition.name == name;
+            let [old, new] = both.map(|config| config.transforms.iter().find(is_named));
+            of_transform(old, new)
+        }
+    }
+}
+
+fn of_transform(old: Option<&TransformConfig>, new: Option<&TransformConfig>) -> Vec<String> {
+    if let Some((old, new)) = old.zip(new) {
+        let [before, after] = [old, new].map(|one| &one.definition);
+        let [from, to] = [before, after].map(|one| (one.on, &one.input_topic, &one.mirror));
+        if from == to {
+            let module = (old.contents != new.contents).then_some("Its module has changed.");
+            let progress = (old != new).then_some(
+                "It continues with the next record, without what it has kept in memory. No \
+                 record is transformed again.",
+            );
+            return module
+                .into_iter()
+                .chain(progress)
+                .map(str::to_owned)
+                .collect();
+        }
+    }
+    let ended = old.map(|TransformConfig { definition, .. }| {
+        let (name, topic) = (&definition.name, &definition.input_topic);
+        match definition.on {
+            Place::Ingest => format!("New records of {topic} no longer pass through it."),
+            Place::Mirror => format!(
+                "Records of {topic} are forwarded without passing through it, including those \
+                 that are waiting."
+            ),
+            Place::Topic => format!(
+                "It stops reading {topic}. Its position is kept until `sluice transform forget \
+                 {name}`."
+            ),
+        }
+    });
+    let begun = new.map(|TransformConfig { definition, .. }| {
+        let topic = &definition.input_topic;
+        match definition.on {
+            Place::Ingest => format!(
+                "It applies to new records of {topic}. Stored ones stay as they are, including \
+                 those that wait to be forwarded."
+            ),
+            Place::Mirror => format!("It applies to the records of {topic} that are not yet sent."),
+            Place::Topic => format!(
+                "It reads {topic} from its stored position, or else from the oldest record."
+            ),
+        }
+    });
+    ended.into_iter().chain(begun).collect()
+}

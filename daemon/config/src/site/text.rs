@@ -1,0 +1,270 @@
+//! The site settings as they were written: keys, values and their places.
+
+use toml::de::{DeTable, DeValue};
+
+use crate::load::{Setting, single_value};
+use crate::tables::{Source, find};
+
+pub(super) const MIRROR: &str = "mirror";
+pub(super) const BRIDGE: &str = "mqtt.bridge";
+pub(super) const TRANSFORM: &str = "transform";
+const TABLES: [&str; 3] = [MIRROR, BRIDGE, TRANSFORM];
+
+/// The site settings that are not tables.
+pub(crate) const RULE_KEYS: [&str; 2] = ["mqtt.rules", "mqtt.publish.rules"];
+
+/// Stands for the value of a module's variable, which may be a key or a salt.
+pub(crate) const HIDDEN: &str = "(hidden)";
+
+/// The site settings as they were written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SiteText {
+    /// Those of [`RULE_KEYS`] that are set, with one value for each line.
+    pub(super) rules: Vec<Entry>,
+    pub(super) sections: Vec<Section>,
+}
+
+/// One table, such as a `[[mirror]]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Section {
+    pub(super) table: &'static str,
+    pub(super) entries: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) key: String,
+    pub(super) values: Vec<String>,
+    is_array: bool,
+    pub(super) place: String,
+}
+
+/// Whether the key of a [`Setting`] belongs to the site settings.
+pub fn is_site_key(key: &str) -> bool {
+    let table = key.split_once('[').map(|(table, _)| table);
+    RULE_KEYS.contains(&key) || table.is_some_and(|table| TABLES.contains(&table))
+}
+
+impl SiteText {
+    /// Adds the tables of a file, which have been checked.
+    pub(crate) fn add_tables(&mut self, source: &Source<'_>, root: &DeTable<'_>) {
+        for table in TABLES {
+            let Some(DeValue::Array(all)) = find(root, table).map(toml::Spanned::get_ref) else {
+                continue;
+            };
+            for keys in all.iter().filter_map(|one| one.get_ref().as_table()) {
+                let mut found = Vec::new();
+                collect(source, "", keys, &mut found);
+                // A key that is written twice, with and without quotes, has its last value.
+                found.reverse();
+                found.sort_by(|(_, one), (_, other)| one.key.cmp(&other.key));
+                found.dedup_by(|(_, one), (_, other)| one.key == other.key);
+                found.sort_by_key(|(position, _)| *position);
+                let entries = found.into_iter().map(|(_, entry)| entry).collect();
+                self.sections.push(Section { table, entries });
+            }
+        }
+        self.sections.sort_by_key(|one| one.table);
+    }
+
+    pub(crate) fn add_rules(&mut self, key: &str, value: &str, place: &str) {
+        self.rules.push(Entry {
+            key: key.to_owned(),
+            values: value.split('\n').map(str::to_owned).collect(),
+            is_array: true,
+            place: place.to_owned(),
+        });
+    }
+
+    pub(super) fn set_origin(&mut self, origin: &str) {
+        let of_tables = self.sections.iter_mut().flat_map(|one| &mut one.entries);
+        for entry in of_tables.chain(&mut self.rules) {
+            origin.clone_into(&mut entry.place);
+        }
+    }
+
+    pub(super) fn set_variable(&mut self, transform: &str, variable: &str, value: &str) {
+        let sections = self.sections.iter_mut();
+        let named = sections.filter(|one| one.table == TRANSFORM && one.name() == transform);
+        for entry in named.flat_map(|one| &mut one.entries) {
+            if entry.key.strip_prefix("var.") == Some(variable) {
+                entry.values = vec![value.to_owned()];
+            }
+        }
+    }
+
+    pub(super) fn section(&self, table: &str, name: &str) -> Option<&Section> {
+        let mut all = self.sections.iter();
+        all.find(|one| one.table == table && one.name() == name)
+    }
+
+    /// As TOML, for the catalog.
+    pub fn to_stored(&self) -> String {
+        self.render(|_, entry| entry.value_text())
+    }
+
+    /// As TOML, without the values of modules' variables.
+    pub fn to_exported(&self) -> String {
+        self.render(Section::shown)
+    }
+
+    fn render(&self, value: impl Fn(&Section, &Entry) -> String) -> String {
+        let mut lines = Vec::new();
+        if !self.rules.is_empty() {
+            lines.push("\n[mqtt]\n".to_owned());
+        }
+        for entry in self.rules.iter().filter(|one| one.rules().next().is_some()) {
+            lines.push(format!("{} = [\n", entry.key.trim_start_matches("mqtt.")));
+            let rules = entry.rules();
+            lines.extend(rules.map(|rule| format!("  {},\n", quoted(rule))));
+            lines.push("]\n".to_owned());
+        }
+        for section in &self.sections {
+            lines.push(format!("\n[[{}]]\n", section.table));
+            lines.extend(section.entries.iter().map(|entry| {
+                let key = section.key_text(&entry.key);
+                format!("{key} = {}\n", value(section, entry))
+            }));
+        }
+        lines.concat()
+    }
+
+    /// The rows of `sluice config show`.
+    pub fn settings(&self) -> Vec<Setting> {
+        let keys = RULE_KEYS.into_iter().filter_map(crate::keys::find);
+        let mut rows =
+            Vec::from_iter(keys.map(
+                |key| match self.rules.iter().find(|one| one.key == key.name) {
+                    Some(entry) => Setting::new(key.name, &entry.values.join("\n"), &entry.place),
+                    None => Setting::new(key.name, key.default, "default"),
+                },
+            ));
+        for section in &self.sections {
+            rows.extend(section.entries.iter().map(|entry| {
+                let key = format!("{}[{}].{}", section.table, section.name(), entry.key);
+                match entry.is_variable() {
+                    true => Setting::new(key, HIDDEN, &entry.place),
+                    false => Setting::new(key, &entry.values.join(", "), &entry.place),
+                }
+            }));
+        }
+        rows
+    }
+
+    /// Adds a file and line to an error that names a table, as in `mirror hq`. It is the line of
+    /// the key with which the error begins, or else that of the table's name.
+    pub fn locate(&self, error: String) -> String {
+        let words = Vec::from_iter(error.split([' ', ':', ',', ';', '(', ')']));
+        let section = words.windows(2).find_map(|pair| {
+            let mut all = self.sections.iter();
+            all.find(|one| *pair == [one.noun(), one.name()])
+        });
+        let entry = section.and_then(|section| {
+            let key = words.first()?.strip_prefix(section.table);
+            let key = key.and_then(|rest| section.entry(rest.strip_prefix('.')?));
+            key.or_else(|| section.entry("name"))
+        });
+        match entry {
+            Some(entry) => format!("{error} ({})", entry.place),
+            None => error,
+        }
+    }
+}
+
+impl Section {
+    pub(super) fn entry(&self, key: &str) -> Option<&Entry> {
+        self.entries.iter().find(|one| one.key == key)
+    }
+
+    pub(super) fn values(&self, key: &str) -> &[String] {
+        self.entry(key).map_or(&[], |entry| &entry.values)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        let name = self.values("name").first();
+        name.map_or("", |name| crate::value::clean(name))
+    }
+
+    pub(super) fn noun(&self) -> &'static str {
+        self.table.trim_start_matches("mqtt.")
+    }
+
+    /// A value as TOML, unless it may be a secret. Built-in transforms take none.
+    pub(super) fn shown(&self, entry: &Entry) -> String {
+        match entry.is_variable() && self.entry("builtin").is_none() {
+            true => quoted(HIDDEN),
+            false => entry.value_text(),
+        }
+    }
+
+    /// TOML allows `forward.prefix` beside `forward` only in quotes.
+    fn key_text(&self, key: &str) -> String {
+        let is_bare = key.split('.').all(|part| {
+            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+            !part.is_empty() && part.bytes().all(is_plain)
+        });
+        let mut rests = (self.entries.iter()).filter_map(|other| key.strip_prefix(&other.key));
+        match is_bare && !rests.any(|rest| rest.starts_with('.')) {
+            true => key.to_owned(),
+            false => quoted(key),
+        }
+    }
+}
+
+impl Entry {
+    pub(super) fn rules(&self) -> impl Iterator<Item = &str> {
+        let lines = self.values.iter().map(|line| line.trim());
+        lines.filter(|line| !line.is_empty())
+    }
+
+    pub(super) fn is_variable(&self) -> bool {
+        self.key.starts_with("var.")
+    }
+
+    fn value_text(&self) -> String {
+        let is_bare = |text: &str| {
+            let number = text.parse::<i64>();
+            matches!(text, "true" | "false") || number.is_ok_and(|one| one.to_string() == text)
+        };
+        match (self.values.as_slice(), self.is_array) {
+            ([value], false) if is_bare(value) => value.clone(),
+            ([value], false) => quoted(value),
+            (values, _) => {
+                let values = Vec::from_iter(values.iter().map(|value| quoted(value)));
+                format!("[{}]", values.join(", "))
+            }
+        }
+    }
+}
+
+/// A basic string of TOML. It is always one line, so it also serves as a key.
+fn quoted(text: &str) -> String {
+    let escape = |character: char| match character {
+        '"' | '\\' => format!("\\{character}"),
+        _ if character.is_control() => format!("\\u{:04X}", u32::from(character)),
+        _ => character.to_string(),
+    };
+    format!("\"{}\"", String::from_iter(text.chars().map(escape)))
+}
+
+/// Adds the keys of a table, each with its position in the file.
+fn collect(source: &Source<'_>, prefix: &str, table: &DeTable<'_>, all: &mut Vec<(usize, Entry)>) {
+    for (name, value) in table {
+        let key = format!("{prefix}{}", name.get_ref());
+        if let DeValue::Table(inner) = value.get_ref() {
+            collect(source, &format!("{key}."), inner, all);
+            continue;
+        }
+        let items = value.get_ref().as_array();
+        let entry = Entry {
+            key,
+            values: match items {
+                Some(items) => items.iter().filter_map(single_value).collect(),
+                None => Vec::from_iter(single_value(value)),
+            },
+            is_array: items.is_some(),
+            place: source.place(&name.span()),
+        };
+        all.push((name.span().start, entry));
+    }
+}

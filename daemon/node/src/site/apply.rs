@@ -1,0 +1,254 @@
+//! `sluice site export`, `apply` and `rollback`, on shard 0 of any node.
+//!
+//! Every node that is up checks the settings. One change of the catalog then commits them, unless
+//! other settings were committed in between.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use config::site::changes::Change;
+use config::site::history::{History, Step};
+use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use serde::Serialize;
+
+use super::requests::{Proposal, Request, Response, ask};
+use crate::shard::Shard;
+use crate::{controller, peers, shared_settings};
+
+/// The time for a node to try its changed uplinks.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The time for all of a node's checks.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(11);
+
+/// The time after which a change no longer waits for nodes. The command waits for 15 s.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(13);
+
+const OLD_RELEASE: &str = "it has not run a release that knows applied settings; upgrade it";
+
+/// What the user asks for.
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// Put a file in force.
+    Apply {
+        /// For messages.
+        name: String,
+        /// Its contents.
+        text: String,
+        /// Whether changed uplinks are not tried.
+        is_forced: bool,
+    },
+    /// Return to the previous settings.
+    Rollback,
+    /// Return to the nodes' own files.
+    UseFiles,
+}
+
+/// Why nothing was changed, or why that is not known.
+#[derive(Debug)]
+pub enum Refusal {
+    /// The settings cannot be used.
+    Invalid(String),
+    /// It may succeed later.
+    Unavailable(String),
+}
+
+/// What a change has done, or would do.
+#[derive(Debug, Default, Serialize)]
+pub struct Outcome {
+    /// Whether the catalog was changed.
+    pub committed: bool,
+    /// The revision that stored the settings in force; `None` for the nodes' files.
+    pub revision: Option<u64>,
+    /// What differs from the settings of some node.
+    pub changes: Vec<Change>,
+    /// What the user may not expect.
+    pub warnings: Vec<String>,
+    /// The uplinks that did not work. If there is one, nothing is committed.
+    pub failed_uplinks: Vec<String>,
+    /// The nodes that have confirmed the change.
+    pub nodes_in_force: Vec<i32>,
+    /// The nodes that are down.
+    pub nodes_away: Vec<i32>,
+    /// For each other node, why it has not confirmed the change.
+    pub unconfirmed: Vec<String>,
+}
+
+/// The members that are up, and the others. Witnesses come last, and otherwise this node first.
+fn members(shard: &Shard, catalog: &CatalogSnapshot) -> (Vec<i32>, Vec<i32>) {
+    if !shard.is_clustered() {
+        return (vec![shard.node_id()], Vec::new());
+    }
+    let mut nodes = Vec::from_iter(catalog.nodes().keys().copied());
+    nodes.retain(|node| !catalog.is_removed(*node));
+    nodes.sort_by_key(|node| (catalog.is_witness(*node), *node != shard.node_id()));
+    nodes
+        .into_iter()
+        .partition(|node| peers::is_up(shard, *node))
+}
+
+/// The responses of the data nodes among `nodes`. There is at least one.
+async fn ask_data_nodes(
+    shard: &Rc<Shard>,
+    nodes: &[i32],
+    request: &Request,
+) -> Result<Vec<(i32, Response)>, Refusal> {
+    let mut responses = Vec::new();
+    for (node, result) in ask(shard, nodes, request, CHECK_TIMEOUT).await {
+        let response = result.map_err(|error| {
+            let cause = match shared_settings::reads_site(&shard.catalog(), node) {
+                false if node != shard.node_id() => OLD_RELEASE.to_owned(),
+                _ => error.to_string(),
+            };
+            Refusal::Unavailable(format!("node {node}: {cause}; nothing was changed"))
+        })?;
+        let response =
+            response.map_err(|reason| Refusal::Invalid(on_node(shard, node, &reason)))?;
+        if !shard.catalog().is_witness(node) {
+            responses.push((node, response));
+        }
+    }
+    match responses.is_empty() {
+        true => Err(Refusal::Unavailable("no data node is reachable".to_owned())),
+        false => Ok(responses),
+    }
+}
+
+fn on_node(shard: &Shard, node: i32, text: &str) -> String {
+    match shard.is_clustered() {
+        true => format!("node {node}: {text}"),
+        false => text.to_owned(),
+    }
+}
+
+/// The settings in force on this node, or for a witness on a data node, as TOML.
+///
+/// # Errors
+/// No data node responds.
+pub async fn export(shard: &Rc<Shard>) -> Result<String, Refusal> {
+    let (mut nodes, _) = members(shard, &shard.catalog());
+    nodes.truncate(1);
+    let responses = ask_data_nodes(shard, &nodes, &Request::Export).await?;
+    Ok(responses.into_iter().map(|(_, one)| one.text).collect())
+}
+
+/// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them.
+///
+/// # Errors
+/// A node refuses the settings, or the catalog cannot be changed now.
+pub async fn change(shard: &Rc<Shard>, action: Action, is_dry: bool) -> Result<Outcome, Refusal> {
+    let began = Instant::now();
+    controller::catch_up(shard).await.map_err(|_| {
+        let reason = "this node cannot reach a majority of the cluster; nothing was changed";
+        Refusal::Unavailable(reason.to_owned())
+    })?;
+    let catalog = shard.catalog();
+    let (nodes, nodes_away) = members(shard, &catalog);
+    // Those that are up prove it by responding.
+    if let Some(node) = nodes_away
+        .iter()
+        .find(|node| !shared_settings::reads_site(&catalog, **node))
+    {
+        return Err(Refusal::Unavailable(format!(
+            "node {node}: {OLD_RELEASE}, or remove it from the cluster; nothing was changed"
+        )));
+    }
+    let history = History::of(&catalog).map_err(Refusal::Invalid)?;
+    let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
+    let (mut outcome, text) = merge(shard, ask_data_nodes(shard, &nodes, &request).await?);
+    (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
+    let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
+    let step = match action {
+        Action::Apply { .. } if outcome.changes.is_empty() && in_force == Some(&text) => None,
+        Action::Apply { .. } => Some(Step::Apply(text)),
+        Action::Rollback => Some(Step::Undo),
+        Action::UseFiles => history.applied().map(|_| Step::UseFiles),
+    };
+    let Some(step) = step.filter(|_| !is_dry && outcome.failed_uplinks.is_empty()) else {
+        return Ok(outcome);
+    };
+    outcome.revision = history.after(&step).map_err(Refusal::Invalid)?.applied();
+    commit(shard, history, step).await?;
+    outcome.committed = true;
+    let left = CHANGE_TIMEOUT.saturating_sub(began.elapsed());
+    for (node, result) in ask(shard, &nodes, &Request::Follow, left).await {
+        match result.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(_) => outcome.nodes_in_force.push(node),
+            Err(_) if !peers::is_up(shard, node) => outcome.nodes_away.push(node),
+            Err(reason) => outcome.unconfirmed.push(format!("node {node}: {reason}")),
+        }
+    }
+    outcome.nodes_in_force.sort_unstable();
+    Ok(outcome)
+}
+
+/// A rollback tries no uplink: it must also work while the link is down.
+fn request_for(
+    action: &Action,
+    history: &History,
+    catalog: &CatalogSnapshot,
+) -> Result<Request, String> {
+    let earlier = match action.clone() {
+        Action::Apply {
+            name,
+            text,
+            is_forced,
+        } => {
+            return Ok(Request::Check(Proposal::File { name, text }, !is_forced));
+        }
+        Action::Rollback => history.after(&Step::Undo)?.text(catalog)?,
+        Action::UseFiles => None,
+    };
+    let stored = earlier.map(|(revision, text)| Proposal::Stored(revision, text.to_owned()));
+    Ok(Request::Check(stored.unwrap_or(Proposal::OwnFiles), false))
+}
+
+/// What any node has found, and the text of the first.
+fn merge(shard: &Shard, responses: Vec<(i32, Response)>) -> (Outcome, String) {
+    let (mut outcome, mut text) = (Outcome::default(), None);
+    for (node, mut response) in responses {
+        if text.is_some() && response.changes != outcome.changes {
+            let warning = format!("node {node} has other settings now, so its changes differ");
+            outcome.warnings.push(warning);
+        }
+        response
+            .changes
+            .retain(|one| !outcome.changes.contains(one));
+        outcome.changes.append(&mut response.changes);
+        response
+            .warnings
+            .retain(|one| !outcome.warnings.contains(one));
+        outcome.warnings.append(&mut response.warnings);
+        let failed = response.failed_uplinks.iter();
+        (outcome.failed_uplinks).extend(failed.map(|line| on_node(shard, node, line)));
+        text.get_or_insert(response.text);
+    }
+    (outcome, text.unwrap_or_default())
+}
+
+async fn commit(shard: &Rc<Shard>, checked: History, step: Step) -> Result<(), Refusal> {
+    let entries = checked.entries(&step).map_err(Refusal::Invalid)?;
+    let changed = controller::change(shard, move |catalog, context| {
+        let view = catalog.view();
+        if History::of(view).as_ref() != Ok(&checked) {
+            let reason =
+                "the settings were changed meanwhile; check them with `sluice site export`";
+            return (Vec::new(), Err(Refusal::Unavailable(reason.to_owned())));
+        }
+        let layers = view.layers(context.node_id, &context.static_configs);
+        let mut planner = context.planner(catalog, layers);
+        let entries = entries.iter().cloned();
+        let commands = entries.map(|(key, value)| planner.set_entry(SITE_SPACE, &key, value));
+        match commands.collect::<Result<Vec<_>, _>>() {
+            Ok(commands) => (commands, Ok(())),
+            Err(fault) => (Vec::new(), Err(Refusal::Invalid(fault.to_string()))),
+        }
+    });
+    changed.await.map_err(|code| {
+        Refusal::Unavailable(format!(
+            "the controller did not confirm the change ({}); `sluice site export` shows what is \
+             in force",
+            code.name()
+        ))
+    })?
+}

@@ -1,0 +1,208 @@
+//! The site settings of a running node: mirrors, bridges, MQTT rules and declared transforms.
+//!
+//! The control thread makes every change, one at a time, whether a reload or the catalog asks for
+//! it: [`prepare`] on all shards, then [`switch`] on each. [`apply`] commits settings to the catalog.
+
+pub mod apply;
+pub mod requests;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use config::Config;
+use config::site::history::History;
+use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use runtime::lock::lock;
+use runtime::notify::Notify;
+use storage::disk::Clock;
+use tracing::error;
+
+use crate::controller::CONTROLLER_SHARD;
+use crate::shard::{Process, Shard};
+use crate::{peers, readers};
+
+/// The time after the start within which a node expects links to the others.
+const LINK_GRACE: Duration = Duration::from_millis(750);
+
+/// The longest wait for the catalog while a majority is reachable.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Which settings a node has in force.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Source {
+    /// The version of the catalog at the last change of the settings; 0 if there was none.
+    pub catalog_version: u64,
+    /// The number of applies and rollbacks.
+    pub revision: u64,
+    /// The revision that stored the settings; `None` for the node's files.
+    pub applied: Option<u64>,
+    /// Why the node cannot use the applied settings.
+    pub error: Option<String>,
+}
+
+/// What the threads of a process share.
+#[derive(Debug, Default)]
+pub struct SiteState {
+    source: Mutex<Source>,
+    /// Wakes the control thread when the catalog has other settings.
+    pub catalog_changed: tokio::sync::Notify,
+    /// Why the last reload has not put the settings of the files in force, and what to do.
+    pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
+}
+
+/// What each shard keeps.
+#[derive(Default)]
+pub(crate) struct ShardSite {
+    catalog_version: Cell<u64>,
+    pub(crate) changed: Notify,
+    loaded_at: Cell<Duration>,
+    /// The end of [`wait_until_current`], on the shard's clock.
+    wait_ends_at: Cell<Option<Duration>>,
+}
+
+impl Process {
+    /// Where [`Self::settings`] are from.
+    pub fn site_source(&self) -> Source {
+        lock(&self.site.source).clone()
+    }
+
+    /// Why the settings in force are not the intended ones, with advice. The cause is left out:
+    /// it may quote a password, and the verdict goes to other machines.
+    pub fn settings_problem(&self) -> Option<(&'static str, &'static str)> {
+        let unusable = (
+            "this node cannot use the applied site settings, and runs no mirror or bridge",
+            "its log names the cause; apply a corrected file, or run `sluice site rollback`",
+        );
+        let unusable = self.site_source().error.map(|_| unusable);
+        unusable.or_else(|| *lock(&self.site.reload_problem))
+    }
+
+    /// Publishes the settings to the threads that are not shards.
+    pub fn set_settings(&self, settings: Arc<Config>, source: Source) {
+        *lock(&self.settings) = settings;
+        *lock(&self.site.source) = source;
+    }
+
+    /// The configuration of this node with the site settings of `source`. It reads modules.
+    ///
+    /// # Errors
+    /// As [`Config::resolve_site`].
+    pub fn resolve_site(&self, source: &Config) -> Result<Config, String> {
+        (self.config).resolve_site(source, self.identity.site.as_deref())
+    }
+
+    /// The settings that a catalog gives this node, whose own are `files`. It reads modules.
+    ///
+    /// If the node cannot read them, it goes on taking records but forwards none: outdated
+    /// settings could send them to the wrong place, or without a redaction.
+    pub fn settings_of(&self, catalog: &CatalogSnapshot, files: &Config) -> (Arc<Config>, Source) {
+        let mut source = Source {
+            catalog_version: catalog.entries_changed_at(SITE_SPACE),
+            ..Source::default()
+        };
+        let resolved = History::of(catalog).and_then(|history| {
+            (source.revision, source.applied) = (history.revision, history.applied());
+            match history.text(catalog)? {
+                Some((stored, text)) => {
+                    self.resolve_site(&config::site::parse_stored(text, stored)?)
+                }
+                None => self.resolve_site(files),
+            }
+        });
+        let settings = resolved.unwrap_or_else(|reason| {
+            error!(
+                reason,
+                "cannot use the applied settings; mirrors and bridges are stopped"
+            );
+            source.error = Some(reason);
+            let mut settings = Config::clone(&self.settings());
+            settings.remove_uplinks();
+            settings
+        });
+        (Arc::new(settings), source)
+    }
+}
+
+/// Gives all shards the settings of the stored catalog, before they open any partition.
+pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
+    let (process, version) = (shard.process(), catalog.entries_changed_at(SITE_SPACE));
+    shard.site.loaded_at.set(shard.clock().now());
+    if version == 0 {
+        return;
+    }
+    let (settings, source) = process.settings_of(catalog, &process.config);
+    process.set_settings(Arc::clone(&settings), source);
+    for target in 0..shard.shard_count() {
+        let (settings, catalog) = (Arc::clone(&settings), Arc::clone(catalog));
+        shard.send(target, move |there| {
+            // The hooks may read the catalog.
+            there.state().receive_catalog(catalog);
+            switch(there, settings, version);
+        });
+    }
+}
+
+pub(crate) fn handle_catalog_changed(shard: &Shard) {
+    if shard.id() == CONTROLLER_SHARD && pending_version(shard).is_some() {
+        shard.process().site.catalog_changed.notify_one();
+    }
+}
+
+/// Lets the services of a shard stop what `next` changes.
+pub async fn prepare(shard: Rc<Shard>, next: Arc<Config>) {
+    let services = shard.services();
+    let stopping = Vec::from_iter(services.filter_map(|one| one.prepare_settings(&shard, &next)));
+    for stopped in stopping {
+        stopped.await;
+    }
+}
+
+/// Puts settings in force on a shard.
+pub fn switch(shard: &Rc<Shard>, next: Arc<Config>, catalog_version: u64) {
+    let previous = shard.settings.replace(next);
+    shard.site.catalog_version.set(catalog_version);
+    shard.update_share();
+    for service in shard.services() {
+        service.handle_settings_changed(shard, &previous);
+    }
+    readers::reload(shard);
+    shard.site.changed.notify();
+}
+
+/// The [`Source::catalog_version`] of this shard's settings.
+pub fn version_in_force(shard: &Shard) -> u64 {
+    shard.site.catalog_version.get()
+}
+
+/// The version of settings that the shard's catalog has, and that are not in force yet.
+pub fn pending_version(shard: &Shard) -> Option<u64> {
+    let version = shard.catalog().entries_changed_at(SITE_SPACE);
+    (version > version_in_force(shard)).then_some(version)
+}
+
+/// On shard 0: waits until a node that has started has the settings that were applied while it was
+/// away. A node that reaches no majority cannot learn them, and does not wait until it does.
+pub async fn wait_until_current(shard: &Shard) {
+    let ends_at = &shard.site.wait_ends_at;
+    while let Some(controller) = shard.controller().filter(|_| !shard.is_stopping()) {
+        let now = shard.clock().now();
+        let has_failed = || shard.process().failure.reason().is_some();
+        if ends_at.get().is_some_and(|end| now >= end) || has_failed() {
+            return;
+        }
+        let wanted = shard.catalog().entries_changed_at(SITE_SPACE);
+        if controller.has_caught_up() && shard.process().site_source().catalog_version >= wanted {
+            return ends_at.set(Some(now));
+        }
+        if peers::status::missing_quorum(shard).is_none() {
+            ends_at.set(ends_at.get().or(Some(now + CATCH_UP_MAX)));
+        } else if now >= shard.site.loaded_at.get() + LINK_GRACE {
+            return;
+        }
+        monoio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,111 @@
+//! Whether the running node can take other site settings. Nothing is changed here.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use admin::Admin;
+use config::check::check_memory;
+use config::site::changes::changed_uplinks;
+use config::site::confine;
+use config::transform::check_modules;
+use config::uplink::Uplink;
+use config::warnings::warnings;
+use config::{Config, load};
+use node::shard::{Process, Shard};
+use node::site::apply::PROBE_TIMEOUT;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+
+/// Runs a function that reads files or waits for the network.
+pub(super) async fn blocking<T: Send + 'static>(
+    function: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let finished = spawn_blocking(function).await;
+    finished.map_err(|error| error.to_string())?
+}
+
+/// Reads a file that a user wants to apply. `own` are the settings of the node's files.
+pub(super) fn read_file(
+    name: &str,
+    text: &str,
+    current: &Config,
+    own: &Config,
+) -> Result<Config, String> {
+    let mut proposed = load::parse_site(name, text.as_bytes())?;
+    let trusted = [&current.site_text, &own.site_text];
+    confine::check(&proposed.site_text, &trusted, &current.site_files_dir)?;
+    proposed.reveal_variables(current)?;
+    // Every node will read this form.
+    load::parse_site(name, proposed.site_text.to_stored().as_bytes())?;
+    Ok(proposed)
+}
+
+/// The configuration that the node would run with, and warnings about it. With `needs_files`, the
+/// passwords and certificates of changed uplinks must be usable.
+pub(super) async fn check(
+    admin: &Admin,
+    proposed: Arc<Config>,
+    needs_files: bool,
+) -> Result<(Arc<Config>, Vec<String>), String> {
+    let process = Arc::clone(&admin.process);
+    let checked = blocking(move || check_on_disk(&process, &proposed, needs_files));
+    let (next, mut warnings) = checked.await?;
+    let settings = Arc::clone(&next);
+    let on_shard = admin.control.run(0, |shard: Rc<Shard>| async move {
+        transform_service::manage::check_settings(&shard, &settings)
+    });
+    warnings.extend(on_shard.await.map_err(|error| error.to_string())??);
+    Ok((next, warnings))
+}
+
+fn check_on_disk(
+    process: &Process,
+    proposed: &Config,
+    needs_files: bool,
+) -> Result<(Arc<Config>, Vec<String>), String> {
+    let (current, next) = (process.settings(), process.resolve_site(proposed)?);
+    let locate = |error| proposed.site_text.locate(error);
+    next.check_site()?;
+    let memory_bytes = process.memory_bytes + process.config.mqtt_bridge_bytes();
+    let shards = u16::try_from(process.mailboxes.len()).unwrap_or(u16::MAX);
+    check_memory(&next, memory_bytes, shards).map_err(|fault| {
+        let (key, reason) = (fault.key, fault.reason);
+        format!("the mirrors and bridges do not fit into `memory` with this `{key}`: {reason}")
+    })?;
+    if next.transforms != current.transforms {
+        check_modules(&next, process.memory_bytes).map_err(locate)?;
+    }
+    if needs_files {
+        let uplinks = changed_uplinks(&current, &next);
+        uplinks.iter().try_for_each(Uplink::check).map_err(locate)?;
+    }
+    let (known, mut lines) = (warnings(&current), warnings(&next));
+    lines.retain(|line| !known.contains(line));
+    Ok((Arc::new(next), lines))
+}
+
+/// Connects and logs in to each changed uplink; returns a line for each failure.
+pub(super) async fn try_uplinks(
+    admin: &Arc<Admin>,
+    current: &Config,
+    next: &Config,
+) -> Vec<String> {
+    let mut probes = JoinSet::new();
+    for uplink in changed_uplinks(current, next) {
+        let (owner, admin) = (uplink.files().owner, Arc::clone(admin));
+        probes.spawn(async move {
+            let reason = match timeout(PROBE_TIMEOUT, probe(&admin, uplink)).await {
+                Ok(result) => result.err()?,
+                Err(_elapsed) => format!("no response within {} s", PROBE_TIMEOUT.as_secs()),
+            };
+            Some(format!("{owner} cannot connect: {reason}"))
+        });
+    }
+    let mut failures = Vec::from_iter(probes.join_all().await.into_iter().flatten());
+    failures.sort();
+    failures
+}
+
+async fn probe(_admin: &Admin, uplink: Uplink) -> Result<(), String> {
+    blocking(move || uplink.check()).await
+}

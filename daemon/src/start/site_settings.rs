@@ -1,0 +1,224 @@
+//! Changes the site settings of the running node, after a reload or a change of the catalog.
+
+use std::sync::Arc;
+
+use admin::{Admin, process_info};
+use config::Config;
+use config::site::changes;
+use kafka_lite::catalog::SITE_SPACE;
+use node::shard::control::NoAnswer;
+use node::site::requests::{self, Proposal, Request, Response};
+use node::site::{self, Source};
+use runtime::lock::lock;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::JoinSet;
+use tracing::{error, info, warn};
+
+use super::file_watch::FileWatch;
+use super::reload::ConfigFiles;
+use super::site_checks::{self, blocking};
+
+/// Requests that are handled at once. Each may hold connections to uplinks.
+const REQUESTS_MAX: usize = 4;
+
+const REFUSED: (&str, &str) = (
+    "the last reload was refused, so the site settings in the files are not in force",
+    "the log names the cause; correct it, and reload again",
+);
+const OVERRIDDEN: (&str, &str) = (
+    "the site settings in the files have changed, but applied settings are in force",
+    "change those with `sluice site apply`, or run `sluice site rollback --to-files`",
+);
+
+pub(super) struct SiteSettings {
+    pub(super) admin: Arc<Admin>,
+    pub(super) files: ConfigFiles,
+    /// Held during a change.
+    state: Mutex<State>,
+}
+
+struct State {
+    /// The node's own settings, as they were last accepted.
+    own: Arc<Config>,
+    watch: FileWatch,
+}
+
+impl SiteSettings {
+    pub(super) fn new(admin: Arc<Admin>, files: ConfigFiles, watch: FileWatch) -> Arc<Self> {
+        let source = admin.process.site_source();
+        if let Some(revision) = source.applied {
+            process_info::replace_site_settings(&admin.process.settings(), &source);
+            info!(
+                revision,
+                "applied site settings take the place of those in the files"
+            );
+        }
+        let own = Arc::new(files.at_start.clone());
+        let state = Mutex::new(State { own, watch });
+        Arc::new(Self {
+            admin,
+            files,
+            state,
+        })
+    }
+
+    /// Follows the catalog and serves requests, until the result is dropped.
+    pub(super) fn start(self: &Arc<Self>) -> JoinSet<()> {
+        let (mut tasks, site) = (JoinSet::new(), Arc::clone(self));
+        tasks.spawn(async move {
+            loop {
+                if let Err(reason) = site.follow().await {
+                    error!(reason, "failed to take the applied settings");
+                }
+                site.admin.process.site.catalog_changed.notified().await;
+            }
+        });
+        if let Some(mut queue) = requests::queue() {
+            let (mut running, site) = (JoinSet::new(), Arc::clone(self));
+            tasks.spawn(async move {
+                while let Some((request, response)) = queue.recv().await {
+                    if running.len() >= REQUESTS_MAX {
+                        running.join_next().await;
+                    }
+                    let site = Arc::clone(&site);
+                    // The asker may have given up.
+                    running.spawn(async move { drop(response.send(site.respond(request).await)) });
+                }
+            });
+        }
+        tasks
+    }
+
+    /// Puts the settings of the files in force, unless applied ones are.
+    pub(super) async fn reload(&self, loaded: Arc<Config>) -> Result<(), String> {
+        let (mut state, process) = (self.follow().await?, &self.admin.process);
+        let source = process.site_source();
+        if source.applied.is_some() || source.error.is_some() {
+            let text = loaded.site_text.to_stored();
+            let known = [&state.own, &process.settings()].map(|one| one.site_text.to_stored());
+            let is_ignored = !text.is_empty() && !known.contains(&text);
+            *lock(&process.site.reload_problem) = is_ignored.then_some(OVERRIDDEN);
+            if is_ignored {
+                return Err(format!("{}; {}", OVERRIDDEN.0, OVERRIDDEN.1));
+            }
+            state.own = loaded;
+            return Ok(());
+        }
+        let checked = site_checks::check(&self.admin, Arc::clone(&loaded), true).await;
+        *lock(&process.site.reload_problem) = checked.is_err().then_some(REFUSED);
+        let (next, warnings) = checked?;
+        state.own = loaded;
+        if next != process.settings() {
+            warnings.iter().for_each(|line| warn!("{line}"));
+            let changed = self.change(&mut state, next, source).await;
+            changed.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Takes the lock, and puts the settings of the catalog in force.
+    async fn follow(&self) -> Result<MutexGuard<'_, State>, String> {
+        let (mut state, process) = (self.state.lock().await, &self.admin.process);
+        let catalog = (self.admin.control).run(0, |shard| async move { shard.catalog() });
+        let catalog = catalog.await.map_err(|error| error.to_string())?;
+        if catalog.entries_changed_at(SITE_SPACE) > process.site_source().catalog_version {
+            // A return to the files gives what a restart would.
+            state.own = self
+                .own_settings(&state)
+                .unwrap_or_else(|_| Arc::clone(&state.own));
+            let (shared, own) = (Arc::clone(process), Arc::clone(&state.own));
+            let (next, source) = blocking(move || Ok(shared.settings_of(&catalog, &own))).await?;
+            let changed = self.change(&mut state, next, source).await;
+            changed.map_err(|error| error.to_string())?;
+            *lock(&process.site.reload_problem) = None;
+        }
+        Ok(state)
+    }
+
+    /// What the node's files say now.
+    fn own_settings(&self, state: &State) -> Result<Arc<Config>, String> {
+        let loaded = self.files.load()?;
+        Ok(loaded.map_or_else(|| Arc::clone(&state.own), |(config, _)| Arc::new(config)))
+    }
+
+    /// Stops what changes on all threads before any of them starts with the new settings.
+    async fn change(
+        &self,
+        state: &mut State,
+        next: Arc<Config>,
+        source: Source,
+    ) -> Result<(), NoAnswer> {
+        let Admin {
+            process, control, ..
+        } = &*self.admin;
+        let changes = changes::between(&process.settings(), &next);
+        //BRIDGE_STOP
+        let (settings, version) = (Arc::clone(&next), source.catalog_version);
+        control
+            .run_on_all(move |shard| site::prepare(shard, settings))
+            .await?;
+        // Shard 0 is first, since the others get their modules from it.
+        for id in control.shards() {
+            let next = Arc::clone(&next);
+            let switch = move |shard| async move { site::switch(&shard, next, version) };
+            control.run(id, switch).await?;
+        }
+        process_info::replace_site_settings(&next, &source);
+        let revision = source.applied;
+        process.set_settings(Arc::clone(&next), source);
+        //BRIDGE_START
+        state.watch.follow(&self.admin).await;
+        for change in changes {
+            let (keys, effect) = (change.lines.join("; "), change.effects.join(" "));
+            info!(revision, keys, effect, "site settings: {change}");
+        }
+        Ok(())
+    }
+
+    async fn respond(&self, request: Request) -> Result<Response, String> {
+        let (state, process) = (self.follow().await?, &self.admin.process);
+        let (current, source) = (process.settings(), process.site_source());
+        let (proposal, tries_uplinks) = match (request, source.error) {
+            _ if current.is_witness => return Ok(Response::default()),
+            (Request::Check(proposal, tries_uplinks), _) => (proposal, tries_uplinks),
+            (_, Some(reason)) => return Err(format!("cannot use the applied settings: {reason}")),
+            (Request::Follow, None) => return Ok(Response::default()),
+            (Request::Export, None) => return Ok(export(&current, source.applied)),
+        };
+        let proposed = match proposal {
+            Proposal::File { name, text } => {
+                Arc::new(site_checks::read_file(&name, &text, &current, &state.own)?)
+            }
+            Proposal::Stored(revision, text) => {
+                Arc::new(config::site::parse_stored(&text, revision)?)
+            }
+            // The cause may quote a password, and goes to another machine.
+            Proposal::OwnFiles => self.own_settings(&state).map_err(
+                |_| "its configuration files have an error; run `sluice config check` there",
+            )?,
+        };
+        let (next, warnings) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
+        drop(state);
+        Ok(Response {
+            text: next.site_text.to_stored(),
+            changes: changes::between(&current, &next),
+            warnings,
+            failed_uplinks: match tries_uplinks {
+                true => site_checks::try_uplinks(&self.admin, &current, &next).await,
+                false => Vec::new(),
+            },
+        })
+    }
+}
+
+fn export(current: &Config, applied: Option<u64>) -> Response {
+    let origin = match applied {
+        Some(revision) => format!("revision {revision}"),
+        None => format!("from the configuration of node {}", current.node_id),
+    };
+    let settings = current.site_text.to_exported();
+    Response {
+        text: format!("# Site settings, {origin}.\n{settings}"),
+        ..Response::default()
+    }
+}
