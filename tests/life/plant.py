@@ -52,6 +52,8 @@ class Machine(PunishedNode):
     def __init__(self, timeline, directory, settings, index=0):
         super().__init__(directory, index, settings, "127.0.0.1")
         self.node_id, self.timeline = None, timeline
+        # SIGHUP then reloads.
+        self.prefix.append("nohup")
 
     def __repr__(self):
         return self.config_file.parent.name

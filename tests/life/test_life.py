@@ -11,6 +11,7 @@ import time
 import pytest
 
 from life import bucket_events, events, outbound_events  # noqa: F401 (they fill the deck)
+from life import settings_events  # noqa: F401
 from life.books import Violation
 from life.deck import EVENTS, episodes
 from life.plant import LAYOUTS, ONE, Plant

@@ -107,5 +107,5 @@ pub(super) async fn try_uplinks(
 }
 
 async fn probe(_admin: &Admin, uplink: Uplink) -> Result<(), String> {
-    blocking(move || uplink.check()).await
+    blocking(move || outbound::probe(&uplink)).await
 }

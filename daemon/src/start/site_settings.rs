@@ -6,6 +6,7 @@ use admin::{Admin, process_info};
 use config::Config;
 use config::site::changes;
 use kafka_lite::catalog::SITE_SPACE;
+use node::shard::Process;
 use node::shard::control::NoAnswer;
 use node::site::requests::{self, Proposal, Request, Response};
 use node::site::{self, Source};
@@ -54,6 +55,7 @@ impl SiteSettings {
             );
         }
         let own = Arc::new(files.at_start.clone());
+        note_overridden(&admin.process, &own).unwrap_or_else(|line| warn!("{line}"));
         let state = Mutex::new(State { own, watch });
         Arc::new(Self {
             admin,
@@ -94,15 +96,8 @@ impl SiteSettings {
         let (mut state, process) = (self.follow().await?, &self.admin.process);
         let source = process.site_source();
         if source.applied.is_some() || source.error.is_some() {
-            let text = loaded.site_text.to_stored();
-            let known = [&state.own, &process.settings()].map(|one| one.site_text.to_stored());
-            let is_ignored = !text.is_empty() && !known.contains(&text);
-            *lock(&process.site.reload_problem) = is_ignored.then_some(OVERRIDDEN);
-            if is_ignored {
-                return Err(format!("{}; {}", OVERRIDDEN.0, OVERRIDDEN.1));
-            }
             state.own = loaded;
-            return Ok(());
+            return note_overridden(process, &state.own);
         }
         let checked = site_checks::check(&self.admin, Arc::clone(&loaded), true).await;
         *lock(&process.site.reload_problem) = checked.is_err().then_some(REFUSED);
@@ -130,7 +125,7 @@ impl SiteSettings {
             let (next, source) = blocking(move || Ok(shared.settings_of(&catalog, &own))).await?;
             let changed = self.change(&mut state, next, source).await;
             changed.map_err(|error| error.to_string())?;
-            *lock(&process.site.reload_problem) = None;
+            note_overridden(process, &state.own).unwrap_or_else(|line| warn!("{line}"));
         }
         Ok(state)
     }
@@ -170,7 +165,7 @@ impl SiteSettings {
         state.watch.follow(&self.admin).await;
         for change in changes {
             let (keys, effect) = (change.lines.join("; "), change.effects.join(" "));
-            info!(revision, keys, effect, "site settings: {change}");
+            warn!(revision, keys, effect, "site settings: {change}");
         }
         Ok(())
     }
@@ -185,15 +180,17 @@ impl SiteSettings {
             (Request::Follow, None) => return Ok(Response::default()),
             (Request::Export, None) => return Ok(export(&current, source.applied)),
         };
+        let on_disk = self.own_settings(&state);
+        let own = Arc::clone(on_disk.as_ref().unwrap_or(&state.own));
         let proposed = match proposal {
             Proposal::File { name, text } => {
-                Arc::new(site_checks::read_file(&name, &text, &current, &state.own)?)
+                Arc::new(site_checks::read_file(&name, &text, &current, &own)?)
             }
             Proposal::Stored(revision, text) => {
                 Arc::new(config::site::parse_stored(&text, revision)?)
             }
             // The cause may quote a password, and goes to another machine.
-            Proposal::OwnFiles => self.own_settings(&state).map_err(
+            Proposal::OwnFiles => on_disk.map_err(
                 |_| "its configuration files have an error; run `sluice config check` there",
             )?,
         };
@@ -203,12 +200,24 @@ impl SiteSettings {
             text: next.site_text.to_stored(),
             changes: changes::between(&current, &next),
             warnings,
+            own_checksum: own.site_text.checksum(),
             failed_uplinks: match tries_uplinks {
                 true => site_checks::try_uplinks(&self.admin, &current, &next).await,
                 false => Vec::new(),
             },
         })
     }
+}
+
+/// Reports files that were edited in vain: their site settings are neither empty, nor the applied
+/// ones, nor those that the applied ones have replaced.
+fn note_overridden(process: &Process, own: &Config) -> Result<(), String> {
+    let mut source = process.site_source();
+    (source.replaced).extend([[0; 4], process.settings().site_text.checksum()]);
+    let is_new = !source.replaced.contains(&own.site_text.checksum());
+    let problem = (source.applied.is_some() && is_new && !own.is_witness).then_some(OVERRIDDEN);
+    *lock(&process.site.reload_problem) = problem;
+    problem.map_or(Ok(()), |(detail, advice)| Err(format!("{detail}; {advice}")))
 }
 
 fn export(current: &Config, applied: Option<u64>) -> Response {

@@ -119,7 +119,7 @@ pub(super) fn register(shard: &Rc<Shard>) {
             let number = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
             collector.number(&MEMORY_USED, &[], number(pool.used_bytes()));
             collector.number(&MEMORY_LIMIT, &[], number(pool.limit_bytes()));
-            collector.number(&MEMORY_SHARE, &[], service.share_bytes.get());
+            collector.number(&MEMORY_SHARE, &[], shard.transform_bytes());
         }
     });
 }

@@ -12,7 +12,7 @@ use crate::transform::TransformConfig;
 use crate::uplink::Uplink;
 
 /// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
-const OFFLINE_KEYS: [&str; 19] = [
+const OFFLINE_KEYS: [&str; 20] = [
     "batch.",
     "compression",
     "create.",
@@ -31,6 +31,7 @@ const OFFLINE_KEYS: [&str; 19] = [
     "target",
     "topic",
     "when.",
+    "will.",
     "windows",
 ];
 

@@ -4,6 +4,9 @@
 
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 
+/// The key of the checksums of the settings that the nodes' own files had at the last change.
+pub const FILES_KEY: &str = "files";
+
 const HEAD_KEY: &str = "head";
 const FORMAT: u8 = 1;
 
@@ -22,6 +25,8 @@ pub enum Step {
     UseFiles,
     /// Undoes the last of those steps.
     Undo,
+    /// Confirms the settings in force.
+    Keep,
 }
 
 /// Which settings are in force, and which were before.
@@ -82,6 +87,7 @@ impl History {
         let (revision, mut stack) = (self.revision + 1, self.stack.clone());
         match step {
             Step::Apply(_) => stack.insert(0, revision),
+            Step::Keep => {}
             Step::UseFiles => stack.insert(0, FILES),
             Step::Undo if stack.len() > 1 => drop(stack.drain(..1)),
             Step::Undo if self.applied().is_none() => {

@@ -4,6 +4,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::load::{Setting, single_value};
 use crate::tables::{Source, find};
+use crate::value::printable;
 
 pub(super) const MIRROR: &str = "mirror";
 pub(super) const BRIDGE: &str = "mqtt.bridge";
@@ -101,6 +102,11 @@ impl SiteText {
     /// As TOML, for the catalog.
     pub fn to_stored(&self) -> String {
         self.render(|_, entry| entry.value_text())
+    }
+
+    /// A CRC-32C of the export, which is 0 without any setting.
+    pub fn checksum(&self) -> [u8; 4] {
+        crc32c::crc32c(self.to_exported().as_bytes()).to_be_bytes()
     }
 
     /// As TOML, without the values of modules' variables.
@@ -239,10 +245,11 @@ impl Entry {
 
 /// A basic string of TOML. It is always one line, so it also serves as a key.
 fn quoted(text: &str) -> String {
+    let is_visible = |one: char| !one.is_control() && printable(&one.to_string()).starts_with(one);
     let escape = |character: char| match character {
         '"' | '\\' => format!("\\{character}"),
-        _ if character.is_control() => format!("\\u{:04X}", u32::from(character)),
-        _ => character.to_string(),
+        _ if is_visible(character) => character.to_string(),
+        _ => format!("\\U{:08X}", u32::from(character)),
     };
     format!("\"{}\"", String::from_iter(text.chars().map(escape)))
 }

@@ -55,6 +55,11 @@ impl CurrentShare {
 }
 
 impl Shard {
+    /// What the transforms of the process take from the other budgets.
+    pub fn transform_bytes(&self) -> u64 {
+        self.transform_bytes.get()
+    }
+
     /// Takes `bytes` for the transforms of the process, in the place of what was taken before.
     pub fn set_transform_bytes(self: &Rc<Self>, bytes: u64) {
         if self.transform_bytes.replace(bytes) != bytes {

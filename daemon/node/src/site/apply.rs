@@ -3,11 +3,12 @@
 //! Every node that is up checks the settings. One change of the catalog then commits them, unless
 //! other settings were committed in between.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use config::site::changes::Change;
-use config::site::history::{History, Step};
+use config::site::history::{FILES_KEY, History, Step};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use serde::Serialize;
 
@@ -155,11 +156,18 @@ pub async fn change(shard: &Rc<Shard>, action: Action, is_dry: bool) -> Result<O
     }
     let history = History::of(&catalog).map_err(Refusal::Invalid)?;
     let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
-    let (mut outcome, text) = merge(shard, ask_data_nodes(shard, &nodes, &request).await?);
+    let responses = ask_data_nodes(shard, &nodes, &request).await?;
+    let files = BTreeSet::from_iter(responses.iter().map(|(_, one)| one.own_checksum));
+    let files = Vec::from_iter(files.into_iter().flatten());
+    let (mut outcome, text) = merge(shard, responses);
     (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
     let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
+    let is_same = outcome.changes.is_empty() && in_force == Some(&text);
     let step = match action {
-        Action::Apply { .. } if outcome.changes.is_empty() && in_force == Some(&text) => None,
+        Action::Apply { .. } if is_same => {
+            let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
+            (!is_noted).then_some(Step::Keep)
+        }
         Action::Apply { .. } => Some(Step::Apply(text)),
         Action::Rollback => Some(Step::Undo),
         Action::UseFiles => history.applied().map(|_| Step::UseFiles),
@@ -168,7 +176,7 @@ pub async fn change(shard: &Rc<Shard>, action: Action, is_dry: bool) -> Result<O
         return Ok(outcome);
     };
     outcome.revision = history.after(&step).map_err(Refusal::Invalid)?.applied();
-    commit(shard, history, step).await?;
+    commit(shard, history, step, files).await?;
     outcome.committed = true;
     let left = CHANGE_TIMEOUT.saturating_sub(began.elapsed());
     for (node, result) in ask(shard, &nodes, &Request::Follow, left).await {
@@ -226,8 +234,9 @@ fn merge(shard: &Shard, responses: Vec<(i32, Response)>) -> (Outcome, String) {
     (outcome, text.unwrap_or_default())
 }
 
-async fn commit(shard: &Rc<Shard>, checked: History, step: Step) -> Result<(), Refusal> {
-    let entries = checked.entries(&step).map_err(Refusal::Invalid)?;
+async fn commit(shard: &Rc<Shard>, checked: History, step: Step, files: Vec<u8>) -> Result<(), Refusal> {
+    let mut entries = checked.entries(&step).map_err(Refusal::Invalid)?;
+    entries.push((FILES_KEY.to_owned(), Some(files)));
     let changed = controller::change(shard, move |catalog, context| {
         let view = catalog.view();
         if History::of(view).as_ref() != Ok(&checked) {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use config::Config;
-use config::site::history::History;
+use config::site::history::{FILES_KEY, History};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use runtime::lock::lock;
 use runtime::notify::Notify;
@@ -40,6 +40,8 @@ pub struct Source {
     pub revision: u64,
     /// The revision that stored the settings; `None` for the node's files.
     pub applied: Option<u64>,
+    /// The checksums of the settings that the nodes' own files had at the last change.
+    pub replaced: Vec<[u8; 4]>,
     /// Why the node cannot use the applied settings.
     pub error: Option<String>,
 }
@@ -100,7 +102,9 @@ impl Process {
     /// If the node cannot read them, it goes on taking records but forwards none: outdated
     /// settings could send them to the wrong place, or without a redaction.
     pub fn settings_of(&self, catalog: &CatalogSnapshot, files: &Config) -> (Arc<Config>, Source) {
+        let replaced = catalog.entry(SITE_SPACE, FILES_KEY).unwrap_or_default();
         let mut source = Source {
+            replaced: replaced.as_chunks::<4>().0.to_vec(),
             catalog_version: catalog.entries_changed_at(SITE_SPACE),
             ..Source::default()
         };

@@ -61,6 +61,8 @@ pub struct Response {
     pub warnings: Vec<String>,
     /// The uplinks that did not work, with the cause.
     pub failed_uplinks: Vec<String>,
+    /// The checksum of the site settings in the node's own files.
+    pub own_checksum: [u8; 4],
 }
 
 /// The request and its result are the payloads.

@@ -11,6 +11,7 @@ use super::failed;
 use crate::command::admin_client::AdminOptions;
 use crate::command::client::CommandError;
 use crate::command::output::Format;
+use crate::command::terminal::stdout;
 
 const EXAMPLES: &str = "\
 The site settings are [[mirror]], [[mqtt.bridge]], mqtt.rules, mqtt.publish.rules and [[transform]].
@@ -71,7 +72,7 @@ impl ExportArguments {
         let response = self.admin.ask_json("/site")?;
         let text = response.get("text").and_then(Value::as_str);
         let text = text.ok_or_else(|| failed("the response has no settings".to_owned()))?;
-        Ok(io::stdout().write_all(text.as_bytes())?)
+        Ok(stdout().write_all(text.as_bytes())?)
     }
 }
 
@@ -110,7 +111,7 @@ impl ChangeOptions {
             Format::Json => outcome.to_string(),
             Format::Text => describe(&outcome, self.dry_run).join("\n"),
         };
-        writeln!(io::stdout(), "{text}")?;
+        writeln!(stdout(), "{text}")?;
         for (field, meaning) in [
             ("failed_uplinks", "without --force, this would be refused"),
             ("unconfirmed", "the change is stored, but not confirmed"),

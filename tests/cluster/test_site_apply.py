@@ -1,0 +1,141 @@
+"""`sluice site apply` changes all nodes of a cluster through any of them."""
+
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from mqtt_client import Client, Closed
+from support import Broker, wait_until
+from support.cluster import Cluster
+from support.old_releases import old_binary
+from support.secure import table
+from support.site_settings import apply, export, refusal, reload, reloadable
+from support.transforms import read_until
+from support.two_gateways import WitnessedCluster
+
+PUBACK = 4
+
+
+def settings(centre, topic):
+    mirror = {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 5, "topics": ["t*", topic]}
+    redact = {"name": "private", "builtin": "redact", "on": "ingest", "var.FIELDS": "ssn"}
+    tables = table("mirror", mirror) + table("transform", redact | {"input.topic": topic})
+    return f'mqtt.rules = "plant/# -> {topic}"\n{tables}'
+
+
+def connect(node):
+    def attempt():
+        try:
+            client = Client(node.mqtt_port, f"sensor-{node.index}")
+        except Closed:
+            return None
+        return client if client.code == 0 else None
+
+    return wait_until(attempt, f"a connection to {node}")
+
+
+def assert_flow(sensors, centre, topic):
+    for number, sensor in enumerate(sensors):
+        sensor.publish("plant/1", b'{"n":%d,"ssn":1}' % number, qos=1, packet_id=1)
+        sensor.expect(PUBACK, 1)
+    expected = [f'{{"n":{number},"ssn":null}}' for number in range(len(sensors))]
+    assert read_until(centre, topic, expected[-1]) == expected
+
+
+def problems(node):
+    return str(node.admin_json("/cluster")["health"])
+
+
+@pytest.fixture
+def centre(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        yield centre
+
+
+@pytest.mark.parametrize("kind", [Cluster, WitnessedCluster])
+def test_any_node_changes_all_and_no_client_is_disconnected(tmp_path, centre, kind):
+    with kind(tmp_path / "site") as site:
+        for node in site.nodes:
+            site.create_topic(f"t{node.index}")
+        sensors = [connect(node) for node in site.live()]
+        for node in site.nodes:
+            began, topic = time.monotonic(), f"t{node.index}"
+            assert apply(node, settings(centre, topic))["nodes_in_force"] == [1, 2, 3]
+            print(f"through {node}: {time.monotonic() - began:.2f} s")
+            assert_flow(sensors, centre, topic)
+            assert len({export(one) for one in site.nodes}) == 1
+        site.nodes[2].cli("site", "rollback")
+        assert all("-> t1" in export(node) for node in site.nodes)
+
+
+@pytest.mark.default
+def test_a_node_that_was_away_has_the_settings_when_it_serves(tmp_path, centre):
+    with Cluster(tmp_path / "site") as site:
+        first, _, away = site.nodes
+        site.create_topic("t")
+        away.stop()
+        wait_until(lambda: site.brokers(first) == {1, 2}, "the node to count as down")
+        assert apply(first, settings(centre, "t"))["nodes_away"] == [3]
+        assert "differ" not in problems(first)
+        site.start(away)
+        assert away.admin_json("/config")["site_revision"] == 1
+        assert_flow([connect(away)], centre, "t")
+
+
+def test_a_minority_keeps_its_settings_and_changes_nothing(tmp_path, centre):
+    with Cluster(tmp_path / "site") as site:
+        apply(site.nodes[0], settings(centre, "t"))
+        for node in site.nodes:
+            node.kill()
+        node.start()
+        assert "revision 1" in export(node)
+        assert "majority" in refusal(node, settings(centre, "t2"))
+
+
+def test_one_node_refuses_for_all(tmp_path):
+    with Cluster(tmp_path) as site:
+        keys = {"name": "b", "address": f"127.0.0.1:{site.nodes[1].mqtt_port}", "filters": "#"}
+        error = refusal(site.nodes[0], table("mqtt.bridge", keys), "--force")
+        assert "node 2: mqtt.bridge.address" in error
+
+
+def test_concurrent_changes_get_a_revision_each_or_are_refused(tmp_path):
+    def attempt(number):
+        body = json.dumps({"text": f'mqtt.rules = "a -> t{number}"'}).encode()
+        status, text = site.nodes[number % 3].admin("POST", "/site/apply", body)
+        assert status == 200 or "meanwhile" in text, text
+        return (json.loads(text)["revision"], number) if status == 200 else None
+
+    with Cluster(tmp_path) as site, ThreadPoolExecutor(3) as pool:
+        accepted = sorted(filter(None, pool.map(attempt, range(18))))
+        assert [revision for revision, _ in accepted] == list(range(1, len(accepted) + 1))
+        assert all(f'-> t{accepted[-1][1]}"' in export(node) for node in site.nodes)
+
+
+def test_nodes_reload_one_after_the_other(tmp_path, centre):
+    site = Cluster(tmp_path / "site")
+    for node in site.nodes:
+        reloadable(node)
+    with site:
+        site.create_topic("t")
+        sensors = [connect(node) for node in site.nodes]
+        for node in site.nodes:
+            node.tables = settings(centre, "t")
+            assert reload(node) is None
+            wait_until(lambda it=node: ("differ" in problems(it)) == (it.index < 2), "the health")
+        assert_flow(sensors, centre, "t")
+
+
+def test_nothing_is_applied_while_a_member_has_the_last_release(tmp_path, centre):
+    site = Cluster(tmp_path / "site")
+    first, _, old = site.nodes
+    old.program = old_binary()
+    with site:
+        assert "upgrade it" in refusal(first, settings(centre, "t"))
+        old.stop()
+        assert "upgrade it" in refusal(first, settings(centre, "t"))
+        old.program = None
+        site.start()
+        assert apply(first, settings(centre, "t"))["nodes_in_force"] == [1, 2, 3]
