@@ -90,6 +90,7 @@ class Plant(Cluster):
         self.cloud = self.stack.enter_context(LimitedBroker())
         self.bucket = self.make_bucket()
         self.settings = self.bucket.settings | SETTINGS
+        self.settings["site.files.dir"] = str(directory / "site-files")
         self.tables = self._tables()
 
     def make_node(self, directory, index, settings, host):

@@ -217,7 +217,9 @@ fn note_overridden(process: &Process, own: &Config) -> Result<(), String> {
     let is_new = !source.replaced.contains(&own.site_text.checksum());
     let problem = (source.applied.is_some() && is_new && !own.is_witness).then_some(OVERRIDDEN);
     *lock(&process.site.reload_problem) = problem;
-    problem.map_or(Ok(()), |(detail, advice)| Err(format!("{detail}; {advice}")))
+    problem.map_or(Ok(()), |(detail, advice)| {
+        Err(format!("{detail}; {advice}"))
+    })
 }
 
 fn export(current: &Config, applied: Option<u64>) -> Response {

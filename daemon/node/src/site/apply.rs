@@ -234,7 +234,12 @@ fn merge(shard: &Shard, responses: Vec<(i32, Response)>) -> (Outcome, String) {
     (outcome, text.unwrap_or_default())
 }
 
-async fn commit(shard: &Rc<Shard>, checked: History, step: Step, files: Vec<u8>) -> Result<(), Refusal> {
+async fn commit(
+    shard: &Rc<Shard>,
+    checked: History,
+    step: Step,
+    files: Vec<u8>,
+) -> Result<(), Refusal> {
     let mut entries = checked.entries(&step).map_err(Refusal::Invalid)?;
     entries.push((FILES_KEY.to_owned(), Some(files)));
     let changed = controller::change(shard, move |catalog, context| {
