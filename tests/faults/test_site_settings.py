@@ -12,6 +12,7 @@ from mqtt_client import Client
 from support import Broker, wait_until
 from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, batch
+from support.old_releases import old_binary
 from support.secure import Site, secret_file, table
 from support.site_settings import apply, export, origins, refusal, reload, reloadable
 from support.transforms import deploy_builtin, module, produce, read_until, records_of
@@ -181,6 +182,18 @@ def test_a_change_needs_alter_and_is_audited(tmp_path):
         login = [f"--admin=https://{site.address('admin')}", f"--tls-ca={site.authority}"]
         apply(site, redaction("x"), *login, "--user=ada", f"--password-file={site.password_file}")
         assert "ada" in str(site.audited(detail="revision 1: add transform private"))
+
+
+def test_the_last_release_refuses_applied_settings(gateway):
+    with gateway:
+        apply(gateway, redaction("x"))
+        gateway.stop()
+        gateway.program = old_binary()
+        assert gateway.try_start() is not None
+        assert "newer release" in gateway.log()
+        gateway.program = None
+        gateway.start()
+        assert "revision 1" in export(gateway)
 
 
 def test_a_reload_takes_the_new_contents_of_a_module(gateway, tmp_path):

@@ -10,7 +10,6 @@ import pytest
 import stored
 
 from support import Broker
-from support.old_releases import old_binary
 from support.secure import table
 from support.site_settings import apply
 from support.transforms import produce, read, texts
@@ -43,13 +42,3 @@ def test_stored_settings_are_in_force_and_roll_back(gateway):
             produce(gateway, "raw", ['{"a":1,"b":2}'])
             assert texts(read(gateway, "raw"))[-1] == expected
             gateway.cli("site", "rollback")
-
-
-def test_the_last_release_refuses_them(gateway):
-    gateway.program = old_binary()
-    code = gateway.try_start()
-    gateway.kill()
-    assert code is not None
-    assert "newer release" in gateway.log()
-    gateway.program = None
-    test_stored_settings_are_in_force_and_roll_back(gateway)

@@ -52,7 +52,8 @@ pub(super) async fn check(
     let (next, mut warnings) = checked.await?;
     let settings = Arc::clone(&next);
     let on_shard = admin.control.run(0, |shard: Rc<Shard>| async move {
-        transform_service::manage::check_settings(&shard, &settings)
+        let checked = transform_service::manage::check_settings(&shard, &settings);
+        checked.map(|lines| [lines, mqtt_server::rules::bypasses(&shard, &settings)].concat())
     });
     warnings.extend(on_shard.await.map_err(|error| error.to_string())??);
     Ok((next, warnings))

@@ -177,7 +177,12 @@ impl SiteSettings {
             _ if current.is_witness => return Ok(Response::default()),
             (Request::Check(proposal, tries_uplinks), _) => (proposal, tries_uplinks),
             (_, Some(reason)) => return Err(format!("cannot use the applied settings: {reason}")),
-            (Request::Follow, None) => return Ok(Response::default()),
+            (Request::Follow, None) => {
+                drop(state);
+                let settled = |shard| async move { mqtt_server::rules::settled(&shard).await };
+                let settled = self.admin.control.run(0, settled).await;
+                return settled.map(|()| Response::default()).map_err(|error| error.to_string());
+            }
             (Request::Export, None) => return Ok(export(&current, source.applied)),
         };
         let on_disk = self.own_settings(&state);

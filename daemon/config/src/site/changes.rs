@@ -145,7 +145,12 @@ fn of_rules(key: &str, old: &Config, new: &Config) -> Option<Change> {
 
 fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
     match table {
-        MIRROR => Vec::new(), //MIRROR_EFFECTS
+        MIRROR => {
+            let [old, new] = both.map(|config| &config.mirrors);
+            let mut all = crate::mirror_change::effects(old, new);
+            all.retain(|sentence| sentence.starts_with(&format!("Mirror {name} ")));
+            all
+        }
         BRIDGE => Vec::new(), //BRIDGE_EFFECTS
         _ => {
             let is_named = |one: &&TransformConfig| one.definition.name == name;
