@@ -181,7 +181,9 @@ impl SiteSettings {
                 drop(state);
                 let settled = |shard| async move { mqtt_server::rules::settled(&shard).await };
                 let settled = self.admin.control.run(0, settled).await;
-                return settled.map(|()| Response::default()).map_err(|error| error.to_string());
+                return settled
+                    .map(|()| Response::default())
+                    .map_err(|error| error.to_string());
             }
             (Request::Export, None) => return Ok(export(&current, source.applied)),
         };
