@@ -2,6 +2,7 @@
 //!
 //! It is a manifest and parts. A part holds a piece of the catalog or live records of a topic in
 //! which a service keeps its state. It is named by its digest, so only changed parts are uploaded.
+//! Each key has a second copy, since a restore needs all of them.
 //!
 //! Invariants        1. a manifest is written after its parts, and older keys are deleted after it.
 //!                   2. no key of a later generation or of another cluster is deleted.
@@ -43,6 +44,9 @@ pub const SAVED_TOPICS: [&str; 5] = [
 
 const MAGIC: [u8; 4] = *b"SLST";
 const VERSION: [u8; 4] = 1_u32.to_be_bytes();
+
+/// What the key of a second copy ends with.
+const COPY: &str = ".copy";
 
 /// Stands for the catalog where a part names its log.
 const CATALOG: LogKey = LogKey {
@@ -114,6 +118,8 @@ pub struct SiteState {
     pub catalog: CatalogSnapshot,
     /// Batches with the live records of [`SAVED_TOPICS`].
     pub batches: BTreeMap<LogKey, Vec<Bytes>>,
+    /// Why second copies had to be read.
+    pub problems: Vec<TierError>,
 }
 
 /// Uploads the states of one process.
@@ -146,7 +152,7 @@ fn local(error: impl ToString) -> TierError {
     TierError::Local(error.to_string())
 }
 
-fn directory(site: &Site) -> String {
+pub(crate) fn directory(site: &Site) -> String {
     format!("{}state/", site.root())
 }
 
@@ -281,28 +287,48 @@ impl<S: Store> Upload<'_, S> {
         }
     }
 
-    /// Uploads a key unless the bucket has it.
+    /// Uploads both copies of a key. It is enough that one of them can be read.
     async fn ensure(
         &mut self,
         key: String,
         bytes: Bytes,
         reads_back: bool,
     ) -> Result<(), TierError> {
+        let first = self.ensure_copy(key.clone(), &bytes, reads_back).await?;
+        let second = self.ensure_copy(key + COPY, &bytes, reads_back).await?;
+        if second.is_some() && first.is_some() {
+            self.unreadable = first;
+        }
+        Ok(())
+    }
+
+    /// Uploads a key unless the bucket has it. Returns why it cannot be read even then.
+    async fn ensure_copy(
+        &mut self,
+        key: String,
+        bytes: &Bytes,
+        reads_back: bool,
+    ) -> Result<Option<TierError>, TierError> {
         if let Some(size) = self.listed.get(&key) {
             if *size == bytes.len() as u64
-                && (!reads_back || self.read_back(&key, &bytes).await.is_ok())
+                && (!reads_back || self.read_back(&key, bytes).await.is_ok())
             {
-                return Ok(());
+                return Ok(None);
             }
             self.repaired_count += 1;
         }
-        self.store
+        match self
+            .store
             .send(Request::Put(key.clone(), bytes.clone()))
-            .await?;
-        if reads_back && let Err(error) = self.read_back(&key, &bytes).await {
-            self.unreadable = Some(error);
+            .await
+        {
+            Err(error) if error.may_be_one_object() && self.listed.contains_key(&key) => {
+                Ok(Some(error))
+            }
+            Err(error) => Err(error),
+            Ok(_) if reads_back => Ok(self.read_back(&key, bytes).await.err()),
+            Ok(_) => Ok(None),
         }
-        Ok(())
     }
 
     async fn add(&mut self, log: LogKey, batch: BatchBuilder) -> Result<(), TierError> {
@@ -461,7 +487,8 @@ impl Backup {
             .map(|part| part.key(prefix))
             .chain([key])
             .collect();
-        let is_dead = |key: &str| writer.may_delete(key) && !live.contains(key);
+        let is_dead =
+            |key: &str| writer.may_delete(key) && !live.contains(key.trim_end_matches(COPY));
         let mut saved = Saved {
             repaired_count: upload.repaired_count,
             deletion_error: None,
@@ -512,7 +539,11 @@ impl SiteState {
     /// The store's.
     pub async fn list(store: &impl Store, site: &Site) -> Result<Vec<(String, u64)>, TierError> {
         let mut keys = list_all(store, &directory(site)).await?;
+        for (key, _) in &mut keys {
+            key.truncate(key.trim_end_matches(COPY).len());
+        }
         keys.retain(|(key, _)| is_manifest(key));
+        keys.dedup_by(|copy, first| copy.0 == first.0);
         Ok(keys)
     }
 
@@ -538,15 +569,10 @@ impl SiteState {
         (key, size): &(String, u64),
         is_wanted: fn(LogKey) -> bool,
     ) -> Result<Self, TierError> {
-        let corrupt = |key: &str, reason: &dyn ToString| TierError::Corrupt {
-            key: key.to_owned(),
-            reason: reason.to_string(),
-        };
-        if !(1..=DOCUMENT_BYTES_MAX as u64).contains(size) {
-            return Err(corrupt(key, &format!("it has {size} bytes")));
-        }
-        let body = store.send(Request::Get(key.clone(), 0..*size)).await?.body;
-        let manifest = Manifest::decode(&body).map_err(|reason| corrupt(key, &reason))?;
+        let mut problems = Vec::new();
+        let decode = |body: &[u8]| Manifest::decode(body).map_err(str::to_owned);
+        let sizes = (*size, DOCUMENT_BYTES_MAX as u64);
+        let manifest = read_either(store, (key, sizes), decode, &mut problems).await?;
         let prefix = key.trim_end_matches(|one| one != '-');
         let mut batches: BTreeMap<LogKey, Vec<Bytes>> = BTreeMap::new();
         for part in manifest.parts.iter().filter(|part| is_wanted(part.log)) {
@@ -558,10 +584,13 @@ impl SiteState {
                 unpacked_bytes: part.unpacked_bytes.min(UNPACKED_BYTES_MAX),
                 crc: part.crc,
             };
-            let (key, mut batch) = (part.key(prefix), Vec::new());
-            let request = Request::Get(key.clone(), 0..entry.stored_bytes.into());
-            let frame = store.send(request).await?.body;
-            block::unpack(&entry, &frame, &mut batch).map_err(|error| corrupt(&key, &error))?;
+            let unpack = |frame: &[u8]| {
+                let mut batch = Vec::new();
+                block::unpack(&entry, frame, &mut batch).map_err(|error| error.to_string())?;
+                Ok(batch)
+            };
+            let (key, size) = (part.key(prefix), u64::from(entry.stored_bytes));
+            let batch = read_either(store, (&key, (size, size)), unpack, &mut problems).await?;
             batches.entry(part.log).or_default().push(batch.into());
         }
         let mut snapshot = Vec::new();
@@ -577,6 +606,46 @@ impl SiteState {
             term: manifest.term,
             catalog: CatalogSnapshot::decode(&snapshot).map_err(|error| corrupt(key, &error))?,
             batches,
+            problems,
         })
+    }
+}
+
+fn corrupt(key: &str, reason: &dyn ToString) -> TierError {
+    TierError::Corrupt {
+        key: key.to_owned(),
+        reason: reason.to_string(),
+    }
+}
+
+/// Reads a key, or else its second copy.
+async fn read_either<T>(
+    store: &impl Store,
+    (key, (size, size_max)): (&str, (u64, u64)),
+    decode: impl Fn(&[u8]) -> Result<T, String>,
+    problems: &mut Vec<TierError>,
+) -> Result<T, TierError> {
+    let read = async |key: &str, size: u64| {
+        if !(1..=size_max).contains(&size) {
+            return Err(corrupt(key, &format!("it has {size} bytes")));
+        }
+        let body = store
+            .send(Request::Get(key.to_owned(), 0..size))
+            .await?
+            .body;
+        decode(&body).map_err(|reason| corrupt(key, &reason))
+    };
+    let error = match read(key, size).await {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
+    };
+    let page = store.list(&format!("{key}{COPY}"), None, 1).await?;
+    let Some((copy, size)) = page.keys.first() else {
+        return Err(error);
+    };
+    problems.push(error.clone().naming(key));
+    match read(copy, *size).await {
+        Err(second) if second.is_data_loss() => Err(error),
+        other => other,
     }
 }

@@ -1,10 +1,13 @@
 //! Continuing under another site name. The broker copies the objects that its logs refer to, so
 //! that neither site depends on the other afterwards. The old site is only read.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::key::{LogId, ObjectId, Site};
-use crate::limits::{BRANCH_NUMBER_MAX, LISTING_KEYS_MAX, NAMES_MAX};
+use crate::limits::{
+    BRANCH_NUMBER_MAX, COPY_CHECKS, LISTING_KEYS_MAX, NAMES_MAX, NEIGHBOUR_FAILURES_MAX,
+};
 use crate::store::Request;
 use crate::{State, Store, TierError};
 
@@ -12,10 +15,13 @@ use crate::{State, Store, TierError};
 #[derive(Debug)]
 pub struct LogCopy {
     source: String,
+    source_states: String,
     target: String,
     state: State,
     /// The name after which the listing continues; `None` at the end.
     after: Option<String>,
+    /// Why objects were left out. The caller takes them.
+    pub skipped: Vec<TierError>,
 }
 
 /// What would name a site that has no name yet.
@@ -44,8 +50,10 @@ impl LogCopy {
         let before = |name: String| name.trim_end_matches(|one| one != '-').to_owned();
         Self {
             source: source.log(log),
+            source_states: crate::backup::directory(source),
             target: target.log(log),
             state,
+            skipped: Vec::new(),
             after: state.head.map(|head| before(head.id.name())),
         }
     }
@@ -53,7 +61,7 @@ impl LogCopy {
     /// Copies one page of keys, and returns whether more follow.
     ///
     /// # Errors
-    /// The store's. An object that is lost already is left out.
+    /// The store's. An object that is lost, or that alone cannot be read, is left out.
     pub async fn advance(&mut self, store: &impl Store) -> Result<bool, TierError> {
         let (Some(after), Some(head)) = (&self.after, self.state.head) else {
             return Ok(false);
@@ -73,9 +81,9 @@ impl LogCopy {
             let Some((copy, _)) = copy.filter(|copy| !copied.keys.contains(copy)) else {
                 continue;
             };
-            match store.send(Request::Get(key.clone(), 0..*size)).await {
-                Err(error) if error.is_data_loss() => {}
-                read => drop(store.send(Request::Put(copy, read?.body)).await?),
+            match self.download(store, key, *size).await? {
+                Ok(body) => drop(store.send(Request::Put(copy, body)).await?),
+                Err(error) => self.skipped.push(error.naming(key)),
             }
         }
         let last = page.keys.last().filter(|_| page.is_truncated);
@@ -83,6 +91,43 @@ impl LogCopy {
             .and_then(|(key, _)| key.strip_prefix(source.as_str()))
             .map(str::to_owned);
         Ok(self.after.is_some())
+    }
+
+    /// The inner error is that of this object alone: it repeats while another one can be read.
+    async fn download(
+        &self,
+        store: &impl Store,
+        key: &str,
+        size: u64,
+    ) -> Result<Result<Bytes, TierError>, TierError> {
+        let mut failed_count = 0;
+        loop {
+            let error = match store.send(Request::Get(key.to_owned(), 0..size)).await {
+                Ok(read) => return Ok(Ok(read.body)),
+                Err(error) if error.is_data_loss() || failed_count == COPY_CHECKS => {
+                    return Ok(Err(error));
+                }
+                Err(error) => error,
+            };
+            failed_count += 1;
+            // A poor link cuts a large download again and again, but not that of one byte.
+            let is_readable =
+                async |key: &str| store.send(Request::Get(key.to_owned(), 0..1)).await.is_ok();
+            let mut has_control = false;
+            for prefix in [&self.source, &self.source_states] {
+                let mut others = store.list(prefix, None, NEIGHBOUR_FAILURES_MAX).await?.keys;
+                others.retain(|(other, _)| other != key);
+                for (other, _) in &others {
+                    has_control = has_control || is_readable(other).await;
+                }
+                if !others.is_empty() {
+                    break;
+                }
+            }
+            if !has_control || is_readable(key).await {
+                return Err(error);
+            }
+        }
     }
 }
 
@@ -113,18 +158,17 @@ impl Names {
         }
     }
 
-    /// Reads the catalog entry.
+    /// Reads the catalog entry. Release 0.2.0 has none: it ignored a changed name, so the name at
+    /// the upgrade is no sign of a clone.
     pub fn decode(entry: Option<&[u8]>) -> Self {
         entry
             .and_then(|bytes| postcard::from_bytes(bytes).ok())
-            .unwrap_or_default()
+            .unwrap_or_else(Self::restored)
     }
 
-    /// The value of the catalog entry; `None` if there is nothing to store.
+    /// The value of the catalog entry.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        postcard::to_allocvec(self)
-            .ok()
-            .filter(|_| *self != Self::default())
+        postcard::to_allocvec(self).ok()
     }
 
     /// The name that the owner of `site` has been given since it last ran. A machine that was only
@@ -139,6 +183,12 @@ impl Names {
         };
         name.map(String::as_str)
             .filter(|name| *name != site && !self.accepts_any)
+    }
+
+    /// Whether the data directory was copied or moved since its owner last ran.
+    pub fn is_copy(&self, naming: &Naming) -> bool {
+        let machines = self.machine.as_ref().zip(naming.machine.as_ref());
+        machines.is_some_and(|(before, now)| before.1 != now.1)
     }
 
     /// The owner of `site` runs under `naming`.
@@ -167,7 +217,7 @@ mod tests {
 
     #[test]
     fn only_a_changed_setting_or_a_renamed_copy_has_a_new_name() {
-        let mut names = Names::restored();
+        let mut names = Names::decode(None);
         let first = naming(Some("spare"), "a", 1);
         assert_eq!(names.new_name("site", &first), None);
         names.accept("site", &first);

@@ -84,7 +84,7 @@ fn parse_log(path: &str) -> Option<LogId> {
 /// also reads and verifies all their blocks.
 ///
 /// # Errors
-/// The store's, unless an object is missing or corrupt.
+/// Those of listings.
 pub async fn check_log(
     store: &impl Store,
     prefix: String,
@@ -110,7 +110,7 @@ pub async fn check_log(
         && let Some((&id, &size_bytes)) = check.listed.last_key_value()
     {
         let opened = check.reader.open(id, size_bytes).await;
-        newest = check.note(opened)?;
+        newest = check.note(id, opened).await?;
         if newest.is_none() {
             check.listed.remove(&id);
         }
@@ -133,15 +133,21 @@ struct Check<'a, S> {
 }
 
 impl<S: Store> Check<'_, S> {
-    /// Reports a lost object, and passes other errors on.
-    fn note<T>(&mut self, result: Result<T, TierError>) -> Result<Option<T>, TierError> {
-        match result {
-            Err(error) if error.is_data_loss() => {
-                self.report.problems.push(error);
-                Ok(None)
-            }
-            other => other.map(Some),
+    /// Reports an object that cannot be read, unless the whole store fails.
+    async fn note<T>(
+        &mut self,
+        id: ObjectId,
+        result: Result<T, TierError>,
+    ) -> Result<Option<T>, TierError> {
+        let (key, error) = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => (self.reader.key(id), error),
+        };
+        if !error.is_data_loss() {
+            self.reader.store.list(&key, None, 1).await?;
         }
+        self.report.problems.push(error.naming(&key));
+        Ok(None)
     }
 
     async fn walk(&mut self, head: ObjectRef) -> Result<(), TierError> {
@@ -158,7 +164,7 @@ impl<S: Store> Check<'_, S> {
                 break;
             };
             let read = self.read(&located).await;
-            self.note(read)?;
+            self.note(located.run.last.id, read).await?;
             from = located.offsets.end;
         }
         seen.retain(|id, _| self.listed.contains_key(id));
@@ -182,11 +188,12 @@ impl<S: Store> Check<'_, S> {
             batch: None,
         };
         let (mut count, mut first, mut end, mut newest) = (0, i64::MAX, 0, None);
-        for (id, size_bytes) in &self.listed {
+        for (id, size_bytes) in &std::mem::take(&mut self.listed) {
             let object = match self.reader.open(*id, *size_bytes).await {
                 Err(error) if error.may_be_one_object() => continue,
-                other => other?,
+                other => self.note(*id, other).await?,
             };
+            let Some(object) = object else { continue };
             if let Some(block) = object.1.blocks.first()
                 && is_prefix(&self.reader, &object, &probe).await == Some(false)
             {

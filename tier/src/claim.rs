@@ -7,9 +7,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::{SiteState, parse_key};
+use crate::check::stored_logs;
 use crate::key::Site;
 use crate::limits::{CLAIM_ATTEMPTS_MAX, LISTING_KEYS_MAX};
 use crate::planted::{Bug, is_planted};
+use crate::reader::{Footers, Reader};
 use crate::store::{Request, Store, TierError};
 
 /// One claim; its key is all that matters.
@@ -114,7 +117,27 @@ impl Ownership {
     /// # Errors
     /// `Fenced`, or the store's.
     pub async fn verify(&self, store: &impl Store, site: &Site) -> Result<(), TierError> {
-        self.check(&list(store, site).await?, site)
+        self.list_verified(store, site).await.map(drop)
+    }
+
+    /// A claim that the bucket has lost is written again, if the site's newest data is from it.
+    async fn list_verified(
+        &self,
+        store: &impl Store,
+        site: &Site,
+    ) -> Result<Vec<Claim>, TierError> {
+        let mut listed = list(store, site).await?;
+        // A restore for a rehearsal has no floor, and never had a claim.
+        if let Some(own) = self.confirmed.filter(|own| own.generation < self.floor)
+            && listed.iter().all(|one| one.generation < own.generation)
+            && newest_generation(store, site).await? == Some(own.generation)
+        {
+            store
+                .send(Request::Put(own.key(site), Bytes::new()))
+                .await?;
+            listed = list(store, site).await?;
+        }
+        self.check(&listed, site).map(|()| listed)
     }
 
     fn check(&self, listed: &[Claim], site: &Site) -> Result<(), TierError> {
@@ -153,14 +176,15 @@ impl Ownership {
         (token, is_forced): (u64, bool),
         mut save: impl AsyncFnMut(&Self) -> Result<(), TierError>,
     ) -> Result<Self, TierError> {
-        let listed = list(store, site).await?;
+        let listed = match is_forced {
+            true => list(store, site).await?,
+            false => self.list_verified(store, site).await?,
+        };
         if is_forced {
             let newest = listed.iter().chain(&self.confirmed).chain(&self.attempts);
             let generations = newest.map(|one| one.generation.saturating_add(1));
             self.floor = generations.max().unwrap_or(0);
             self.attempts.clear();
-        } else {
-            self.check(&listed, site)?;
         }
         let claim = self.next_attempt(token, &listed);
         save(&self).await?;
@@ -199,6 +223,21 @@ impl Ownership {
         self.attempts.push(Claim { generation, token });
         Claim { generation, token }
     }
+}
+
+/// The highest generation of the site's states and objects.
+async fn newest_generation(store: &impl Store, site: &Site) -> Result<Option<u32>, TierError> {
+    let states = SiteState::list(store, site).await?;
+    let mut newest = states.first().and_then(|(key, _)| Some(parse_key(key)?.0));
+    for log in stored_logs(store, site).await? {
+        let reader = Reader {
+            store,
+            footers: &Footers::new(0),
+            prefix: site.log(log),
+        };
+        newest = newest.max(reader.newest_id().await?.map(|(id, _)| id.generation));
+    }
+    Ok(newest)
 }
 
 /// The newest claims.

@@ -19,6 +19,7 @@
 pub mod backup;
 pub mod branch;
 pub mod cache;
+pub mod challenge;
 pub mod check;
 pub mod claim;
 pub mod deadline;
@@ -37,6 +38,7 @@ pub mod reader;
 pub mod restore;
 mod retry;
 pub mod s3;
+pub mod silence;
 mod state;
 pub mod store;
 pub mod sweep;

@@ -63,6 +63,9 @@ pub const SUSPECTS_MAX: usize = 256;
 /// Reads in a row that must time out or get a server error before records are uploaded again.
 pub const REPAIR_CHECKS: usize = 3;
 
+/// Such reads before a move to another site name leaves an object behind.
+pub const COPY_CHECKS: usize = 3;
+
 /// Timeouts and server errors for the newest footer after which uploads go on without it.
 pub const FOOTER_ATTEMPTS: usize = 5;
 
@@ -84,8 +87,22 @@ pub const EVICT_READS_MAX: usize = 16;
 /// Footers that one step of an eviction or an audit keeps: a path through the index.
 pub const VERIFIER_FOOTERS_BYTES: usize = 128 * 1024;
 
-/// On a metered link, an eviction reads every footer and this fraction of the blocks.
-pub const METERED_SAMPLE_FRACTION: u64 = 32;
+/// The least time after which a request without a response no longer holds back refused appends.
+pub const SILENCE_MIN: Duration = Duration::from_secs(3);
+
+/// How long uploaders do not repeat a read that has hung. All of a shard wait for each attempt.
+pub const HANGING_PAUSE: Duration = Duration::from_secs(60);
+
+/// Such keys of one shard. More cannot time out within that pause.
+pub const HANGING_KEYS_MAX: usize = 20;
+
+/// An owner has one `upload.interval` to respond to a challenge, and another within these bounds.
+pub const CHALLENGE_GRACE: (Duration, Duration) =
+    (Duration::from_secs(5), Duration::from_secs(300));
+
+/// About so many full objects of a log are read back by a flush on a metered link: a minute of its
+/// rate.
+pub const FLUSH_OBJECTS_METERED: u64 = 32;
 
 /// Upload intervals between two audits. One costs about 35 KB per hundred local objects.
 pub const AUDIT_INTERVALS: u32 = 8;

@@ -57,6 +57,9 @@ impl Located {
 impl<S: Store> Reader<'_, S> {
     /// The first wanted part that begins within `offsets`. `is_wanted` must hold for a run if it
     /// holds for one of the run's objects.
+    ///
+    /// # Panics
+    /// If a step of the search does not advance, which is a bug.
     pub async fn locate(
         &self,
         head: ObjectRef,

@@ -207,6 +207,22 @@ impl Suspects {
         }
     }
 
+    /// The records are on the loss list already, so one more check is enough after a restart.
+    pub fn resume<S: Store>(&self, now: Duration, reader: &Reader<'_, S>, unreadable: &Unreadable) {
+        for failure in &unreadable.failures {
+            let mut suspect = self.get(now, reader.key(failure.object.id), failure);
+            suspect.failed_count = suspect.failed_count.max(suspect.checks.0 - 1);
+            self.insert(suspect);
+        }
+    }
+
+    fn insert(&self, suspect: Suspect) {
+        let mut suspects = self.0.borrow_mut();
+        suspects.retain(|one| one.key != suspect.key || one.checks != suspect.checks);
+        suspects.push_front(suspect);
+        suspects.truncate(SUSPECTS_MAX);
+    }
+
     fn get(&self, now: Duration, key: String, failure: &Failure) -> Suspect {
         let checks = match failure.is_corrupt() {
             true => CORRUPT_CHECKS,
@@ -237,10 +253,8 @@ impl Suspects {
             Ok(Diagnosis::Unknown) => (0, now + SUSPECT_PAUSE),
             Err(_) => (count, now + interval.min(SUSPECT_PAUSE)),
         };
-        let (is_lost, mut suspects) = (suspect.is_lost(), self.0.borrow_mut());
-        suspects.retain(|one| one.key != suspect.key || one.checks != suspect.checks);
-        suspects.push_front(suspect);
-        suspects.truncate(SUSPECTS_MAX);
+        let is_lost = suspect.is_lost();
+        self.insert(suspect);
         is_lost && diagnosis.is_ok()
     }
 }

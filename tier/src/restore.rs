@@ -20,8 +20,9 @@ use crate::State;
 use crate::backup::{SiteState, copy_record, visit_records};
 use crate::branch::Names;
 use crate::claim::Ownership;
+use crate::footer::ObjectRef;
 use crate::key::{LogId, ObjectId, Site};
-use crate::limits::LISTING_KEYS_MAX;
+use crate::limits::{FOOTER_BYTES_MAX, LISTING_KEYS_MAX, NEIGHBOUR_FAILURES_MAX};
 use crate::reader::{Footers, Object, Reader};
 use crate::store::{Store, TierError};
 
@@ -39,7 +40,7 @@ pub struct Restored {
     pub logs: Vec<RestoredLog>,
     /// Committed offsets and checkpoints that were moved back to the end of their logs.
     pub clamped_count: usize,
-    /// Why newer objects than the restored ones could not be used.
+    /// The objects that could not be read.
     pub problems: Vec<TierError>,
 }
 
@@ -110,7 +111,7 @@ impl Restored {
             term: state.term,
             logs: Vec::new(),
             clamped_count: 0,
-            problems: Vec::new(),
+            problems: std::mem::take(&mut state.problems),
         };
         for (key, value) in [
             (TIER_CLAIM_KEY, Some(ownership.encode())),
@@ -174,7 +175,8 @@ impl Restored {
             series,
             ..State::default()
         };
-        if let Some((object, footer)) = self.newest_readable(reader).await? {
+        let mut withheld = Vec::new();
+        if let Some((object, footer)) = self.newest_readable(reader, &mut withheld).await? {
             (state.head, state.log_start) = (Some(object), footer.log_start);
             let last = footer
                 .as_run(object)
@@ -183,13 +185,17 @@ impl Restored {
                 .map(|run| run.max_timestamp)
                 .filter(|time| (0..i64::MAX).contains(time));
         }
+        // Its offsets are not used again, and its records return when the store delivers it.
+        state.head = withheld.first().copied().or(state.head);
         log.tier = Some(state);
         Ok(())
     }
 
+    /// `withheld` gets the newer objects that exist, but are denied, archived or give errors.
     async fn newest_readable<S: Store>(
         &mut self,
         reader: &Reader<'_, S>,
+        withheld: &mut Vec<ObjectRef>,
     ) -> Result<Option<Object>, TierError> {
         let (mut after, mut keys_max) = (None, 1);
         loop {
@@ -201,7 +207,19 @@ impl Restored {
                 self.term = self.term.max(id.term);
                 match reader.open(id, *size_bytes).await {
                     Err(error) if error.is_data_loss() => self.problems.push(error),
-                    other => return other.map(Some),
+                    Err(error) => {
+                        // An outage fails here.
+                        reader.store.list(key, None, 1).await?;
+                        self.problems.push(error.naming(key));
+                        withheld.push(ObjectRef {
+                            footer_bytes: FOOTER_BYTES_MAX,
+                            ..ObjectRef::listed(id, *size_bytes)
+                        });
+                    }
+                    Ok(object) => return Ok(Some(object)),
+                }
+                if withheld.len() > NEIGHBOUR_FAILURES_MAX {
+                    return Ok(None);
                 }
             }
             if !page.is_truncated {

@@ -78,6 +78,14 @@ impl TierError {
         matches!(self, Self::Missing(_) | Self::Corrupt { .. })
     }
 
+    /// For a report on the object `key`, which not every error names.
+    pub(crate) fn naming(self, key: &str) -> Self {
+        match self.is_data_loss() || matches!(self, Self::Archived(_)) {
+            true => self,
+            false => Self::Local(format!("object {key} cannot be read: {self}")),
+        }
+    }
+
     /// Whether the store has responded, and requests for other objects may succeed.
     pub const fn may_be_one_object(&self) -> bool {
         self.is_data_loss() || matches!(self, Self::Archived(_) | Self::Denied(_))

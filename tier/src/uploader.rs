@@ -16,7 +16,7 @@ use crate::deletion::Deletion;
 use crate::expiry::Cutoff;
 use crate::footer::{Aborted, Footer, ObjectRef, Run};
 use crate::key::{ObjectId, Site};
-use crate::limits::{COMMIT_FRACTION, EXPECTED_RATIO, FOOTER_ATTEMPTS};
+use crate::limits::{COMMIT_FRACTION, EXPECTED_RATIO, FLUSH_OBJECTS_METERED, FOOTER_ATTEMPTS};
 use crate::loss::Unreadable;
 use crate::object::ObjectWriter;
 use crate::planted::{Bug, is_planted};
@@ -90,7 +90,7 @@ pub struct Settings {
     pub check_interval: Duration,
     /// Target size of an object.
     pub object_bytes: usize,
-    /// The link has limits, so only samples of the records are read back.
+    /// The link has limits, so audits are rare.
     pub is_metered: bool,
 }
 
@@ -226,6 +226,27 @@ impl Uploader {
     pub fn request_flush(&mut self, facts: &Facts) {
         self.flush_end = facts.stable_end;
         self.verifier.request_audit();
+    }
+
+    /// Makes the flush read all local records back, because the disk is about to be given up. On a
+    /// metered link that could take days, so only the newest objects are read.
+    pub fn request_read_back(&mut self, log: &impl Log, settings: &Settings) {
+        let facts = log.facts();
+        let end = match facts.is_copying {
+            true => facts.stable_end,
+            false => self.uploaded_end(&facts.state),
+        };
+        let bytes_max = settings.object_bytes as u64 * EXPECTED_RATIO * FLUSH_OBJECTS_METERED;
+        let mut start = facts.local_start;
+        while settings.is_metered && start < end && waiting_bytes(log, start..end) > bytes_max {
+            start = start.midpoint(end) + 1;
+        }
+        self.verifier.request_read_back(start..end);
+    }
+
+    /// How many offsets an audit still has to read back.
+    pub fn unread_count(&self) -> i64 {
+        (self.verifier.unread.end - self.verifier.unread.start).max(0)
     }
 
     /// Whether the last [`Self::request_flush`] is carried out.

@@ -2,7 +2,8 @@
 //!
 //! An *eviction* reads records back and then moves the local start past them. An *audit* compares
 //! the index with a listing, which finds missing and truncated objects early and cheaply. Neither
-//! trusts a footer that is in memory.
+//! trusts a footer that is in memory. An audit also reads back the records that a flush leaves to
+//! the bucket, and those that were dropped for space without an eviction.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,9 +15,8 @@ use kafka_lite::record_batch::BatchHeader;
 use crate::footer::{ObjectRef, Run};
 use crate::key::ObjectId;
 use crate::limits::{
-    AUDIT_INTERVALS, AUDIT_INTERVALS_METERED, EVICT_READS_MAX, LISTING_KEYS_MAX,
-    METERED_SAMPLE_FRACTION, REPAIR_PAUSE_MAX, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN,
-    VERIFIER_FOOTERS_BYTES,
+    AUDIT_INTERVALS, AUDIT_INTERVALS_METERED, EVICT_READS_MAX, LISTING_KEYS_MAX, REPAIR_PAUSE_MAX,
+    RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, VERIFIER_FOOTERS_BYTES,
 };
 use crate::loss::{Diagnosis, Unreadable};
 use crate::planted::{Bug, is_planted};
@@ -27,6 +27,7 @@ use crate::uploader::{Facts, Log, Settings, Step};
 
 /// The verification of one log during one leadership.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Verifier {
     /// Local offsets to upload again, ascending.
     pub(crate) repairs: Vec<Range<i64>>,
@@ -42,9 +43,10 @@ pub(crate) struct Verifier {
     last_repair: Range<i64>,
     /// The repairs of earlier leaders, if any, are committed.
     has_committed: bool,
-    has_found_corruption: bool,
-    /// Bytes that may be evicted on a metered link before records are read back again.
-    unsampled_bytes: u64,
+    /// Offsets that the audit has to read back.
+    pub(crate) unread: Range<i64>,
+    /// The local start at the last poll or eviction.
+    seen_start: Option<i64>,
     audit_at: Duration,
     /// The key after which an audit continues, and the offset from which it is complete.
     audit_cursor: Option<(String, i64)>,
@@ -60,9 +62,21 @@ impl Verifier {
         self.audit = Retry::default();
     }
 
+    /// Has the audit read these offsets back too.
+    pub(crate) fn request_read_back(&mut self, offsets: Range<i64>) {
+        if self.unread.is_empty() {
+            self.unread = offsets;
+        } else if !offsets.is_empty() {
+            self.unread = self.unread.start.min(offsets.start)..self.unread.end.max(offsets.end);
+        }
+    }
+
     /// Whether the requested audit is complete, with its repairs.
     pub(crate) const fn is_complete(&self) -> bool {
-        !self.audit_at.is_zero() && self.repairs.is_empty() && !self.needs_publish
+        !self.audit_at.is_zero()
+            && self.repairs.is_empty()
+            && !self.needs_publish
+            && self.unread.start >= self.unread.end
     }
 
     /// Why eviction cannot go on.
@@ -87,6 +101,10 @@ impl Verifier {
             // They were dropped for space. The audit reports the loss.
             self.request_audit();
         }
+        if let Some(seen) = self.seen_start.replace(facts.local_start) {
+            self.request_read_back(seen.max(facts.state.log_start)..facts.local_start.min(end));
+        }
+        self.unread.start = self.unread.start.max(facts.state.log_start);
         self.repairs.retain_mut(|range| {
             *range = range.start.max(start)..range.end.min(end);
             range.start < range.end
@@ -104,7 +122,8 @@ impl Verifier {
         } else if !self.repairs.is_empty() {
             self.repair.is_due(now).then_some(Step::Repair)
         } else {
-            (now >= self.audit_at && self.audit.is_due(now)).then_some(Step::Audit)
+            let has_work = now >= self.audit_at || self.unread.start < self.unread.end.min(end);
+            (has_work && self.audit.is_due(now)).then_some(Step::Audit)
         }
     }
 
@@ -149,6 +168,10 @@ impl Verifier {
         let end = offsets.start.min(offsets.end);
         if end > facts.local_start {
             result = result.and(log.evict(end).await.map_err(TierError::Local));
+            self.seen_start = Some(end.min(log.facts().local_start));
+            if self.unread.start >= facts.local_start {
+                self.unread.start = self.unread.start.max(end);
+            }
         }
         let longest = settings.upload_interval.min(RETRY_PAUSE_MAX);
         self.eviction.handle(now, result, longest);
@@ -182,20 +205,9 @@ impl Verifier {
                 // It may belong to an abandoned chain, to which only this detour leads.
                 return Err(gap(located.offsets));
             }
-            let is_sampling = settings.is_metered && !self.has_found_corruption;
-            if let Some(left) = self.unsampled_bytes.checked_sub(object.size_bytes.into())
-                && is_sampling
-            {
-                (self.unsampled_bytes, offsets.start) = (left, located.offsets.end);
-                continue;
-            }
             let wanted = offsets.start..offsets.end.min(located.offsets.end);
-            let bytes_max = if is_sampling { 0 } else { bytes_left };
-            let extent = reader.blocks(object, &footer, wanted, bytes_max).await?;
+            let extent = reader.blocks(object, &footer, wanted, bytes_left).await?;
             bytes_left = bytes_left.saturating_sub(extent.stored_bytes());
-            if is_sampling {
-                self.unsampled_bytes += extent.stored_bytes() as u64 * METERED_SAMPLE_FRACTION;
-            }
             (offsets.start, self.has_probed) = (extent.offsets.end, false);
         }
         Ok(())
@@ -225,8 +237,6 @@ impl Verifier {
             false if self.repairs.is_empty() => self.repair = Retry::default(),
             false => {}
         }
-        // Footers reveal all other damage.
-        self.has_found_corruption |= unreadable.failures.iter().any(|one| one.offset.is_some());
         self.repairs.push(offsets);
         self.repairs.sort_unstable_by_key(|range| range.start);
         self.repairs.dedup_by(|next, kept| {
@@ -250,6 +260,12 @@ impl Verifier {
     ) -> Vec<Unreadable> {
         let (footers, mut evicted) = (Footers::new(VERIFIER_FOOTERS_BYTES), Vec::new());
         let reader = reader.with_footers(&footers);
+        if now < self.audit_at {
+            let read = self.read_unread((now, tip), log, (&reader, settings), &mut evicted);
+            let result = read.await;
+            self.audit.handle(now, result, settings.upload_interval);
+            return evicted;
+        }
         self.unreadable.take_if(|_| self.audit_cursor.is_none());
         let result = self
             .audit_page((now, tip), log, &reader, &mut evicted)
@@ -264,6 +280,33 @@ impl Verifier {
         }
         (self.audit).handle(now, result.map(drop), settings.upload_interval);
         evicted
+    }
+
+    /// Reads back about one object's worth of `unread`.
+    async fn read_unread<S: Store>(
+        &mut self,
+        (now, tip): (Duration, ObjectRef),
+        log: &impl Log,
+        (reader, settings): (&Reader<'_, S>, &Settings),
+        evicted: &mut Vec<Unreadable>,
+    ) -> Result<(), TierError> {
+        let mut offsets = self.unread.start..self.unread.end.min(tip.id.end_offset);
+        let read = self.read_back(tip, &mut offsets, reader, settings).await;
+        self.unread.start = offsets.start;
+        let Err(mut unreadable) = read else {
+            return Ok(());
+        };
+        let local_start = log.facts().local_start;
+        if unreadable.offsets.start < local_start {
+            unreadable.offsets.end = unreadable.offsets.end.min(local_start);
+            self.unread.start = unreadable.offsets.end;
+            evicted.extend(Some(unreadable).filter(|one| one.error().may_be_one_object()));
+        } else if has_records(log, unreadable.offsets.clone()).await? {
+            self.plan_repair(now, reader, unreadable).await?;
+        } else {
+            self.unread.start = unreadable.offsets.end;
+        }
+        Ok(())
     }
 
     /// Returns whether the audit is complete: it ends with the page that reaches the local start.

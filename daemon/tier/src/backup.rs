@@ -284,5 +284,7 @@ async fn save(
         (shard.wall_clock_ms(), is_flush),
         verify,
     );
-    saved.await.map(Some)
+    let saved = saved.await;
+    let responded = crate::takeover::respond_to_copies(shard, &owned).await;
+    saved.and_then(|saved| responded.map(|()| Some(saved)))
 }

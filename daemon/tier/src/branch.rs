@@ -13,6 +13,7 @@ use tier::branch::{LogCopy, is_unused, suggest_name};
 use tier::claim::Ownership;
 use tier::history::Candidate;
 use tier::key::{Site, check_path};
+use tracing::warn;
 
 use crate::leaders::{Leaders, name_of, tiered_logs};
 use crate::limits::POLL_TICK;
@@ -120,7 +121,12 @@ async fn copy_logs(
             let detail = format!(" ({}, {number} of {})", name_of(shard, *log), logs.len());
             site::set_state(shard, ClaimState::Failed(moving(claimed, &detail)));
             let mut copy = LogCopy::new(sites, *log, state);
-            while copy.advance(store).await? {
+            let mut has_more = true;
+            while has_more {
+                has_more = copy.advance(store).await?;
+                for error in copy.skipped.drain(..) {
+                    warn!(%error, "an object stays in the old site; copy it once it can be read");
+                }
                 check()?;
             }
             has_changed = true;

@@ -52,6 +52,8 @@ pub(crate) struct Progress {
     uploaded_end: i64,
     high_watermark: i64,
     repair_bytes: u64,
+    /// Local offsets that are still to be read back.
+    unread_count: i64,
     /// The wanted records are uploaded, and the earlier objects are checked.
     is_flushed: bool,
     /// What is in the way.
@@ -116,17 +118,24 @@ impl FlushLog {
             (stable_end < wanted_end && status.uploaded_end >= stable_end)
                 .then(|| format!("a transaction is open at offset {stable_end}"))
         };
-        if self.wanted_end.is_none() || status.is_flushed && !is_uploaded && blocked.is_none() {
+        // The leader may have changed since the flush began.
+        let begins = self.wanted_end.is_none() || led.wants_read_back.get().is_none();
+        if begins {
+            led.wants_read_back.set(Some(true));
+        }
+        if begins || status.is_flushed && !is_uploaded && blocked.is_none() {
             led.wants_flush.set(true);
             service.wants_verification.set(true);
             service.upload_signal.borrow().signal();
         }
-        let is_flushed = self.wanted_end.is_some() && status.is_flushed && is_uploaded;
+        let is_flushed = !begins && status.is_flushed && is_uploaded;
         let error = obstacle(shard)
             .or(status.error)
             .or(blocked)
             .or(status.verification_error);
+        let unread_count = led.objects.borrow().unread_count;
         Progress {
+            unread_count,
             uploaded_end: status.uploaded_end,
             high_watermark,
             repair_bytes: status.repair_bytes,
@@ -155,7 +164,13 @@ pub(crate) fn obstacle(shard: &Shard) -> Option<String> {
 impl FlushedLog {
     /// Asks the leader; returns whether it has come further.
     async fn update(&mut self, shard: &Rc<Shard>) -> bool {
-        let mark = |one: &Progress| (one.uploaded_end, one.repair_bytes, one.is_flushed);
+        let mark = |one: &Progress| {
+            (
+                one.uploaded_end,
+                (one.repair_bytes, one.unread_count),
+                one.is_flushed,
+            )
+        };
         let (before, call) = (
             mark(&self.progress),
             FlushLog {

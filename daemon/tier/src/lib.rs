@@ -63,6 +63,7 @@ pub struct TierService {
     upload_bytes: usize,
     footers: Footers,
     suspects: Suspects,
+    silence: RefCell<tier::silence::Silence>,
     cache: RefCell<ReadCache>,
     download_wanted: Notify,
     searches: searches::Searches,
@@ -104,6 +105,8 @@ struct Led {
     evict_to: Cell<i64>,
     /// A flush was requested, and the uploader does not know yet.
     wants_flush: Cell<bool>,
+    /// The same for reading all local records back; `None` before an operator's first flush.
+    wants_read_back: Cell<Option<bool>>,
     /// What its uploader has found out about its objects.
     objects: RefCell<uploads::ObjectsStatus>,
     /// Why its uploader has failed.
@@ -142,6 +145,7 @@ impl TierService {
             upload_bytes: part * UPLOAD_PARTS,
             footers: Footers::new(part.min(FOOTERS_BYTES_MAX)),
             suspects: Suspects::default(),
+            silence: RefCell::default(),
             cache: RefCell::new(ReadCache::new(part * CACHE_PARTS)),
             download_wanted: Notify::default(),
             searches: searches::Searches::default(),
@@ -311,6 +315,20 @@ impl RemoteLog for TierService {
 
     fn is_fenced(&self) -> bool {
         self.fenced.borrow().is_some()
+    }
+
+    fn is_silent(&self) -> bool {
+        self.silence.borrow().is_silent(self.clock.now())
+    }
+
+    fn is_in_doubt(&self, partition: &Partition) -> bool {
+        let led = self.led(log_id(partition, partition.config().tiering.series));
+        led.is_some_and(|led| {
+            let objects = led.objects.borrow();
+            let error = objects.verification_error.as_ref();
+            objects.repair_bytes > 0
+                || error.is_some_and(|error| !matches!(error, TierError::Unavailable(_)))
+        })
     }
 
     fn request_eviction(&self, partition: &Partition, offset: i64) {

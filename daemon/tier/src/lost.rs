@@ -58,6 +58,9 @@ pub(crate) async fn record(
         shard.clock().now(),
     );
     let (ownership, site) = site::stored(shard)?;
+    if partition.is_listed_as_lost(unreadable.offsets.start..end, Cause::ObjectLost) {
+        suspects.resume(now, reader, unreadable);
+    }
     (suspects.confirm(now, reader, (&ownership, &site), unreadable)).await?;
     // Retention, another leader or the topic's deletion may have removed the objects on purpose.
     let offsets = unreadable.offsets.start.max(partition.first_offset())..end;

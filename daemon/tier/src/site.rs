@@ -21,6 +21,7 @@ pub(crate) struct SiteFacts {
     /// See [`takeover`].
     pub(crate) is_cleared: Cell<bool>,
     pub(crate) naming: RefCell<Naming>,
+    pub(crate) challenge: Cell<tier::challenge::Challenge>,
     /// Empty once the process is cleared.
     pub(crate) ends_at_start: RefCell<Vec<(LogId, i64)>>,
     /// An operator waits, so a failed claim is repeated at once.

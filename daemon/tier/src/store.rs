@@ -36,6 +36,8 @@ pub struct ShardStore {
     shard: Rc<Shard>,
     /// It yields to a mirror and waits for the link without limit.
     is_background: bool,
+    /// It does not repeat a read that has just hung.
+    avoids_hanging: bool,
 }
 
 impl Bucket {
@@ -77,6 +79,15 @@ impl ShardStore {
         Self {
             shard: Rc::clone(shard),
             is_background: true,
+            avoids_hanging: false,
+        }
+    }
+
+    /// For the upload task, for which all partitions of the shard wait.
+    pub(crate) fn for_uploads(shard: &Rc<Shard>) -> Self {
+        Self {
+            avoids_hanging: true,
+            ..Self::background(shard)
         }
     }
 
@@ -85,6 +96,7 @@ impl ShardStore {
         Self {
             shard: Rc::clone(shard),
             is_background: false,
+            avoids_hanging: false,
         }
     }
 
@@ -153,6 +165,17 @@ impl ShardStore {
         let bucket = bucket
             .as_ref()
             .map_err(|reason| TierError::Refused(reason.clone()))?;
+        let read_key = match &request {
+            Request::Get(key, _) => Some(key.clone()),
+            Request::Put(..) | Request::List { .. } | Request::Delete(_) => None,
+        };
+        if let Some(key) = read_key.as_ref().filter(|_| self.avoids_hanging) {
+            let error = service
+                .silence
+                .borrow()
+                .recent_error(service.clock.now(), key);
+            error.map_or(Ok(()), Err)?;
+        }
         self.wait_for_link(service, bucket).await?;
         // The body counts before it leaves, so that nothing else takes the link meanwhile.
         let body_bytes = match &request {
@@ -165,7 +188,18 @@ impl ShardStore {
             let mut traffic = Traffic::default();
             (client.perform(&request, &mut traffic), traffic)
         });
+        let began = service.clock.now();
+        if self.is_background {
+            service.silence.borrow_mut().handle_sent(began);
+        }
         let (result, traffic) = performed.await;
+        if self.is_background {
+            let (times, error) = ((began, service.clock.now()), result.as_ref().err());
+            service
+                .silence
+                .borrow_mut()
+                .handle_ended(times, read_key, error);
+        }
         self.charge(
             bucket,
             traffic.sent.saturating_sub(body_bytes),

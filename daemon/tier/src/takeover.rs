@@ -11,8 +11,10 @@ use kafka_lite::catalog::{TIER_BOUNDS_KEY, TIER_NAMES_KEY, TIER_NEXT_KEY};
 use node::controller;
 use node::shard::Shard;
 use serde::Serialize;
+use storage::disk::Clock;
 use tier::TierError;
 use tier::branch::{Names, Naming, suggest_name};
+use tier::challenge::is_challenged;
 use tier::claim::Ownership;
 use tier::history::{Bounds, Candidate, Comparison, Conflict};
 use tier::key::LogId;
@@ -31,6 +33,9 @@ const MACHINE_FILES: [&str; 2] = [
     "/sys/firmware/devicetree/base/serial-number",
 ];
 
+/// On a read-only root, systemd makes a new machine id at each boot, and keeps it here.
+const TRANSIENT_MACHINE_ID: &str = "/run/machine-id";
+
 /// The result of `sluice tier claim`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Claimed {
@@ -42,8 +47,14 @@ pub struct Claimed {
 pub(crate) fn naming(shard: &Shard) -> Naming {
     let config = shard.config();
     let machine = (!shard.is_clustered()).then(|| {
+        let transient = std::fs::read(TRANSIENT_MACHINE_ID).ok();
+        let read = |path| {
+            std::fs::read(path)
+                .ok()
+                .filter(|one| Some(one) != transient.as_ref())
+        };
         let mut bytes = MACHINE_FILES
-            .map(|path| std::fs::read(path).unwrap_or_default())
+            .map(|path| read(path).unwrap_or_default())
             .concat();
         bytes.extend(
             std::fs::metadata(&config.data_dir)
@@ -101,7 +112,12 @@ pub(crate) async fn ends_at_start(shard: &Rc<Shard>) -> Vec<(LogId, i64)> {
 pub(crate) async fn check_start(shard: &Rc<Shard>, store: &ShardStore) -> Result<(), TierError> {
     let (ownership, _) = site::stored(shard)?;
     let Some(name) = new_name(shard, &ownership) else {
-        return compare(shard, store, false).await;
+        compare(shard, store, false).await?;
+        let waited = wait_for_original(shard, store).await;
+        if waited.is_err() {
+            store_bounds(shard, &bounds(shard, &ownership)).await;
+        }
+        return waited;
     };
     store_bounds(shard, &bounds(shard, &ownership)).await;
     Err(TierError::Fenced(format!(
@@ -110,6 +126,42 @@ pub(crate) async fn check_start(shard: &Rc<Shard>, store: &ShardStore) -> Result
          {old} and shall stay there, add --site {old}",
         old = ownership.site
     )))
+}
+
+/// Fails while the broker from which this one was copied may still respond to its challenge.
+async fn wait_for_original(shard: &Rc<Shard>, store: &ShardStore) -> Result<(), TierError> {
+    let (facts, (ownership, site)) = (&shard.service::<TierService>().site, site::stored(shard)?);
+    let names = Names::decode(site::entry(shard, TIER_NAMES_KEY).as_deref());
+    let is_copy = names.is_copy(&facts.naming.borrow());
+    let Some(claim) = ownership.confirmed.filter(|_| is_copy) else {
+        return Ok(());
+    };
+    let (mut challenge, interval) = (facts.challenge.get(), shard.config().tier.upload_interval);
+    let now = (shard.clock().now(), shard.wall_clock_ms().unsigned_abs());
+    let left = challenge
+        .advance((store, &site), claim.generation, now, interval)
+        .await?;
+    facts.challenge.set(challenge);
+    match left.is_zero() {
+        true => Ok(()),
+        false => Err(TierError::Fenced(format!(
+            "this data directory was copied or moved, and takes over the site {} in about {} s \
+             unless the original still runs; if that is gone, `sluice tier claim` ends the wait",
+            ownership.site,
+            left.as_secs() + 1
+        ))),
+    }
+}
+
+/// On the controller: has the site claimed again if a copy of this broker wants to take it over.
+pub(crate) async fn respond_to_copies(shard: &Rc<Shard>, owned: &Owned) -> Result<(), TierError> {
+    let store = ShardStore::background(shard);
+    if is_challenged((&store, &owned.site), owned.generation).await? {
+        warn!("a copy of this broker has started with the same tier.site; fencing it");
+        site::set_state(shard, ClaimState::Pending);
+        shard.service::<TierService>().site_changed.notify();
+    }
+    Ok(())
 }
 
 fn bounds(shard: &Shard, ownership: &Ownership) -> Bounds {

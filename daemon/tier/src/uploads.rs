@@ -44,6 +44,8 @@ pub(crate) struct ObjectsStatus {
     pub(crate) is_eviction_failing: bool,
     /// Local bytes that wait to be uploaded again.
     pub(crate) repair_bytes: u64,
+    /// Offsets that an audit still has to read back.
+    pub(crate) unread_count: i64,
     /// The bucket has nothing of the log below this offset.
     pub(crate) absent_end: Option<i64>,
     pub(crate) verification_error: Option<TierError>,
@@ -118,6 +120,7 @@ impl Lane {
                 evict_to: Cell::new(0),
                 // A flush may be running, and a new leader uploads at once anyway.
                 wants_flush: Cell::new(true),
+                wants_read_back: Cell::new(None),
                 objects: RefCell::default(),
                 error: RefCell::default(),
                 download_error: RefCell::default(),
@@ -130,6 +133,10 @@ impl Lane {
     fn poll(&mut self, shard: &Rc<Shard>, settings: &Settings) -> Option<Step> {
         let (log, uploader) = (LocalLog(shard, &self.led), &mut self.uploader);
         let mut status = self.led.objects.take();
+        if self.led.wants_read_back.get() == Some(true) {
+            self.led.wants_read_back.set(Some(false));
+            uploader.request_read_back(&log, settings);
+        }
         if self.led.wants_flush.take() {
             uploader.request_flush(&log.facts());
             (self.backoff, status.is_flushed) = (Backoff::default(), false);
@@ -152,6 +159,7 @@ impl Lane {
             is_flushed: status.is_flushed || uploader.is_flushed(&log.facts()),
             is_eviction_failing: uploader.eviction_error().is_some(),
             repair_bytes,
+            unread_count: uploader.unread_count(),
             absent_end: uploader
                 .unreadable()
                 .filter(|one| one.error().is_data_loss())
@@ -284,7 +292,7 @@ impl Uploads {
         let (began, settings) = (clock.now(), self.settings);
         let step = lane.uploader.poll(began, &log, &settings)?;
         let reader = Reader {
-            store: &ShardStore::background(&shard),
+            store: &ShardStore::for_uploads(&shard),
             footers: &shard.service::<TierService>().footers,
             prefix: owned.site.log(led.log),
         };

@@ -66,7 +66,7 @@ pub(super) fn interpret(
         return Err(TierError::Refused(reason.to_owned()));
     }
     page.keys.retain(|(key, _)| Some(key.as_str()) > after);
-    let has_more = page.is_truncated.unwrap_or(page.token.is_some());
+    let has_more = page.is_truncated.unwrap_or_else(|| page.token.is_some());
     if has_more && page.keys.is_empty() {
         let reason = "it truncates a listing without a continuation token; ListObjectsV2 is needed";
         let token = page

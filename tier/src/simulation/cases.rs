@@ -10,6 +10,7 @@ use super::bucket::block_on;
 use super::site::{LOG, RECORDS, World};
 use super::{Run, never_skip};
 use crate::cache::ReadCache;
+use crate::challenge::{Challenge, is_challenged};
 use crate::claim::Ownership;
 use crate::footer::ObjectRef;
 use crate::key::LogId;
@@ -206,4 +207,45 @@ fn more_readers_than_the_cache_holds_take_turns_without_waste() {
         rounds += 1;
         assert!(rounds < 400, "starved: {offsets:?}");
     }
+}
+
+#[test]
+fn only_the_last_writer_of_a_site_replaces_its_lost_claim() {
+    let (mut run, _) = uploaded([1]);
+    let earlier = run.partition.borrow().ownership.clone();
+    assert!(super::claim(
+        &run.world,
+        &mut run.partition.borrow_mut(),
+        false
+    ));
+    run.produce(&run.partition);
+    run.settle();
+    let (bucket, site) = (&run.world.bucket, &run.world.site);
+    let rehearsal = block_on(Ownership::restored((bucket, site), "site".to_owned(), 0)).unwrap();
+    let owner = run.partition.borrow().ownership.clone();
+    bucket
+        .objects
+        .borrow_mut()
+        .retain(|key, _| !key.starts_with(&site.claims()));
+    block_on(earlier.verify(bucket, site)).unwrap_err();
+    block_on(rehearsal.verify(bucket, site)).unwrap_err();
+    block_on(owner.verify(bucket, site)).unwrap();
+    bucket.objects.take();
+    block_on(owner.verify(bucket, site)).unwrap_err();
+}
+
+#[test]
+fn a_challenge_runs_out_across_restarts_and_with_a_stopped_clock() {
+    let (world, at) = (World::new(0), Duration::from_secs);
+    let place = (&world.bucket, &world.site);
+    let left = |challenge: &mut Challenge, uptime, wall: u64| {
+        block_on(challenge.advance(place, 1, (at(uptime), wall * 1000), at(3600))).unwrap()
+    };
+    assert_eq!(left(&mut Challenge::default(), 0, 100), at(3900));
+    assert_eq!(left(&mut Challenge::default(), 0, 3100), at(900));
+    let mut in_1970 = Challenge::default();
+    assert_eq!(left(&mut in_1970, 10, 0), at(3900));
+    assert_eq!(left(&mut in_1970, 3910, 0), at(0));
+    let responses = [1, 2, 1].map(|one| block_on(is_challenged(place, one)).unwrap());
+    assert_eq!(responses, [true, false, false]);
 }

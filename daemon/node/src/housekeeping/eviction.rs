@@ -9,7 +9,7 @@ use storage::disk::Clock;
 use storage::room::Unmirrored;
 
 use super::log_start_requests::wait_for_start;
-use super::{holds, is_follower};
+use super::{Bounds, holds, is_follower};
 use crate::limits::LOG_START_REQUEST_TIMEOUT;
 use crate::partition::{Partition, remote_log};
 use crate::shard::Shard;
@@ -38,7 +38,27 @@ pub(crate) async fn request(
 
 fn is_failing(shard: &Shard, partition: &Partition) -> bool {
     partition.tier_state().is_some()
-        && remote_log(shard).is_none_or(|remote| !remote.can_evict(partition))
+        && remote_log(shard).is_none_or(|remote| !remote.can_evict(partition) || is_stalling(shard))
+}
+
+/// Whether appends, of any topic, wait for a bucket that has stopped responding.
+pub(super) fn is_stalling(shard: &Shard) -> bool {
+    shard.state().room_orders().has_refusals.get()
+        && remote_log(shard).is_some_and(|remote| remote.is_silent())
+}
+
+/// The bounds for `storage.bytes.max`. Uploaded records that may be the last copy are held like
+/// those that wait for their upload.
+pub(super) fn bounds(shard: &Shard, partition: &Partition) -> Bounds {
+    let mut bounds = Bounds::of(shard, partition);
+    if is_failing(shard, partition) && is_in_doubt(shard, partition) {
+        bounds.hold_from = Some(bounds.log_start_offset);
+    }
+    bounds
+}
+
+fn is_in_doubt(shard: &Shard, partition: &Partition) -> bool {
+    remote_log(shard).is_some_and(|remote| remote.is_in_doubt(partition))
 }
 
 /// Whether a tiered partition can free no space for now: its records can neither be read back nor
@@ -63,9 +83,11 @@ pub(super) async fn prepare_removal(shard: &Shard, partition: &Partition, start:
     let end = start.min(evictable_end(shard, partition));
     let is_evicted = || end <= partition.log().log_start_offset().max(state.log_start);
     remote.request_eviction(partition, end);
-    if !is_evicted() && remote.can_evict(partition) {
+    if !is_evicted() && remote.can_evict(partition) && !remote.is_silent() {
         let deadline = shard.clock().now() + LOG_START_REQUEST_TIMEOUT;
         drop(wait_for_start(shard, partition, end, deadline).await);
+        // The plan has counted on a verified copy. Without one, the next plan decides.
+        return is_evicted();
     }
     is_evicted() || may_drop(shard, partition)
 }

@@ -39,7 +39,9 @@ pub fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
 pub(super) fn when_full(shard: &Shard, partition: &Partition) -> storage::room::Unmirrored {
     // Asking wakes the uploader, so it must be no part of the holds, which the uploader reads.
     let remote = crate::partition::remote_log(shard).filter(|_| partition.tier_state().is_some());
-    match remote.is_some_and(|remote| remote.is_uploading(partition)) {
+    match remote.is_some_and(|remote| remote.is_uploading(partition))
+        && !super::eviction::is_stalling(shard)
+    {
         true => storage::room::Unmirrored::Stays,
         false => partition.holds(shard).when_full(),
     }

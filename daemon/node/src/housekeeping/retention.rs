@@ -192,7 +192,7 @@ impl Keeper {
             self.remove_expired(partition).await?;
         }
         let is_disk_full = self.shard.state().engine().full_since().is_some();
-        if (is_full_round || is_disk_full) && !is_follower(partition) {
+        if (is_full_round || is_disk_full || self.is_short()) && !is_follower(partition) {
             self.evict(partition, is_disk_full).await?;
         }
         Ok(())
@@ -312,14 +312,24 @@ impl Keeper {
         Ok(())
     }
 
-    /// Evicts the uploaded segments of a tiered partition that exceed its local retention. On a
-    /// full disk, a quarter of its local bytes do.
+    /// Eviction needs the bucket, so it begins while space is left for an outage.
+    fn is_short(&self) -> bool {
+        self.shard
+            .state()
+            .engine()
+            .disk_budget()
+            .has_at_most_left(4)
+    }
+
+    /// Evicts the uploaded segments of a tiered partition that exceed its local retention. When
+    /// space is short, a quarter of its local bytes do.
     async fn evict(&self, partition: &Partition, is_disk_full: bool) -> Result<(), ChangeError> {
         let Some(state) = partition.tier_state() else {
             return Ok(());
         };
         let (log, tiering) = (partition.log(), partition.config().tiering);
-        let when_full = is_disk_full.then(|| log.size_bytes() - (log.size_bytes() >> 2));
+        let when_full =
+            (is_disk_full || self.is_short()).then(|| log.size_bytes() - (log.size_bytes() >> 2));
         let rules = RetentionRules {
             delete: true,
             retention_ms: tiering.local_retention_ms,

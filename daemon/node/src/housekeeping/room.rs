@@ -40,6 +40,8 @@ pub(crate) struct RoomOrders {
     wanted: Cell<RoomWanted>,
     answers: RefCell<Vec<CallAnswer<bool>>>,
     placed: Notify,
+    /// Whether appends of any shard have waited for the latest plan, or since the bucket is silent.
+    pub(super) has_refusals: Cell<bool>,
     /// What followers on other nodes want of this shard.
     pub(super) from_followers: LogStartRequests,
     /// What makes room without deleting.
@@ -220,7 +222,10 @@ impl RoomMaker {
         }
         let shards = 0..self.shard.shard_count();
         let asked: Vec<_> = shards
-            .map(|shard| self.shard.call(shard, candidates))
+            .map(|shard| {
+                self.shard
+                    .call(shard, move |shard| candidates(shard, wanted))
+            })
             .collect();
         let mut candidates = Vec::new();
         for answer in asked {
@@ -329,13 +334,15 @@ impl RoomMaker {
 }
 
 /// The logs of one shard.
-fn candidates(shard: &Rc<Shard>) -> Vec<Candidate> {
+fn candidates(shard: &Rc<Shard>, wanted: RoomWanted) -> Vec<Candidate> {
+    let orders = shard.state().room_orders();
+    orders.has_refusals.set(wanted.refused_bytes_max > 0 || eviction::is_stalling(shard));
     let partitions = shard.state().partitions().all();
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
         slot: partition.log().slot(),
         segments: super::ages::aged(shard, partition, partition.log().segments()).0,
-        bounds: Bounds::of(shard, partition),
+        bounds: eviction::bounds(shard, partition),
         delete: partition.config().cleanup_policy.is_delete
             && !is_kept_whole(partition)
             && !eviction::is_blocked(shard, partition)

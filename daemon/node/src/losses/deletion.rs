@@ -53,6 +53,18 @@ impl Partition {
         }
     }
 
+    /// Whether one entry with this cause has all these offsets.
+    pub fn is_listed_as_lost(&self, offsets: Range<i64>, cause: Cause) -> bool {
+        let has_all = |one: &Loss| {
+            (one.cause, one.key()) == (cause, Some(self.log().key()))
+                && one.records == one.offsets.end.abs_diff(one.offsets.start)
+                && one.offsets.start <= offsets.start
+                && offsets.end <= one.offsets.end
+        };
+        self.shard()
+            .is_some_and(|shard| !shard.process().losses.select(has_all).is_empty())
+    }
+
     /// Takes offsets off the list that the log had lost for `cause`, and has again.
     pub fn revoke_loss(&self, offsets: Range<i64>, cause: Cause) {
         self.revoke_loss_of(&Recipient::all(), offsets, cause);

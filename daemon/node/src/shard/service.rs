@@ -204,6 +204,12 @@ pub trait RemoteLog {
     /// Whether another broker has claimed the site, so that its objects may disappear.
     fn is_fenced(&self) -> bool;
 
+    /// Whether a request to the bucket is overdue.
+    fn is_silent(&self) -> bool;
+
+    /// Whether the bucket was seen to lack or to withhold uploaded records that are still local.
+    fn is_in_doubt(&self, partition: &Partition) -> bool;
+
     /// Has the records below `offset` read back from the bucket, and then evicted.
     fn request_eviction(&self, partition: &Partition, offset: i64);
 

@@ -159,8 +159,12 @@ fn newest_state(
             break;
         };
         match complete(SiteState::read(&bucket.client, &newest)) {
-            Err(error) if error.is_data_loss() => problem = Some(format!("state: {error}")),
-            other => return Ok(Some(other?)),
+            Err(error) if error.may_be_one_object() => problem = Some(format!("state: {error}")),
+            other => {
+                let state = other?;
+                problems.extend(state.problems.iter().map(|error| format!("state: {error}")));
+                return Ok(Some(state));
+            }
         }
     }
     problems.extend(problem);
