@@ -117,6 +117,35 @@ def lost_object(life, chance):
 
 
 @event(alone=True)
+def lost_claim_and_state(life, _chance):
+    """A lifecycle rule deletes them first, since they are seldom written."""
+    life.step()
+    objects = life.plant.bucket.objects
+    for key in objects.copy():
+        if "/logs/" not in key and life.plant.settings["tier.site"] in key.split("/"):
+            objects.pop(key, None)
+
+
+@event(alone=True)
+def damaged_local_object(life, _chance):
+    """The bucket damages records that are still on the disk. None of them may be lost."""
+
+    def keep_locally(size):
+        config = f"local.retention.bytes={size}"
+        life.retry(lambda: life.plant.cli("topic", "alter", HISTORY, "-c", config), config)
+
+    keep_locally(-2)
+    before = set(life.objects.contents())
+    life.step(12)
+    key = max(set(life.objects.contents()) - before)
+    life.step(12)
+    life.plant.bucket.objects[key] = b""
+    keep_locally(tiered.CONFIGS["local.retention.bytes"])
+    local_start(life)
+    read_without_cache(life)
+
+
+@event(alone=True)
 def truncated_object(life, chance):
     objects, key = life.plant.bucket.objects, doom_object(life, chance)
     objects[key] = objects[key][: chance.randrange(40)]

@@ -44,6 +44,8 @@ def test_a_short_life_accounts_for_every_record(tmp_path):
     "names",
     [
         pytest.param("mistyped-transform weeks-pass", id="repeated outputs"),
+        pytest.param("lost-claim-and-state", id="fenced by a lost claim"),
+        pytest.param("damaged-local-object", id="evicted without a copy"),
         pytest.param("trimmed-topic crash", id="delivered records listed as lost"),
     ],
 )
@@ -82,6 +84,7 @@ def test_a_long_life_accounts_for_every_record(tmp_path, layout):
         ("mistyped-mirror weeks-pass", "(?s)records wait for mirror.*all is well"),
         ("mistyped-bridge weeks-pass", "(?s)records wait for bridge.*all is well"),
         ("subscriber-away", "mqtt_session panel lacks .*history"),
+        ("damaged-local-object", "lacks history"),
         ("undeletable-object", "upload lacks history"),
         ("renamed-clone", "upload lacks history"),
     ],

@@ -37,7 +37,7 @@ def spoil(bucket, key, damage):
     elif damage == "truncated":
         bucket.objects[key] = whole[:100]
     else:
-        fault = DENIED if damage == "denied" else "500"
+        fault = DENIED if damage == "denied" else error(500, "InternalError")
         bucket.fault = lambda method, one: fault if (method, one) == ("GET", key) else None
 
 
@@ -145,15 +145,13 @@ def test_an_undeletable_object_holds_back_nothing_else(broker, bucket):
     tiered.wait_for_status(broker, "may delete objects", is_shown=False)
 
 
-def test_a_limited_link_reads_back_only_a_sample(tmp_path, bucket):
+def test_a_limited_link_finds_every_corrupt_block_too(tmp_path, bucket):
     with Broker(tmp_path, bucket.settings | {"tier.rate.bytes.per.second": 10**7}) as broker:
         tiered.create(broker, "t", local_retention_bytes=-2)
         upload(broker, 0, 6000)
-        del bucket.objects[bucket.log_keys()[-5]]
+        spoil(bucket, bucket.log_keys()[-5], "corrupt")
         keep_locally(broker, 1)
         tiered.wait_until_evicted(broker, "t")
-        total = broker.metrics().total
-        assert total("sluice_tier_received_bytes_total") < total("sluice_tier_sent_bytes_total") / 4
         tiered.assert_whole(broker, "t", 6000)
 
 

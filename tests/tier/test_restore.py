@@ -227,10 +227,15 @@ def test_a_new_controller_saves_no_state_under_the_claim_of_the_last_one(tmp_pat
         states = (key for key in bucket.objects.copy() if "/state/" in key)
         return {key.rsplit("/", 1)[1][:8] for key in states}
 
+    def saving_node():
+        # The Metadata of a node that has just started may not name the controller yet.
+        found = [one for one in cluster.nodes if one.admin_json("/tier")["state_saved_at_ms"]]
+        return len(found) == 1 and found[0]
+
     with Cluster(tmp_path, 3, bucket.settings) as cluster:
         for _ in range(4):
-            before = wait_until(generations, "a state")
-            controller = cluster.node(cluster.metadata().controller_id)
+            controller = wait_until(saving_node, "a state")
+            before = generations()
             controller.kill()
             wait_until(lambda old=before: generations() - old, "a state of the next controller")
             cluster.start()
@@ -273,7 +278,7 @@ def test_only_changed_parts_of_the_state_are_uploaded_and_old_ones_deleted(broke
     assert (keys(), bucket.requests["PUT"]) == (before, puts)
     page.commit(broker.bootstrap, "a", "t", 1)
     wait_until_saved(broker)
-    assert (len(keys() - before), len(before - keys())) == (2, 2)
+    assert (len(keys() - before), len(before - keys())) == (4, 4)
     bucket.objects.pop(max(keys()))
     wait_until_saved(broker)
     assert len(keys()) == len(before)
@@ -331,7 +336,7 @@ def test_check_names_missing_corrupt_and_orphaned_objects(broker, bucket):
     assert (problems(), len(problems("--download"))) == ([], 1)
     bucket.objects[keys[-2]] = sound[keys[-2]]
     # Otherwise the broker could upload the records again before the check.
-    bucket.fault = lambda method, _key: "503" if method == "PUT" else None
+    bucket.fault = lambda method, _key: "down" if method == "PUT" else None
     del bucket.objects[keys[0]]
     (problem,) = problems()
     assert problem.endswith("to 5599 are missing")
@@ -348,9 +353,9 @@ def test_a_restore_skips_a_corrupt_newest_object_and_refuses_a_corrupt_state(
     newest, before = bucket.log_keys()[:2]
     bucket.objects[newest] = bucket.objects[newest][:-1]
     new = Broker(tmp_path / "new", bucket.settings)
-    for key in [key for key in bucket.objects if "/state/" in key]:
-        sound = bucket.objects[key]
-        bucket.objects[key] = sound[:-1] + bytes([sound[-1] ^ 1])
+    for copy in [key for key in bucket.objects if key.endswith(".copy")]:
+        key, sound = copy.removesuffix(".copy"), bucket.objects[copy]
+        bucket.objects[key] = bucket.objects[copy] = sound[:-1] + bytes([sound[-1] ^ 1])
         refused = tier(new, "restore", check=False)
         assert (refused.returncode, f"{key} is corrupt" in refused.stderr) == (1, True)
         assert not new.data_dir.exists()

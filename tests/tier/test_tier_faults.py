@@ -175,7 +175,7 @@ def test_a_full_disk_refuses_appends_until_the_bucket_is_back(tmp_path, request,
         tiered.assert_whole(broker, "t", accepted + 8000)
 
 
-def test_a_clone_fences_the_original_and_an_old_backup_is_fenced(tmp_path, broker, bucket):
+def test_a_clone_that_claims_fences_the_original_and_an_old_backup(tmp_path, broker, bucket):
     tiered.create(broker, "t")
     tiered.fill(broker, "t", range(1000))
     tiered.wait_until_evicted(broker, "t")
@@ -184,6 +184,7 @@ def test_a_clone_fences_the_original_and_an_old_backup_is_fenced(tmp_path, broke
         shutil.copytree(broker.data_dir, tmp_path / name / "data")
     broker.process.send_signal(signal.SIGCONT)
     with Broker(tmp_path / "clone", bucket.settings) as clone:
+        clone.cli("tier", "claim")
         tiered.fill(clone, "t", range(1000, 2000))
         tiered.wait_until_evicted(clone, "t")
         tiered.fill(broker, "t", range(1000, 2000), salt="original")
