@@ -37,8 +37,7 @@ def test_a_silent_bucket_does_not_keep_other_topics_waiting_for_space(tmp_path, 
             tiered.fill(broker, "plain", range(first, first + 1000))
             waits.append(time.monotonic() - began)
         # A request times out after 20 s. Only noticing the silence may take some seconds.
-        print(waits)
-        assert max(waits) < 10 and sorted(waits)[-2] < 3
+        assert max(waits) < 10 and sorted(waits)[-2] < 3, waits
         released.set()
         tiered.assert_whole(broker, "t", 4000)
 

@@ -185,6 +185,10 @@ impl Run {
 }
 
 /// A failure prints every object that was written, as `TERM.NUMBER:END`.
+#[expect(
+    clippy::print_stdout,
+    reason = "the test harness shows it with the failure"
+)]
 impl Drop for Run {
     fn drop(&mut self) {
         if !std::thread::panicking() || PLANTED.get().is_some() {

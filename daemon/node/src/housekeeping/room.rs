@@ -336,7 +336,9 @@ impl RoomMaker {
 /// The logs of one shard.
 fn candidates(shard: &Rc<Shard>, wanted: RoomWanted) -> Vec<Candidate> {
     let orders = shard.state().room_orders();
-    orders.has_refusals.set(wanted.refused_bytes_max > 0 || eviction::is_stalling(shard));
+    orders
+        .has_refusals
+        .set(wanted.refused_bytes_max > 0 || eviction::is_stalling(shard));
     let partitions = shard.state().partitions().all();
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
