@@ -43,7 +43,7 @@ impl FromStr for IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// Each part after the first counts as a device of its own, with a name that no header can have.
+    /// Each part after the first counts as another device, with a name that no header can have.
     pub(crate) fn of_part(&self, part: u32) -> Self {
         let device = match part {
             0 => self.device.clone(),

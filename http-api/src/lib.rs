@@ -6,7 +6,8 @@
 //! Invariants        1. a request is parsed whole before any of it is stored.
 //!                   2. keys and values are stored as they were sent.
 //! Source            Confluent's REST Proxy v2 and v3, Pandaproxy, InfluxDB's line protocol.
-//! Reading order     [`route`], [`spool`], [`parts`], [`body`], [`idempotency`], [`outcome`], [`render`].
+//! Reading order     [`route`], [`spool`], [`parts`], [`body`], [`idempotency`], [`outcome`],
+//!                   [`render`].
 
 #![forbid(unsafe_code)]
 

@@ -180,7 +180,8 @@ impl<'a> Parts<'a> {
             return Err(Refusal::new(
                 413,
                 format!(
-                    "the records with their keys exceed {STORED_BYTES_MAX} bytes or {PARTS_MAX} batches"
+                    "the records with their keys exceed {STORED_BYTES_MAX} bytes or \
+                     {PARTS_MAX} batches"
                 ),
             ));
         }

@@ -1,6 +1,6 @@
 //! The dialer: looks up a name, races its addresses (RFC 8305) and opens the proxy's tunnel.
 //!
-//! It blocks. Asynchronous callers give each attempt a thread, so that no destination delays another.
+//! It blocks. Asynchronous callers give each attempt a thread, so that none delays another.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kafka_lite::api::ApiKey;
 
 use super::{Address, Connection, ConnectionId, Link, Pending, Purpose};
-use crate::limits::{ANSWER_TIMEOUT, LINK_PROOF_TIME, SILENCE_TIMEOUT};
+use crate::limits::{ANSWER_TIMEOUT, CONNECT_TIMEOUT, LINK_PROOF_TIME, SILENCE_TIMEOUT};
 use crate::nat::{self, IDLE_TIME, LongPoll};
 use crate::time::Now;
 
@@ -73,7 +73,14 @@ impl Silence {
         } else {
             Duration::ZERO
         };
-        let usual = (self.timeout + sending).min(ANSWER_TIMEOUT) + self.patience;
+        // With the short timeout before it, a silent link is still found in the usual time.
+        let is_greeting = first.api == ApiKey::ApiVersions && self.timeout == SILENCE_TIMEOUT;
+        let timeout = if is_greeting {
+            CONNECT_TIMEOUT
+        } else {
+            self.timeout
+        };
+        let usual = (timeout + sending).min(ANSWER_TIMEOUT) + self.patience;
         activity.wait = match first.api == ApiKey::Fetch {
             true => self.fetch_wait(activity),
             false => Duration::ZERO,
