@@ -93,9 +93,9 @@ fn messages_name_only_keys_that_exist() {
             let is_key = word
                 .bytes()
                 .all(|byte| byte == b'.' || byte.is_ascii_lowercase())
-                && word
-                    .split_once('.')
-                    .is_some_and(|(area, rest)| areas.contains(area) && rest != "toml");
+                && word.split_once('.').is_some_and(|(area, rest)| {
+                    areas.contains(area) && !matches!(rest, "toml" | "txt")
+                });
             if is_key && !exists(word) {
                 unknown.insert(format!("{path}: {word}"));
             }
