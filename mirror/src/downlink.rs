@@ -26,6 +26,7 @@ use crate::link::{Link, Purpose, Question};
 use crate::output::{ConnectionId, Output, SourceKey};
 use crate::progress::{Cursor, Found, Identity};
 use crate::random::Random;
+use crate::refusal::Streak;
 use crate::time::Now;
 
 mod answers;
@@ -36,6 +37,7 @@ mod inlet;
 mod options;
 mod records;
 mod returned;
+mod session;
 mod status;
 mod waking;
 
@@ -168,6 +170,9 @@ pub struct Downlink {
     is_stopping: bool,
     /// Connections with a fetch that is not answered.
     fetching: BTreeSet<ConnectionId>,
+    sessions: BTreeMap<ConnectionId, session::Session>,
+    /// The attempts that all refused partitions make together.
+    refused: Streak,
     /// Partitions that every local topic is known to have.
     created: BTreeMap<String, i32>,
     /// Topics that are being created, and when one that failed is tried again.
@@ -214,6 +219,8 @@ impl Downlink {
             is_stopping: false,
             due: BTreeSet::new(),
             fetching: BTreeSet::new(),
+            sessions: BTreeMap::new(),
+            refused: Streak::default(),
             created: BTreeMap::new(),
             creating: BTreeMap::new(),
             found: BTreeMap::new(),
@@ -511,6 +518,7 @@ impl Downlink {
     /// Requests that will not be answered.
     fn handle_lost(&mut self, connection: ConnectionId, lost: Vec<Purpose>) {
         self.fetching.remove(&connection);
+        self.sessions.remove(&connection);
         // The broker may come back with another log.
         self.inlets.values_mut().for_each(Inlet::doubt_centre);
         for purpose in lost {

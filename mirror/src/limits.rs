@@ -198,8 +198,11 @@ pub const REFUSAL_REST_MIN: Duration = Duration::from_secs(5);
 /// A lane waits for its turn among the refused ones at most this many times the age of its refusal.
 pub const REFUSAL_TURN_AGES: u32 = 16;
 
-/// Probes after which the refused batch is sent although they fail, which takes about a day.
-pub const REFUSAL_PROBES_MAX: u32 = 1000;
+/// Probes after which the refused batch is sent although they fail, which takes about four days.
+pub const REFUSAL_PROBES_MAX: u32 = 4000;
+
+/// Probes in a row that miss a refusal before the pause is that for the whole batch.
+pub const PROBE_MISSES_MAX: u32 = 2;
 
 /// Bytes of a refused batch above which a probe is sent in its place.
 pub const PROBED_BATCH_BYTES: usize = 1024;
@@ -216,6 +219,12 @@ pub const DROPPED_PRODUCES_MAX: u32 = 20;
 
 /// Bytes of a list of all topics up to which a downlink asks for it with every Metadata request.
 pub const FREE_LISTING_BYTES: u64 = 2048;
+
+/// Partitions from which an idle downlink uses a fetch session. A broker has few of those.
+pub const FETCH_SESSION_PARTITIONS_MIN: usize = 3;
+
+/// Estimated bytes of a partition in a Fetch request and its response.
+pub const FETCH_PARTITION_BYTES: u64 = 120;
 
 /// Longest time between two larger lists.
 pub const LISTING_INTERVAL_MAX: Duration = Duration::from_secs(86_400);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::indexed::{ByLeader, Indexed, Queues};
-use crate::lane::{Lane, Probe};
+use crate::lane::Lane;
 use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WRITE_PAUSE};
 use crate::link::creation::TopicSettings;
 use crate::link::{Link, Purpose};
@@ -725,7 +725,7 @@ impl Mirror {
                 Purpose::Status => self.heartbeat.handle_lost(),
                 Purpose::Probe(key) => {
                     if let Some(lane) = self.lanes.get_mut(&key) {
-                        (lane.probe, lane.refused.code) = (Probe::None, None);
+                        lane.handle_probe_lost();
                     }
                 }
                 Purpose::ProducerId(key) => {

@@ -10,8 +10,13 @@ import time
 
 import pytest
 
-from life import bucket_events, events, outbound_events  # noqa: F401 (they fill the deck)
-from life import settings_events  # noqa: F401
+from life import (  # noqa: F401 (they fill the deck)
+    bucket_events,
+    events,
+    mirror_events,
+    outbound_events,
+    settings_events,
+)
 from life.books import Violation
 from life.deck import EVENTS, episodes
 from life.plant import LAYOUTS, ONE, Plant

@@ -10,7 +10,7 @@ use kafka_lite::primitive::{RecordData, Uuid};
 use super::inlet::{Inlet, Locating, Phase};
 use super::records::Fetched;
 use super::{Downlink, Question};
-use crate::limits::EXCHANGE_BYTES;
+use crate::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
 use crate::link::{Answer, Purpose};
 use crate::output::{ConnectionId, SourceKey};
 use crate::time::Now;
@@ -45,7 +45,12 @@ impl Downlink {
                     }
                 }
                 let response: FetchResponse<'_> = answer.read()?;
-                self.handle_fetched(now, answer, keys, &response);
+                let is_incremental = self
+                    .sessions
+                    .entry(id)
+                    .or_default()
+                    .handle_response(&response);
+                self.handle_fetched(now, answer, keys, (&response, is_incremental));
             }
         }
         Ok(())
@@ -100,7 +105,7 @@ impl Downlink {
         now: &Now,
         answer: &Answer,
         keys: &[SourceKey],
-        response: &FetchResponse<'_>,
+        (response, is_incremental): (&FetchResponse<'_>, bool),
     ) {
         let mut partitions = BTreeMap::new();
         for topic in &response.responses {
@@ -125,6 +130,10 @@ impl Downlink {
                 let found =
                     by_id.or_else(|| partitions.get(&(Uuid::ZERO, inlet.topic.clone(), index)));
                 let code = match found {
+                    None if is_incremental => {
+                        inlet.last_success_ms = Some(now.wall_ms);
+                        return inlet.succeed();
+                    }
                     None if response.error_code.is_none() => ErrorCode::UnknownServerError,
                     None => response.error_code,
                     Some(found) => found.error_code,
@@ -194,14 +203,17 @@ impl Downlink {
         self.pause_refused(now, inlet, fault);
     }
 
-    /// Pauses a partition that the centre has refused. All such partitions share one budget.
+    /// Pauses a partition that the centre has refused. Such partitions soon share their attempts.
     fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, fault: String) {
         inlet.retry_later(now, &mut self.random, fault);
         let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes;
         self.refresh();
-        let pause = inlet
-            .refused
-            .fail(now.monotonic, bytes * (self.refused_count() + 1));
-        inlet.retry_at = inlet.retry_at.max(Some(now.monotonic + pause));
+        let count = self.refused_count() + 1;
+        let alone = now.monotonic + inlet.refused.fail(now.monotonic, bytes * count);
+        if self.refused.until <= now.monotonic {
+            self.refused
+                .fail(now.monotonic, bytes + FETCH_PARTITION_BYTES * count);
+        }
+        inlet.retry_at = inlet.retry_at.max(Some(alone.min(self.refused.until)));
     }
 }

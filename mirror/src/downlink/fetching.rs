@@ -113,7 +113,7 @@ impl Downlink {
             true => 1,
             false => self.link.fetch_bytes(id, DOWNLINK_FETCH_BYTES),
         };
-        let request = FetchRequest {
+        let mut request = FetchRequest {
             replica_id: -1,
             max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
             min_bytes: 1,
@@ -127,6 +127,7 @@ impl Downlink {
                 .collect(),
             ..FetchRequest::default()
         };
+        self.sessions.entry(id).or_default().shorten(&mut request);
         let purpose = Purpose::Downlink(question);
         if self.link.send(now, id, &request, purpose).is_err() {
             return;

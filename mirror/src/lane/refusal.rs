@@ -25,6 +25,8 @@ pub(crate) struct Refused {
     pub(crate) is_resting: bool,
     /// The error that a probe looks for before the batch is sent again.
     pub(crate) code: Option<ErrorCode>,
+    /// Probes in a row that did not get that error.
+    pub(crate) probe_misses: u32,
 }
 
 /// What is to be done about a refused batch.

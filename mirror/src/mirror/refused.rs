@@ -12,8 +12,8 @@ use kafka_lite::error_code::ErrorCode;
 use super::Mirror;
 use crate::lane::{Lane, Probe};
 use crate::limits::{
-    HANDSHAKE_BYTES, PROBED_BATCH_BYTES, REFUSAL_GAP, REFUSAL_PROBES_MAX, REFUSAL_REST_MIN,
-    REFUSAL_TURN_AGES, REFUSALS_FREE,
+    EXCHANGE_BYTES, HANDSHAKE_BYTES, PROBE_MISSES_MAX, PROBED_BATCH_BYTES, REFUSAL_GAP,
+    REFUSAL_PROBES_MAX, REFUSAL_REST_MIN, REFUSAL_TURN_AGES, REFUSALS_FREE,
 };
 use crate::progress::LaneKey;
 use crate::tail::is_elsewhere;
@@ -86,8 +86,10 @@ impl Mirror {
                 self.link.metadata.mark_stale();
                 lane.enter_placing();
             }
+            lane.refused.probe_misses = 0;
             lane.retry_later(now, &mut self.random);
         } else {
+            lane.refused.probe_misses += 1;
             lane.refused.code = None;
         }
     }
@@ -125,6 +127,11 @@ impl Lane {
             ErrorCode::CorruptMessage | ErrorCode::InvalidRequest | ErrorCode::UnknownServerError
         );
         self.refused.code = (is_large && !is_ambiguous).then_some(code);
+        if self.refused.code.is_some() && self.refused.probe_misses < PROBE_MISSES_MAX {
+            // The next attempt is only a probe.
+            self.refused.spent_bytes = EXCHANGE_BYTES;
+            return;
+        }
         // The probe has not shown this refusal, so a single record takes its place.
         if is_large
             && self.refused.streak.is_standing()
@@ -138,6 +145,16 @@ impl Lane {
             self.narrow = Some((first.first_offset + 1, 1));
             self.recut(now);
         }
+    }
+
+    /// The connection of a probe is gone. A centre may close it because of the probe.
+    pub(super) fn handle_probe_lost(&mut self) {
+        let refused = &mut self.refused;
+        refused.probe_misses += u32::from(refused.code.is_some());
+        refused
+            .code
+            .take_if(|_| refused.probe_misses > PROBE_MISSES_MAX);
+        self.probe = refused.code.map_or(Probe::None, |_| Probe::Due);
     }
 
     fn prepare_probe(&mut self) {

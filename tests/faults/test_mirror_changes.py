@@ -1,0 +1,160 @@
+"""Mirrors and downlinks whose settings change while the broker runs, and what they cost."""
+
+import json
+import os
+import re
+import time
+from pathlib import Path
+
+import pytest
+
+from support import Broker, site_settings, wait_until
+from support.kafka import Connection, Record, batch
+
+
+def mirror(centre, **keys):
+    keys = {"name": "hq", "bootstrap": centre.bootstrap, "site": "plant", "linger.ms": 0} | keys
+    lines = [f"{key.replace('_', '.')} = {json.dumps(value)}\n" for key, value in keys.items()]
+    return "[[mirror]]\n" + "".join(lines)
+
+
+def reload(gateway, tables):
+    gateway.tables = tables
+    assert site_settings.reload(gateway) is None
+
+
+def write(broker, topic, *numbers):
+    records = [Record(None, b"%d" % one, int(time.time() * 1000)) for one in numbers]
+    with Connection(broker.bootstrap) as kafka:
+        kafka.produce(topic, 0, batch(records))
+
+
+def expect(broker, topic, numbers):
+    def read():
+        with Connection(broker.bootstrap) as kafka:
+            return [int(record.value) for record in kafka.read(topic)]
+
+    wait_until(lambda: topic in broker.cli("topic", "list").stdout.split(), f"topic {topic}")
+    wait_until(lambda: numbers[-1] in read(), f"record {numbers[-1]} in {topic}")
+    assert read() == list(numbers)
+
+
+@pytest.fixture
+def pair(tmp_path):
+    gateway = site_settings.reloadable(Broker(tmp_path / "gateway"))
+    with Broker(tmp_path / "centre") as centre, gateway:
+        gateway.cli("topic", "create", "up", "--partitions=1")
+        centre.cli("topic", "create", "down", "--partitions=1")
+        yield gateway, centre
+
+
+@pytest.mark.default
+def test_each_target_of_either_direction_gets_each_record_once(pair):
+    gateway, centre = pair
+    for number, prefix in enumerate("ababa"):
+        target = prefix + ".{topic}"
+        reload(gateway, mirror(centre, target=target, downlink_topics="down", downlink_target=target))
+        if number == 3:
+            gateway.kill()
+            gateway.start()
+        write(gateway, "up", number)
+        write(centre, "down", number)
+        expect(centre, f"{prefix}.up", range(number + 1))
+        expect(gateway, f"{prefix}.down", range(number + 1))
+    assert ".down" not in centre.cli("topic", "list").stdout
+    for notice in ("all stored records are sent again", "copied again"):
+        assert notice in gateway.log()
+
+
+def test_a_centre_that_returns_continues_in_both_directions(pair, tmp_path):
+    gateway, centre = pair
+    with Broker(tmp_path / "other") as other:
+        other.cli("topic", "create", "down", "--partitions=1")
+        for number, (one, first) in enumerate([(centre, 0), (other, 1), (centre, 0), (other, 1)]):
+            gateway.stop()
+            gateway.tables = mirror(one, downlink_topics="down")
+            gateway.start()
+            write(gateway, "up", number)
+            write(one, "down", number)
+            expect(one, "up", range(first, number + 1))
+            expect(gateway, "down", range(number + 1))
+            assert ("mirror replay hq" in gateway.status_text()) == (one is other)
+
+
+def test_a_renamed_mirror_says_that_it_sends_the_history_again(pair):
+    gateway, centre = pair
+    write(gateway, "up", 0)
+    reload(gateway, mirror(centre))
+    expect(centre, "up", [0])
+    reload(gateway, mirror(centre, name="renamed"))
+    wait_until(lambda: "that mirror hq has forwarded are sent again" in gateway.log(), "the notice")
+
+
+def kilobytes(broker, field):
+    status = Path(f"/proc/{broker.process.pid}/status").read_text()
+    return int(re.search(rf"{field}:\s+(\d+)", status)[1])
+
+
+def test_reloads_under_load_repeat_nothing_leak_nothing_and_disturb_no_other_mirror(pair):
+    gateway, centre = pair
+    steady, usage = mirror(centre, name="steady", topics="up", target="steady"), []
+    for number in range(300):
+        write(gateway, "up", number)
+        write(centre, "down", number)
+        keys = {"batch_bytes": 10_000 + number, "downlink_topics": "down", "status_interval": "1s"}
+        reload(gateway, steady + mirror(centre, **keys))
+        if number in (99, 299):
+            for broker, topic in [(centre, "up"), (centre, "steady"), (gateway, "down")]:
+                expect(broker, topic, range(number + 1))
+            descriptors = list(Path(f"/proc/{gateway.process.pid}/fd").iterdir())
+            usage.append((kilobytes(gateway, "RssAnon"), len(descriptors)))
+    print(usage)
+    assert usage[1][0] < usage[0][0] + 2000 and usage[1][1] < usage[0][1] + 10
+    assert gateway.metrics().total("sluice_mirror_records_total", mirror="steady") == 300
+
+
+def test_an_idle_poll_of_many_partitions_is_small_and_misses_nothing(pair):
+    gateway, centre = pair
+    centre.cli("topic", "create", "wide", "--partitions=100")
+    reload(gateway, mirror(centre, downlink_topics="wide", downlink_fetch_max_wait_ms=100))
+
+    def bytes_in_a_second():
+        before = gateway.metrics().total("sluice_mirror_sent_bytes_total")
+        time.sleep(1)
+        return gateway.metrics().total("sluice_mirror_sent_bytes_total") - before
+
+    for number in range(3):
+        write(centre, "wide", number)
+        expect(gateway, "wide", range(number + 1))
+        wait_until(lambda: 0 < bytes_in_a_second() < 1000, "small polls")
+
+
+def cost_of_starting(directory, count, is_downlink):
+    """The gateway's CPU seconds and peak kilobytes for the first record of each partition."""
+    with Broker(directory / "centre") as centre, Broker(directory / "gateway") as gateway:
+        for broker in (centre, gateway):
+            broker.cli("topic", "create", "many", "--partitions", count)
+        lines = "".join(f'{{"partition":{number},"value":"1"}}\n' for number in range(count))
+        (centre if is_downlink else gateway).cli("produce", "many", "-f", "json", stdin=lines)
+        gateway.stop()
+        gateway.tables = mirror(centre, downlink_topics="many" if is_downlink else "none")
+        gateway.start()
+        metric = f"sluice_mirror_{'downlink_' * is_downlink}records_total"
+
+        def is_done():
+            time.sleep(0.5 + count / 2000)
+            return sum(one.value for one in gateway.metrics().samples if one.name == metric) >= count
+
+        wait_until(is_done, "all partitions", 300)
+        fields = Path(f"/proc/{gateway.process.pid}/stat").read_text().rsplit(")")[-1].split()
+        seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        peak = kilobytes(gateway, "VmHWM")
+        print(f"{count} partitions: {seconds} s, {peak} kB")
+        return seconds, peak
+
+
+@pytest.mark.parametrize("is_downlink", [False, True], ids=["uplink", "downlink"])
+def test_all_partitions_that_fit_are_copied_at_a_linear_cost(tmp_path, is_downlink):
+    few, _ = cost_of_starting(tmp_path / "few", 257, is_downlink)
+    many, peak = cost_of_starting(tmp_path / "many", 7700, is_downlink)
+    assert many <= 45 * few and peak * 1024 < 130_000_000
