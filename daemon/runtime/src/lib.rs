@@ -19,6 +19,7 @@ pub mod metrics;
 pub mod notify;
 pub mod numa;
 pub mod promise;
+pub mod sandbox;
 pub mod stream;
 pub mod sys;
 

@@ -41,6 +41,7 @@ impl Shard {
         let (pressure, now) = (&self.pressure, self.clock.now());
         pressure.next_look.set(now + PRESSURE_LOOK_INTERVAL);
         let mark_bytes = self.process.memory_bytes.div_euclid(100) * PRESSURE_PERCENT;
+        let mark_bytes = mark_bytes.saturating_sub(runtime::sandbox::resident_bytes());
         let is_near = pressure.resident.bytes() > Some(mark_bytes);
         self.budgets.set_tight(is_near, self.shard_count());
         let due = match self.budgets.is_busy() {

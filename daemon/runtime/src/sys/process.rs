@@ -6,6 +6,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::{
     Resource, Rlimit, Signal, getpid, getppid, getrlimit, set_parent_process_death_signal,
@@ -137,6 +138,34 @@ pub fn end_with_parent(command: &mut Command) {
     };
     // SAFETY: between fork and exec only system calls are made, nothing is allocated or locked.
     unsafe { command.pre_exec(ask) };
+}
+
+/// Lets SIGPROF end the process once it has used this much further CPU time.
+pub(crate) fn end_after_cpu_time(time: Duration) -> io::Result<()> {
+    // SAFETY: the structure has only integers.
+    let mut timer: libc::itimerval = unsafe { std::mem::zeroed() };
+    timer.it_value.tv_sec = u16::try_from(time.as_secs()).unwrap_or(u16::MAX).into();
+    timer.it_value.tv_usec = u16::try_from(time.subsec_millis()).unwrap_or(0).into();
+    timer.it_value.tv_usec *= 1000;
+    // SAFETY: the call only reads the timer; a null old value is allowed.
+    match unsafe { libc::setitimer(libc::ITIMER_PROF, &raw const timer, std::ptr::null_mut()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Closes all descriptors but the standard ones: sockets that io_uring has accepted stay open
+/// across `exec`. Only for the start of `main`.
+pub(crate) fn close_inherited_descriptors() {
+    let number = |entry: std::fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+    let open: Vec<RawFd> = match std::fs::read_dir("/proc/self/fd") {
+        Ok(entries) => entries.flatten().filter_map(number).collect(),
+        Err(_) => (0..=RawFd::from(u16::MAX)).collect(),
+    };
+    for descriptor in open.into_iter().filter(|one| *one > 2) {
+        // SAFETY: nothing in this process owns a descriptor yet, and it has no other thread.
+        unsafe { libc::close(descriptor) };
+    }
 }
 
 /// Ends the process at once, without running any destructor or exit handler.
