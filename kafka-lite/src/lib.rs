@@ -18,6 +18,7 @@ pub mod frame;
 pub mod group;
 pub mod header;
 pub mod limits;
+mod name_pattern;
 pub mod partitioner;
 pub mod primitive;
 pub mod producer;

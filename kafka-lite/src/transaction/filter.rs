@@ -1,20 +1,19 @@
 //! The filters of ListTransactions.
 
-use regex_automata::meta::Regex;
-
 use super::limits::PATTERN_BYTES_MAX;
 use super::state::{Status, Transaction};
 use crate::api::list_transactions::ListTransactionsRequest;
 use crate::error_code::ErrorCode;
+use crate::name_pattern::NamePattern;
 
 /// Selects transactional ids.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Filter {
     states: Vec<String>,
     producer_ids: Vec<i64>,
     /// Only transactions that began before this time, in ms since 1970.
     started_before_ms: Option<i64>,
-    pattern: Option<Regex>,
+    pattern: Option<NamePattern>,
 }
 
 impl Filter {
@@ -32,6 +31,12 @@ impl Filter {
             started_before_ms: (duration_ms >= 0).then(|| now_ms.saturating_sub(duration_ms)),
             pattern: pattern.transpose()?,
         })
+    }
+
+    /// Whether the pattern has taken too much work, so that matches may have been missed.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.pattern.as_ref().is_some_and(NamePattern::is_exhausted)
     }
 
     /// Whether an id passes all filters.
@@ -53,10 +58,8 @@ impl Filter {
 }
 
 /// A pattern matches whole ids.
-fn compile(pattern: &str) -> Result<Regex, ErrorCode> {
-    let config = Regex::config().nfa_size_limit(Some(1 << 20));
-    let build = |text: &str| Regex::builder().configure(config.clone()).build(text).ok();
-    let is_valid = pattern.len() <= PATTERN_BYTES_MAX && build(pattern).is_some();
-    let whole = is_valid.then(|| build(&format!("^(?:{pattern})$")));
+fn compile(pattern: &str) -> Result<NamePattern, ErrorCode> {
+    let whole =
+        (pattern.len() <= PATTERN_BYTES_MAX).then(|| NamePattern::new(pattern, true, 1 << 20).ok());
     whole.flatten().ok_or(ErrorCode::InvalidRegularExpression)
 }

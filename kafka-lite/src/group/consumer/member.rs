@@ -44,11 +44,15 @@ impl Subscription {
         let named = self.names.iter().map(String::as_str);
         let mut topics: Vec<&str> = named.filter(|name| view.topic(name).is_some()).collect();
         if let Some(pattern) = &self.regex {
-            let regex = regex::compile(pattern).map_err(|reason| {
+            let invalid = |reason: String| {
                 let message = format!("SubscribedTopicRegex is not valid: {reason}");
                 Refusal::new(GroupError::InvalidRegularExpression, message)
-            })?;
+            };
+            let regex = regex::compile(pattern).map_err(invalid)?;
             topics.extend(view.names().into_iter().filter(|name| regex.is_match(name)));
+            if regex.is_exhausted() {
+                return Err(invalid("it takes too long to match the topics".to_owned()));
+            }
         }
         let allowed = topics.into_iter().filter(|name| view.may_describe(name));
         Ok(allowed.map(str::to_owned).collect())

@@ -1,6 +1,6 @@
 //! Compiles a subscription in RE2/J syntax into a matcher of whole topic names.
 //!
-//! Topic names are ASCII, so Unicode classes are refused. Matching takes linear time.
+//! Topic names are ASCII, so Unicode classes are refused.
 //!
 //! Source            <https://github.com/google/re2/wiki/Syntax>, against that of `regex-syntax`.
 
@@ -8,36 +8,15 @@ use std::fmt::Write as _;
 use std::iter::Peekable;
 use std::str::Chars;
 
-use regex_automata::meta::Regex;
-use regex_automata::util::syntax;
-
 use crate::group::limits::REGEX_BYTES_MAX;
+use crate::name_pattern::NamePattern;
 
 type Input<'a> = Peekable<Chars<'a>>;
 
-/// Deeper nesting is refused, because the compiler recurses.
-const NESTING_MAX: u32 = 64;
-
 /// # Errors
 /// The reason, if the pattern is invalid, unsupported or too large.
-pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
-    let pattern = translate(pattern);
-    let config = syntax::Config::new().unicode(false).utf8(false).octal(true);
-    // On its own first: `a)|(b` would be valid in parentheses.
-    syntax::parse_with(&pattern, &config.nest_limit(NESTING_MAX)).map_err(|error| {
-        let text = error.to_string();
-        let reason = text.lines().last().unwrap_or_default();
-        reason.trim_start_matches("error: ").to_owned()
-    })?;
-    let limits = Regex::config().nfa_size_limit(Some(REGEX_BYTES_MAX));
-    Regex::builder()
-        .syntax(config)
-        .configure(limits.utf8_empty(false))
-        .build(&format!(r"\A(?:{pattern})\z"))
-        .map_err(|error| match error.size_limit() {
-            Some(bytes) => format!("it compiles to more than {bytes} bytes"),
-            None => error.to_string(),
-        })
+pub(super) fn compile(pattern: &str) -> Result<NamePattern, String> {
+    NamePattern::new(&translate(pattern), false, REGEX_BYTES_MAX)
 }
 
 fn translate(pattern: &str) -> String {
@@ -167,7 +146,10 @@ mod tests {
     fn refuses_what_is_invalid_or_too_large() {
         let deep = format!("{}a{}", "(".repeat(100), ")".repeat(100));
         let invalid = ["[", "a)|(b", "*", "\\", "(?=a)", r"(a)\1", "[z-a]", r"\pL"];
-        for pattern in invalid.into_iter().chain(["(a{1000}){1000}", &deep]) {
+        for pattern in invalid
+            .into_iter()
+            .chain(["(a{1000}){1000}", "(?iu)a", &deep])
+        {
             assert!(compile(pattern).is_err(), "{pattern}");
         }
         assert_eq!(compile("(a").unwrap_err(), "unclosed group");

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use kafka_lite::api::add_partitions_to_txn::{PartitionResult, TopicResult};
 use kafka_lite::api::describe_transactions::{
@@ -64,10 +63,10 @@ async fn list_all(
     shard: &Rc<Shard>,
     body: &ListTransactionsRequest<'_>,
 ) -> Result<Vec<list_transactions::TransactionState<'static>>, ErrorCode> {
-    let filter = Arc::new(Filter::new(body, shard.wall_clock_ms())?);
+    let filter = Filter::new(body, shard.wall_clock_ms())?;
     let mut states = Vec::new();
     for partition in 0..PARTITION_COUNT {
-        let filter = Arc::clone(&filter);
+        let filter = filter.clone();
         let listed = read(shard, partition, move |core| {
             let matching = core.all().filter(|(id, one)| filter.matches(id, one));
             let states = matching.map(|(id, one)| list_transactions::TransactionState {
@@ -75,7 +74,7 @@ async fn list_all(
                 producer_id: one.producer.id,
                 transaction_state: one.state_name().into(),
             });
-            states.collect::<Vec<_>>()
+            (states.collect::<Vec<_>>(), filter.is_exhausted())
         });
         // Clients retry ListTransactions on this error, and not on NOT_COORDINATOR.
         let code = |error: TransactionError| match error == TransactionError::NotCoordinator {
@@ -83,7 +82,11 @@ async fn list_all(
             false => error.error_code(true),
         };
         let listed = listed.await.transpose().map_err(code);
-        states.extend(listed?.unwrap_or_default());
+        let (listed, is_exhausted) = listed?.unwrap_or_default();
+        if is_exhausted {
+            return Err(ErrorCode::InvalidRegularExpression);
+        }
+        states.extend(listed);
     }
     Ok(states)
 }
