@@ -4,6 +4,7 @@
 //!                   listener ask of it. A decision costs a few binary searches.
 //! Invariants        1. a denial overrides every permission; without a permission it is a denial.
 //!                   2. rules for Kafka topics say nothing about MQTT, and the reverse.
+//!                   3. they reach subjects only as [`Access::allows_subject`] lists.
 //! Source            Kafka's `StandardAuthorizer`; Mosquitto's `acl_file` for `%u` and `%c`.
 
 use std::borrow::Cow;
@@ -11,7 +12,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
 use mqtt::filter::{matches, overlap, split_shared};
 
 use crate::acl::{
@@ -21,7 +22,11 @@ use crate::acl::{
 
 /// All rules, sorted.
 #[derive(Debug, Default)]
-pub struct AclIndex(Vec<Acl>);
+pub struct AclIndex {
+    rules: Vec<Acl>,
+    /// Whether `_schemas` holds the subjects of this broker's registry.
+    has_registry: bool,
+}
 
 /// What an operation is applied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,15 +96,21 @@ impl fmt::Display for Resource<'_> {
 impl AclIndex {
     /// Indexes the rules of the catalog.
     #[must_use]
-    pub fn of(catalog: &CatalogSnapshot) -> Self {
+    pub fn of(catalog: &CatalogSnapshot, has_registry: bool) -> Self {
         let keys = catalog.entries(acl::SPACE).map(|(key, _)| key);
-        Self::new(keys.filter_map(Acl::from_key).collect())
+        Self {
+            has_registry,
+            ..Self::new(keys.filter_map(Acl::from_key).collect())
+        }
     }
 
     pub(crate) fn new(mut rules: Vec<Acl>) -> Self {
         rules.sort_unstable();
         rules.shrink_to_fit();
-        Self(rules)
+        Self {
+            rules,
+            has_registry: false,
+        }
     }
 
     /// The rules of a user and those of all users, for one type of resource and of pattern.
@@ -107,8 +118,20 @@ impl AclIndex {
         [user, WILDCARD].map(|user| {
             let order =
                 |acl: &Acl| (&*acl.user, (acl.resource_type, acl.pattern_type)).cmp(&(user, kind));
-            let rest = skip_while(&self.0, |acl| order(acl).is_lt());
+            let rest = skip_while(&self.rules, |acl| order(acl).is_lt());
             take_while(rest, |acl| order(acl).is_eq())
+        })
+    }
+
+    fn hides_some_subject(&self, user: &str, address: IpAddr) -> bool {
+        let kinds = PatternType::VALUES.iter();
+        let mut rules = kinds
+            .flat_map(|pattern| self.rules(user, (ResourceType::Topic, *pattern)))
+            .flatten();
+        rules.any(|acl| {
+            acl.is_for_subjects()
+                && acl.permission == Permission::Deny
+                && applies(acl, Operation::Read, address)
         })
     }
 
@@ -179,10 +202,20 @@ impl Access {
             && ["__mqtt_", "__sluice_"]
                 .iter()
                 .any(|prefix| resource.name.starts_with(prefix));
+        // Whoever reads or changes this topic does so to all subjects.
+        let holds_subjects = index.has_registry
+            && resource == Resource::topic(SCHEMAS_TOPIC)
+            && !matches!(operation, Operation::Describe | Operation::DescribeConfigs);
         let (mut is_allowed, mut is_denied) = (false, false);
         index.visit(user, resource, |acl| {
             if applies(acl, operation, *address) && acl.mqtt_filter().is_none() {
-                let is_specific = !needs_name || &*acl.name != WILDCARD;
+                let is_specific = match &*acl.name {
+                    WILDCARD if holds_subjects => {
+                        operation == Operation::Read && !index.hides_some_subject(user, *address)
+                    }
+                    WILDCARD => !needs_name,
+                    name => !holds_subjects || name == SCHEMAS_TOPIC,
+                };
                 is_allowed |= acl.permission == Permission::Allow && is_specific;
                 is_denied |= acl.permission == Permission::Deny;
             }
@@ -190,32 +223,64 @@ impl Access {
         is_allowed && !is_denied
     }
 
-    /// Whether the client may apply the operation to a subject of the schema registry. Who reads or
-    /// writes the topic `T` may read `T-key` and `T-value`, unless a rule denies it.
+    /// Whether the client may apply the operation to a subject of the schema registry. Unless a
+    /// rule denies it, rules for topics give just this:
+    ///
+    /// * who reads or writes the topic `T` may read `T-key` and `T-value`;
+    /// * the topic `*` gives `Read`, `Write` and `DescribeConfigs`, but no `Write` on the subjects
+    ///   of a topic that the client may not write to.
+    ///
+    /// A subject that validates records needs [`Self::allows_subject_by_name`] for a new version.
     #[must_use]
     pub fn allows_subject(&self, operation: Operation, subject: &str) -> bool {
+        use Operation::{DescribeConfigs, Read, Write};
+        let topic = (subject.strip_suffix("-value")).or_else(|| subject.strip_suffix("-key"));
+        let topic = topic
+            .filter(|name| !name.contains(':'))
+            .map(Resource::topic);
+        let decide = |operation| {
+            let counts_wildcard = matches!(operation, Read | DescribeConfigs)
+                || (operation == Write && topic.is_none_or(|topic| self.allows(Write, topic)));
+            self.decide_subject(operation, subject, counts_wildcard)
+        };
+        let uses = |topic| self.allows(Read, topic) || self.allows(Write, topic);
+        // A registration tells whether the subject has a schema, as a lookup does.
+        let is_implied =
+            || operation == Read && (decide(Write) == Some(true) || topic.is_some_and(uses));
+        decide(operation).unwrap_or_else(is_implied)
+    }
+
+    /// Whether a rule for subjects allows the operation.
+    #[must_use]
+    pub fn allows_subject_by_name(&self, operation: Operation, subject: &str) -> bool {
+        self.decide_subject(operation, subject, false) == Some(true)
+    }
+
+    /// `None` if no rule speaks about it. A denial of the topic `*` always counts.
+    fn decide_subject(
+        &self,
+        operation: Operation,
+        subject: &str,
+        counts_wildcard: bool,
+    ) -> Option<bool> {
         let Self::ByRules {
             index,
             user,
             address,
         } = self
         else {
-            return matches!(self, Self::Everything);
+            return Some(matches!(self, Self::Everything));
         };
-        let name = format!("{}{subject}", acl::SUBJECT_PREFIX);
-        let mut is_denied = false;
+        let (name, mut decision) = (format!("{}{subject}", acl::SUBJECT_PREFIX), None);
         index.visit(user, Resource::topic(&name), |acl| {
-            is_denied |= acl.permission == Permission::Deny && applies(acl, operation, *address);
+            let allows = acl.permission == Permission::Allow;
+            let counts =
+                acl.is_for_subjects() || (&*acl.name == WILDCARD && (counts_wildcard || !allows));
+            if counts && applies(acl, operation, *address) {
+                decision = Some(allows && decision != Some(false));
+            }
         });
-        let topic = (subject.strip_suffix("-value")).or_else(|| subject.strip_suffix("-key"));
-        let uses = |name: &str| {
-            self.allows(Operation::Read, Resource::topic(name))
-                || self.allows(Operation::Write, Resource::topic(name))
-        };
-        // A registration tells whether the subject has a schema, as a lookup does.
-        let is_implied =
-            operation == Operation::Read && !is_denied && (uses(&name) || topic.is_some_and(uses));
-        is_implied || self.allows(operation, Resource::topic(&name))
+        decision
     }
 
     /// Whether there is any Kafka topic that the client may write to (KIP-679).
@@ -230,6 +295,7 @@ impl Access {
             .flatten();
         rules.any(|acl| match acl.pattern_type {
             _ if acl.permission == Permission::Deny || acl.mqtt_filter().is_some() => false,
+            _ if acl.is_for_subjects() => false,
             PatternType::Literal => self.allows(Operation::Write, Resource::topic(&acl.name)),
             // A name that no rule has: only a denial of the whole prefix counts.
             PatternType::Prefixed => self.allows(

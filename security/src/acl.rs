@@ -201,6 +201,11 @@ impl Acl {
         filter.filter(|_| self.resource_type == ResourceType::Topic)
     }
 
+    /// Whether it is a rule for subjects. One for the topics `sub*` is not.
+    pub(crate) fn is_for_subjects(&self) -> bool {
+        self.resource_type == ResourceType::Topic && self.name.starts_with(SUBJECT_PREFIX)
+    }
+
     /// The user as Kafka writes it.
     #[must_use]
     pub fn principal(&self) -> String {

@@ -50,6 +50,7 @@ static REVOCATIONS: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender
 /// What access control keeps on one shard.
 pub struct AccessService {
     index: RefCell<VersionedIndex>,
+    has_registry: bool,
     admission: Arc<Admission>,
     hashers: Hashers,
     shard: OnceCell<Weak<Shard>>,
@@ -64,6 +65,7 @@ impl AccessService {
     pub fn new(shard: &Shard) -> Rc<Self> {
         Rc::new(Self {
             index: RefCell::default(),
+            has_registry: shard.config().serves_schemas(),
             admission: admission::of_shard(shard.shard_count()),
             hashers: Hashers::default(),
             shard: OnceCell::new(),
@@ -83,7 +85,7 @@ impl AccessService {
             return index;
         }
         let shared = current(&lock(&NEWEST_INDEX));
-        let index = shared.unwrap_or_else(|| Arc::new(AclIndex::of(catalog)));
+        let index = shared.unwrap_or_else(|| Arc::new(AclIndex::of(catalog, self.has_registry)));
         *lock(&NEWEST_INDEX) = Some((version, Arc::clone(&index)));
         self.index.replace(Some((version, Arc::clone(&index))));
         index
