@@ -54,6 +54,7 @@ mod rate;
 mod receipt_check;
 pub mod refusal;
 mod schedule;
+pub mod schema_fetches;
 pub mod schemas;
 mod selection;
 mod sequence;

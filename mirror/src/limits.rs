@@ -383,6 +383,10 @@ pub const STATUS_PARTITIONS: i32 = 6;
 pub const STATUS_RETRY_PAUSE: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(3600));
 
+/// Missing schemas that a downlink remembers for one partition. One that is displaced is listed
+/// again with its next record.
+pub const MISSING_SCHEMAS_MAX: usize = 64;
+
 /// First and longest pause after the centre's registry has not given a schema an id. Each attempt
 /// costs a metered link several kilobytes, and a refusal lasts until an operator acts.
 pub const SCHEMA_RETRY_PAUSE: (Duration, Duration) =

@@ -1,10 +1,10 @@
 //! Schema ids in forwarded records: which local id becomes which id of the centre's registry.
 //!
 //! Invariants        1. a mapping is used only once it is durable, and the first one that is stored
-//!                   for a centre holds. So every copy of a record carries the same id, also after
-//!                   a crash or under another leader.
+//!                   for a centre holds while that centre has the schema. So every copy of a record
+//!                   carries the same id, also after a crash or under another leader.
 //!                   2. a record passes unchanged only if the local registry, asked after the
-//!                   record was committed, did not have its id.
+//!                   record was committed, did not have its id, or its schema cannot read it.
 //! Layout            kind 12 of `docs/formats/mirror-state.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +60,33 @@ impl SchemaOptions {
         let subject = format!("{target}-{}", part.name());
         StateKey::Schema(mirror.to_owned(), self.registry.clone(), subject, id).encode()
     }
+
+    /// The key of a partition's [`Missing`](crate::schema_fetches::Missing) schemas.
+    #[must_use]
+    pub fn missing_key(&self, mirror: &str, topic: &str, partition: i32) -> Vec<u8> {
+        StateKey::Schema(
+            mirror.to_owned(),
+            String::new(),
+            format!("{topic}:missing"),
+            partition,
+        )
+        .encode()
+    }
 }
+
+/// The key of a mapping that follows this many false ones, given the key of the first.
+#[must_use]
+pub fn generation_key(key: &[u8], generation: u32) -> Vec<u8> {
+    match StateKey::decode(key) {
+        Ok(StateKey::Schema(mirror, registry, subject, id)) if generation > 0 => {
+            StateKey::Schema(mirror, registry, format!("{subject}:{generation}"), id).encode()
+        }
+        Ok(_) | Err(_) => key.to_vec(),
+    }
+}
+
+/// The offsets and parts that begin with a local id by chance.
+pub type Binary = BTreeSet<(i64, Part)>;
 
 /// A local id in the records of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,7 +126,9 @@ pub struct Mapping {
 const MAPPING_VERSION: u8 = 0;
 
 impl Mapping {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// The bytes of the value.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
         [
             &[MAPPING_VERSION][..],
             &self.remote_id.to_be_bytes(),
@@ -137,6 +165,7 @@ impl Mapping {
 pub struct Translation<'a> {
     pub(crate) ids: Option<&'a Ids>,
     pub(crate) local: &'a BTreeSet<i32>,
+    pub(crate) binary: &'a Binary,
     /// Records below this offset were committed before `local` was listed.
     pub(crate) listed_below: i64,
 }
@@ -154,7 +183,8 @@ impl Translation<'_> {
     /// The centre's ids for the key and the value; `None` leaves one unchanged.
     pub(crate) fn translate(&self, record: &Record<'_>) -> Result<[Option<i32>; 2], Unknown> {
         let of = |part: Part, bytes: Option<&[u8]>| {
-            let Some(id) = bytes.and_then(id_of) else {
+            let is_binary = || self.binary.contains(&(record.offset, part));
+            let Some(id) = bytes.and_then(id_of).filter(|_| !is_binary()) else {
                 return Ok(None);
             };
             match self.ids.and_then(|ids| ids.get(&(part, id))) {
@@ -200,7 +230,30 @@ pub(crate) fn ids_of(record: &Record<'_>) -> [Option<(Part, i32)>; 2] {
 /// The ids that the records of whole batches begin with, as far as they can be read.
 #[must_use]
 pub fn ids_in(pieces: &[impl AsRef<[u8]>]) -> BTreeSet<(Part, i32)> {
-    let (mut ids, mut scratch) = (BTreeSet::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    visit(pieces, |record| {
+        ids.extend(ids_of(record).into_iter().flatten())
+    });
+    ids
+}
+
+/// The keys in whole batches that begin with this id and have the length of a 64-bit number.
+#[must_use]
+pub fn numeric_keys(pieces: &[impl AsRef<[u8]>], id: i32) -> Binary {
+    let mut keys = Binary::new();
+    visit(pieces, |record| {
+        if record
+            .key
+            .is_some_and(|key| key.len() == 8 && id_of(key) == Some(id))
+        {
+            keys.insert((record.offset, Part::Key));
+        }
+    });
+    keys
+}
+
+pub(crate) fn visit(pieces: &[impl AsRef<[u8]>], mut each: impl FnMut(&Record<'_>)) {
+    let mut scratch = Vec::new();
     for mut rest in pieces.iter().map(AsRef::as_ref) {
         while let Ok(Some((batch, after))) = BatchView::split_first(rest) {
             rest = after;
@@ -211,8 +264,7 @@ pub fn ids_in(pieces: &[impl AsRef<[u8]>]) -> BTreeSet<(Part, i32)> {
             let records = records
                 .map_while(Result::ok)
                 .filter(|_| !batch.header().is_control());
-            ids.extend(records.flat_map(|record| ids_of(&record)).flatten());
+            records.for_each(|record| each(&record));
         }
     }
-    ids
 }

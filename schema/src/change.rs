@@ -301,6 +301,7 @@ impl Index {
             {
                 let kept = Kept {
                     deleted_at_ms: Some(context.now_ms),
+                    former_subject: Some(subject.to_owned()),
                     ..kept(&bundle.definition, &bundle)
                 };
                 records.push(Record::Kept(*id, Some(kept)));
@@ -333,7 +334,10 @@ impl Index {
             let mut new = kept(definition, bundle);
             let known = self.entries.get(&id);
             if let Some(local) = known.filter(|entry| !entry.is_of_centre()) {
-                if local.definition.text == definition.text {
+                let is_root = *definition == bundle.definition;
+                if local.definition.text == definition.text
+                    || (is_root && context.parser.is_same(&self.bundle(id)?, bundle)?)
+                {
                     continue;
                 }
                 let message = format!("The centre's schema id {id} names another schema here.");
@@ -373,6 +377,7 @@ fn kept(definition: &Definition, bundle: &Bundle) -> Kept {
             .map(|one| bundle.id_of(one).unwrap_or(-1))
             .collect(),
         subjects: Vec::new(),
+        former_subject: None,
         deleted_at_ms: None,
     }
 }

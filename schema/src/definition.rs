@@ -59,6 +59,10 @@ pub struct Definition {
     pub text: String,
     /// What it uses directly.
     pub references: Vec<Reference>,
+    /// The Protobuf descriptor that the producer sent, if `text` was printed from one. Between
+    /// nodes it travels in [`crate::Provenance`], which release 0.2.0 ignores.
+    #[serde(skip)]
+    pub descriptor: Option<String>,
 }
 
 impl Definition {
@@ -79,7 +83,9 @@ impl Definition {
     /// About the memory that it takes.
     pub(crate) fn bytes(&self) -> usize {
         let of_reference = |one: &Reference| 96 + one.name.len() + one.subject.len();
-        self.text.len() + self.references.iter().map(of_reference).sum::<usize>()
+        self.text.len()
+            + self.descriptor.as_ref().map_or(0, String::len)
+            + self.references.iter().map(of_reference).sum::<usize>()
     }
 }
 
@@ -144,7 +150,7 @@ impl Bundle {
 }
 
 /// The SHA-256 of a schema's normal form and references.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fingerprint([u8; 32]);
 
 impl Fingerprint {

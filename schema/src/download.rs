@@ -65,6 +65,17 @@ impl Download {
         self.open.last()?.1.references.iter().find(is_missing)
     }
 
+    /// Whether a body is a registry's, and not a page of a proxy or of another server.
+    #[must_use]
+    pub fn is_schema(body: &[u8]) -> bool {
+        #[derive(Deserialize)]
+        struct Any {
+            #[serde(rename = "schema")]
+            _schema: String,
+        }
+        serde_json::from_slice::<Any>(body).is_ok()
+    }
+
     /// Takes the body of a successful response.
     ///
     /// # Errors
@@ -81,6 +92,7 @@ impl Download {
             format: response.schema_type.unwrap_or_default(),
             text: response.schema,
             references: response.references.unwrap_or_default(),
+            descriptor: None,
         };
         self.bytes += definition.bytes();
         if self.bytes > SCHEMA_BYTES_MAX

@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use crate::definition::{Bundle, Definition, Dependency, Fingerprint, Level, Mode, Reference};
 use crate::error::Error;
-use crate::limits::{NESTING_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
+use crate::limits::{EARLIER_VERSIONS_MAX, NESTING_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
+use crate::parser::Parser;
 use crate::record::{Kept, Record};
 use crate::route::{Action, Route, Selector};
+use crate::upload::Provenance;
 
 /// Schemas of the centre refer to each other as version 1 of this prefix and their id, because the
 /// centre's subjects may have other versions here.
@@ -21,6 +23,8 @@ const ENTRY_BYTES: usize = 256;
 pub struct Context<'a> {
     /// Whether the user may read a subject.
     pub may_read: &'a dyn Fn(&str) -> bool,
+    /// Used only if [`Route::parses`], and by [`Index::keep_remote`].
+    pub parser: &'a dyn Parser,
     /// The wall clock.
     pub now_ms: i64,
     /// The most memory that the index may take.
@@ -64,7 +68,10 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn bytes(&self) -> usize {
-        let subjects = self.kept.iter().flat_map(|kept| &kept.subjects);
+        let subjects = self
+            .kept
+            .iter()
+            .flat_map(|kept| kept.subjects.iter().chain(&kept.former_subject));
         ENTRY_BYTES + self.definition.bytes() + subjects.map(String::len).sum::<usize>()
     }
 
@@ -108,8 +115,7 @@ impl Index {
         self.version_count
     }
 
-    /// Handles a request. If [`Route::parses`], it needs a stack of
-    /// [`STACK_BYTES`](crate::limits::STACK_BYTES) and may take seconds.
+    /// Handles a request. If [`Route::parses`], it may take seconds.
     ///
     /// # Errors
     /// The body of the response.
@@ -275,6 +281,39 @@ impl Index {
     pub fn subjects_of(&self, id: i32) -> Vec<String> {
         let subjects = self.entries.get(&id).into_iter().flat_map(Entry::subjects);
         subjects.map(str::to_owned).collect()
+    }
+
+    /// What a mirror needs to register an id elsewhere as it was registered here. Soft-deleted
+    /// versions count, because their records may still wait.
+    #[must_use]
+    pub fn provenance(&self, id: i32) -> Provenance {
+        let Some(entry) = self.entries.get(&id) else {
+            return Provenance::default();
+        };
+        let mut earlier = BTreeMap::new();
+        for (subject, number) in &entry.versions {
+            let before = self
+                .subjects
+                .get(subject)
+                .into_iter()
+                .flat_map(|all| all.range(..*number));
+            let ids = before
+                .rev()
+                .map(|(_, version)| version.id)
+                .filter(|other| *other != id);
+            earlier.insert(subject.clone(), ids.take(EARLIER_VERSIONS_MAX).collect());
+        }
+        if let Some(former) = entry
+            .kept
+            .as_ref()
+            .and_then(|kept| kept.former_subject.clone())
+        {
+            earlier.entry(former).or_default();
+        }
+        Provenance {
+            descriptor: entry.definition.descriptor.clone(),
+            earlier,
+        }
     }
 
     /// The schema of an id with all that it needs, also if it is deleted or from the centre.

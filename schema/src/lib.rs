@@ -5,8 +5,8 @@
 //!                   references: it checks compatibility, and decodes and validates records.
 //! What it is not    it does no I/O and reads no clock. References resolve only in the index.
 //! Invariants        1. the index changes only by [`Index::apply`], so it equals a replay of the
-//!                   topic. 2. an id names one definition. 3. a library sees a schema or record
-//!                   only after its size, nesting and cost have been checked against [`limits`].
+//!                   topic. 2. an id names one definition. 3. the index reaches the libraries
+//!                   only through a [`parser::Parser`].
 //! Reading order     [`definition`], [`record`], [`index`], [`route`], `query`, `change`,
 //!                   `formats`.
 #![forbid(unsafe_code)]
@@ -21,7 +21,10 @@ mod formats;
 #[path = "formats/absent.rs"]
 mod formats;
 pub mod index;
+mod json_text;
 pub mod limits;
+pub mod naming;
+pub mod parser;
 mod query;
 pub mod record;
 mod register;
@@ -42,7 +45,7 @@ pub use index::{Context, Index, Outcome};
 pub use record::Record;
 pub use requirement::Requirement;
 pub use route::{Permission, Route};
-pub use upload::{Upload, is_coincidence, remote_subject};
+pub use upload::{Provenance, Registries, upload};
 
 /// Whether this build has the parsers, which the Cargo feature `schemas` of the broker selects.
 pub const IS_BUILT: bool = cfg!(feature = "parsers");

@@ -6,6 +6,9 @@ pub const SCHEMA_BYTES_MAX: usize = 256 << 10;
 /// Bytes of a request's body: a schema of the largest size, escaped as a JSON string.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
+/// Levels of brackets in it, outside the schema. It is parsed on a small stack.
+pub const BODY_NESTING_MAX: usize = 8;
+
 /// Levels of types, references or values inside each other; parsers recurse on them.
 pub const NESTING_MAX: usize = 32;
 
@@ -28,7 +31,7 @@ pub const SUBJECT_BYTES_MAX: usize = 512;
 /// Bytes of schemas that one request may parse, which bounds a transitive check.
 pub const PARSED_BYTES_MAX: usize = 8 << 20;
 
-/// Steps of one comparison of two schemas, or of one record's validation or decoding. References
+/// Steps of one comparison of two schemas, or of one record's decoding. References
 /// can make a small schema take exponential time.
 pub const STEPS_MAX: usize = 200_000;
 
@@ -41,8 +44,25 @@ pub const DECODED_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a listing. A client that needs more passes `offset` and `limit`.
 pub const LISTING_BYTES_MAX: usize = 900 << 10;
 
-/// Memory of the automata for one JSON schema's patterns. A schema that needs more can be
-/// registered, but validates no records.
+/// Steps that a validation gets for each byte of the record, in addition to [`STEPS_MAX`].
+pub const VALIDATION_STEPS_PER_BYTE: usize = 64;
+
+/// Subschemas inside each other during a validation: four for each level that JSON may have.
+pub const VALIDATION_DEPTH_MAX: usize = 512;
+
+/// Bytes of payloads at which a job of the parser is full. It then fits a socket's buffer.
+pub const JOB_BYTES: usize = 64 << 10;
+
+/// Payloads in such a job. If it ends the parser, each is tried alone.
+pub const JOB_PAYLOADS_MAX: usize = 1024;
+
+/// Incompatibilities that one response lists.
+pub const REASONS_MAX: usize = 10;
+
+/// Earlier versions of a subject that a mirror registers before the one that a record needs.
+pub const EARLIER_VERSIONS_MAX: usize = 100;
+
+/// Memory of the automata for one JSON schema's patterns. Further ones match by backtracking.
 pub const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Stack of the thread that calls [`crate::Parsed`], for [`RECURSION_MAX`] levels in a library.

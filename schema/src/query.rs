@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 
 use crate::definition::{Format, Reference};
 use crate::error::Error;
-use crate::formats::Parsed;
 use crate::index::{CENTRE_SUBJECT_PREFIX, Context, Index, Version};
 use crate::limits::LISTING_BYTES_MAX;
 use crate::record::merged;
@@ -78,7 +77,7 @@ impl Index {
         let plain = Query::default();
         page(
             query,
-            versions.map(|(subject, one)| self.version_json(subject, one, &plain)),
+            versions.map(|(subject, one)| self.version_json(subject, one, &plain, context)),
         )
     }
 
@@ -108,14 +107,14 @@ impl Index {
         (query, context): (&Query, Context<'_>),
     ) -> Result<String, Error> {
         match part {
-            Part::Text => self.text(version.id, query),
+            Part::Text => self.text(version.id, query, context),
             Part::ReferencedBy => {
                 let ids = self.referrers(subject, number, false);
                 let ids = ids.filter(|id| self.check_readable(*id, context).is_ok());
                 page(query, ids.map(|id| Ok(json!(id))))
             }
             Part::Whole | Part::Subjects | Part::Versions => Ok(self
-                .version_json(subject, (number, version), query)?
+                .version_json(subject, (number, version), query, context)?
                 .to_string()),
         }
     }
@@ -145,7 +144,7 @@ impl Index {
             (context.may_read)(subject) && (query.has("deleted") || self.is_live(subject, *number))
         });
         match part {
-            Part::Text => self.text(id, query),
+            Part::Text => self.text(id, query, context),
             Part::Versions => {
                 let pair = |(subject, number): &(String, i32)| {
                     Ok(json!({"subject": subject, "version": number}))
@@ -157,7 +156,9 @@ impl Index {
                 subjects.dedup();
                 page(query, subjects.iter().map(|subject| Ok(json!(subject))))
             }
-            Part::Whole | Part::ReferencedBy => Ok(self.definition_json(id, query)?.to_string()),
+            Part::Whole | Part::ReferencedBy => {
+                Ok(self.definition_json(id, query, context)?.to_string())
+            }
         }
     }
 
@@ -182,18 +183,28 @@ impl Index {
         found.map(|(id, _)| *id)
     }
 
-    fn text(&self, id: i32, query: &Query) -> Result<String, Error> {
+    fn text(&self, id: i32, query: &Query, context: Context<'_>) -> Result<String, Error> {
         let definition = &self.entry(id)?.definition;
         if query.is_serialized && definition.format == Format::Protobuf {
-            let parsed = Parsed::new(&self.bundle(id)?).map_err(Error::invalid_schema)?;
-            return Ok(parsed.serialized().unwrap_or_default());
+            return match &definition.descriptor {
+                Some(as_sent) => Ok(as_sent.clone()),
+                None => Ok(context.parser.serialize(&self.bundle(id)?)?),
+            };
         }
         Ok(definition.text.clone())
     }
 
-    fn definition_json(&self, id: i32, query: &Query) -> Result<Value, Error> {
+    fn definition_json(
+        &self,
+        id: i32,
+        query: &Query,
+        context: Context<'_>,
+    ) -> Result<Value, Error> {
         let members = self.entry(id)?.definition.to_json();
-        Ok(merged(members, json!({"schema": self.text(id, query)?})))
+        Ok(merged(
+            members,
+            json!({"schema": self.text(id, query, context)?}),
+        ))
     }
 
     pub(crate) fn version_json(
@@ -201,12 +212,16 @@ impl Index {
         subject: &str,
         (number, version): (i32, Version),
         query: &Query,
+        context: Context<'_>,
     ) -> Result<Value, Error> {
         let mut members = json!({"subject": subject, "version": number, "id": version.id});
         if version.is_deleted {
             members = merged(members, json!({"deleted": true}));
         }
-        Ok(merged(members, self.definition_json(version.id, query)?))
+        Ok(merged(
+            members,
+            self.definition_json(version.id, query, context)?,
+        ))
     }
 }
 

@@ -17,6 +17,8 @@ pub struct Kept {
     pub reference_ids: Vec<i32>,
     /// For a schema of the centre, the subjects of the records in which it was seen.
     pub subjects: Vec<String>,
+    /// For a schema that was deleted here, the subject that had it last.
+    pub former_subject: Option<String>,
     /// When it was permanently deleted here; `None` for a schema of the centre.
     pub deleted_at_ms: Option<i64>,
 }
@@ -59,6 +61,8 @@ struct Members {
     reference_ids: Option<Vec<i32>>,
     subjects: Option<Vec<String>>,
     deleted_at: Option<i64>,
+    former_subject: Option<String>,
+    descriptor: Option<String>,
 }
 
 impl Members {
@@ -67,6 +71,7 @@ impl Members {
             format: self.schema_type.unwrap_or_default(),
             text: required(self.schema.take(), "schema")?,
             references: self.references.take().unwrap_or_default(),
+            descriptor: self.descriptor.take(),
         })
     }
 
@@ -80,6 +85,7 @@ impl Members {
             definition: self.definition()?,
             reference_ids: self.reference_ids.unwrap_or_default(),
             subjects: self.subjects.unwrap_or_default(),
+            former_subject: self.former_subject,
             deleted_at_ms: self.deleted_at,
         })
     }
@@ -95,6 +101,14 @@ pub(crate) fn merged(mut object: Value, mut more: Value) -> Value {
         members.append(more);
     }
     object
+}
+
+fn stored(definition: &Definition) -> Value {
+    let descriptor = definition
+        .descriptor
+        .as_ref()
+        .map(|one| json!({"descriptor": one}));
+    merged(definition.to_json(), descriptor.unwrap_or_default())
 }
 
 impl Record {
@@ -158,7 +172,7 @@ impl Record {
             Self::Version(subject, version, value) => {
                 let (id, definition, is_deleted) = value.as_ref()?;
                 let members = json!({"subject": subject, "version": version, "id": id, "deleted": is_deleted});
-                merged(members, definition.to_json())
+                merged(members, stored(definition))
             }
             Self::Level(_, level) => json!({"compatibilityLevel": (*level)?}),
             Self::Mode(_, mode) => json!({"mode": (*mode)?}),
@@ -172,7 +186,14 @@ impl Record {
                     "subjects": kept.subjects,
                     "deletedAt": kept.deleted_at_ms,
                 });
-                merged(members, kept.definition.to_json())
+                let former = kept
+                    .former_subject
+                    .as_ref()
+                    .map(|one| json!({"formerSubject": one}));
+                merged(
+                    merged(members, former.unwrap_or_default()),
+                    stored(&kept.definition),
+                )
             }
         };
         Some(value.to_string())

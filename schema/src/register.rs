@@ -10,14 +10,13 @@ use serde_json::json;
 
 use crate::definition::{Bundle, Definition, Fingerprint, Format, Level, Mode, Reference};
 use crate::error::Error;
-use crate::formats::Parsed;
 use crate::index::{CENTRE_SUBJECT_PREFIX, Context, Index, Outcome, Version};
-use crate::limits::{PARSED_BYTES_MAX, SCHEMA_BYTES_MAX, VERSIONS_MAX};
+use crate::limits::{
+    BODY_NESTING_MAX, ELEMENTS_MAX, PARSED_BYTES_MAX, REASONS_MAX, SCHEMA_BYTES_MAX, VERSIONS_MAX,
+};
+use crate::parser::{Failure, Parser};
 use crate::record::Record;
 use crate::route::{Query, Selector, Submit};
-
-/// Incompatibilities that one response lists.
-const MESSAGES_MAX: usize = 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -62,6 +61,7 @@ impl Body {
             format: format.ok_or_else(|| Error::invalid_schema(unknown()))?,
             text: text.ok_or_else(|| Error::invalid_schema("it is empty"))?,
             references: self.references.take().unwrap_or_default(),
+            descriptor: None,
         })
     }
 }
@@ -70,7 +70,8 @@ impl Body {
 struct Candidate<'a> {
     index: &'a Index,
     definition: Definition,
-    parsed: Parsed,
+    bundle: Bundle,
+    parser: &'a dyn Parser,
     fingerprint: Fingerprint,
     parsed_bytes: Cell<usize>,
 }
@@ -83,6 +84,13 @@ impl Index {
         (query, body): (&Query, &[u8]),
         context: Context<'_>,
     ) -> Result<Outcome, Error> {
+        // Each value takes far more memory than its text.
+        let elements =
+            crate::json_text::json_elements(&String::from_utf8_lossy(body), BODY_NESTING_MAX);
+        if !elements.is_ok_and(|count| count <= ELEMENTS_MAX) {
+            let message = "Invalid request body: it has too many elements or levels";
+            return Err(Error::new(Error::BAD_REQUEST, message));
+        }
         let mut body: Body = crate::change::parse_body(body)?;
         if submit == Submit::Lookup && self.versions(subject, query.has("deleted")).is_empty() {
             return Err(Error::no_subject(subject));
@@ -99,7 +107,7 @@ impl Index {
             Submit::Lookup => {
                 let found = candidate.find(subject, query.has("deleted"))?;
                 let missing = || Error::new(Error::SCHEMA_NOT_FOUND, "Schema not found");
-                self.version_json(subject, found.ok_or_else(missing)?, query)?
+                self.version_json(subject, found.ok_or_else(missing)?, query, context)?
             }
             Submit::Check(selector) => {
                 let messages = candidate.check(subject, selector)?;
@@ -118,7 +126,7 @@ impl<'a> Candidate<'a> {
     fn new(
         index: &'a Index,
         mut definition: Definition,
-        context: Context<'_>,
+        context: Context<'a>,
     ) -> Result<Self, Error> {
         for reference in &mut definition.references {
             if !(context.may_read)(&reference.subject) {
@@ -131,9 +139,10 @@ impl<'a> Candidate<'a> {
             }
         }
         let bundle = index.resolve(Arc::new(definition.clone()), &[])?;
-        let parsed = Parsed::new(&bundle).map_err(Error::invalid_schema)?;
+        let description = context.parser.describe(&bundle)?;
         let others_bytes = bundle.bytes() - definition.text.len();
-        definition.text = parsed.stored_text(&definition.text);
+        let as_sent = std::mem::replace(&mut definition.text, description.text);
+        definition.descriptor = description.is_descriptor.then_some(as_sent);
         if others_bytes + definition.text.len() > SCHEMA_BYTES_MAX {
             let message = format!("As text, the schema has more than {SCHEMA_BYTES_MAX} bytes.");
             return Err(Error::new(Error::TOO_LARGE, message));
@@ -141,14 +150,15 @@ impl<'a> Candidate<'a> {
         Ok(Self {
             index,
             definition,
-            fingerprint: bundle.fingerprint(parsed.normal_form()),
-            parsed,
+            fingerprint: description.fingerprint,
+            bundle,
+            parser: context.parser,
             parsed_bytes: Cell::new(0),
         })
     }
 
-    /// A stored schema, or why it cannot be parsed: another registry may have accepted it.
-    fn parse(&self, id: i32) -> Result<Result<(Bundle, Parsed), String>, Error> {
+    /// A stored schema, or why it cannot be resolved: another registry may have accepted it.
+    fn stored(&self, id: i32) -> Result<Result<Bundle, String>, Error> {
         let bundle = match self.index.bundle(id) {
             Ok(bundle) => bundle,
             Err(error) => return Ok(Err(error.message)),
@@ -161,7 +171,7 @@ impl<'a> Candidate<'a> {
             );
             return Err(Error::new(Error::TOO_LARGE, message));
         }
-        Ok(Parsed::new(&bundle).map(|parsed| (bundle, parsed)))
+        Ok(Ok(bundle))
     }
 
     fn is_same_as(&self, id: i32) -> Result<bool, Error> {
@@ -172,10 +182,16 @@ impl<'a> Candidate<'a> {
         if entry.definition.format != self.definition.format {
             return Ok(false);
         }
-        Ok(self.parse(id)?.is_ok_and(|(bundle, parsed)| {
-            let fingerprint = || bundle.fingerprint(parsed.normal_form());
-            *entry.fingerprint.get_or_init(fingerprint) == self.fingerprint
-        }))
+        let Ok(bundle) = self.stored(id)? else {
+            return Ok(false);
+        };
+        match self.parser.describe(&bundle) {
+            Ok(stored) => {
+                Ok(*entry.fingerprint.get_or_init(|| stored.fingerprint) == self.fingerprint)
+            }
+            Err(Failure::Invalid(_) | Failure::Fatal(_)) => Ok(false),
+            Err(failure @ Failure::Unavailable(_)) => Err(failure.into()),
+        }
     }
 
     /// The newest version of the subject that is this schema.
@@ -202,31 +218,31 @@ impl<'a> Candidate<'a> {
             usize::from(level != Level::None)
         };
         for (number, version) in versions.into_iter().rev().take(count) {
-            let mut messages = match self.parse(version.id)? {
-                Ok((_, old)) => self.compare(&old, number, level),
+            let mut messages = match self.stored(version.id)? {
+                Ok(old) => self.compare(&old, number, level)?,
                 Err(reason) => vec![format!("version {number} cannot be parsed: {reason}")],
             };
             if !messages.is_empty() {
-                messages.truncate(MESSAGES_MAX);
+                messages.truncate(REASONS_MAX);
                 return Ok(messages);
             }
         }
         Ok(Vec::new())
     }
 
-    fn compare(&self, old: &Parsed, number: i32, level: Level) -> Vec<String> {
+    fn compare(&self, old: &Bundle, number: i32, level: Level) -> Result<Vec<String>, Error> {
         let mut messages = Vec::new();
         if level.is_backward() {
-            let reasons = self.parsed.incompatibilities(old).into_iter();
+            let reasons = self.parser.compare(&self.bundle, old)?.into_iter();
             let explain = |why| format!("the new schema cannot read version {number}: {why}");
             messages.extend(reasons.map(explain));
         }
         if level.is_forward() {
-            let reasons = old.incompatibilities(&self.parsed).into_iter();
+            let reasons = self.parser.compare(old, &self.bundle)?.into_iter();
             let explain = |why| format!("version {number} cannot read the new schema: {why}");
             messages.extend(reasons.map(explain));
         }
-        messages
+        Ok(messages)
     }
 
     fn register(

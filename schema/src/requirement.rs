@@ -3,40 +3,29 @@
 use std::sync::Arc;
 
 use crate::definition::split_prefix;
-use crate::formats::Parsed;
 
-/// The requirements on one part of a record, each with its subject. A null part meets all.
-#[derive(Default)]
+/// That one part of a record begins with the id of a version of a subject.
+#[derive(Debug, PartialEq, Eq)]
 pub struct Requirement {
-    /// It begins with one of these ids.
-    pub ids: Option<(Arc<[i32]>, String)>,
-    /// It is JSON that this schema allows, after its id if one is required. Without a usable schema
-    /// nothing is valid.
-    pub json: Option<(Result<Arc<Parsed>, String>, String)>,
+    /// The subject.
+    pub subject: String,
+    /// The ids of its versions.
+    pub ids: Arc<[i32]>,
 }
 
 impl Requirement {
-    /// Checks a key or value.
+    /// Checks a key or value, and returns what follows its id.
     ///
     /// # Errors
     /// The predicate of a sentence about it.
-    pub fn check(&self, bytes: Option<&[u8]>) -> Result<(), String> {
-        let Some(mut bytes) = bytes else {
-            return Ok(());
-        };
-        if let Some((ids, subject)) = &self.ids {
-            let (id, payload) = split_prefix(bytes).ok_or("does not begin with a schema id")?;
-            if !ids.contains(&id) {
-                return Err(format!(
-                    "has the schema id {id}, which is no version of subject {subject}"
-                ));
-            }
-            bytes = payload;
+    pub fn check<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], String> {
+        let (id, payload) = split_prefix(bytes).ok_or("does not begin with a schema id")?;
+        if !self.ids.contains(&id) {
+            let subject = &self.subject;
+            return Err(format!(
+                "has the schema id {id}, which is no version of subject {subject}"
+            ));
         }
-        let Some((schema, subject)) = &self.json else {
-            return Ok(());
-        };
-        let checked = schema.clone().and_then(|schema| schema.validate(bytes));
-        checked.map_err(|reason| format!("does not follow subject {subject}: {reason}"))
+        Ok(payload)
     }
 }

@@ -151,6 +151,18 @@ impl Route {
         matches!(self.action, Action::Submit(..)) || self.query.is_serialized
     }
 
+    /// For a registration, the lookup of the same schema.
+    #[must_use]
+    pub fn as_lookup(&self) -> Option<Self> {
+        let Action::Submit(subject, Submit::Register) = &self.action else {
+            return None;
+        };
+        Some(Self {
+            action: Action::Submit(subject.clone(), Submit::Lookup),
+            query: Query::default(),
+        })
+    }
+
     /// Whether it may yield records.
     #[must_use]
     pub const fn writes(&self) -> bool {

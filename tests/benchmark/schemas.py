@@ -1,10 +1,12 @@
-"""What translating schema ids costs a mirror: `./tests/bench schemas`.
+"""What translating schema ids costs a mirror, and validation a broker: `./tests/bench schemas`.
 
 A paused mirror gets a backlog and drains it to another Sluice on loopback. Rounds with and without
 `schemas.url` alternate; the table has the medians.
 """
 
 import argparse
+import contextlib
+import json
 import random
 import statistics
 import tempfile
@@ -44,13 +46,52 @@ def drain(directory: Path, batches: int, translates: bool) -> float:
             return float(batches * BATCH_RECORDS - first) / (time.perf_counter() - started)
 
 
+def cpu_seconds(process: int) -> float:
+    """Of a process, its ended threads and its running children."""
+    total = time.clock_gettime(~process << 3 | 2)
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):
+            if int(stat.read_text().rsplit(")")[-1].split()[1]) == process:
+                total += cpu_seconds(int(stat.parent.name))
+    return total
+
+
+def validate(directory: Path, batch_records: int, batches: int) -> tuple[float, float]:
+    """Records per second, and per second of CPU time, for one producer of plain JSON."""
+    properties = {name: {"type": "number", "minimum": 0} for name in FIELDS[:8]}
+    properties["device"] = {"type": "string", "pattern": "^[a-z]+-[0-9]+$"}
+    schema = json.dumps({"type": "object", "properties": properties, "required": list(properties)})
+    value = json.dumps({**dict.fromkeys(properties, 21.5), "device": "boiler-7"}).encode()
+    broker, full = Broker(directory), batch_of(*[value] * batch_records)
+    registry = listen(broker)
+    with broker, Connection(broker.bootstrap) as kafka:
+        registry.register("s", {"schemaType": "JSON", "schema": schema})
+        broker.cli("topic", "create", "t", "-c", "sluice.value.schema.subject=s")
+        kafka.produce("t", 0, full)
+        started, used = time.perf_counter(), cpu_seconds(broker.process.pid)
+        for _ in range(batches):
+            kafka.produce("t", 0, full)
+        count, seconds = batches * batch_records, time.perf_counter() - started
+        return count / seconds, count / (cpu_seconds(broker.process.pid) - used)
+
+
 def main() -> None:
     """Prints the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--work", type=Path)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--batches", type=int, default=1000)
+    parser.add_argument("--validation", action="store_true", help="measure validation instead")
     arguments = parser.parse_args()
+    if arguments.validation:
+        print("| Records in a batch | Records/s | Records per CPU second |\n|---|---|---|")
+        for size in (1, 500):
+            with tempfile.TemporaryDirectory(dir=arguments.work) as directory:
+                paths = (Path(directory, str(number)) for number in range(arguments.rounds))
+                rounds = [validate(path, size, arguments.batches) for path in paths]
+            rate, cpu_rate = map(statistics.median, zip(*rounds, strict=True))
+            print(f"| {size} | {rate:,.0f} | {cpu_rate:,.0f} |")
+        return
     rates: dict[bool, list[float]] = {False: [], True: []}
     for translates in [False, True] * arguments.rounds:
         with tempfile.TemporaryDirectory(dir=arguments.work) as directory:

@@ -1,6 +1,7 @@
 """Fixtures of the tests of the schema registry."""
 
 import pytest
+from two_registries import Centre
 
 from support import Broker
 from support.registry import listen
@@ -14,3 +15,9 @@ def broker(tmp_path):
     with gateway:
         yield gateway
         print(gateway.log())
+
+
+@pytest.fixture
+def centre(tmp_path):
+    with Centre(tmp_path / "centre") as started:
+        yield started

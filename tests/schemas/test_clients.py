@@ -3,8 +3,11 @@
 The JavaScript, Go and Java programs are installed into tests/.cache on first use.
 """
 
+import base64
+import importlib
 import json
 import os
+import pkgutil
 import random
 import shutil
 import subprocess
@@ -132,3 +135,31 @@ def test_avro_compatibility_agrees_with_java(broker):
         if (ours or "INVALID") != verdict:
             differences.append(f"Java: {verdict}, here: {result}\n  {reader}\n  {writer}")
     assert not differences, f"{len(differences)}\n" + "\n".join(sorted(differences, key=len)[:12])
+
+
+def test_every_file_that_serialisers_do_not_register_is_built_in(broker):
+    """A version with the client's own copy of a file must be compatible with one with ours."""
+    import google.type
+    from confluent_kafka.schema_registry.confluent import meta_pb2
+    from confluent_kafka.schema_registry.confluent.type import decimal_pb2, variant_pb2
+
+    names = [one.name for one in pkgutil.iter_modules(google.type.__path__)]
+    modules = [importlib.import_module(f"google.type.{name}") for name in names]
+    broker.registry.ask("PUT", "/config", {"compatibility": "FULL"})
+    for number, module in enumerate([*modules, meta_pb2, decimal_pb2, variant_pb2]):
+        file = module.DESCRIPTOR
+        types = [*file.message_types_by_name.values(), *file.enum_types_by_name.values()]
+        fields = "".join(f"{one.full_name} f{n} = {n};" for n, one in enumerate(types, 1))
+        text = f'syntax = "proto3"; import "{file.name}"; message M {{ {fields} }}'
+        body = {"schemaType": "PROTOBUF", "schema": text}
+        broker.registry.register(f"user{number}", body)
+        copy = body | {"schema": base64.b64encode(file.serialized_pb).decode()}
+        broker.registry.register(f"file{number}", copy)
+        body["references"] = [{"name": file.name, "subject": f"file{number}", "version": 1}]
+        broker.registry.register(f"user{number}", body)
+    option = '(confluent.field_meta) = { params: [{ key: "connect.type", value: "int16" }] }'
+    for imports in ([], ["types/decimal"], ["type/decimal", "types/decimal"]):
+        text = 'syntax = "proto3";' + "".join(f'import "confluent/{i}.proto";' for i in imports)
+        kind = "confluent.type.Decimal" if imports else "int32"
+        text += f"message Row {{ {kind} a = 1 [{option}]; }}"
+        broker.registry.register(f"row{len(imports)}", {"schemaType": "PROTOBUF", "schema": text})

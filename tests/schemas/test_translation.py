@@ -1,60 +1,16 @@
 """The mirror gives records the ids of the centre's registry, and brings down those of commands."""
 
-import contextlib
 import json
 import time
 
 import pytest
+from two_registries import gateway_of
 
-from relay import Relay
-from support import Broker, wait_until
+from life.timeline import HOUR, Timeline
+from support import wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.registry import avro, batch_of, id_of, listen, serialised
-
-
-class Centre(Broker):
-    """A centre and its registry, which a gateway reaches through two relays."""
-
-    def __init__(self, directory):
-        super().__init__(directory)
-        self.registry = listen(self)
-        self.relays = [Relay(self.bootstrap), Relay(self.registry.address)]
-        self.settings["kafka.advertise"] = self.relays[0].bootstrap
-
-    def __exit__(self, *arguments):
-        for relay in self.relays:
-            relay.close()
-        super().__exit__(*arguments)
-
-    def mirror(self, keys=""):
-        kafka, registry = (relay.bootstrap for relay in self.relays)
-        table = f'[[mirror]]\nname = "hq"\nsite = "plant"\nbootstrap = "{kafka}"\nlinger.ms = 0\n'
-        return table + f'target = "{{site}}.{{topic}}"\nschemas.url = "http://{registry}"\n' + keys
-
-    def set_online(self, is_online):
-        for relay in self.relays:
-            relay.mend() if is_online else relay.cut()
-
-    def records(self, topic, count):
-        def arrived():
-            with contextlib.suppress(AssertionError), Connection(self.bootstrap) as kafka:
-                records = kafka.read(topic)
-                return records if len(records) >= count else None
-
-        return wait_until(arrived, f"{count} records of {topic}")
-
-
-@pytest.fixture
-def centre(tmp_path):
-    with Centre(tmp_path / "centre") as started:
-        yield started
-
-
-def gateway_of(centre, directory, keys=""):
-    gateway = Broker(directory / "gateway", tables=centre.mirror(keys))
-    gateway.registry = listen(gateway)
-    return gateway
 
 
 @pytest.mark.default
@@ -202,3 +158,80 @@ def test_each_record_arrives_once_with_one_id_while_leaders_are_killed(centre, t
             for name in ("t", "_schemas"):
                 cluster.wait_until_in_sync(name)
         assert [one.value for one in centre.records("plant.t", 1)] == expected
+
+
+def test_a_copied_record_with_an_imported_id_waits_and_binary_data_does_not(centre, tmp_path):
+    centre.registry.adopt("invoices-value", avro("euro"), 1)
+    with gateway_of(centre, tmp_path) as gateway, Connection(gateway.bootstrap) as kafka:
+        gateway.registry.adopt("raw-value", avro("celsius"), 1)
+        gateway.cli("topic", "create", "t")
+        frame = serialised(1) + b"\xff" * 12
+        kafka.produce("t", 0, batch_of(frame, serialised(1, 21)))
+        wait_until(lambda: "into subject t-value" in gateway.cli("mirror", "status").stdout, "why")
+        assert [one.value for one in centre.records("plant.t", 1)] == [frame]
+        gateway.registry.adopt("t-value", avro("celsius"), 1)
+        remote = id_of(centre.records("plant.t", 2)[1].value)
+    assert "celsius" in centre.registry.ask("GET", f"/schemas/ids/{remote}")["schema"]
+
+
+def test_a_small_id_of_a_record_subject_is_translated_only_where_it_fits(centre, tmp_path):
+    centre.registry.adopt("Reading", avro("a"), 41)
+    with gateway_of(centre, tmp_path) as gateway, Connection(gateway.bootstrap) as kafka:
+        gateway.registry.adopt("Reading", avro("a"), 2)
+        gateway.cli("topic", "create", "t")
+        number = (40_000_000).to_bytes(8, "big")
+        kafka.produce("t", 0, batch_of(serialised(2, 5), number, key=number))
+        copies = [(one.key, one.value) for one in centre.records("plant.t", 2)]
+    assert copies == [(number, serialised(41, 5)), (number, number)]
+
+
+@pytest.mark.parametrize("trigger", ["restart", "time"])
+def test_an_id_that_the_centre_has_given_to_another_schema_is_replaced(centre, tmp_path, trigger):
+    centre.registry.adopt("plant.t-value", avro("celsius"), 1)
+    timeline = Timeline(tmp_path)
+    with gateway_of(centre, tmp_path) as gateway:
+        gateway.stop()
+        gateway.start(variables=timeline.environment())
+        local = gateway.registry.register("t-value", avro("celsius"))
+        gateway.cli("topic", "create", "t")
+
+        def forward():
+            with Connection(gateway.bootstrap) as kafka:
+                count = kafka.produce("t", 0, batch_of(serialised(local, 21))) + 1
+            return id_of(centre.records("plant.t", count)[-1].value)
+
+        assert forward() == 1
+        for query in ("", "?permanent=true"):
+            centre.registry.ask("DELETE", f"/subjects/plant.t-value{query}")
+        centre.registry.adopt("invoices-value", avro("euro"), 1)
+        centre.registry.adopt("plant.t-value", avro("celsius"), 2)
+        if trigger == "time":
+            timeline.skip(HOUR)
+        else:
+            gateway.kill()
+            gateway.start()
+        assert forward() == 2
+        wait_until(lambda: "has lost a schema" in gateway.status_text(), "the verdict")
+        centre.relays[1].cut()
+        gateway.kill()
+        gateway.start(variables=timeline.environment())
+        assert forward() == 2
+
+
+def test_a_missing_schema_of_a_command_is_reported_and_fetched_after_a_restart(centre, tmp_path):
+    centre.registry.adopt("known-value", avro("a"), 7)
+    centre.cli("topic", "create", "commands")
+    with Connection(centre.bootstrap) as kafka:
+        keys = [(350 * 10**12 + n * 10**8).to_bytes(8, "big") for n in range(20)]
+        now = int(time.time() * 1000)
+        records = [Record(key, serialised(7 + (key == keys[-1]), 1), now) for key in keys]
+        kafka.produce("commands", 0, batch(records))
+    with gateway_of(centre, tmp_path, 'downlink.topics = ["commands"]\n') as gateway:
+        command = ["consume", "commands", "-e", "-f", "."]
+        wait_until(lambda: gateway.cli(*command, check=False).stdout == "." * 20, "the commands")
+        assert gateway.registry.ask("GET", "/schemas/ids/7")
+        gateway.kill()
+        gateway.start()
+        wait_until(lambda: "cannot be decoded" in gateway.status_text(), "the verdict")
+        centre.registry.adopt("commands-value", avro("b"), 8)
+        wait_until(lambda: gateway.registry.send("GET", "/schemas/ids/8")[0] == 200, "the schema")

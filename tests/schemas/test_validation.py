@@ -1,6 +1,8 @@
 """Topics that require a schema, over Kafka, MQTT and HTTP."""
 
 import json
+import os
+import random
 
 import pytest
 
@@ -47,3 +49,68 @@ def test_plain_json_of_sensors_is_validated_message_by_message(tmp_path):
         with Connection(broker.bootstrap) as kafka:
             assert [one.value for one in kafka.read("mqtt")] == payloads[::2]
         wait_until(lambda: "topic's schema" in broker.status_text(), "the verdict")
+
+
+def random_value(chance, depth=2):
+    if not depth or chance.random() < 0.3:
+        return chance.choice([None, 2, 3, 2.5, -4, "", "a", "ab", "éé"])
+    inner = [random_value(chance, depth - 1) for _ in range(chance.randrange(4))]
+    return chance.choice([inner, dict(zip(chance.sample("abc", 3), inner, strict=False))])
+
+
+def random_schema(chance, draft, depth=3):
+    def inner():
+        return random_schema(chance, draft, depth - 1) if chance.random() < 0.85 else False
+
+    makers = {
+        "type": lambda: chance.sample(
+            ["null", "integer", "number", "string", "array", "object"], 4
+        ),
+        "minimum maximum exclusiveMinimum exclusiveMaximum multipleOf": lambda: chance.choice(
+            [2, 3]
+        ),
+        "minLength maxLength minItems maxItems minProperties maxProperties": lambda: 2,
+        "const": lambda: random_value(chance, 1),
+        "enum": lambda: [2.0, "a", [], {}],
+        "required": lambda: chance.sample("abc", 1),
+        "pattern": lambda: chance.choice(["^.$", "a(?!b)"]),
+        "uniqueItems": lambda: True,
+        "minContains maxContains": lambda: chance.randrange(3),
+        "dependentRequired": lambda: {"a": ["b"]},
+    }
+    if depth:
+        makers |= {
+            "not if then else items contains propertyNames additionalProperties": inner,
+            "unevaluatedItems unevaluatedProperties": inner,
+            "allOf anyOf oneOf prefixItems": lambda: [inner(), inner()],
+            "properties patternProperties dependentSchemas": lambda: {
+                chance.choice("abc"): inner()
+            },
+        }
+        if "07" in draft:
+            makers["dependencies"] = lambda: {"a": ["b"], "c": inner()}
+    keywords = [(name, make) for names, make in makers.items() for name in names.split()]
+    return {name: make() for name, make in chance.sample(keywords, 1 + 2 * depth)}
+
+
+@pytest.mark.parametrize(
+    "draft",
+    ["http://json-schema.org/draft-07/schema#", "https://json-schema.org/draft/2020-12/schema"],
+)
+def test_verdicts_agree_with_pythons_jsonschema(broker, draft):
+    from jsonschema.validators import validator_for
+
+    chance, verdicts = random.Random(os.environ.get("TEST_SEED", "1")), []
+    with Connection(broker.bootstrap) as kafka:
+        for topic in (f"t{number}" for number in range(10)):
+            cases = {str(number): random_schema(chance, draft) for number in range(20)}
+            schema = {"$schema": draft, "properties": cases}
+            broker.registry.register(topic, {"schemaType": "JSON", "schema": json.dumps(schema)})
+            broker.cli("topic", "create", topic, "-c", f"sluice.value.schema.subject={topic}")
+            oracle = validator_for(schema)(schema)
+            for name in list(cases) * 10:
+                value = {name: random_value(chance)}
+                verdicts.append(0 if oracle.is_valid(value) else INVALID_RECORD)
+                response = kafka.try_produce(topic, 0, batch_of(json.dumps(value).encode()))
+                assert response.error_code == verdicts[-1], (cases[name], value, response)
+    assert min(verdicts.count(0), verdicts.count(INVALID_RECORD)) > 300

@@ -62,11 +62,35 @@ async fn serve(
             return Err(Error::new(Error::FORBIDDEN, message));
         }
     }
+    // Serialisers register at every start, which must still find the existing versions.
+    let lookup = route.as_lookup().filter(|_| {
+        subject.is_some_and(|subject| {
+            !access.allows_subject_by_name(Operation::Write, subject)
+                && schema_service::validates_records(shard, subject)
+        })
+    });
     let rights = match access {
         Access::Everything => Rights(None),
         Access::ByRules { user, address, .. } => Rights(Some((user.to_string(), address))),
         Access::Nothing => return Err(Error::new(Error::FORBIDDEN, "The login has been revoked.")),
     };
+    if let Some(lookup) = lookup {
+        return match schema_service::request(shard, rights, &lookup, request.body()).await {
+            Err(error) if error.status() == 404 => {
+                session.report_denial(shard, &line, Operation::Write, resource);
+                let message = format!(
+                    "The user lacks the permission Write on {resource}. This subject validates \
+                     records, so rights on the topic * do not cover it."
+                );
+                Err(Error::new(Error::FORBIDDEN, message))
+            }
+            found => {
+                let version: serde_json::Value =
+                    serde_json::from_str(&found?.0).unwrap_or_default();
+                Ok(serde_json::json!({"id": version.get("id")}).to_string())
+            }
+        };
+    }
     let result = schema_service::request(shard, rights, &route, request.body()).await;
     let resource = resource.to_string();
     match &result {

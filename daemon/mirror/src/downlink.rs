@@ -312,6 +312,7 @@ impl DownlinkRunner {
 
     async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
         let (key, partition, name) = (source.key, &source.partition, &self.config().name);
+        Box::pin(self.uplink.resume_fetches(source)).await;
         let claimed = Box::pin(self.uplink.claim_filled(source, topic)).await;
         let Some(claimed) = claimed.filter(|_| self.has_room()) else {
             return;

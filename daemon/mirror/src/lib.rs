@@ -30,6 +30,8 @@ mod replies;
 pub mod report;
 pub mod retry;
 mod runner;
+mod schema_fetches;
+mod schema_mappings;
 mod schemas;
 mod sources;
 mod state;
@@ -78,6 +80,8 @@ pub(crate) struct MirrorReport {
 /// The mirrors of a shard.
 #[derive(Default)]
 pub struct MirrorService {
+    /// Threads of their own, because a slow schema registry must not hold up the lookup of names.
+    registry_helper: RefCell<Option<runtime::io::helper_thread::Helper>>,
     runners: RefCell<Vec<Rc<Runner>>>,
     downlinks: RefCell<Vec<Rc<DownlinkRunner>>>,
     /// The catalog or the leaderships of this shard have changed.

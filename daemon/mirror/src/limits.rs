@@ -91,8 +91,18 @@ pub(crate) const MIRROR_REPLAY_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const MIRROR_SCHEMA_PAUSE: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Ids in one batch of a downlink that the centre's registry may not know. Beyond them the records
-/// are taken for binary data that begins with a zero, and no further id is asked for.
+/// Time between two checks that the centre's registry still has a schema, while records flow, and
+/// the longest pause before it is asked again for one that it lacks.
+pub(crate) const MIRROR_SCHEMA_CHECK_INTERVAL: Duration = Duration::from_secs(900);
+
+/// Mirrors of one shard that can wait for their schema registries at once.
+pub(crate) const MIRROR_REGISTRY_THREADS: usize = 8;
+
+/// Time that forwarding waits for such a check.
+pub(crate) const MIRROR_SCHEMA_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Ids in the keys, or in the values, of one batch of a downlink that the centre's registry may not
+/// know. Further ones are asked for later, unless they look like binary keys.
 pub(crate) const MIRROR_UNKNOWN_IDS_MAX: usize = 8;
 
 /// Ids of a downlink's records that a shard remembers. Above it they are looked up again.

@@ -371,7 +371,8 @@ impl Runner {
                     runner.read_source(lane, partition, range, bytes_max).await
                 }
             };
-            runner.input(|mirror, now| mirror.handle_read(now, lane, result));
+            let result = runner.examine_ids(source.as_deref(), result).await;
+            runner.input(|mirror, now| mirror.handle_examined_read(now, lane, result));
             drop(reserved);
         }));
     }

@@ -1,27 +1,32 @@
-//! Schemas across a mirror: local ones are registered at the centre, and those of records that come
-//! down are fetched from it. The rules for ids are `mirror::schemas`'.
+//! Requests to the centre's schema registry, and the registration of local schemas there. The
+//! rules are in `mirror::schemas` and in the crate `schema`.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mirror::schemas::{Ids, Mapping, SchemaOutput, Wanted, ids_in};
+use mirror::refusal::Streak;
+use mirror::schemas::{Binary, Ids, Part, SchemaOutput, Wanted, ids_in, numeric_keys};
 use mirror::{StateRequest, StateResponse};
 use node::limit_events::Limit;
 use node::shard::Shard;
-use runtime::io::helper_thread::Helper;
-use schema::{Bundle, Download, Error, Upload, is_coincidence, remote_subject};
+use runtime::memory_budget::MemoryBudget;
+use schema::definition::LOCAL_ID_MIN;
+use schema::naming::Usage;
+use schema::parser::Failure;
+use schema::{Bundle, Download, Error, Provenance, Registries};
+use schema_service::with_parser;
 use storage::disk::Clock;
 use tracing::warn;
 
 use super::MirrorService;
 use super::connection::Host;
-use super::limits::{
-    MIRROR_FETCHED_IDS_MAX, MIRROR_SCHEMA_PAUSE, MIRROR_STATE_RETRY, MIRROR_UNKNOWN_IDS_MAX,
-};
+use super::limits::{MIRROR_FETCHED_IDS_MAX, MIRROR_REGISTRY_THREADS};
 use super::runner::Runner;
+use super::schema_fetches::Fetches;
+use super::schema_mappings::{self, Mappings};
 use super::sources::Source;
 use super::state;
 
@@ -33,19 +38,140 @@ pub(super) static HELD: Limit = Limit::new(
 pub(super) static NOT_FETCHED: Limit = Limit::new(
     "mirror_schema_fetch",
     "a record came from the centre whose schema cannot be stored here, so it cannot be decoded",
-    "the log names the schema and the reason",
+    "the log names the schema and the reason; leave topics with binary data out of schemas.topics",
 );
+pub(super) static REPLACED: Limit = Limit::new(
+    "mirror_schema_lost",
+    "the centre's schema registry has lost a schema, so earlier records there have a false id",
+    "the log names the topic and both ids; import the schema at the centre with its former id",
+);
+
+/// Why a schema of the centre is not here.
+pub(super) enum Absence {
+    Unknown,
+    Unusable(String),
+}
+
+impl std::fmt::Display for Absence {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Self::Unknown => "the centre's registry does not have it",
+            Self::Unusable(reason) => reason,
+        })
+    }
+}
 
 /// The state of one mirror on one shard.
 #[derive(Default)]
 pub(super) struct Registry {
-    /// A thread of its own, because a slow registry must not hold up the lookup of names.
-    helper: RefCell<Option<Helper>>,
-    /// The subjects and ids of the downlink's records that need no further request.
-    fetched: RefCell<BTreeSet<(String, i32)>>,
+    /// One request at a time, so that a silent registry takes only one of the threads.
+    lock: OnceCell<Rc<MemoryBudget>>,
+    /// Failed registrations: until when none is tried again, and the reason.
+    refusals: RefCell<BTreeMap<Wanted, (Streak, Duration, String)>>,
+    pub(super) fetches: Fetches,
+    pub(super) mappings: Mappings,
+    /// The small ids that are in their topic's own subject.
+    certain: RefCell<Usages>,
+    /// Those that a warning has called binary data.
+    reported: RefCell<Usages>,
 }
 
-async fn stored(shard: &Rc<Shard>, request: StateRequest) -> Option<Vec<u8>> {
+/// Ids with their topics.
+type Usages = BTreeSet<(String, (Part, i32))>;
+
+/// Whether it is new.
+fn remember(usages: &RefCell<Usages>, topic: &str, id: (Part, i32)) -> bool {
+    let mut usages = usages.borrow_mut();
+    if usages.len() >= MIRROR_FETCHED_IDS_MAX {
+        usages.clear();
+    }
+    usages.insert((topic.to_owned(), id))
+}
+
+/// A local schema, with the facts from which its subjects at the centre follow.
+struct Local {
+    bundle: Bundle,
+    subjects: Vec<String>,
+    record_names: Vec<String>,
+}
+
+const DELETED: &str = "it has been deleted here; register it again";
+
+impl Local {
+    async fn find(
+        shard: &Rc<Shard>,
+        topic: &str,
+        (part, id): (Part, i32),
+    ) -> Result<Option<Self>, String> {
+        let found = schema_service::find(shard, id)
+            .await
+            .map_err(|error| error.message)?;
+        let Some(found) = found else { return Ok(None) };
+        let subjects = Vec::from_iter(found.provenance.earlier.into_keys());
+        let mut record_names = Vec::new();
+        if !subjects.contains(&format!("{topic}-{}", part.name())) {
+            let bundle = found.bundle.clone();
+            match with_parser(shard, move |parser| parser.describe(&bundle)).await {
+                Ok(description) => record_names = description.record_names,
+                Err(failure @ Failure::Unavailable(_)) => return Err(failure.to_string()),
+                Err(Failure::Invalid(_) | Failure::Fatal(_)) => {}
+            }
+        }
+        Ok(Some(Self {
+            bundle: found.bundle,
+            subjects,
+            record_names,
+        }))
+    }
+
+    fn usage<'a>(&'a self, topic: &'a str, (part, id): (Part, i32)) -> Usage<'a> {
+        Usage {
+            id,
+            subjects: &self.subjects,
+            record_names: &self.record_names,
+            topic,
+            part: part.name(),
+        }
+    }
+}
+
+/// With the bytes of the requests that got a response.
+struct BothRegistries<'a>(&'a Rc<Runner>, Cell<u64>);
+
+impl Registries for BothRegistries<'_> {
+    async fn local(&self, id: i32) -> Result<(Bundle, Provenance), String> {
+        let found = schema_service::find(self.0.shard(), id).await;
+        let found = found.map_err(|error| error.message)?.ok_or(DELETED)?;
+        Ok((found.bundle, found.provenance))
+    }
+
+    async fn reads(&self, reader: &Bundle, writer: &Bundle) -> Result<bool, String> {
+        let (reader, writer) = (reader.clone(), writer.clone());
+        let reasons = with_parser(self.0.shard(), move |parser| {
+            parser.compare(&reader, &writer)
+        });
+        Ok(reasons
+            .await
+            .map_err(|failure| failure.to_string())?
+            .is_empty())
+    }
+
+    async fn send(
+        &self,
+        method: &'static str,
+        path: String,
+        body: String,
+    ) -> Result<(u16, Vec<u8>), String> {
+        if !self.0.may_use_link() {
+            return Err("the link may not be used now".to_owned());
+        }
+        let (status, body, bytes) = self.0.ask_registry(method, path, body).await?;
+        self.1.set(self.1.get() + bytes);
+        Ok((status, body))
+    }
+}
+
+pub(super) async fn stored(shard: &Rc<Shard>, request: StateRequest) -> Option<Vec<u8>> {
     match state::request(shard, request).await {
         Some(StateResponse::Found(value)) => Some(value),
         Some(_) | None => None,
@@ -54,7 +180,7 @@ async fn stored(shard: &Rc<Shard>, request: StateRequest) -> Option<Vec<u8>> {
 
 impl Runner {
     pub(super) async fn carry_out_schema(self: Rc<Self>, output: SchemaOutput) {
-        let (wanted, request) = match output {
+        let (value, wanted) = match output {
             SchemaOutput::ListLocal => {
                 let listed = schema_service::local_ids(self.shard())
                     .await
@@ -62,7 +188,7 @@ impl Runner {
                 return self.input(|mirror, now| mirror.handle_local_ids(now, listed));
             }
             SchemaOutput::Register(wanted) => {
-                let result = self.register(&wanted).await;
+                let result = Box::pin(self.register(&wanted)).await;
                 if let Err(reason) = &result {
                     let (name, Wanted { topic, id, .. }) = (&self.config().name, &wanted);
                     HELD.reached(format_args!(
@@ -72,51 +198,151 @@ impl Runner {
                 }
                 return self.input(|mirror, now| mirror.handle_registered(now, wanted, result));
             }
-            SchemaOutput::Load(wanted, key) => (wanted, StateRequest::Get(key)),
-            SchemaOutput::Keep(wanted, record) => (wanted, StateRequest::KeepMapping(record)),
+            SchemaOutput::Load(wanted, key) => {
+                (Box::pin(self.load_mapping(&wanted, &key)).await, wanted)
+            }
+            SchemaOutput::Keep(wanted, (key, value)) => (
+                Box::pin(self.keep_mapping(&wanted, &key, value)).await,
+                wanted,
+            ),
         };
-        let value = stored(self.shard(), request).await;
         self.input(|mirror, now| mirror.handle_mapping(now, wanted, value.as_deref()));
     }
 
     async fn register(self: &Rc<Self>, wanted: &Wanted) -> Result<i32, String> {
-        let (part, id) = wanted.id;
-        let found = schema_service::find(self.shard(), id)
-            .await
-            .map_err(|error| error.message)?;
-        let found = found.ok_or("it has been deleted here; register it again")?;
-        let (topic, part_name) = (&wanted.topic, part.name());
-        if is_coincidence(id, &found.subjects, topic, part_name) {
-            warn!(
-                mirror = %self.config().name,
-                "the imported schema id {id} is not in subject {topic}-{part_name}, so records that \
-                 seem to begin with it are forwarded unchanged"
-            );
-            return Ok(id);
+        let local = Local::find(self.shard(), &wanted.topic, wanted.id)
+            .await?
+            .ok_or(DELETED)?;
+        let usage @ Usage {
+            id, topic, part, ..
+        } = local.usage(&wanted.topic, wanted.id);
+        if usage.is_foreign() {
+            return Err(format!(
+                "a {part} fits this imported schema, which belongs to other topics. If it has \
+                 that schema, import the id into subject {topic}-{part}; if it is binary data, \
+                 leave the topic out of schemas.topics"
+            ));
         }
-        let subject = remote_subject(&found.subjects, (topic, &wanted.target), part_name);
-        let mut upload = Upload::new(subject, found.bundle);
-        loop {
-            let (path, body) = upload.request();
-            let (status, body) = self.ask_registry("POST", path, body).await?;
-            let result = upload.handle_response(status, &body);
-            if let Some(id) = result.map_err(|reason| config::value::printable(&reason))? {
-                return Ok(id);
-            }
+        let (refusals, clock) = (&self.registry.refusals, self.shard().clock());
+        let (mut streak, until, reason) =
+            refusals.borrow().get(wanted).cloned().unwrap_or_default();
+        if clock.now() < until {
+            return Err(reason);
         }
+        let registries = BothRegistries(self, Cell::new(0));
+        let uploaded = schema::upload(&registries, id, &usage.destinations(&wanted.target)).await;
+        refusals.borrow_mut().remove(wanted);
+        uploaded.map_err(|reason| {
+            let (reason, now) = (config::value::printable(&reason), clock.now());
+            let until = now + streak.fail(now, registries.1.get());
+            refusals
+                .borrow_mut()
+                .insert(wanted.clone(), (streak, until, reason.clone()));
+            reason
+        })
     }
 
-    /// One request to the centre's registry, whose bytes count against the mirror's limits.
+    /// Adds to what a lane has read which of its keys and values begin with an id by chance.
+    pub(super) async fn examine_ids(
+        self: &Rc<Self>,
+        source: Option<&Source>,
+        read: Result<Vec<Bytes>, String>,
+    ) -> Result<(Vec<Bytes>, Binary), String> {
+        let (pieces, mut binary) = (read?, Binary::new());
+        let topic = source
+            .filter(|one| !one.key.is_retry())
+            .map(|one| one.partition.topic());
+        let covers = |topic: &str| {
+            self.config()
+                .schemas
+                .options()
+                .is_some_and(|one| one.covers(topic))
+        };
+        let Some(topic) = topic.filter(|topic| covers(topic)) else {
+            return Ok((pieces, binary));
+        };
+        Box::pin(self.check_mappings()).await;
+        let smallest = self.inspect(|mirror, _| mirror.local_schema_ids().first().copied());
+        if smallest.is_some_and(|id| id < LOCAL_ID_MIN) {
+            let is_doubtful = |id: &(Part, i32)| {
+                id.1 < LOCAL_ID_MIN
+                    && self.inspect(|mirror, _| mirror.local_schema_ids().contains(&id.1))
+                    && !self
+                        .registry
+                        .certain
+                        .borrow()
+                        .contains(&(topic.to_string(), *id))
+            };
+            // The mirror may learn of further local ids during each step.
+            let mut ids = ids_in(&pieces);
+            while let Some(id) = ids.iter().copied().find(is_doubtful) {
+                ids.remove(&id);
+                binary.append(&mut Box::pin(self.find_binary(topic, id, &pieces)).await?);
+            }
+        }
+        Ok((pieces, binary))
+    }
+
+    async fn find_binary(
+        &self,
+        topic: &str,
+        id: (Part, i32),
+        pieces: &[Bytes],
+    ) -> Result<Binary, String> {
+        let Some(local) = Local::find(self.shard(), topic, id).await? else {
+            return Ok(Binary::new());
+        };
+        let usage = local.usage(topic, id);
+        if usage.is_certain() {
+            remember(&self.registry.certain, topic, id);
+            return Ok(Binary::new());
+        }
+        let place = (usize::from(id.0 == Part::Value), id.1);
+        let offsets =
+            schema_service::unrecognized(self.shard(), place, local.bundle.clone(), pieces);
+        let offsets = offsets.await.map_err(|failure| failure.to_string())?;
+        let mut binary: Binary = offsets.into_iter().map(|offset| (offset, id.0)).collect();
+        // Three bytes of a number fit many schemas.
+        if id.0 == Part::Key && usage.is_foreign() {
+            binary.append(&mut numeric_keys(pieces, id.1));
+        }
+        if !binary.is_empty() && remember(&self.registry.reported, topic, id) {
+            let Usage { id, part, .. } = usage;
+            warn!(
+                mirror = %self.config().name,
+                "the imported schema id {id} is not in subject {topic}-{part}, so binary {part}s \
+                 that seem to begin with it are forwarded unchanged"
+            );
+        }
+        Ok(binary)
+    }
+
+    pub(super) fn may_use_link(&self) -> bool {
+        !self.is_stopped()
+            && self.inspect(|mirror, now| !mirror.is_paused() && mirror.closed_until(now).is_none())
+    }
+
+    /// One request to the centre's registry, whose bytes count against the mirror's limits. Returns
+    /// the status, the body and those bytes.
     async fn ask_registry(
         self: &Rc<Self>,
         method: &'static str,
         path: String,
         body: String,
-    ) -> Result<(u16, Vec<u8>), String> {
-        let known = self.registry.helper.borrow().clone();
-        let helper = known.map_or_else(|| self.shard().new_helper("registry", 1), Ok);
+    ) -> Result<(u16, Vec<u8>, u64), String> {
+        let lock = self
+            .registry
+            .lock
+            .get_or_init(|| MemoryBudget::new("mirror_registry", 1));
+        let _lock = lock.reserve(1).await;
+        let shared = &self.shard().service::<MirrorService>().registry_helper;
+        let known = shared.borrow().clone();
+        let helper = known.map_or_else(
+            || self.shard().new_helper("registry", MIRROR_REGISTRY_THREADS),
+            Ok,
+        );
         let helper = helper.map_err(|error| error.to_string())?;
-        self.registry.helper.replace(Some(helper.clone()));
+        shared.replace(Some(helper.clone()));
         let config = self.config().clone();
         let (response, (sent, received)) = helper
             .run(move || {
@@ -126,123 +352,44 @@ impl Runner {
             })
             .await;
         self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
-        response.map(|response| (response.status, response.body))
+        response.map(|response| (response.status, response.body, sent + received))
     }
 
-    /// Stores the schemas that a batch of the downlink names, before consumers can see its records.
-    /// It waits while the registry is unreachable; false if this node no longer leads.
-    pub(super) async fn fetch_schemas(self: &Rc<Self>, source: &Source, batch: &Bytes) -> bool {
-        let topic = source.partition.topic();
-        if !self
-            .config()
-            .schemas
-            .options()
-            .is_some_and(|options| options.covers(topic))
-        {
-            return true;
-        }
-        let mut unknown_count = 0;
-        for (part, id) in ids_in(&[batch]) {
-            let key = (format!("{topic}-{}", part.name()), id);
-            if unknown_count >= MIRROR_UNKNOWN_IDS_MAX
-                || self.registry.fetched.borrow().contains(&key)
-            {
-                continue;
-            }
-            let Some(is_known) = self.fetch_patiently(source, &key.0, id).await else {
-                return false;
-            };
-            unknown_count += usize::from(!is_known);
-            let mut fetched = self.registry.fetched.borrow_mut();
-            if fetched.len() >= MIRROR_FETCHED_IDS_MAX {
-                fetched.clear();
-            }
-            fetched.insert(key);
-        }
-        true
-    }
-
-    async fn fetch_patiently(
+    /// The centre's schema of an id. The outer error says that no registry has responded.
+    pub(super) async fn download(
         self: &Rc<Self>,
-        source: &Source,
-        subject: &str,
         id: i32,
-    ) -> Option<bool> {
-        let (clock, (mut pause, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
-        let mut due = Duration::ZERO;
-        while source.is_active.get() {
-            let is_open = self
-                .inspect(|mirror, now| !mirror.is_paused() && mirror.closed_until(now).is_none());
-            if is_open && clock.now() >= due {
-                match Box::pin(self.fetch(subject, id)).await {
-                    Ok(is_known) => return Some(is_known),
-                    Err(reason) => {
-                        let name = &self.config().name;
-                        HELD.reached(format_args!(
-                            "downlink of mirror {name}, schema {id} for {subject}: {reason}"
-                        ));
-                    }
-                }
-                (due, pause) = (clock.now() + pause, (pause * 2).min(longest));
-            }
-            monoio::time::sleep(MIRROR_STATE_RETRY).await;
-        }
-        None
-    }
-
-    /// Whether the centre has such a schema; an error if a later attempt may succeed.
-    async fn fetch(self: &Rc<Self>, subject: &str, id: i32) -> Result<bool, String> {
-        let found = schema_service::find(self.shard(), id)
-            .await
-            .map_err(|error| error.message)?;
-        // An imported id may name another schema at the centre; one that was issued here does not.
-        let is_issued = id >= schema::definition::LOCAL_ID_MIN;
-        if found.is_some_and(|one| {
-            if one.is_local {
-                is_issued
-            } else {
-                one.subjects.iter().any(|one| one == subject)
-            }
-        }) {
-            return Ok(true);
-        }
-        let kept = match self.download(id).await? {
-            None => return Ok(false),
-            Some(Ok(bundle)) => {
-                schema_service::keep_remote(self.shard(), subject, id, bundle).await
-            }
-            Some(Err(reason)) => Err(Error::new(Error::TOO_LARGE, reason)),
-        };
-        match kept {
-            Err(error) if error.status() >= 500 => return Err(error.message),
-            Err(error) => NOT_FETCHED.reached(format_args!(
-                "schema {id} for {subject}: {:?}",
-                error.message
-            )),
-            Ok(()) => {}
-        }
-        Ok(true)
-    }
-
-    async fn download(self: &Rc<Self>, id: i32) -> Result<Option<Result<Bundle, String>>, String> {
+    ) -> Result<Result<Bundle, Absence>, String> {
         let mut download = Download::new(id);
+        let first = download.path();
         loop {
+            let path = download.path();
             match self
-                .ask_registry("GET", download.path(), String::new())
+                .ask_registry("GET", path.clone(), String::new())
                 .await?
             {
-                (200, body) => match download.handle_body(&body).transpose() {
-                    None => {}
-                    ended => return Ok(ended),
-                },
+                (200, body, _) if !Download::is_schema(&body) => {
+                    return Err("the response from schemas.url is no schema".to_owned());
+                }
+                (200, body, _) => {
+                    if let Some(ended) = download.handle_body(&body).transpose() {
+                        return Ok(ended.map_err(Absence::Unusable));
+                    }
+                }
                 // A wrong URL gives 404 too, but without the registry's error code.
-                (404, body)
+                (404, body, _)
                     if serde_json::from_slice::<Error>(&body)
                         .is_ok_and(|one| one.error_code > 404) =>
                 {
-                    return Ok(None);
+                    let incomplete =
+                        Absence::Unusable(format!("the centre's registry lacks {path}"));
+                    return Ok(Err(if path == first {
+                        Absence::Unknown
+                    } else {
+                        incomplete
+                    }));
                 }
-                (status, _) => {
+                (status, ..) => {
                     return Err(format!("the centre's registry responds with HTTP {status}"));
                 }
             }
@@ -276,12 +423,9 @@ pub(super) async fn translations(
             .into_iter()
             .filter(|(_, id)| local.contains(id))
         {
-            let value = stored(
-                shard,
-                StateRequest::Get(options.key(&runner.config().name, &target, id)),
-            )
-            .await?;
-            ids.extend(Mapping::decode(&value).map(|mapping| (id, mapping.remote_id)));
+            let key = options.key(&runner.config().name, &target, id);
+            let (_, mapping) = schema_mappings::latest(shard, &key, id, None).await?;
+            ids.extend(mapping.map(|mapping| (id, mapping.remote_id)));
         }
         all.push(ids);
     }

@@ -1,4 +1,4 @@
-//! What a shard has asked the registry's leader: parsed schemas, and the ids of subjects.
+//! What a shard has asked the registry's leader: schemas, and the ids of subjects.
 //!
 //! While the leader cannot be reached, an old entry stays in use.
 
@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node::shard::Shard;
-use schema::{Error, Parsed};
+use schema::{Bundle, Error};
 use storage::disk::Clock;
 
 use crate::limits::{CACHE_ENTRY_BYTES, SCHEMA_AGE_MAX, SUBJECT_AGE_MAX, cache_bytes_max};
-use crate::{SchemaService, calls, worker};
+use crate::{SchemaService, calls};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
@@ -24,7 +24,7 @@ enum Key {
 #[derive(Clone)]
 enum Value {
     /// A schema, or why the id has none that can be used.
-    Schema(Result<Arc<Parsed>, String>),
+    Schema(Result<Arc<Bundle>, String>),
     Ids(Arc<[i32]>),
 }
 
@@ -32,9 +32,9 @@ impl Value {
     fn bytes(&self) -> usize {
         CACHE_ENTRY_BYTES
             + match self {
-                Self::Schema(schema) => schema
-                    .as_ref()
-                    .map_or_else(String::len, |one| one.memory_bytes()),
+                Self::Schema(schema) => schema.as_ref().map_or_else(String::len, |one| {
+                    one.bytes() + CACHE_ENTRY_BYTES * one.dependencies.len()
+                }),
                 Self::Ids(ids) => size_of_val(&**ids),
             }
     }
@@ -86,7 +86,7 @@ async fn fetch(shard: &Rc<Shard>, key: &Key) -> Result<Value, Error> {
         Key::Id(id) => *id,
     };
     Ok(Value::Schema(match calls::find(shard, id).await? {
-        Some(found) => worker::run(shard, move || Parsed::new(&found.bundle).map(Arc::new)).await?,
+        Some(found) => Ok(Arc::new(found.bundle)),
         None => Err(format!("the schema {id} is not registered")),
     }))
 }
@@ -119,7 +119,7 @@ pub(crate) async fn schema(
     shard: &Rc<Shard>,
     id: i32,
     must_ask: bool,
-) -> Result<Result<Arc<Parsed>, String>, Error> {
+) -> Result<Result<Arc<Bundle>, String>, Error> {
     match get(shard, Key::Id(id), must_ask).await? {
         Value::Schema(schema) => Ok(schema),
         Value::Ids(_) => Ok(Err(String::new())),

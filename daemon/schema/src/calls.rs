@@ -15,7 +15,8 @@ use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
-use schema::{Bundle, Error, Index, Outcome, Route};
+use schema::parser::{Failure, Job, Parser, Reply};
+use schema::{Bundle, Error, Index, Outcome, Provenance, Route};
 use security::access::Access;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,7 @@ use storage::LogKey;
 use crate::SchemaService;
 use crate::limits::{FAILED, LEADER_TIMEOUT, LOOKUP_TIMEOUT, REQUEST_TIMEOUT, TOO_LARGE};
 use crate::store::{Served, Settings, Store};
+use crate::worker::{self, Lane};
 
 /// Whose rules decide which subjects a response shows; `None` shows all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,6 +51,18 @@ pub struct Found {
     pub is_local: bool,
     /// The subjects that have it.
     pub subjects: Vec<String>,
+    /// It follows the rest in a response, where release 0.2.0 ignores it.
+    #[serde(skip)]
+    pub provenance: Provenance,
+}
+
+/// For the requests that are served on the shard.
+struct NoParser;
+
+impl Parser for NoParser {
+    fn run(&self, _job: &Job, _payloads: &[u8]) -> Result<Reply, Failure> {
+        Err(Failure::Unavailable("this route has none".to_owned()))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,7 +71,7 @@ enum Request {
     Api(Rights, Route, Vec<u8>),
     /// Yields [`Served`], with an empty body.
     KeepRemote(String, i32, Bundle),
-    /// Yields an optional [`Found`].
+    /// Yields an optional [`Found`] with its [`Provenance`].
     Find(i32),
     /// Yields the ids of a subject's versions, the latest last.
     Ids(String),
@@ -149,8 +163,9 @@ async fn handle(shard: &Rc<Shard>, store: &Rc<Store>, payload: &[u8]) -> Result<
         }
         Request::Api(rights, route, body) => {
             let settings = Settings::new(shard, rights.access(shard));
-            let read =
-                |index: &Index| settings.apply(|context| index.handle(&route, &body, context));
+            let read = |index: &Index| {
+                settings.apply(&NoParser, |context| index.handle(&route, &body, context))
+            };
             encode(&(store.read(read).await??.body, false))
         }
         Request::KeepRemote(subject, id, bundle) => {
@@ -165,11 +180,15 @@ async fn handle(shard: &Rc<Shard>, store: &Rc<Store>, payload: &[u8]) -> Result<
         }
         Request::Find(id) => {
             let find = |index: &Index| match index.bundle(id) {
-                Ok(bundle) => Ok(Some(Found {
-                    bundle,
-                    is_local: index.is_local(id),
-                    subjects: index.subjects_of(id),
-                })),
+                Ok(bundle) => Ok(Some((
+                    Found {
+                        bundle,
+                        is_local: index.is_local(id),
+                        subjects: index.subjects_of(id),
+                        provenance: Provenance::default(),
+                    },
+                    index.provenance(id),
+                ))),
                 Err(error) if error.error_code == Error::SCHEMA_NOT_FOUND => Ok(None),
                 Err(error) => Err(error),
             };
@@ -185,12 +204,22 @@ async fn ask<const IS_LOOKUP: bool, T: DeserializeOwned>(
     shard: &Rc<Shard>,
     request: &Request,
 ) -> Result<Option<T>, Error> {
+    exchange::<IS_LOOKUP>(shard, request)
+        .await?
+        .map(|bytes| decode(&bytes))
+        .transpose()
+}
+
+async fn exchange<const IS_LOOKUP: bool>(
+    shard: &Rc<Shard>,
+    request: &Request,
+) -> Result<Option<Vec<u8>>, Error> {
     // A node that lags may not know the topic yet.
     if shard.catalog().topic(SCHEMAS_TOPIC).is_none() && shard.is_clustered() {
         controller::catch_up(shard).await.map_err(|_| no_leader())?;
     }
     match node::call_leader(shard, SchemaCall::<IS_LOOKUP>, encode(request)?).await {
-        Ok((response, payload)) => response.and_then(|()| decode(&payload.concat())).map(Some),
+        Ok((response, payload)) => response.map(|()| Some(payload.concat())),
         Err(LeaderError::Absent) => Ok(None),
         Err(LeaderError::NotSent) => Err(no_leader()),
         Err(error @ LeaderError::Unknown(_)) => Err(Error::new(
@@ -246,8 +275,12 @@ pub async fn request(
 
 async fn ask_empty_index(shard: &Shard, route: Route, body: Vec<u8>) -> Result<Served, Error> {
     let settings = Settings::new(shard, Access::Everything);
-    let job = move || settings.apply(|context| Index::default().handle(&route, &body, context));
-    Ok((crate::worker::run(shard, job).await??.body, false))
+    let handled = worker::run(shard, Lane::Slow, move |parser| {
+        settings.apply(parser, |context| {
+            Index::default().handle(&route, &body, context)
+        })
+    });
+    Ok((handled.await??.body, false))
 }
 
 /// The schema of an id, also if it is permanently deleted or from the centre. `None` is confirmed:
@@ -256,7 +289,28 @@ async fn ask_empty_index(shard: &Shard, route: Route, body: Vec<u8>) -> Result<S
 /// # Errors
 /// The leader cannot be reached now, or cannot read the topic.
 pub async fn find(shard: &Rc<Shard>, id: i32) -> Result<Option<Found>, Error> {
-    Ok(ask::<true, _>(shard, &Request::Find(id)).await?.flatten())
+    let Some(bytes) = exchange::<true>(shard, &Request::Find(id)).await? else {
+        return Ok(None);
+    };
+    if let Ok(found) = decode::<Option<(Found, Provenance)>>(&bytes) {
+        return Ok(found.map(|(found, provenance)| Found {
+            provenance,
+            ..found
+        }));
+    }
+    // A leader of release 0.2.0 names only the subjects.
+    let mut found: Option<Found> = decode(&bytes)?;
+    if let Some(Found {
+        subjects,
+        provenance,
+        ..
+    }) = &mut found
+    {
+        provenance
+            .earlier
+            .extend(subjects.iter().map(|subject| (subject.clone(), Vec::new())));
+    }
+    Ok(found)
 }
 
 /// The ids of a subject's versions, the latest last.

@@ -1,21 +1,22 @@
 //! The schema registry on the shards. The HTTP front end, the mirror and the page use it.
 //!
 //! What it is        the leader of `_schemas` holds the index and handles all requests, and every
-//!                   shard caches the parsed schemas with which it validates and decodes records.
+//!                   shard caches the schemas with which it validates and decodes records.
 //! Invariants        1. a broker on which the registry is off allocates nothing for it, and leaves
-//!                   the topic to whoever else uses it. 2. parsers run only on a helper thread.
-//! Reading order     `store`, `calls`, `cache`, then `validation` and `decode`.
+//!                   the topic to whoever else uses it. 2. parsers run only in child processes.
+//! Reading order     `store`, `calls`, `cache`, `worker`, then `validation` and `decode`.
 
 mod cache;
 mod calls;
 mod decode;
 mod facts;
+mod inspection;
 mod limits;
 mod store;
 mod validation;
 mod worker;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use kafka_lite::catalog::SCHEMAS_TOPIC;
@@ -23,12 +24,15 @@ use node::ingest::Incoming;
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service};
-use runtime::io::helper_thread::Helper;
+use schema::parser::{Failure, Parser};
 
 pub use self::calls::{Found, Rights, find, keep_remote, local_ids, request};
-pub use self::decode::{Decoded, decode_batches};
+pub use self::decode::{Decoded, decode_batches, unrecognized};
 pub use self::store::Served;
 use self::store::Store;
+pub use self::validation::validates_records;
+use self::worker::{Lane, Worker};
+pub use self::worker::{SANDBOX, serve_sandbox};
 
 /// The registry's state on one shard.
 #[derive(Default)]
@@ -37,12 +41,31 @@ pub struct SchemaService {
     leadership: RefCell<Option<(Rc<Partition>, Leadership)>>,
     /// Loaded with the leadership, or, if the registry is off here, when another node asks.
     store: RefCell<Option<Rc<Store>>>,
-    helper: OnceCell<Helper>,
+    fast: Worker,
+    slow: Worker,
     cache: cache::Cache,
     queues: validation::Queues,
 }
 
+/// Runs a job that needs the parsers, away from the shard.
+///
+/// # Errors
+/// What the job returns, or no thread is available.
+pub async fn with_parser<T: Send + 'static>(
+    shard: &Shard,
+    job: impl FnOnce(&dyn Parser) -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    worker::run(shard, Lane::Slow, |parser| job(parser)).await?
+}
+
 impl SchemaService {
+    const fn worker(&self, lane: Lane) -> &Worker {
+        match lane {
+            Lane::Fast => &self.fast,
+            Lane::Slow => &self.slow,
+        }
+    }
+
     fn store(&self, shard: &Rc<Shard>) -> Option<Rc<Store>> {
         let (partition, leadership) = self.leadership.borrow().clone()?;
         let mut store = self.store.borrow_mut();

@@ -5,6 +5,8 @@ use std::time::Duration;
 use node::limit_events::Limit;
 use node::shard::Shard;
 
+use crate::worker::Lane;
+
 /// Time that a request waits for a leader of the topic, which covers a failover.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -38,6 +40,52 @@ pub(crate) const VALIDATION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Batches that one job of the helper thread validates, which spreads the cost of the hand-over.
 pub(crate) const VALIDATED_BATCHES_MAX: usize = 64;
 
+/// Time after which a validation lets the next topic have its turn.
+pub(crate) const TURN_TIME: Duration = Duration::from_millis(20);
+
+/// CPU time of one job in the fast lane: the longest that one topic holds up the others.
+pub(crate) const FAST_CPU_TIME_MAX: Duration = Duration::from_millis(300);
+
+/// CPU time of one turn from which its topic counts as costly, and uses the slow lane.
+pub(crate) const COSTLY_CPU_TIME: Duration = Duration::from_millis(100);
+
+/// Time for which it then does.
+pub(crate) const COSTLY_TIME: Duration = Duration::from_secs(300);
+
+/// CPU time for one record, including the parsing of its schema.
+pub(crate) const RECORD_CPU_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// CPU time for the records of one batch.
+pub(crate) const BATCH_CPU_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// CPU time to parse one schema, or to compare two.
+pub(crate) const SCHEMA_CPU_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// Time after which a request starts no further job, because its client is about to give up.
+pub(crate) const PARSING_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// Time without a job after which a parser's process is ended.
+pub(crate) const PARSER_IDLE_TIME: Duration = Duration::from_secs(30);
+
+/// Processes of the fast lane on the largest machine.
+pub(crate) const FAST_PARSERS_MAX: usize = 64;
+
+/// Processes of the fast lane: one for each 256 MiB. Further shards share them.
+pub(crate) fn fast_parsers(shard: &Shard) -> usize {
+    let fitting = usize::try_from(shard.process().memory_bytes >> 28).unwrap_or(usize::MAX);
+    fitting.clamp(1, FAST_PARSERS_MAX)
+}
+
+/// Memory of a parser's process: 8 and 24 MiB of 130 MB. Both fit into the 30 % above the mark at
+/// which the shards tighten their budgets.
+pub(crate) fn parser_bytes_max(shard: &Shard, lane: Lane) -> u64 {
+    let share = (shard.process().memory_bytes >> 5).clamp(8 << 20, 32 << 20);
+    if lane == Lane::Fast { share } else { 3 * share }
+}
+
+/// Time after which one read of the page decodes no further record.
+pub(crate) const DECODING_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// Schemas with which one read of the page is decoded. Records of others are shown as bytes.
 pub(crate) const DECODED_SCHEMAS_MAX: usize = 16;
 
@@ -70,6 +118,11 @@ pub(crate) static INVALID_RECORD: Limit = Limit::new(
     "a record that does not follow its topic's schema was refused",
     "the log names the topic and the violation",
 );
+pub(crate) static PARSER_ENDED: Limit = Limit::new(
+    "schema_parser",
+    "a schema or a record crashed the schema parser, or exceeded its time or memory, and was refused",
+    "the client's error names the limit; simplify the schema or its patterns",
+);
 pub(crate) static SKIPPED: Limit = Limit::new(
     "schema_record_skipped",
     "a record in _schemas is no record of a registry and was skipped",
@@ -77,7 +130,13 @@ pub(crate) static SKIPPED: Limit = Limit::new(
 );
 
 pub(crate) fn register() {
-    for limit in [&FAILED, &TOO_LARGE, &INVALID_RECORD, &SKIPPED] {
+    for limit in [
+        &FAILED,
+        &TOO_LARGE,
+        &INVALID_RECORD,
+        &PARSER_ENDED,
+        &SKIPPED,
+    ] {
         limit.register();
     }
 }

@@ -16,12 +16,15 @@ use node::state::{self, Acks, StateLog};
 use runtime::memory_budget::MemoryBudget;
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::promise::promise;
+use schema::parser::Parser;
 use schema::{Context, Error, Index, Outcome, Record};
 use security::access::Access;
 use security::acl::Operation;
 
-use crate::limits::{BATCH_BYTES, COMMIT_TIMEOUT, OTHER_KEY_BYTES, SKIPPED, index_bytes_max};
-use crate::worker;
+use crate::limits::{
+    BATCH_BYTES, COMMIT_TIMEOUT, OTHER_KEY_BYTES, PARSING_TIME_MAX, SKIPPED, index_bytes_max,
+};
+use crate::worker::{self, Lane};
 
 /// The body of a response, and whether the request has changed the registry.
 pub type Served = (String, bool);
@@ -59,9 +62,10 @@ impl Settings {
         }
     }
 
-    pub(crate) fn apply<T>(&self, handle: impl FnOnce(Context<'_>) -> T) -> T {
+    pub(crate) fn apply<T>(&self, parser: &dyn Parser, handle: impl FnOnce(Context<'_>) -> T) -> T {
         handle(Context {
             may_read: &|subject| self.access.allows_subject(Operation::Read, subject),
+            parser,
             now_ms: self.now_ms,
             bytes_max: self.bytes_max,
             keeps_deleted: self.keeps_deleted,
@@ -165,15 +169,18 @@ impl Store {
         access: Access,
         plan: impl FnOnce(&Index, Context<'_>) -> Result<Outcome, Error> + Send + 'static,
     ) -> Result<Served, Error> {
-        let _lock = self.lock.reserve(1).await;
+        let Ok(_lock) = monoio::time::timeout(PARSING_TIME_MAX, self.lock.reserve(1)).await else {
+            let message = "Too many requests wait for the registry. Send the request again.";
+            return Err(Error::new(Error::STORE_FAILED, message));
+        };
         self.read(|_| ()).await?;
         let is_stalled = self.is_committing.get();
         let (index, settings) = (
             Arc::clone(&self.index.borrow()),
             Settings::new(&self.shard, access),
         );
-        let planned = worker::run(&self.shard, move || {
-            settings.apply(|context| plan(&index, context))
+        let planned = worker::run(&self.shard, Lane::Slow, move |parser| {
+            settings.apply(parser, |context| plan(&index, context))
         });
         let Outcome { records, body } = planned.await??;
         if records.is_empty() {

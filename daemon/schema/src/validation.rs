@@ -10,10 +10,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::ProducerCheck;
-use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
 use kafka_lite::topic_config::SchemaValidation;
 use node::ingest::Incoming;
 use node::partition::{AppendFault, Author};
@@ -22,8 +21,13 @@ use runtime::memory_budget::Reservation;
 use schema::{Error, Requirement};
 use storage::disk::Clock;
 
-use crate::limits::{FAILED, INVALID_RECORD, VALIDATED_BATCHES_MAX, VALIDATION_WAIT_MAX};
-use crate::{SchemaService, cache, worker};
+use crate::inspection::{Inspection, Requirements, Violation};
+use crate::limits::{
+    COSTLY_CPU_TIME, COSTLY_TIME, FAILED, INVALID_RECORD, VALIDATED_BATCHES_MAX,
+    VALIDATION_WAIT_MAX,
+};
+use crate::worker::{self, Lane};
+use crate::{SchemaService, cache};
 
 /// Pause before the registry's leader is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -37,11 +41,15 @@ struct Waiting {
 
 /// A topic has a queue, and a task, only while one of its batches is being validated.
 #[derive(Default)]
-pub(crate) struct Queues(RefCell<BTreeMap<Arc<str>, VecDeque<Waiting>>>);
+pub(crate) struct Queues {
+    waiting: RefCell<BTreeMap<Arc<str>, VecDeque<Waiting>>>,
+    /// The topics that use the slow lane, and until when.
+    costly: RefCell<BTreeMap<Arc<str>, Duration>>,
+}
 
 impl Queues {
     pub(crate) fn has(&self, topic: &str) -> bool {
-        self.0.borrow().contains_key(topic)
+        self.waiting.borrow().contains_key(topic)
     }
 
     pub(crate) fn push(&self, shard: &Rc<Shard>, incoming: Incoming) {
@@ -67,15 +75,25 @@ impl Queues {
             deadline,
             _memory: memory,
         };
-        self.0
+        self.waiting
             .borrow_mut()
             .entry(topic)
             .or_default()
             .push_back(waiting);
     }
 
+    fn lane(&self, topic: &str, now: Duration) -> Lane {
+        let mut costly = self.costly.borrow_mut();
+        costly.retain(|_, until| now < *until);
+        if costly.contains_key(topic) {
+            Lane::Slow
+        } else {
+            Lane::Fast
+        }
+    }
+
     fn take(&self, topic: &str) -> Vec<Waiting> {
-        let mut queues = self.0.borrow_mut();
+        let mut queues = self.waiting.borrow_mut();
         let take = |queue: &mut VecDeque<Waiting>| {
             queue
                 .drain(..queue.len().min(VALIDATED_BATCHES_MAX))
@@ -89,15 +107,19 @@ impl Queues {
     }
 }
 
-/// What the keys and the values of a topic must be.
-#[derive(Default)]
-struct Requirements {
-    key: Requirement,
-    value: Requirement,
+/// Whether a topic's config makes a subject decide which records it takes.
+pub fn validates_records(shard: &Shard, subject: &str) -> bool {
+    let catalog = shard.catalog();
+    catalog.topics().any(|topic| {
+        let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
+        let suffix = subject.strip_prefix(&*topic.name);
+        config.validation.as_ref().is_some_and(|one| {
+            one.json_subject.as_deref() == Some(subject)
+                || (one.requires_key_id && suffix == Some("-key"))
+                || (one.requires_value_id && suffix == Some("-value"))
+        })
+    })
 }
-
-/// The number of a batch's first invalid record, if it can be read at all, and what is wrong.
-type Violation = (Option<i32>, String);
 
 async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
     loop {
@@ -119,6 +141,7 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
                 Ok(Some(Some(violation))) if !is_duplicate(&incoming) => {
                     refuse(incoming, violation)
                 }
+                Ok(None) => refuse_for_now(incoming, "the records before them took too long"),
                 Ok(_) => incoming.append_validated(),
                 Err(error) => refuse_for_now(incoming, &error.message),
             }
@@ -133,38 +156,62 @@ fn is_duplicate(incoming: &Incoming) -> bool {
     matches!(check, Ok(ProducerCheck::Duplicate { .. }))
 }
 
+/// The verdicts of the first batches. The others have waited too long.
 async fn judge(
     shard: &Rc<Shard>,
     first: &Incoming,
     batches: &[Waiting],
 ) -> Result<Vec<Option<Violation>>, Error> {
     let config = first.partition.config();
-    let mut verdicts = Vec::new();
-    let Some(validation) = &config.validation else {
-        return Ok(verdicts);
+    let (topic, Some(validation)) = (first.partition.topic(), &config.validation) else {
+        return Ok(vec![None; batches.len()]);
     };
-    let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
-    for must_ask in [false, true] {
-        let requirements =
-            requirements(shard, first.partition.topic(), validation, must_ask).await?;
-        let bytes: Vec<Bytes> = batches
-            .iter()
-            .map(|one| one.incoming.request.batch.clone())
-            .collect();
-        let check = move |batch: Bytes| {
-            requirements
-                .check(&batch, DecompressLimits { output_bytes_max })
-                .err()
-        };
-        verdicts = worker::run(shard, move || {
-            bytes.into_iter().map(check).collect::<Vec<_>>()
-        })
-        .await?;
-        if verdicts.iter().all(Option::is_none) {
-            break;
+    let cached = requirements(shard, topic, validation, false).await?;
+    let mut inspection = inspect(shard, topic, cached, batches).await?;
+    if inspection.verdicts().iter().any(Option::is_some) {
+        let current = requirements(shard, topic, validation, true).await?;
+        if current != *inspection.requirements {
+            inspection = inspect(shard, topic, current, batches).await?;
         }
     }
-    Ok(verdicts)
+    Ok(inspection.verdicts().to_vec())
+}
+
+async fn inspect(
+    shard: &Rc<Shard>,
+    topic: &Arc<str>,
+    requirements: Requirements,
+    batches: &[Waiting],
+) -> Result<Inspection, Error> {
+    let queues = &shard.service::<SchemaService>().queues;
+    let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
+    let bytes = batches
+        .iter()
+        .map(|one| one.incoming.request.batch.clone())
+        .collect();
+    let mut inspection =
+        Inspection::new(requirements, bytes, DecompressLimits { output_bytes_max });
+    while let Some(next) = batches.get(inspection.verdicts().len()) {
+        let now = shard.clock().now();
+        let lane = queues.lane(topic, now);
+        if lane == Lane::Slow && now > next.deadline && !inspection.verdicts().is_empty() {
+            break;
+        }
+        let turn = worker::run(shard, lane, move |parser| {
+            inspection
+                .take_turn(parser)
+                .map(|()| (inspection, parser.cpu_time.get()))
+        });
+        let cpu_time;
+        (inspection, cpu_time) = turn.await??;
+        if cpu_time >= COSTLY_CPU_TIME {
+            queues
+                .costly
+                .borrow_mut()
+                .insert(Arc::clone(topic), now + COSTLY_TIME);
+        }
+    }
+    Ok(inspection)
 }
 
 async fn requirements(
@@ -176,46 +223,22 @@ async fn requirements(
     let mut all = Requirements::default();
     if validation.requires_key_id {
         let subject = format!("{topic}-key");
-        all.key.ids = Some((cache::ids(shard, &subject, must_ask).await?, subject));
+        let ids = cache::ids(shard, &subject, must_ask).await?;
+        all.key = Some(Requirement { subject, ids });
     }
     if validation.requires_value_id {
         let subject = format!("{topic}-value");
-        all.value.ids = Some((cache::ids(shard, &subject, must_ask).await?, subject));
+        let ids = cache::ids(shard, &subject, must_ask).await?;
+        all.value = Some(Requirement { subject, ids });
     }
     if let Some(subject) = &validation.json_subject {
         let schema = match cache::ids(shard, subject, must_ask).await?.last() {
             Some(latest) => cache::schema(shard, *latest, false).await?,
             None => Err("it has no version".to_owned()),
         };
-        all.value.json = Some((schema, subject.clone()));
+        all.json = Some((subject.clone(), schema));
     }
     Ok(all)
-}
-
-impl Requirements {
-    fn check(&self, batch: &[u8], limits: DecompressLimits) -> Result<(), Violation> {
-        // The partition refuses these with the codes that clients expect.
-        let Some(batch) = BatchView::new(batch)
-            .ok()
-            .filter(|one| one.check_crc().is_ok())
-        else {
-            return Ok(());
-        };
-        let mut scratch = Vec::new();
-        let records = batch.records(&limits, &mut scratch);
-        for (number, record) in (0..).zip(records.map_err(|error| (None, error.to_string()))?) {
-            let record = record.map_err(|error| (None, error.to_string()))?;
-            let invalid =
-                |part: &str, reason: String| (Some(number), format!("the {part} {reason}"));
-            self.key
-                .check(record.key)
-                .map_err(|reason| invalid("key", reason))?;
-            self.value
-                .check(record.value)
-                .map_err(|reason| invalid("value", reason))?;
-        }
-        Ok(())
-    }
 }
 
 fn refuse(incoming: Incoming, (number, reason): &Violation) {

@@ -23,6 +23,7 @@ mod modules;
 mod positions;
 mod redaction;
 mod running;
+pub mod sandbox;
 pub mod status;
 mod store;
 mod takeover;

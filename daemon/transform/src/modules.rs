@@ -92,7 +92,12 @@ impl Compiler {
             release_idle_instances(shard).await;
         }
         let pool = Arc::clone(&self.pool);
-        let compile = move || Module::compile(&bytes, &pool).map_err(|error| error.to_string());
+        let compile = move || {
+            if pool.used_bytes() + Module::compiled_bytes(bytes.len()) <= pool.limit_bytes() {
+                crate::sandbox::try_to_compile(&bytes)?;
+            }
+            Module::compile(&bytes, &pool).map_err(|error| error.to_string())
+        };
         let module = Arc::new(self.run_engine(compile).await?);
         let mut compiled = self.compiled.borrow_mut();
         compiled.retain(|_, module| module.strong_count() > 0);

@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Mirror;
 use crate::backoff::Backoff;
 use crate::lane::Lane;
 use crate::limits::{RETRY_PAUSE, SCHEMA_RETRY_PAUSE};
 use crate::progress::LaneKey;
-use crate::schemas::{Ids, Mapping, SchemaOutput, Translation, Unknown, Wanted};
+use crate::schemas::{Binary, Ids, Mapping, SchemaOutput, Translation, Unknown, Wanted};
 use crate::time::Now;
 
 /// What a mirror knows of schemas, and what it has asked.
@@ -22,6 +24,8 @@ pub(super) struct Schemas {
     /// By target topic. All are durable.
     ids: BTreeMap<String, Ids>,
     local: BTreeSet<i32>,
+    /// Of the read that is being handled.
+    binary: Binary,
     /// While the local ids are being listed: the high watermark of each lane before that began.
     listing: Option<BTreeMap<LaneKey, i64>>,
     asked: BTreeMap<Wanted, Asked>,
@@ -48,6 +52,32 @@ impl Mirror {
         self.schemas.outputs.pop_front()
     }
 
+    /// The ids of the local registry, as far as this mirror knows them.
+    #[must_use]
+    pub const fn local_schema_ids(&self) -> &BTreeSet<i32> {
+        &self.schemas.local
+    }
+
+    /// As [`Self::handle_read`], for batches in which some keys or values are not to be translated.
+    pub fn handle_examined_read(
+        &mut self,
+        now: &Now,
+        lane: LaneKey,
+        result: Result<(Vec<Bytes>, Binary), String>,
+    ) {
+        let pieces = result.map(|(pieces, binary)| {
+            self.schemas.binary = binary;
+            pieces
+        });
+        self.handle_read(now, lane, pieces);
+        self.schemas.binary.clear();
+    }
+
+    /// Has each mapping loaded again before its next use.
+    pub fn forget_mappings(&mut self) {
+        self.schemas.ids.clear();
+    }
+
     /// `None` if the lane's records are not translated. Dead letters already have the centre's ids.
     pub(super) fn translation(&self, lane: &Lane) -> Option<Translation<'_>> {
         let options = self.options.schemas.as_ref()?;
@@ -59,6 +89,7 @@ impl Mirror {
                 .get(&lane.target_topic)
                 .filter(|_| is_current),
             local: &self.schemas.local,
+            binary: &self.schemas.binary,
             listed_below: lane.schemas_listed_below,
         })
     }

@@ -40,6 +40,18 @@ impl Parsed {
         match *self {}
     }
 
+    pub(crate) fn is_descriptor(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn record_names(&self) -> Vec<String> {
+        match *self {}
+    }
+
+    pub(crate) fn may_have_written(&self, _payload: &[u8]) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn serialized(&self) -> Option<String> {
         match *self {}
     }

@@ -6,18 +6,8 @@ use std::cell::Cell;
 use serde_json::Value;
 
 use crate::definition::Format;
+use crate::json_text::{characters, json_elements};
 use crate::limits::{ELEMENTS_MAX, JSON_NESTING_MAX, RECURSION_MAX, STEPS_MAX};
-
-/// The characters of JSON text, each with whether it is inside a string.
-fn characters(text: &str) -> impl Iterator<Item = (char, bool)> {
-    let (mut in_string, mut is_escaped) = (false, false);
-    let text = text.trim_start_matches('\u{feff}');
-    text.chars().map(move |character| {
-        in_string ^= character == '"' && !is_escaped;
-        is_escaped = in_string && character == '\\' && !is_escaped;
-        (character, in_string)
-    })
-}
 
 /// JSON text without the white space between its tokens.
 pub(super) fn minified(text: &str) -> String {
@@ -53,27 +43,6 @@ pub(super) fn without_comments(text: &str) -> String {
     kept + rest
 }
 
-/// Counts the values in JSON text and checks their nesting. An object counts as four, because its
-/// map is allocated for eleven members.
-pub(super) fn json_elements(text: &str) -> Result<usize, String> {
-    let (mut depth, mut elements) = (0_usize, 1);
-    for (character, _) in characters(text).filter(|(_, in_string)| !in_string) {
-        match character {
-            '{' => (depth, elements) = (depth + 1, elements + 4),
-            '[' => (depth, elements) = (depth + 1, elements + 1),
-            '}' | ']' => depth = depth.saturating_sub(1),
-            ',' => elements += 1,
-            _ => {}
-        }
-        if depth > JSON_NESTING_MAX {
-            return Err(format!(
-                "it has more than {JSON_NESTING_MAX} levels of brackets"
-            ));
-        }
-    }
-    Ok(elements)
-}
-
 pub(super) fn check_elements(elements: usize) -> Result<(), String> {
     if elements > ELEMENTS_MAX {
         return Err(format!("it has more than {ELEMENTS_MAX} elements"));
@@ -81,8 +50,7 @@ pub(super) fn check_elements(elements: usize) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn parse_json(text: &str) -> Result<Value, String> {
-    check_elements(json_elements(text)?)?;
+fn parse_json(text: &str) -> Result<Value, String> {
     let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
     parsed.map_err(|error| format!("it is not JSON: {error}"))
 }
@@ -98,7 +66,12 @@ pub(super) fn parse_documents(bundle: &crate::Bundle) -> Result<Vec<Value>, Stri
         })
         .collect();
     let texts = texts.iter().map(|text| &**text);
-    check_elements(texts.clone().map(json_elements).sum::<Result<_, _>>()?)?;
+    check_elements(
+        texts
+            .clone()
+            .map(|text| json_elements(text, JSON_NESTING_MAX))
+            .sum::<Result<_, _>>()?,
+    )?;
     texts.map(parse_json).collect()
 }
 

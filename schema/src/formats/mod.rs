@@ -18,7 +18,8 @@ enum Tree {
 }
 
 /// A schema with its references resolved. All methods need a stack of
-/// [`STACK_BYTES`](crate::limits::STACK_BYTES), and take bounded time and memory.
+/// [`STACK_BYTES`](crate::limits::STACK_BYTES). The broker calls them only through a
+/// [`Parser`](crate::parser::Parser).
 pub struct Parsed {
     tree: Tree,
     normal_form: String,
@@ -66,7 +67,7 @@ impl Parsed {
         let extra = match &self.tree {
             Tree::Avro(_) => 0,
             Tree::Protobuf(schema) => schema.bundled_bytes,
-            Tree::Json(schema) => schema.pattern_bytes,
+            Tree::Json(schema) => schema.pattern_bytes(),
         };
         4096 + EXPANSION * self.text_bytes + extra
     }
@@ -115,17 +116,44 @@ impl Parsed {
         };
         check_size(json)?;
         let text = str::from_utf8(json).map_err(|error| format!("it is not UTF-8: {error}"))?;
-        schema.validate(&bounds::parse_json(text)?)
+        schema.validate(text)
     }
 
     /// The form in which the registry stores and returns the text that this was parsed from.
     pub(crate) fn stored_text(&self, text: &str) -> String {
         match &self.tree {
-            Tree::Protobuf(schema) if schema.was_serialized => self.normal_form.clone(),
-            Tree::Protobuf(_) => text.to_owned(),
+            Tree::Protobuf(schema) => schema.printed.as_deref().unwrap_or(text).to_owned(),
             Tree::Avro(_) => bounds::minified(&bounds::without_comments(text)),
             Tree::Json(_) => bounds::minified(text),
         }
+    }
+
+    /// Whether it was parsed from a Protobuf file descriptor.
+    pub(crate) fn is_descriptor(&self) -> bool {
+        matches!(&self.tree, Tree::Protobuf(schema) if schema.printed.is_some())
+    }
+
+    /// The names after which a serialiser may name a subject. Some leave out the namespace.
+    pub(crate) fn record_names(&self) -> Vec<String> {
+        let full = match &self.tree {
+            Tree::Avro(schema) => schema.record_names(),
+            Tree::Protobuf(schema) => schema.record_names(),
+            Tree::Json(schema) => return Vec::from_iter(schema.title().map(str::to_owned)),
+        };
+        let short = full
+            .iter()
+            .filter_map(|name| Some(name.rsplit_once('.')?.1.to_owned()));
+        [short.collect(), full].concat()
+    }
+
+    /// False only if the bytes after a schema id certainly were not written with this schema.
+    pub(crate) fn may_have_written(&self, payload: &[u8]) -> bool {
+        check_size(payload).is_err()
+            || match &self.tree {
+                Tree::Avro(schema) => avro::may_have_written(schema, payload),
+                Tree::Protobuf(schema) => schema.may_have_written(payload),
+                Tree::Json(_) => self.decode(payload).is_ok(),
+            }
     }
 
     /// A Protobuf schema's file descriptor, in base64.

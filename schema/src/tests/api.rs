@@ -300,6 +300,7 @@ fn a_schema_of_the_centre_is_served_with_references_that_resolve_here() {
     let mut gateway = Registry::default();
     gateway.register("base", &second()).unwrap();
     let context = Context {
+        parser: &crate::parser::Engine::default(),
         may_read: &|_| true,
         now_ms: 0,
         bytes_max: 1 << 20,

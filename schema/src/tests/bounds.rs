@@ -105,21 +105,6 @@ fn exponential_json_schemas_are_bounded() {
         assert!(schema.incompatibilities(&chain(json!({"type": "null"})))[0].contains("steps"));
         let cycle = parse(Format::Json, json!({"$ref": "#"})).unwrap();
         assert!(cycle.validate(b"1").unwrap_err().contains("too complex"));
-        for pattern in [
-            "[ab]*a[ab]{30}x",
-            "x[ab]{30}a[ab]*$",
-            "((a{100}){100}){100}",
-            "^(?!a)",
-        ] {
-            let schema = parse(Format::Json, json!({"pattern": pattern})).unwrap();
-            assert!(
-                schema
-                    .validate(b"\"a\"")
-                    .unwrap_err()
-                    .contains("cannot validate"),
-                "{pattern}"
-            );
-        }
     });
 }
 

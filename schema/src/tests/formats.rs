@@ -100,12 +100,46 @@ fn a_descriptor_is_the_same_schema_as_its_text() {
         let stored = parse(Format::Protobuf, &serialized)
             .unwrap()
             .stored_text(&serialized);
-        assert_eq!(stored, parsed.normal_form());
         assert_eq!(
             id(Format::Protobuf, &serialized),
             id(Format::Protobuf, text)
         );
         assert_eq!(id(Format::Protobuf, &stored), id(Format::Protobuf, text));
+    }
+}
+
+#[test]
+fn nested_messages_keep_their_positions_among_the_entries_of_maps() {
+    let mut ids = std::collections::BTreeSet::new();
+    for layout in ["abMN", "aMbN", "aMNb", "MabN", "MaNb", "MNab"] {
+        let member = |name: char| match name {
+            'a' | 'b' => format!("map<int32, int32> {name} = {};", u32::from(name)),
+            _ => format!("message {name} {{ int32 in_{name} = 1; }}"),
+        };
+        let members: String = layout.chars().map(member).collect();
+        let text = format!("syntax = 'proto3'; message Event {{ {members} }}");
+        let descriptor = parse(Format::Protobuf, &text)
+            .unwrap()
+            .serialized()
+            .unwrap();
+        let parsed = parse(Format::Protobuf, &descriptor).unwrap();
+        for spelling in [
+            &descriptor,
+            &parsed.stored_text(&descriptor),
+            parsed.normal_form(),
+        ] {
+            let schema = parse(Format::Protobuf, spelling).unwrap();
+            for (position, name) in (0..).zip(layout.chars()) {
+                let expected = name.is_uppercase().then(|| format!(r#"{{"in_{name}":7}}"#));
+                assert_eq!(
+                    schema.decode(&[4, 0, 2 * position, 8, 7]).ok(),
+                    expected,
+                    "{spelling}"
+                );
+            }
+            assert_eq!(id(Format::Protobuf, spelling), id(Format::Protobuf, &text));
+        }
+        assert!(ids.insert(id(Format::Protobuf, &text)), "{layout}");
     }
 }
 

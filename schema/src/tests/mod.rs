@@ -4,6 +4,8 @@ mod api;
 mod bounds;
 mod compatibility;
 mod formats;
+mod upload;
+mod validation;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ impl Registry {
         let route = Route::parse(method, path, query).map_err(|error| error.error_code)?;
         let hidden = self.hidden;
         let context = Context {
+            parser: &crate::parser::Engine::default(),
             may_read: &|subject| subject != hidden,
             now_ms: self.now_ms,
             bytes_max: self.bytes_max.unwrap_or(1 << 20),
@@ -116,6 +119,7 @@ fn parse(format: Format, text: impl ToString) -> Result<Parsed, String> {
         format,
         text,
         references,
+        descriptor: None,
     });
     Parsed::new(&Bundle {
         definition,

@@ -45,6 +45,7 @@ fn parse(format: Format, text: &str) -> Result<Parsed, String> {
         format,
         text,
         references,
+        descriptor: None,
     });
     Parsed::new(&Bundle {
         definition,
@@ -99,6 +100,7 @@ fn request(index: &mut Index, line: &str, body: &[u8]) -> Option<String> {
     let (method, target) = line.split_once(' ')?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let context = Context {
+        parser: &schema::parser::Engine::default(),
         may_read: &|_| true,
         now_ms: 0,
         bytes_max: 1 << 20,

@@ -13,14 +13,23 @@ use crate::limits::DECODED_BYTES_MAX;
 const TRUNCATED: &str = "the record ends before its schema does";
 
 pub(in crate::formats) fn decode(schema: &Avro, payload: &[u8]) -> Result<String, String> {
+    decode_within(schema, payload, &Budget::default())
+}
+
+/// A payload that exceeds a limit may still be valid.
+pub(in crate::formats) fn may_have_written(schema: &Avro, payload: &[u8]) -> bool {
+    let budget = Budget::default();
+    decode_within(schema, payload, &budget).is_ok() || budget.spend(0).is_err()
+}
+
+fn decode_within(schema: &Avro, payload: &[u8], budget: &Budget) -> Result<String, String> {
     // Confluent's serialisers write a bare `bytes` value without its length.
     if matches!(schema.get(schema.root), Type::Primitive(Primitive::Bytes)) {
         return Ok(json!(STANDARD.encode(payload)).to_string());
     }
-    let budget = Budget::default();
     let mut decoder = Decoder {
         schema,
-        budget: &budget,
+        budget,
         rest: payload,
         text: String::new(),
     };
@@ -72,7 +81,9 @@ impl<'a> Decoder<'a> {
 
     fn value(&mut self, id: TypeId) -> Result<(), String> {
         if self.text.len() > DECODED_BYTES_MAX {
-            return Err(format!("its JSON has more than {DECODED_BYTES_MAX} bytes"));
+            let exhausted = self.budget.spend(usize::MAX);
+            return exhausted
+                .map_err(|_| format!("its JSON has more than {DECODED_BYTES_MAX} bytes"));
         }
         let (schema, budget) = (self.schema, self.budget);
         budget.descend(|| {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use apache_avro::Schema;
 use apache_avro::schema::Name;
 pub(super) use compatibility::check;
-pub(super) use decode::decode;
+pub(super) use decode::{decode, may_have_written};
 use serde_json::{Value, json};
 
 use super::bounds::{self, Budget};
@@ -76,6 +76,32 @@ enum Type {
 pub(super) struct Avro {
     types: Vec<Type>,
     root: TypeId,
+}
+
+impl Avro {
+    /// The name of the schema's type, or those of the branches of a union.
+    pub(super) fn record_names(&self) -> Vec<String> {
+        let mut ids = vec![self.root];
+        if let Some(Type::Union(branches)) = self.types.get(self.root) {
+            ids.extend(branches);
+        }
+        let name = |id: TypeId| {
+            Some(match self.types.get(id)? {
+                Type::Record(named, _) | Type::Enum(named, ..) | Type::Fixed(named, ..) => {
+                    named.full_name.as_str()
+                }
+                Type::Primitive(kind) => PRIMITIVES.iter().find(|one| one.0 == *kind)?.1,
+                Type::Decimal(_) => "bytes",
+                Type::Array(_) => "array",
+                Type::Map(_) => "map",
+                Type::Union(_) => "union",
+            })
+        };
+        ids.into_iter()
+            .filter_map(name)
+            .map(str::to_owned)
+            .collect()
+    }
 }
 
 pub(super) fn parse(bundle: &Bundle) -> Result<(Avro, String), String> {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::facts::{self, ANY, Kinds, OBJECT, get, or_anything, property};
 use super::link::Node;
-use super::{Json, cost};
+use super::{Json, values};
 use crate::formats::bounds::{Budget, steps_for};
 
 type Proof = Result<(), String>;
@@ -166,12 +166,10 @@ impl Prover {
                 given.is_some() && number(given) <= number(wanted)
             }
             "multipleOf" => {
-                let step =
-                    given.map_or_else(|| (kinds == facts::INTEGER).then_some(1), Value::as_u64);
-                let remainder = step
-                    .zip(wanted.and_then(Value::as_u64))
-                    .and_then(|(step, of)| step.checked_rem(of));
-                given == wanted || remainder == Some(0)
+                let one = (kinds == facts::INTEGER).then(|| 1.into());
+                let step = given.and_then(Value::as_number).or(one.as_ref());
+                let steps = step.zip(wanted.and_then(Value::as_number));
+                steps.is_some_and(|(step, wanted)| values::is_multiple(step, wanted))
             }
             "uniqueItems" => given == wanted || wanted.is_some_and(|flag| flag == false),
             "required" => return self.covers_required(reader, writer),
@@ -218,7 +216,7 @@ impl Prover {
         let allowed = list.map_or_else(|| std::slice::from_ref(wanted), Vec::as_slice);
         let written = facts::values(writer).ok_or_else(|| format!("\"{keyword}\" was added"))?;
         self.budget
-            .spend((cost::size(wanted) + written.iter().map(cost::size).sum::<usize>()) >> 2)?;
+            .spend((values::size(wanted) + written.iter().map(values::size).sum::<usize>()) >> 2)?;
         let allowed: BTreeSet<String> = allowed.iter().map(Value::to_string).collect();
         let removed = written
             .iter()
@@ -400,7 +398,8 @@ impl Prover {
                 .or_else(|| get(writer, keyword))
                 .is_none();
         };
-        let equal = |a: &Value, b: &Value| self.budget.spend(cost::size(a) >> 4).is_ok() && a == b;
+        let equal =
+            |a: &Value, b: &Value| self.budget.spend(values::size(a) >> 4).is_ok() && a == b;
         let same = |a: &'_ Value, b: &'_ Value| {
             if a.is_object() {
                 self.same(reader.with(a), writer.with(b)).is_ok()

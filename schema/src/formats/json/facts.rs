@@ -53,16 +53,16 @@ pub(super) fn constrained(keyword: &str) -> Option<Kinds> {
 
 /// Whether a schema's draft gives a keyword its effect.
 pub(super) fn is_in_draft(schema: Node<'_>, keyword: &str) -> bool {
-    let draft = schema.draft();
+    let draft = || schema.draft();
     match keyword {
-        "const" | "contains" | "propertyNames" => !draft.contains("draft-04"),
-        "if" => !draft.contains("draft-04") && !draft.contains("draft-06"),
+        "const" | "contains" | "propertyNames" => !draft().contains("draft-04"),
+        "if" => !draft().contains("draft-04") && !draft().contains("draft-06"),
         "dependentRequired" | "dependentSchemas" | "unevaluatedItems" | "unevaluatedProperties" => {
             !schema.is_old_draft()
         }
         "format" => schema.is_old_draft(),
-        "prefixItems" => draft.contains("2020"),
-        "additionalItems" => !draft.contains("2020"),
+        "prefixItems" => draft().contains("2020"),
+        "additionalItems" => !draft().contains("2020"),
         _ => true,
     }
 }
@@ -70,6 +70,14 @@ pub(super) fn is_in_draft(schema: Node<'_>, keyword: &str) -> bool {
 /// The value of a keyword that takes effect in the schema's draft.
 pub(super) fn get<'a>(schema: Node<'a>, keyword: &str) -> Option<&'a Value> {
     schema.get(keyword).filter(|_| is_in_draft(schema, keyword))
+}
+
+/// Whether a value is of the type that `name` names.
+pub(super) fn has_type(value: &Value, name: &Value) -> bool {
+    let kind = kind_of(value);
+    NAMES
+        .iter()
+        .any(|(known, kinds)| kinds & kind != 0 && name == known)
 }
 
 fn kind_of(value: &Value) -> Kinds {

@@ -1,7 +1,7 @@
 //! Resolves every `$ref` of a bundle, inside the bundle alone.
 //!
 //! References are rewritten to a document's number and a JSON pointer, and identifiers are removed.
-//! So the library follows exactly the references whose cost was estimated, and loads nothing.
+//! So the library loads nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,18 @@ pub(super) struct Linked {
     pub(super) places: BTreeSet<Place>,
     /// By the rewritten `$ref`.
     targets: BTreeMap<String, Place>,
+    dynamic: Dynamic,
+}
+
+/// What `$dynamicRef` and `$recursiveRef` need. Schemas are named by their addresses.
+#[derive(Default)]
+struct Dynamic {
+    /// The first target of each, and the name of its dynamic anchor if it has one.
+    targets: BTreeMap<usize, (Place, Option<String>)>,
+    /// The base URL of each schema.
+    bases: BTreeMap<usize, String>,
+    /// By base URL and name. That of a `$recursiveAnchor` is empty.
+    anchors: BTreeMap<(String, String), Place>,
 }
 
 /// A schema in a [`Linked`] bundle.
@@ -79,6 +91,26 @@ impl<'a> Node<'a> {
             .get(self.document)
             .and_then(|one| one.get("$schema"));
         draft.and_then(Value::as_str).unwrap_or(DRAFT_7)
+    }
+
+    pub(super) fn names_draft(self) -> bool {
+        let document = self.linked.documents.get(self.document);
+        document.is_some_and(|one| one.get("$schema").is_some())
+    }
+
+    fn address(self) -> usize {
+        std::ptr::from_ref(self.value).addr()
+    }
+
+    /// The target of its dynamic reference, given the schemas through which it was reached.
+    pub(super) fn dynamic_target(self, scope: &[Self]) -> Option<Self> {
+        let dynamic = &self.linked.dynamic;
+        let (first, anchor) = dynamic.targets.get(&self.address())?;
+        let outermost = scope.iter().find_map(|outer| {
+            let base = dynamic.bases.get(&outer.address())?;
+            dynamic.anchors.get(&(base.clone(), anchor.clone()?))
+        });
+        self.linked.at(outermost.unwrap_or(first))
     }
 
     pub(super) const fn with(self, value: &'a Value) -> Self {
@@ -171,7 +203,7 @@ impl Linked {
             targets.insert(reference.clone(), target);
             rewritten.insert(place, reference);
         }
-        for place in &search.places {
+        for place in search.places.keys() {
             let value = documents
                 .get_mut(place.0)
                 .and_then(|one| one.pointer_mut(&place.1));
@@ -179,11 +211,45 @@ impl Linked {
                 rewrite(members, place.1.is_empty(), rewritten.remove(place))?;
             }
         }
-        Ok(Self {
+        let places = search.places.keys().cloned().collect();
+        let mut linked = Self {
             documents,
-            places: search.places,
+            places,
             targets,
-        })
+            dynamic: Dynamic::default(),
+        };
+        linked.dynamic = linked.resolve_dynamic(search);
+        Ok(linked)
+    }
+
+    fn resolve_dynamic(&self, search: Search) -> Dynamic {
+        let schemas = || {
+            search
+                .places
+                .iter()
+                .filter_map(|(place, base)| Some((self.at(place)?, base)))
+        };
+        let targets = schemas().filter_map(|(schema, base)| {
+            let reference = schema
+                .get("$dynamicRef")
+                .or_else(|| schema.get("$recursiveRef"))?
+                .as_str()?;
+            let target = search.resolve(base, reference)?;
+            let name = reference.split_once('#').map(|(_, name)| name.to_owned());
+            let anchor = search.places.get(&target).cloned().zip(name);
+            let anchor = anchor.filter(|anchor| search.anchors.get(anchor) == Some(&target));
+            Some((schema.address(), (target, anchor.map(|(_, name)| name))))
+        });
+        let targets: BTreeMap<_, _> = targets.collect();
+        let bases = schemas().take_while(|_| !targets.is_empty());
+        let bases = bases
+            .map(|(schema, base)| (schema.address(), base.clone()))
+            .collect();
+        Dynamic {
+            targets,
+            bases,
+            anchors: search.anchors,
+        }
     }
 
     pub(super) fn at(&self, (document, pointer): &Place) -> Option<Node<'_>> {
@@ -224,7 +290,10 @@ fn rewrite(
 
 #[derive(Default)]
 struct Search {
-    places: BTreeSet<Place>,
+    /// Each with its base URL.
+    places: BTreeMap<Place, String>,
+    /// As [`Dynamic::anchors`].
+    anchors: BTreeMap<(String, String), Place>,
     /// Documents, `$id`s and anchors by their URL.
     identifiers: BTreeMap<String, Place>,
     /// Each unresolved `$ref`, with its place and base URL.
@@ -247,19 +316,18 @@ impl Search {
         self.count(&place.1)?;
         let Some(members) = value
             .as_object()
-            .filter(|_| self.places.insert(place.clone()))
+            .filter(|_| !self.places.contains_key(&place))
         else {
             return Ok(());
         };
         let text = |keyword| members.get(keyword).and_then(Value::as_str);
-        let anchor = text("$anchor")
-            .or_else(|| text("$dynamicAnchor"))
-            .map(|name| format!("#{name}"));
+        let anchors =
+            ["$anchor", "$dynamicAnchor"].map(|one| text(one).map(|name| format!("#{name}")));
         let mut base = base.to_owned();
         for identifier in text("$id")
             .or_else(|| text("id"))
             .into_iter()
-            .chain(anchor.as_deref())
+            .chain(anchors.iter().flatten().map(String::as_str))
         {
             let url = joined(&base, identifier.trim_end_matches('#'));
             self.count(&url)?;
@@ -270,6 +338,15 @@ impl Search {
             self.identifiers.entry(url).or_insert_with(|| place.clone());
         }
         self.count(&base)?;
+        self.places.insert(place.clone(), base.clone());
+        let is_recursive = members
+            .get("$recursiveAnchor")
+            .is_some_and(|flag| flag == true);
+        if let Some(name) = text("$dynamicAnchor").or_else(|| is_recursive.then_some("")) {
+            self.anchors
+                .entry((base.clone(), name.to_owned()))
+                .or_insert_with(|| place.clone());
+        }
         if let Some(reference) = text("$ref") {
             self.references
                 .push((place.clone(), base.clone(), reference.to_owned()));

@@ -1,10 +1,14 @@
-//! JSON schemas. `boon` checks and applies them, after [`link`] has resolved their references.
+//! JSON schemas. [`link`] resolves their references, and `boon` checks them against their drafts.
+//!
+//! Validation is ours, because the library's has neither decimal numbers nor look-around.
 
 mod compatibility;
-mod cost;
 mod facts;
+mod format;
 mod link;
 mod pattern;
+mod validate;
+mod values;
 
 use boon::{Compiler, Draft, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
 pub(super) use compatibility::check;
@@ -14,13 +18,15 @@ use serde_json::Value;
 use super::bounds;
 use crate::definition::Bundle;
 
+/// What the library would refuse or resolve in its own way.
+const WITHHELD: [&str; 3] = ["pattern", "$dynamicRef", "$recursiveRef"];
+
 pub(super) struct Json {
     linked: Linked,
-    compiled: Schemas,
-    root: SchemaIndex,
-    /// Why it validates no records, although it is a valid schema.
-    unsupported: Option<String>,
-    pub(super) pattern_bytes: usize,
+    patterns: pattern::Patterns,
+    formats: format::Formats,
+    /// Whether it has `unevaluatedItems` or `unevaluatedProperties`.
+    has_unevaluated: bool,
 }
 
 pub(super) fn parse(bundle: &Bundle) -> Result<(Json, String), String> {
@@ -32,19 +38,41 @@ pub(super) fn parse(bundle: &Bundle) -> Result<(Json, String), String> {
         .map(|one| one.reference.name.as_str())
         .collect();
     let linked = Linked::new(documents, &names)?;
-    let mut documents = linked.documents.clone();
-    let (pattern_bytes, unsupported) = match pattern::check(&linked) {
-        Ok(bytes) => (bytes, None),
-        Err(reason) => (0, Some(reason)),
-    };
-    for (document, pointer) in linked.places.iter().filter(|_| unsupported.is_some()) {
+    let (mut documents, mut has_unevaluated) = (linked.documents.clone(), false);
+    // Inner schemas first, while their pointers still hold.
+    for (document, pointer) in linked.places.iter().rev() {
         let schema = documents
             .get_mut(*document)
             .and_then(|one| one.pointer_mut(pointer));
-        if let Some(members) = schema.and_then(Value::as_object_mut) {
-            members.retain(|name, _| !pattern::KEYWORDS.contains(&name.as_str()));
+        let Some(members) = schema.and_then(Value::as_object_mut) else {
+            continue;
+        };
+        has_unevaluated |= members.keys().any(|name| name.starts_with("unevaluated"));
+        members.retain(|name, value| match value.as_str() {
+            Some(target) if name == "$ref" => !target.contains("/patternProperties/"),
+            Some(_) => !WITHHELD.contains(&name.as_str()),
+            None => true,
+        });
+        if let Some(Value::Object(patterns)) = members.get_mut("patternProperties") {
+            let schemas = std::mem::take(patterns).into_values().enumerate();
+            patterns.extend(schemas.map(|(number, schema)| (number.to_string(), schema)));
         }
     }
+    compile(documents)?;
+    let (patterns, formats) = Default::default();
+    Ok((
+        Json {
+            linked,
+            patterns,
+            formats,
+            has_unevaluated,
+        },
+        normal_form,
+    ))
+}
+
+/// The last document, as the library compiles it.
+fn compile(documents: Vec<Value>) -> Result<(Schemas, SchemaIndex), String> {
     let mut compiler = Compiler::new();
     // The default loader reads files.
     compiler.use_loader(Box::new(SchemeUrlLoader::new()));
@@ -65,27 +93,22 @@ pub(super) fn parse(bundle: &Bundle) -> Result<(Json, String), String> {
             }
             format!("{error:#}")
         })?;
-    Ok((
-        Json {
-            linked,
-            compiled,
-            root,
-            unsupported,
-            pattern_bytes,
-        },
-        normal_form,
-    ))
+    Ok((compiled, root))
 }
 
 impl Json {
-    pub(super) fn validate(&self, value: &Value) -> Result<(), String> {
-        if let Some(reason) = &self.unsupported {
-            return Err(format!("the schema cannot validate records: {reason}"));
-        }
-        cost::check(&self.linked, value)?;
-        self.compiled
-            .validate(value, self.root)
-            .map_err(|error| first_violation(&error))
+    pub(super) fn validate(&self, text: &str) -> Result<(), String> {
+        let value = serde_json::from_str(text.trim_start_matches('\u{feff}'));
+        let value = value.map_err(|error| format!("it is not JSON: {error}"))?;
+        validate::check(self, &value, text.len())
+    }
+
+    pub(super) fn pattern_bytes(&self) -> usize {
+        self.patterns.bytes()
+    }
+
+    pub(super) fn title(&self) -> Option<&str> {
+        self.linked.root().value.get("title")?.as_str()
     }
 }
 

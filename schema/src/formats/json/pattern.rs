@@ -1,133 +1,129 @@
-//! Whether a schema's patterns match in linear time and bounded memory.
+//! The regular expressions of a JSON schema, each compiled when a record first needs it.
 //!
-//! The library's regular expressions build their automata while they match, up to megabytes each.
-//! So each automaton is explored here first, in both directions, under one budget.
+//! An automaton matches in linear time, but has no look-around and grows with each counted
+//! repetition. Such patterns go to a backtracking engine for ECMA 262, which only the parser's
+//! deadline bounds.
 
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 
-use regex_automata::Input;
-use regex_automata::hybrid::dfa::DFA;
-use regex_automata::nfa::thompson;
-use regex_automata::util::syntax;
-use serde_json::Value;
+use regex_automata::meta;
+use regex_automata::nfa::thompson::WhichCaptures;
 
-use super::link::Linked;
 use crate::limits::PATTERN_BYTES_MAX;
 
-/// What is withheld from the library if [`check`] fails.
-pub(super) const KEYWORDS: [&str; 4] = [
-    "pattern",
-    "patternProperties",
-    "$dynamicRef",
-    "$recursiveRef",
-];
+/// Size of an automaton above which backtracking is preferred.
+const AUTOMATON_BYTES: usize = 128 << 10;
 
-/// Memory of a compiled pattern apart from its automata.
-const PATTERN_OVERHEAD_BYTES: usize = 4096;
+/// Memory for the states that an automaton builds while it matches, in each direction.
+const STATES_BYTES: usize = 16 << 10;
 
-const PATTERN_LENGTH_MAX: usize = 1024;
+/// White space as ECMA 262 defines it.
+const SPACE: &str = r"\t-\r \xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000\ufeff";
 
-/// The memory that the patterns take, or why the schema cannot validate.
-pub(super) fn check(linked: &Linked) -> Result<usize, String> {
-    let mut bytes = 0;
-    for node in linked.places.iter().filter_map(|place| linked.at(place)) {
-        if node
-            .value
-            .get("$dynamicRef")
-            .or_else(|| node.value.get("$recursiveRef"))
-            .is_some()
-        {
-            return Err("dynamic references are not supported".to_owned());
-        }
-        let names = node
-            .value
-            .get("patternProperties")
-            .and_then(Value::as_object);
-        let names = names
-            .into_iter()
-            .flat_map(|names| names.keys().map(String::as_str));
-        for pattern in node
-            .value
-            .get("pattern")
-            .and_then(Value::as_str)
-            .into_iter()
-            .chain(names)
-        {
-            let unsupported = |reason| format!("the pattern {pattern:.80} {reason}");
-            if pattern.len() > PATTERN_LENGTH_MAX {
-                return Err(unsupported("is too long"));
-            }
-            for is_reverse in [false, true] {
-                let left = PATTERN_BYTES_MAX.saturating_sub(bytes);
-                bytes += automaton_bytes(&ascii_classes(pattern), is_reverse, left)
-                    .map_err(unsupported)?;
-            }
-        }
-    }
-    Ok(bytes)
+enum Matcher {
+    Automaton(meta::Regex),
+    Backtracking(Box<regress::Regex>),
 }
 
-/// In JSON Schema these classes are ASCII, and so much smaller.
-fn ascii_classes(pattern: &str) -> String {
+#[derive(Default)]
+pub(super) struct Patterns {
+    compiled: RefCell<BTreeMap<String, Result<Matcher, String>>>,
+    bytes: Cell<usize>,
+}
+
+impl Patterns {
+    /// About the memory of those that are compiled.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
+    /// Whether the pattern matches somewhere in the text, or why it is invalid.
+    pub(super) fn is_match(&self, pattern: &str, text: &str) -> Result<bool, String> {
+        let run = |matcher: &Result<Matcher, String>| match matcher {
+            Ok(Matcher::Automaton(regex)) => Ok(regex.is_match(text)),
+            Ok(Matcher::Backtracking(regex)) => Ok(regex.find(text).is_some()),
+            Err(reason) => Err(format!("the pattern {pattern:.80} is invalid: {reason}")),
+        };
+        let mut compiled = self.compiled.borrow_mut();
+        if let Some(matcher) = compiled.get(pattern) {
+            return run(matcher);
+        }
+        let matcher = self.compile(pattern);
+        run(compiled.entry(pattern.to_owned()).or_insert(matcher))
+    }
+
+    fn compile(&self, pattern: &str) -> Result<Matcher, String> {
+        let left = PATTERN_BYTES_MAX.saturating_sub(self.bytes.get());
+        // Without the flag `u`, unknown escapes stand for their letters. So that comes last.
+        self.automaton(pattern, left.min(AUTOMATON_BYTES))
+            .or_else(|| backtracking(pattern, "u").ok())
+            .or_else(|| self.automaton(pattern, PATTERN_BYTES_MAX))
+            .map_or_else(|| backtracking(pattern, ""), Ok)
+    }
+
+    fn automaton(&self, pattern: &str, bytes_max: usize) -> Option<Matcher> {
+        let pattern = with_escapes(pattern, |letter| {
+            Some(match letter {
+                'd' => "[0-9]".to_owned(),
+                'D' => "[^0-9]".to_owned(),
+                'w' => "[A-Za-z0-9_]".to_owned(),
+                'W' => "[^A-Za-z0-9_]".to_owned(),
+                's' => format!("[{SPACE}]"),
+                'S' => format!("[^{SPACE}]"),
+                'b' | 'B' => format!("(?-u:\\{letter})"),
+                _ => return None,
+            })
+        });
+        let config = meta::Config::new()
+            .nfa_size_limit(Some(bytes_max))
+            .hybrid_cache_capacity(STATES_BYTES)
+            .which_captures(WhichCaptures::Implicit)
+            .onepass(false)
+            .backtrack(false);
+        let regex = meta::Builder::new()
+            .configure(config)
+            .build(&pattern)
+            .ok()?;
+        self.bytes
+            .set(self.bytes.get() + 2 * (regex.memory_usage() + STATES_BYTES));
+        Some(Matcher::Automaton(regex))
+    }
+}
+
+/// Whether a text is a regular expression of ECMA 262.
+pub(super) fn is_valid(pattern: &str) -> bool {
+    backtracking(pattern, "u").is_ok()
+}
+
+/// Also takes the leading flags and the named groups of Python and Java.
+fn backtracking(pattern: &str, unicode_flag: &str) -> Result<Matcher, String> {
+    let leading = pattern
+        .strip_prefix("(?")
+        .and_then(|rest| rest.split_once(')'));
+    let leading = leading.filter(|(flags, _)| flags.chars().all(|flag| "ims".contains(flag)));
+    let (flags, pattern) = leading.unwrap_or(("", pattern));
+    let pattern = with_escapes(pattern, |_| None).replace("(?P<", "(?<");
+    let regex = regress::Regex::with_flags(&pattern, format!("{flags}{unicode_flag}").as_str());
+    regex
+        .map(|one| Matcher::Backtracking(Box::new(one)))
+        .map_err(|error| error.to_string())
+}
+
+/// Replaces escapes. The engines differ in which punctuation may be escaped, and in what that
+/// means, so it is given by its code.
+fn with_escapes(pattern: &str, replace: impl Fn(char) -> Option<String>) -> String {
     let (mut text, mut letters) = (String::new(), pattern.chars());
     while let Some(letter) = letters.next() {
-        match (letter, (letter == '\\').then(|| letters.next()).flatten()) {
-            (_, Some('d')) => text.push_str("[0-9]"),
-            (_, Some('D')) => text.push_str("[^0-9]"),
-            (_, Some('w')) => text.push_str("[A-Za-z0-9_]"),
-            (_, Some('W')) => text.push_str("[^A-Za-z0-9_]"),
-            (_, Some(boundary @ ('b' | 'B'))) => text.push_str(&format!("(?-u:\\{boundary})")),
-            (letter, escaped) => text.extend([letter].into_iter().chain(escaped)),
+        match (letter == '\\').then(|| letters.next()).flatten() {
+            None => text.push(letter),
+            Some('A') => text.push_str("(?-m:^)"),
+            Some('z' | 'Z') => text.push_str("(?-m:$)"),
+            Some(mark) if mark.is_ascii_punctuation() || mark == ' ' => {
+                text.push_str(&format!("\\x{:02x}", u32::from(mark)));
+            }
+            Some(other) => text.push_str(&replace(other).unwrap_or_else(|| format!("\\{other}"))),
         }
     }
     text
-}
-
-fn automaton_bytes(
-    pattern: &str,
-    is_reverse: bool,
-    bytes_max: usize,
-) -> Result<usize, &'static str> {
-    const TOO_LARGE: &str = "needs too much memory";
-    let hir =
-        syntax::parse(pattern).map_err(|_| "is invalid, or uses look-around or back-references")?;
-    let config = thompson::Config::new()
-        .reverse(is_reverse)
-        .nfa_size_limit(Some(bytes_max));
-    let config = config.which_captures(thompson::WhichCaptures::None);
-    let nfa = thompson::Compiler::new()
-        .configure(config)
-        .build_from_hir(&hir)
-        .map_err(|_| TOO_LARGE)?;
-    let fixed_bytes = PATTERN_OVERHEAD_BYTES + nfa.memory_usage();
-    let config = DFA::config().cache_capacity(bytes_max.saturating_sub(fixed_bytes));
-    let built = DFA::builder()
-        .configure(config.minimum_cache_clear_count(Some(0)))
-        .build_from_nfa(nfa);
-    let dfa = built.map_err(|_| TOO_LARGE)?;
-    let mut cache = dfa.create_cache();
-    // A search backwards begins where a match ends.
-    let anchored = if is_reverse {
-        regex_automata::Anchored::Yes
-    } else {
-        regex_automata::Anchored::No
-    };
-    let start = dfa.start_state_forward(&mut cache, &Input::new("").anchored(anchored));
-    let mut pending = vec![start.map_err(|_| TOO_LARGE)?];
-    let mut seen = BTreeSet::new();
-    while let Some(state) = pending.pop() {
-        for byte in dfa
-            .byte_classes()
-            .representatives(..)
-            .filter_map(|unit| unit.as_u8())
-        {
-            let next = dfa
-                .next_state(&mut cache, state, byte)
-                .map_err(|_| TOO_LARGE)?;
-            if !next.is_dead() && !next.is_quit() && seen.insert(next) {
-                pending.push(next);
-            }
-        }
-    }
-    Ok(fixed_bytes + cache.memory_usage())
 }

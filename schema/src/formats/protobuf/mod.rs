@@ -10,6 +10,7 @@ mod print;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 pub(super) use compatibility::check;
+use print::Maps;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions,
 };
@@ -26,7 +27,8 @@ const DESCRIPTOR_TYPE: &str = "google.protobuf.FileDescriptorProto";
 
 pub(super) struct Protobuf {
     file: FileDescriptor,
-    pub(super) was_serialized: bool,
+    /// The text for a schema that came as a descriptor.
+    pub(super) printed: Option<String>,
     /// About the memory of the bundled files that it imports.
     pub(super) bundled_bytes: usize,
 }
@@ -43,10 +45,12 @@ pub(super) fn parse(bundle: &Bundle) -> Result<(Protobuf, String), String> {
     }
     let text = &bundle.definition.text;
     let file = linker.add(FILE_NAME, text)?;
-    let normal_form = print::file(&read_descriptor(&linker.pool, &file.encode_to_vec())?)?;
+    let linked = read_descriptor(&linker.pool, &file.encode_to_vec())?;
+    let normal_form = print::file(&linked, Maps::Short)?;
+    let printed = as_descriptor(text).map(|_| print::file(&linked, Maps::Countable));
     let schema = Protobuf {
         file,
-        was_serialized: as_descriptor(text).is_some(),
+        printed: printed.transpose()?,
         bundled_bytes: linker.bundled_bytes,
     };
     Ok((schema, normal_form))
@@ -81,13 +85,16 @@ impl Linker {
         };
         // Custom options can be read only once the files that define them are linked, and this
         // file may be one of them.
-        let first = print::file(&read_descriptor(&self.pool, &bytes)?)?;
+        let first = print::file(&read_descriptor(&self.pool, &bytes)?, Maps::Short)?;
         let mut trial = Self {
             pool: self.pool.clone(),
             ..*self
         };
         trial.add_text(name, &first)?;
-        self.add_text(name, &print::file(&read_descriptor(&trial.pool, &bytes)?)?)
+        self.add_text(
+            name,
+            &print::file(&read_descriptor(&trial.pool, &bytes)?, Maps::Short)?,
+        )
     }
 
     fn add_text(&mut self, name: &str, text: &str) -> Result<FileDescriptor, String> {
@@ -108,9 +115,19 @@ impl Linker {
         if self.pool.get_file_by_name(name).is_some() {
             return Err(format!("the file {name} is defined twice"));
         }
-        self.pool
-            .add_file_descriptor_proto(descriptor)
-            .map_err(|error| error.to_string())?;
+        precheck::map_entries(&descriptor.message_type)?;
+        // Kafka Connect uses Confluent's options without importing their file.
+        let may_lack_import = text.contains("confluent.")
+            && name != bundled::META
+            && descriptor.dependency.iter().all(|one| one != bundled::META);
+        let second = may_lack_import.then(|| descriptor.clone());
+        let mut linked = self.pool.add_file_descriptor_proto(descriptor);
+        if let (Err(_), Some(mut descriptor)) = (&linked, second) {
+            self.add_bundled(bundled::META)?;
+            descriptor.dependency.push(bundled::META.to_owned());
+            linked = self.pool.add_file_descriptor_proto(descriptor);
+        }
+        linked.map_err(|error| error.to_string())?;
         self.pool
             .get_file_by_name(name)
             .ok_or_else(|| format!("the file {name} was not linked"))
@@ -142,6 +159,20 @@ impl Protobuf {
         STANDARD.encode(self.file.encode_to_vec())
     }
 
+    pub(super) fn record_names(&self) -> Vec<String> {
+        let all = self.file.parent_pool().all_messages();
+        let own = all.filter(|one| one.parent_file() == self.file && !one.is_map_entry());
+        own.map(|one| one.full_name().to_owned()).collect()
+    }
+
+    pub(super) fn may_have_written(&self, mut payload: &[u8]) -> bool {
+        self.message(&mut payload).is_some_and(|message| {
+            message.is_map_entry()
+                || precheck::encoded(payload).is_err()
+                || DynamicMessage::decode(message, payload).is_ok()
+        })
+    }
+
     /// Reads the indexes that follow the schema id: a path to a message, or 0 for the first one.
     fn message(&self, payload: &mut &[u8]) -> Option<MessageDescriptor> {
         let mut next = || usize::try_from(zigzag(payload)?).ok();
@@ -161,6 +192,7 @@ impl Protobuf {
 pub(super) fn decode(schema: &Protobuf, mut payload: &[u8]) -> Result<String, String> {
     let message = schema
         .message(&mut payload)
+        .filter(|message| !message.is_map_entry())
         .ok_or("its message indexes name no message")?;
     precheck::encoded(payload)?;
     let message = DynamicMessage::decode(message, payload).map_err(|error| error.to_string())?;

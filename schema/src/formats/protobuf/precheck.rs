@@ -88,6 +88,27 @@ pub(super) fn names(file: &FileDescriptorProto) -> Result<(), String> {
     Ok(())
 }
 
+/// The library takes for granted that the entry of a map has a key and a value.
+pub(super) fn map_entries(messages: &[DescriptorProto]) -> Result<(), String> {
+    messages.iter().try_for_each(|message| {
+        let is_entry = message.options.as_ref().is_some_and(|options| {
+            let mut written = options.uninterpreted_option.iter();
+            options.map_entry()
+                || written.any(|one| {
+                    one.identifier_value() == "true"
+                        && matches!(&one.name[..], [name] if name.name_part == "map_entry")
+                })
+        });
+        if is_entry && !message.field.iter().map(|field| field.number()).eq([1, 2]) {
+            let name = message.name();
+            return Err(format!(
+                "the map entry {name} must have just the fields 1 and 2"
+            ));
+        }
+        map_entries(&message.nested_type)
+    })
+}
+
 /// Checks an encoded message without its schema: whatever may be a nested message counts as one.
 /// That covers the contents of `Any`, for which the library starts counting levels again.
 pub(super) fn encoded(bytes: &[u8]) -> Result<(), String> {

@@ -2,6 +2,9 @@
 //!
 //! The descriptor is read as a dynamic message, which keeps custom options, and may be invalid: the
 //! parser judges the text.
+//!
+//! A record names its message by its position among the nested types, where each map field has a
+//! hidden entry type. The text keeps these positions.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +22,16 @@ const TYPE_GROUP: i32 = 10;
 const TYPE_BYTES: i32 = 12;
 const LABEL_REQUIRED: i32 = 2;
 const LABEL_REPEATED: i32 = 3;
+
+/// How map fields are printed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Maps {
+    /// As `map<K, V>`.
+    Short,
+    /// With their entry types spelt out if a message follows one, for readers that count only the
+    /// messages in the text.
+    Countable,
+}
 
 /// A part of a descriptor.
 #[derive(Clone, Copy)]
@@ -169,7 +182,7 @@ fn bracketed(options: &[String]) -> String {
     format!(" [{}]", options.join(", "))
 }
 
-pub(super) fn file(descriptor: &DynamicMessage) -> Result<String, String> {
+pub(super) fn file(descriptor: &DynamicMessage, maps: Maps) -> Result<String, String> {
     let file = Node(descriptor);
     let syntax = Some(file.text("syntax"))
         .filter(|one| !one.is_empty())
@@ -180,6 +193,7 @@ pub(super) fn file(descriptor: &DynamicMessage) -> Result<String, String> {
     let mut printer = Printer {
         text: String::new(),
         depth: 0,
+        maps,
         is_proto3: syntax == "proto3",
     };
     printer.line(&format!("syntax = \"{syntax}\";"))?;
@@ -207,7 +221,8 @@ pub(super) fn file(descriptor: &DynamicMessage) -> Result<String, String> {
     imports.sort();
     imports.iter().try_for_each(|import| printer.line(import))?;
     printer.options(file)?;
-    printer.types(file, "message_type")?;
+    printer.messages(file.list("message_type"))?;
+    printer.types(file)?;
     for service in file.list("service") {
         printer.service(service)?;
     }
@@ -217,6 +232,7 @@ pub(super) fn file(descriptor: &DynamicMessage) -> Result<String, String> {
 struct Printer {
     text: String,
     depth: usize,
+    maps: Maps,
     is_proto3: bool,
 }
 
@@ -245,18 +261,49 @@ impl Printer {
             .try_for_each(|option| self.line(&format!("option {option};")))
     }
 
-    /// The messages, enums and extensions in a file or message. Messages keep their order, which
-    /// the indexes in records refer to.
-    fn types(&mut self, scope: Node<'_>, messages: &str) -> Printed {
+    fn messages<'a>(&mut self, messages: impl Iterator<Item = Node<'a>>) -> Printed {
+        for message in messages {
+            self.block(&format!("message {}", message.text("name")), |printer| {
+                printer.message(message)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// By the name of each field that is printed as `map<K, V>`, its entry type. They are either
+    /// all entry types of the message or none.
+    fn short_maps<'a>(&self, message: Node<'a>) -> BTreeMap<&'a str, Node<'a>> {
+        let nested = || message.list("nested_type");
+        let entries = nested().filter(|one| is_map_entry(*one));
+        let entries: BTreeMap<&str, Node<'_>> =
+            entries.map(|one| (one.text("name"), one)).collect();
+        let (mut maps, mut unused) = (BTreeMap::new(), entries.clone());
+        for field in message
+            .list("field")
+            .filter(|one| one.number("label") == Some(LABEL_REPEATED))
+        {
+            let mut path = field.text("type_name").rsplit('.');
+            if let Some(entry) = path.next().and_then(|name| entries.get(name))
+                && path.next().is_none_or(|one| one == message.text("name"))
+            {
+                unused.remove(entry.text("name"));
+                maps.insert(field.text("name"), *entry);
+            }
+        }
+        let is_one_each = unused.is_empty() && maps.len() == entries.len();
+        if !is_one_each || (self.maps == Maps::Countable && !nested().map(is_map_entry).is_sorted())
+        {
+            maps.clear();
+        }
+        maps
+    }
+
+    /// The enums and extensions in a file or message.
+    fn types(&mut self, scope: Node<'_>) -> Printed {
         let fields = scope.list("field").chain(scope.list("extension"));
         let groups = fields.filter(|field| field.number("type") == Some(TYPE_GROUP));
         if groups.count() > 0 {
             return Err("groups are not supported; use a nested message".to_owned());
-        }
-        for message in scope.list(messages).filter(|one| !is_map_entry(*one)) {
-            self.block(&format!("message {}", message.text("name")), |printer| {
-                printer.message(message)
-            })?;
         }
         for one in scope.list("enum_type") {
             self.block(&format!("enum {}", one.text("name")), |printer| {
@@ -280,9 +327,7 @@ impl Printer {
                 bracketed(&range.options())
             ))?;
         }
-        let entries = message.list("nested_type").filter(|one| is_map_entry(*one));
-        let entries: BTreeMap<&str, Node<'_>> =
-            entries.map(|one| (one.text("name"), one)).collect();
+        let (maps, mut nested) = (self.short_maps(message), message.list("nested_type"));
         let mut oneofs: BTreeMap<i32, Vec<Node<'_>>> = BTreeMap::new();
         for field in message.list("field") {
             if let Some(index) = field
@@ -292,12 +337,12 @@ impl Printer {
                 oneofs.entry(index).or_default().push(field);
                 continue;
             }
-            let mut path = field.text("type_name").rsplit('.');
-            let entry = path.next().and_then(|name| entries.get(name)).copied();
-            self.field(
-                field,
-                entry.filter(|_| path.next().is_none_or(|one| one == message.text("name"))),
-            )?;
+            let entry = maps.get(field.text("name")).copied();
+            if entry.is_some() {
+                // This also takes the next entry type, whose position the field gets.
+                self.messages(nested.by_ref().take_while(|one| !is_map_entry(*one)))?;
+            }
+            self.field(field, entry)?;
         }
         for (index, oneof) in (0..).zip(message.list("oneof_decl")) {
             if let Some(fields) = oneofs.remove(&index) {
@@ -315,7 +360,8 @@ impl Printer {
                 message.text("name")
             ));
         }
-        self.types(message, "nested_type")
+        self.messages(nested)?;
+        self.types(message)
     }
 
     fn field(&mut self, field: Node<'_>, map_entry: Option<Node<'_>>) -> Printed {

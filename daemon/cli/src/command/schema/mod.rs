@@ -211,6 +211,7 @@ impl FileArguments {
             format,
             text,
             references,
+            descriptor: None,
         }
         .to_json())
     }

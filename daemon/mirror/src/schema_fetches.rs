@@ -1,0 +1,275 @@
+//! Fetches the schemas of a downlink's records from the centre.
+//!
+//! Invariants        1. before a record is stored, its schema is stored or listed as missing,
+//!                   unless its key is taken for a number. 2. a missing schema is reported and
+//!                   asked for again while its records exist, also after a restart.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mirror::StateRequest;
+use mirror::schema_fetches::{Candidate, Missing, candidates};
+use mirror::schemas::Part;
+use node::limit_events::WARNING_INTERVAL;
+use node::partition::{Leadership, Partition};
+use schema::definition::LOCAL_ID_MIN;
+use storage::disk::Clock;
+use tracing::warn;
+
+use super::connection::Host;
+use super::limits::{
+    MIRROR_FETCHED_IDS_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_PAUSE, MIRROR_STATE_RETRY,
+    MIRROR_UNKNOWN_IDS_MAX,
+};
+use super::runner::Runner;
+use super::schemas::{Absence, HELD, NOT_FETCHED, stored};
+use super::sources::Source;
+use super::state::write_state;
+
+/// The state of one mirror on one shard.
+#[derive(Default)]
+pub(super) struct Fetches {
+    /// By subject and id, until when it needs no request.
+    settled: RefCell<BTreeMap<(String, i32), Duration>>,
+    /// By the key of its state record. Each has a task, which removes it when it is empty.
+    missing: RefCell<BTreeMap<Vec<u8>, Rc<RefCell<Missing>>>>,
+}
+
+fn subject(partition: &Partition, part: Part) -> String {
+    format!("{}-{}", partition.topic(), part.name())
+}
+
+impl Runner {
+    /// `None` if the partition's records name no schemas.
+    fn missing_key(&self, partition: &Partition) -> Option<Vec<u8>> {
+        let options = self
+            .config()
+            .schemas
+            .options()
+            .filter(|one| one.covers(partition.topic()))?;
+        Some(options.missing_key(&self.config().name, partition.topic(), partition.index()))
+    }
+
+    /// Continues to ask for the schemas that an earlier leader of the partition lacked.
+    pub(super) async fn resume_fetches(self: &Rc<Self>, source: &Source) {
+        let Some(key) = self.missing_key(&source.partition) else {
+            return;
+        };
+        self.registry.fetches.missing.borrow_mut().remove(&key);
+        while !source.is_deposed() {
+            match stored(self.shard(), StateRequest::Get(key.clone()))
+                .await
+                .as_deref()
+                .map(Missing::decode)
+            {
+                Some(missing) if missing.first().is_none() => return,
+                Some(missing) => return drop(self.missing_list(source, &key).replace(missing)),
+                None => monoio::time::sleep(MIRROR_STATE_RETRY).await,
+            }
+        }
+    }
+
+    fn missing_list(self: &Rc<Self>, source: &Source, key: &[u8]) -> Rc<RefCell<Missing>> {
+        let mut lists = self.registry.fetches.missing.borrow_mut();
+        Rc::clone(lists.entry(key.to_vec()).or_insert_with(|| {
+            let (list, led) = (
+                Rc::default(),
+                (Rc::clone(&source.partition), source.leadership),
+            );
+            drop(monoio::spawn(Rc::clone(self).retry_missing(
+                led,
+                key.to_vec(),
+                Rc::clone(&list),
+            )));
+            list
+        }))
+    }
+
+    /// Stores the schemas that a batch of the downlink names, before consumers can see its records.
+    /// It waits while the registry is unreachable; false if the batch must not be stored now.
+    pub(super) async fn fetch_schemas(self: &Rc<Self>, source: &Source, batch: &Bytes) -> bool {
+        let (partition, fetches) = (&source.partition, &self.registry.fetches);
+        let Some(key) = self.missing_key(partition) else {
+            return true;
+        };
+        let listed = fetches
+            .missing
+            .borrow()
+            .get(&key)
+            .cloned()
+            .unwrap_or_default();
+        let (mut lacking, mut unknown_counts) = (Vec::new(), BTreeMap::new());
+        for Candidate { id, may_be_binary } in candidates(batch) {
+            let (name, now) = ((subject(partition, id.0), id.1), self.shard().clock().now());
+            if fetches
+                .settled
+                .borrow()
+                .get(&name)
+                .is_some_and(|until| now < *until)
+            {
+                continue;
+            }
+            let unknown_count = unknown_counts.entry((id.0, may_be_binary)).or_insert(0);
+            if *unknown_count >= MIRROR_UNKNOWN_IDS_MAX || listed.borrow().contains(id) {
+                lacking.extend((!may_be_binary).then_some(id));
+                continue;
+            }
+            let Some(result) = self.fetch_patiently(source, id).await else {
+                return false;
+            };
+            *unknown_count += usize::from(matches!(result, Err(Absence::Unknown)));
+            match result {
+                Ok(()) => self.settle(name, Duration::MAX),
+                Err(Absence::Unknown) if may_be_binary => self.take_for_binary(name, now),
+                Err(absence) => {
+                    self.report_missing(partition, id, &absence.to_string());
+                    lacking.push(id);
+                }
+            }
+        }
+        if lacking.is_empty() {
+            return true;
+        }
+        let list = self.missing_list(source, &key);
+        for id in lacking {
+            list.borrow_mut().insert(id, partition.high_watermark());
+        }
+        let value = list.borrow().encode();
+        write_state(self.shard(), key, value).await
+    }
+
+    fn settle(&self, name: (String, i32), until: Duration) {
+        let mut settled = self.registry.fetches.settled.borrow_mut();
+        if settled.len() >= MIRROR_FETCHED_IDS_MAX {
+            settled.clear();
+        }
+        settled.insert(name, until);
+    }
+
+    fn take_for_binary(&self, (subject, id): (String, i32), now: Duration) {
+        // No schema has the id 0, so it can stand for the warning.
+        if !self
+            .registry
+            .fetches
+            .settled
+            .borrow()
+            .contains_key(&(subject.clone(), 0))
+        {
+            self.settle((subject.clone(), 0), Duration::MAX);
+            warn!(
+                mirror = %self.config().name,
+                "the centre's registry has no schema {id} for {subject}; such keys of 8 or 16 \
+                 bytes are taken for binary data"
+            );
+        }
+        self.settle((subject, id), now + MIRROR_SCHEMA_CHECK_INTERVAL);
+    }
+
+    fn report_missing(&self, partition: &Partition, (part, id): (Part, i32), reason: &str) {
+        let (name, subject) = (&self.config().name, subject(partition, part));
+        NOT_FETCHED.reached(format_args!(
+            "mirror {name}, schema {id} for {subject}: {reason:?}"
+        ));
+    }
+
+    async fn retry_missing(
+        self: Rc<Self>,
+        (partition, leadership): (Rc<Partition>, Leadership),
+        key: Vec<u8>,
+        list: Rc<RefCell<Missing>>,
+    ) {
+        let (clock, (mut pause, _)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
+        let mut due = clock.now() + pause;
+        loop {
+            let left = due.saturating_sub(clock.now());
+            monoio::time::sleep(left.clamp(MIRROR_STATE_RETRY, WARNING_INTERVAL / 2)).await;
+            list.borrow_mut().trim(partition.first_offset());
+            let is_leader = partition.leadership() == Some(leadership) && !self.is_stopped();
+            let Some(id) = list.borrow().first().filter(|_| is_leader) else {
+                break;
+            };
+            // This keeps the warning of `sluice status` alive between attempts.
+            NOT_FETCHED.count();
+            if clock.now() < due || !self.may_use_link() {
+                continue;
+            }
+            let result = Box::pin(self.fetch(&partition, id)).await;
+            let result = result.and_then(|kept| kept.map_err(|absence| absence.to_string()));
+            list.borrow_mut().handle_attempt(id, result.is_ok());
+            if let Err(reason) = result {
+                self.report_missing(&partition, id, &reason);
+                pause = (pause * 2).min(MIRROR_SCHEMA_CHECK_INTERVAL);
+                due = clock.now() + pause;
+            } else {
+                let value = list.borrow().encode();
+                write_state(self.shard(), key.clone(), value).await;
+            }
+        }
+        self.registry
+            .fetches
+            .missing
+            .borrow_mut()
+            .retain(|_, other| !Rc::ptr_eq(other, &list));
+    }
+
+    /// `None` if this node no longer leads.
+    async fn fetch_patiently(
+        self: &Rc<Self>,
+        source: &Source,
+        id: (Part, i32),
+    ) -> Option<Result<(), Absence>> {
+        let (clock, (mut pause, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
+        let mut due = Duration::ZERO;
+        while source.is_active.get() {
+            if self.may_use_link() && clock.now() >= due {
+                match Box::pin(self.fetch(&source.partition, id)).await {
+                    Ok(result) => return Some(result),
+                    Err(reason) => {
+                        let (name, subject) =
+                            (&self.config().name, subject(&source.partition, id.0));
+                        HELD.reached(format_args!(
+                            "downlink of mirror {name}, schema {} for {subject}: {reason}",
+                            id.1
+                        ));
+                    }
+                }
+                (due, pause) = (clock.now() + pause, (pause * 2).min(longest));
+            }
+            monoio::time::sleep(MIRROR_STATE_RETRY).await;
+        }
+        None
+    }
+
+    /// The outer error says that one of the registries does not respond as one.
+    async fn fetch(
+        self: &Rc<Self>,
+        partition: &Partition,
+        (part, id): (Part, i32),
+    ) -> Result<Result<(), Absence>, String> {
+        let subject = subject(partition, part);
+        let found = schema_service::find(self.shard(), id)
+            .await
+            .map_err(|error| error.message)?;
+        // An imported id may name another schema at the centre; one that was issued here does not.
+        if found.is_some_and(|one| {
+            if one.is_local {
+                id >= LOCAL_ID_MIN
+            } else {
+                one.subjects.contains(&subject)
+            }
+        }) {
+            return Ok(Ok(()));
+        }
+        let bundle = match self.download(id).await? {
+            Ok(bundle) => bundle,
+            Err(absence) => return Ok(Err(absence)),
+        };
+        match schema_service::keep_remote(self.shard(), &subject, id, bundle).await {
+            Err(error) if error.status() >= 500 => Err(error.message),
+            kept => Ok(kept.map_err(|error| Absence::Unusable(error.message))),
+        }
+    }
+}
