@@ -101,7 +101,12 @@ fn exponential_json_schemas_are_bounded() {
             .unwrap()
         };
         let schema = chain(json!({"type": "string"}));
-        assert!(schema.validate(b"1").unwrap_err().contains("too complex"));
+        assert!(
+            schema
+                .validate(b"\"a\"")
+                .unwrap_err()
+                .contains("too complex")
+        );
         assert!(schema.incompatibilities(&chain(json!({"type": "null"})))[0].contains("steps"));
         let cycle = parse(Format::Json, json!({"$ref": "#"})).unwrap();
         assert!(cycle.validate(b"1").unwrap_err().contains("too complex"));
