@@ -53,7 +53,9 @@ def test_each_target_of_either_direction_gets_each_record_once(pair):
     gateway, centre = pair
     for number, prefix in enumerate("ababa"):
         target = prefix + ".{topic}"
-        reload(gateway, mirror(centre, target=target, downlink_topics="down", downlink_target=target))
+        reload(
+            gateway, mirror(centre, target=target, downlink_topics="down", downlink_target=target)
+        )
         if number == 3:
             gateway.kill()
             gateway.start()
@@ -143,7 +145,9 @@ def cost_of_starting(directory, count, is_downlink):
 
         def is_done():
             time.sleep(0.5 + count / 2000)
-            return sum(one.value for one in gateway.metrics().samples if one.name == metric) >= count
+            return (
+                sum(one.value for one in gateway.metrics().samples if one.name == metric) >= count
+            )
 
         wait_until(is_done, "all partitions", 300)
         fields = Path(f"/proc/{gateway.process.pid}/stat").read_text().rsplit(")")[-1].split()

@@ -7,8 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
+from release import stored
 from support import Broker, wait_until
 from support.kafka import Connection
 

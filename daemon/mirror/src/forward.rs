@@ -136,7 +136,7 @@ impl Runner {
                 return;
             }
             // Many commits are one input.
-            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
+            Box::pin(monoio::time::sleep(MIRROR_WATCH_PAUSE)).await;
         }
     }
 }

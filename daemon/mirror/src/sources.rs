@@ -117,7 +117,8 @@ impl Sources {
     pub(super) async fn release(&self, shard: &Shard, source: Rc<Source>) {
         // This reference and the map's.
         while Rc::strong_count(&source) > 2 {
-            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
+            // Boxed, because a timer would double the task of each partition.
+            Box::pin(monoio::time::sleep(MIRROR_WATCH_PAUSE)).await;
         }
         self.0.borrow_mut().remove(&source.key);
         if source.is_deposed() {
