@@ -15,6 +15,7 @@ from life import (  # noqa: F401 (they fill the deck)
     events,
     mirror_events,
     outbound_events,
+    rule_events,
     schema_events,
     settings_events,
 )

@@ -31,6 +31,9 @@ impl History {
 
     /// Puts `next` in force at the catalog's `version`. `topics` are the affected ones. Any other
     /// among them is taken to hold the messages of a rule that was never recorded.
+    ///
+    /// # Panics
+    /// If `version` is not above that of the last change.
     pub fn change(&mut self, next: Rules, version: u64, topics: &[TopicEnds]) {
         assert!(version > self.version, "changes are ordered by version");
         for topic in topics {

@@ -1,0 +1,47 @@
+"""Later releases deliver a backlog by the stored history of the MQTT rules (format 1.25).
+
+`record` made the archive. It is not run again: the point is that the bytes are old.
+"""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+import stored
+
+from support import Broker
+from support.forwarding import numbered, publish
+from support.rules import change, findings, receive, session
+from support.transforms import deploy_builtin, produce
+
+ARCHIVE = Path(__file__).parent / "mqtt-rules.tar.xz"
+LAST_RULES = {"mqtt.rules": "plant/# -> last", "mqtt.publish.rules": "off"}
+
+
+def record(directory):
+    """The numbers 0 to 4 wait for a session, each under other rules."""
+    with Broker(directory, stored.KEEP_FOREVER) as gateway:
+        deploy_builtin(gateway, "pii", "redact", "-i mqtt --on ingest --var FIELDS=ssn")
+        gateway.cli("topic", "create", "orders")
+        session(gateway, "panel", "plant/#").disconnect()
+        for number, topic in enumerate(["last", "old", "last"]):
+            change(gateway, {"mqtt.rules": f"plant/# -> {topic}"}, "restart")
+            publish(gateway.mqtt_port, numbered(number, number + 1))
+        rules = {"mqtt.rules": "auto", "mqtt.publish.rules": "orders -> plant/a"}
+        change(gateway, rules, "restart")
+        produce(gateway, "orders", ["3"])
+        change(gateway, LAST_RULES, "restart")
+        publish(gateway.mqtt_port, numbered(4, 5))
+        gateway.stop()
+    with tarfile.open(ARCHIVE, "w:xz") as archive:
+        archive.add(gateway.data_dir, "data")
+
+
+@pytest.mark.default
+def test_the_backlog_has_its_order_and_the_bypass_its_warning(tmp_path):
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
+        archive.extractall(tmp_path)
+    with Broker(tmp_path, stored.KEEP_FOREVER | LAST_RULES) as gateway:
+        assert receive(session(gateway, "panel"), 5) == numbered(0, 5)
+        assert "bypasses transform pii" in findings(gateway, "mqtt rules")[0]
