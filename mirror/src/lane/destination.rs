@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use super::{Batch, Inheritance, Lane};
 use crate::limits::DESTINATIONS_MAX;
+use crate::outcomes::Outcome;
 use crate::progress::{Destination, Progress, Receipts};
 use crate::time::Now;
 
@@ -147,6 +148,9 @@ impl Lane {
         };
         self.restart(now);
         self.show_as_replay(&resent);
+        // No deletion has listed these, and the record that announces them may be long in coming.
+        self.outcomes
+            .push((Outcome::Skipped, self.read_offset..self.log_start_offset));
         Switch { is_return, resent }
     }
 

@@ -94,7 +94,8 @@ impl Link {
             }
             let text = format!(
                 "the centre's cluster id at {address} changed from {centre} to {found}; records \
-                 that the old cluster acknowledged are not sent again"
+                 that the old cluster acknowledged are not sent again, unless the mirror has used \
+                 this one before"
             );
             self.warnings.warn(now, Kind::Cluster, &text);
             self.clusters.has_changed = true;

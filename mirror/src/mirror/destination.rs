@@ -34,7 +34,11 @@ impl Mirror {
             true => "it continues where it stopped there, so the records since then are sent again",
             false => "all stored records are sent again, to the new target",
         };
-        let (topic, target) = (&lane.topic, &lane.target_topic);
+        let topic = &lane.topic;
+        let target = lane.progress.target.as_ref().map_or_else(
+            || lane.target_topic.clone(),
+            |one| format!("{} in cluster {}", one.topic, one.cluster_id),
+        );
         let text = format!(
             "the destination of topic {topic} has changed to {target}: {effect}; `sluice mirror \
              status` lists them as a replay"
