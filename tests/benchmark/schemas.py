@@ -58,7 +58,7 @@ def cpu_seconds(process: int) -> float:
 
 def validate(directory: Path, batch_records: int, batches: int) -> tuple[float, float]:
     """Records per second, and per second of CPU time, for one producer of plain JSON."""
-    properties = {name: {"type": "number", "minimum": 0} for name in FIELDS[:8]}
+    properties: dict[str, object] = {name: {"type": "number", "minimum": 0} for name in FIELDS[:8]}
     properties["device"] = {"type": "string", "pattern": "^[a-z]+-[0-9]+$"}
     schema = json.dumps({"type": "object", "properties": properties, "required": list(properties)})
     value = json.dumps({**dict.fromkeys(properties, 21.5), "device": "boiler-7"}).encode()

@@ -95,3 +95,16 @@ def test_parsers_start_on_demand_hold_no_socket_and_are_replaced(broker):
     [child] = children(broker)
     broker.kill()
     wait_until(lambda: not Path(f"/proc/{child}/exe").exists(), "the parser to end")
+
+
+def test_the_largest_schemas_fit_the_parsers_memory(broker):
+    def texts(count):
+        names = [f"f{number}" for number in range(count)]
+        properties = {name: {"type": "number"} for name in names}
+        fields = "".join(f"int32 {name} = {number};" for number, name in enumerate(names, 1))
+        yield "JSON", json.dumps({"properties": properties, "additionalProperties": False})
+        yield "PROTOBUF", f'syntax = "proto3"; message M {{ {fields} }}'
+        yield "AVRO", avro(*names[: count - 1150])["schema"]
+
+    for kind, text in [*texts(3950), *texts(3951)]:
+        broker.registry.register(kind, {"schemaType": kind, "schema": text})

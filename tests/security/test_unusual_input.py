@@ -201,7 +201,8 @@ def regular_expressions(site, chance):
     text = pattern(chance)
     with Connection(site.bootstrap) as kafka:
         member = Member(kafka, "g", regex=text[:32_000])
-        is_accepted = member.send() == 0
+        kafka.ask("FindCoordinator", 0, key="g")
+        is_accepted = member.heartbeat() == 0
         member.send(epoch=-1)
         header = struct.pack(">hhihx", 66, 2, 0, -1) + b"\1\1" + struct.pack(">q", -1)
         kafka.send_frame(header + variable(len(text[:1024]) + 1) + text[:1024].encode() + b"\0")

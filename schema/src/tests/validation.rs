@@ -111,3 +111,13 @@ fn large_records_and_dynamic_references_are_validated() {
         &json!({"next": {"other": 1}}),
     );
 }
+
+#[test]
+fn a_schema_is_checked_against_its_draft_wherever_it_is_referred_to() {
+    for draft in [DRAFT_7, DRAFT_2020] {
+        let own = json!({"a": {"items": {"minimum": "0"}}});
+        let schema = json!({"$schema": draft, "$ref": "#/own/a", "own": own});
+        let reason = parse(Format::Json, schema).err().unwrap();
+        assert!(reason.starts_with("at '/own/a/items"), "{reason}");
+    }
+}

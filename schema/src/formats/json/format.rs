@@ -6,14 +6,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use boon::{SchemaIndex, Schemas};
 use serde_json::{Value, json};
 
-use super::{compile, pattern};
+use super::library::Check;
+use super::pattern;
 
 /// The library's check of each format that a record has needed.
 #[derive(Default)]
-pub(super) struct Formats(RefCell<BTreeMap<String, Option<(Schemas, SchemaIndex)>>>);
+pub(super) struct Formats(RefCell<BTreeMap<String, Option<Check>>>);
 
 impl Formats {
     pub(super) fn allows(&self, format: &str, value: &Value, names_draft: bool) -> bool {
@@ -31,11 +31,11 @@ impl Formats {
         if !checks.contains_key(format) {
             checks.insert(
                 format.to_owned(),
-                compile(vec![json!({"format": format})]).ok(),
+                Check::new(json!({"format": format})).ok(),
             );
         }
         let check = checks.get(format).and_then(Option::as_ref);
-        check.is_none_or(|(schemas, root)| schemas.validate(value, *root).is_ok())
+        check.is_none_or(|check| check.apply(value, "").is_ok())
     }
 
     fn is_customary(&self, format: &str, text: &str) -> bool {

@@ -1,7 +1,6 @@
 //! Resolves every `$ref` of a bundle, inside the bundle alone.
 //!
 //! References are rewritten to a document's number and a JSON pointer, and identifiers are removed.
-//! So the library loads nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +43,8 @@ const WITH_NAMED_SCHEMAS: [&str; 6] = [
 /// The number of a document and a JSON pointer into it.
 pub(super) type Place = (usize, String);
 
-/// The URL under which the library knows a document.
-pub(super) fn url(document: usize) -> String {
+/// The URL of a document in a rewritten reference.
+fn url(document: usize) -> String {
     format!("schema://registry/{document}")
 }
 
@@ -55,7 +54,7 @@ pub(super) struct Linked {
     /// All schemas in them that are objects.
     pub(super) places: BTreeSet<Place>,
     /// By the rewritten `$ref`.
-    targets: BTreeMap<String, Place>,
+    pub(super) targets: BTreeMap<String, Place>,
     dynamic: Dynamic,
 }
 
@@ -303,7 +302,7 @@ struct Search {
 }
 
 impl Search {
-    /// Pointers and URLs repeat the names around them, here and in the library.
+    /// Pointers and URLs repeat the names around them.
     fn count(&mut self, text: &str) -> Result<(), String> {
         self.bytes += text.len();
         if self.bytes > 4 * SCHEMA_BYTES_MAX {

@@ -5,21 +5,18 @@
 mod compatibility;
 mod facts;
 mod format;
+mod library;
 mod link;
 mod pattern;
 mod validate;
 mod values;
 
-use boon::{Compiler, Draft, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
 pub(super) use compatibility::check;
 use link::Linked;
 use serde_json::Value;
 
 use super::bounds;
 use crate::definition::Bundle;
-
-/// What the library would refuse or resolve in its own way.
-const WITHHELD: [&str; 3] = ["pattern", "$dynamicRef", "$recursiveRef"];
 
 pub(super) struct Json {
     linked: Linked,
@@ -38,27 +35,14 @@ pub(super) fn parse(bundle: &Bundle) -> Result<(Json, String), String> {
         .map(|one| one.reference.name.as_str())
         .collect();
     let linked = Linked::new(documents, &names)?;
-    let (mut documents, mut has_unevaluated) = (linked.documents.clone(), false);
-    // Inner schemas first, while their pointers still hold.
-    for (document, pointer) in linked.places.iter().rev() {
-        let schema = documents
-            .get_mut(*document)
-            .and_then(|one| one.pointer_mut(pointer));
-        let Some(members) = schema.and_then(Value::as_object_mut) else {
-            continue;
-        };
-        has_unevaluated |= members.keys().any(|name| name.starts_with("unevaluated"));
-        members.retain(|name, value| match value.as_str() {
-            Some(target) if name == "$ref" => !target.contains("/patternProperties/"),
-            Some(_) => !WITHHELD.contains(&name.as_str()),
-            None => true,
-        });
-        if let Some(Value::Object(patterns)) = members.get_mut("patternProperties") {
-            let schemas = std::mem::take(patterns).into_values().enumerate();
-            patterns.extend(schemas.map(|(number, schema)| (number.to_string(), schema)));
-        }
-    }
-    compile(documents)?;
+    library::check_schema(&linked)?;
+    let schemas = linked
+        .places
+        .iter()
+        .filter_map(|place| linked.at(place)?.value.as_object());
+    let has_unevaluated = schemas
+        .flatten()
+        .any(|(name, _)| name.starts_with("unevaluated"));
     let (patterns, formats) = Default::default();
     Ok((
         Json {
@@ -69,31 +53,6 @@ pub(super) fn parse(bundle: &Bundle) -> Result<(Json, String), String> {
         },
         normal_form,
     ))
-}
-
-/// The last document, as the library compiles it.
-fn compile(documents: Vec<Value>) -> Result<(Schemas, SchemaIndex), String> {
-    let mut compiler = Compiler::new();
-    // The default loader reads files.
-    compiler.use_loader(Box::new(SchemeUrlLoader::new()));
-    compiler.set_default_draft(Draft::V7);
-    let mut root_url = String::new();
-    for (number, document) in documents.into_iter().enumerate() {
-        root_url = link::url(number);
-        compiler
-            .add_resource(&root_url, document)
-            .map_err(|error| error.to_string())?;
-    }
-    let mut compiled = Schemas::new();
-    let root = compiler
-        .compile(&root_url, &mut compiled)
-        .map_err(|error| {
-            if let boon::CompileError::ValidationError { src, .. } = &error {
-                return first_violation(src);
-            }
-            format!("{error:#}")
-        })?;
-    Ok((compiled, root))
 }
 
 impl Json {
@@ -110,12 +69,4 @@ impl Json {
     pub(super) fn title(&self) -> Option<&str> {
         self.linked.root().value.get("title")?.as_str()
     }
-}
-
-fn first_violation(mut error: &ValidationError<'_, '_>) -> String {
-    while let Some(cause) = error.causes.first() {
-        error = cause;
-    }
-    let text = format!("at '{}': {}", error.instance_location, error.kind);
-    text.chars().take(500).collect()
 }
