@@ -180,11 +180,13 @@ def test_a_change_needs_alter_and_is_audited(tmp_path):
             assert site.https(method, f"/site{path}", "ada") == 403
         site.allow("ada", "alter", "--cluster")
         login = [f"--admin=https://{site.address('admin')}", f"--tls-ca={site.authority}"]
-        apply(site, redaction("x"), *login, "--user=ada", f"--password-file={site.password_file}")
+        login += ["--username=ada", f"--password-file={site.password_file}"]
+        apply(site, redaction("x"), *login)
         assert "ada" in str(site.audited(detail="revision 1: add transform private"))
 
 
 def test_the_last_release_refuses_applied_settings(gateway):
+    del gateway.settings["site.files.dir"]
     with gateway:
         apply(gateway, redaction("x"))
         gateway.stop()
@@ -224,7 +226,7 @@ def test_a_first_mirror_is_refused_unless_it_fits(gateway, centre):
         for _ in range(2):
             assert gateway.cli("topic", "create", "x", "--partitions", 3000, check=False).returncode
             gateway.tables = ""
-            gateway.stop()
+            gateway.kill()
             gateway.start()
         gateway.cli("site", "rollback")
         gateway.cli("topic", "create", "x", "--partitions", 3000)

@@ -1,4 +1,4 @@
-"""Every key of the site settings changes under load. LIFE_VARIANTS limits them, as in `site,rules`."""
+"""Every site setting changes under load. LIFE_VARIANTS limits them, as in `site,rules`."""
 
 import os
 import random

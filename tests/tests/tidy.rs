@@ -650,6 +650,22 @@ fn front_ends_read_the_whole_log() {
 }
 
 #[test]
+fn site_settings_are_read_from_the_snapshot() {
+    let fields = "mirrors mqtt_bridges mqtt_rules mqtt_publish_rules transforms";
+    let is_stale = |path: &String| {
+        let code: String = read(path).split_whitespace().collect();
+        let reads = |field| ["config()", "process.config"].map(|from| format!("{from}.{field}"));
+        let mut all = fields.split(' ').flat_map(reads);
+        all.any(|text| code.contains(&text))
+    };
+    let mut faults = rust_files();
+    // The memory plan follows the files at the start.
+    faults.retain(|path| path.starts_with("daemon/") && !path.ends_with("core_options.rs"));
+    faults.retain(is_stale);
+    check("they change at run time; use `Shard::settings`", &faults);
+}
+
+#[test]
 fn no_room_is_a_drawer() {
     let is_drawer = |path: &String| path.split(['/', '.']).any(|part| DRAWERS.contains(&part));
     let faults: Vec<String> = rust_files().into_iter().filter(is_drawer).collect();

@@ -73,7 +73,7 @@ pub enum ClientCommand {
     /// List, get, register and check schemas
     #[command(subcommand)]
     Schema(SchemaCommand),
-    /// Set up the gateways of a site, with TLS and a mirror
+    /// Set up the gateways of a site, and change its settings while it runs
     #[command(subcommand)]
     Site(SiteCommand),
     /// Make and revoke the certificates of a site

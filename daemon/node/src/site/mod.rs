@@ -1,7 +1,7 @@
 //! The site settings of a running node: mirrors, bridges, MQTT rules and declared transforms.
 //!
 //! The control thread makes every change, one at a time, whether a reload or the catalog asks for
-//! it: [`prepare`] on all shards, then [`switch`] on each. [`apply`] commits settings to the catalog.
+//! it: [`prepare`] on all shards, then [`switch`] on each. [`apply`] changes the catalog.
 
 pub mod apply;
 pub mod requests;
