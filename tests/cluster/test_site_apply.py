@@ -1,6 +1,7 @@
 """`sluice site apply` changes all nodes of a cluster through any of them."""
 
 import json
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,14 +13,14 @@ from support.cluster import Cluster
 from support.old_releases import old_binary
 from support.secure import table
 from support.site_settings import apply, export, refusal, reload, reloadable
-from support.transforms import read_until
+from support.transforms import read, read_until
 from support.two_gateways import WitnessedCluster
 
 PUBACK = 4
 
 
 def settings(centre, topic):
-    mirror = {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 5, "topics": ["t*", topic]}
+    mirror = {"name": "hq", "bootstrap": centre.bootstrap, "linger.ms": 5, "topics": ["t*"]}
     redact = {"name": "private", "builtin": "redact", "on": "ingest", "var.FIELDS": "ssn"}
     tables = table("mirror", mirror) + table("transform", redact | {"input.topic": topic})
     return f'mqtt.rules = "plant/# -> {topic}"\n{tables}'
@@ -82,6 +83,37 @@ def test_a_node_that_was_away_has_the_settings_when_it_serves(tmp_path, centre):
         site.start(away)
         assert away.admin_json("/config")["site_revision"] == 1
         assert_flow([connect(away)], centre, "t")
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_no_message_of_a_busy_client_passes_a_redaction_that_moves(tmp_path, centre, shards):
+    def publish(sensor):
+        sent = []
+        while not is_over.wait(0.005):
+            sent.append(f"{id(sensor)}-{len(sent)}")
+            sensor.publish("plant/1", b'{"n":"%s","ssn":1}' % sent[-1].encode(), 1, packet_id=1)
+            sensor.expect(PUBACK, 1)
+        return sent
+
+    def arrived():
+        return [json.loads(one.value) for topic in ["t0", "t1"] for one in read(centre, topic)]
+
+    is_over = threading.Event()
+    with Cluster(tmp_path / "site", 3, {"shards": shards}) as site, ThreadPoolExecutor(3) as pool:
+        for topic in ["t0", "t1"]:
+            site.create_topic(topic)
+        apply(site.nodes[0], settings(centre, "t0"))
+        tasks = [pool.submit(publish, one) for one in [connect(node) for node in site.nodes]]
+        try:
+            for number in range(1, 21):
+                text = settings(centre, f"t{number // 2 % 2}").replace("ssn", f"ssn,f{number}")
+                apply(site.nodes[number % 3], text)
+        finally:
+            is_over.set()
+        sent = sorted(one for task in tasks for one in task.result())
+        wait_until(lambda: len(arrived()) >= len(sent), "the mirror")
+        assert sorted(one["n"] for one in arrived()) == sent
+        assert not [one for one in arrived() if one["ssn"]]
 
 
 def test_a_minority_keeps_its_settings_and_changes_nothing(tmp_path, centre):

@@ -638,7 +638,7 @@ mod tests {
                 second.replace("mqtt://c", "mqtt://localhost")
             ),
             "mqtt.bridge.address of bridge two: localhost:1883 is this gateway's own mqtt.listen; \
-             name the other broker (file F line 4)",
+             name the other broker (file F line 7)",
         );
         check(
             "[mqtt.bridge]\nname = \"plant\"\n",

@@ -191,6 +191,9 @@ impl MirrorService {
         let lookups = lookups.map_err(|error| error.to_string())?;
         self.lifecycle.lookups.replace(Some(Rc::clone(&lookups)));
         let (spelling, _, usage) = open(shard, config).await;
+        // Settings that were applied while this node was away may replace this mirror.
+        let current = |zero: Rc<Shard>| async move { node::site::wait_until_current(&zero).await };
+        shard.call_async(0, current).await;
         naming::report_spelling(shard, config, spelling);
         let pool = pool::open(shard, config, usage).await;
         let runner = Self::build(shard, config, (spelling, usage, pool), &lookups)?;
