@@ -152,6 +152,7 @@ impl SiteSettings {
         control
             .run_on_all(move |shard| site::prepare(shard, settings))
             .await?;
+        self.wait_for_turn(&next, &source).await?;
         // Shard 0 is first, since the others get their modules from it.
         for id in control.shards() {
             let next = Arc::clone(&next);
@@ -168,6 +169,27 @@ impl SiteSettings {
             warn!(revision, keys, effect, "site settings: {change}");
         }
         Ok(())
+    }
+
+    /// See [`site::order`].
+    async fn wait_for_turn(&self, next: &Config, source: &Source) -> Result<(), NoAnswer> {
+        let (process, version) = (&self.admin.process, source.catalog_version);
+        let is_applied = version > process.site_source().catalog_version;
+        let is_ordered = next.cluster.is_some() && changes::needs_order(&process.settings(), next);
+        if is_ordered && !is_applied {
+            warn!(
+                "MQTT rules and transforms on ingest change together; until all nodes have \
+                 reloaded, a message can miss its transform"
+            );
+        }
+        let turn = self.admin.control.run(0, move |shard| async move {
+            site::order::set_prepared(&shard, version);
+            if is_ordered && is_applied {
+                let is_home = mqtt_server::home::is_here(&shard);
+                site::order::wait_for_others(&shard, version, is_home).await;
+            }
+        });
+        turn.await
     }
 
     async fn respond(&self, request: Request) -> Result<Response, String> {

@@ -87,6 +87,15 @@ pub fn between(old: &Config, new: &Config) -> Vec<Change> {
     changes
 }
 
+/// Whether the rules of one and the transforms on ingest of the other must not meet.
+pub fn needs_order(old: &Config, new: &Config) -> bool {
+    let [before, after] = [old, new].map(|config| {
+        let all = config.transforms.iter();
+        all.filter(|one| one.definition.on == Place::Ingest)
+    });
+    old.mqtt_rules != new.mqtt_rules && before.ne(after)
+}
+
 /// The uplinks of `new` that connect or log in differently than in `old`.
 pub fn changed_uplinks(old: &Config, new: &Config) -> Vec<Uplink> {
     let is_changed = |uplink: &Uplink| {

@@ -4,6 +4,7 @@
 //! it: [`prepare`] on all shards, then [`switch`] on each. [`apply`] changes the catalog.
 
 pub mod apply;
+pub mod order;
 pub mod requests;
 
 use std::cell::Cell;
@@ -60,6 +61,7 @@ pub struct SiteState {
 #[derive(Default)]
 pub(crate) struct ShardSite {
     catalog_version: Cell<u64>,
+    prepared_version: Cell<u64>,
     pub(crate) changed: Notify,
     loaded_at: Cell<Duration>,
     /// The end of [`wait_until_current`], on the shard's clock.

@@ -81,6 +81,7 @@ pub fn queue() -> Option<mpsc::Receiver<Queued>> {
 }
 
 pub(crate) fn serve(shard: &Shard) {
+    super::order::serve(shard);
     peers::serve(shard, |shard, _from, SiteCall, payload| async move {
         let result = match postcard::from_bytes(&payload) {
             Ok(request) => respond(&shard, request).await,
