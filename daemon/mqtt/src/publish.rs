@@ -432,8 +432,8 @@ async fn retain_all(
     }
 }
 
-/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be. The caller
-/// holds the result of [`rules::enter`].
+/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
+/// The caller holds the result of [`rules::enter`].
 ///
 /// Errors: why not even the catch-all can be made.
 pub(super) async fn place_of(
