@@ -32,6 +32,9 @@ pub fn to_json(
     let (payload, mut decoded) = (Message(payload), Decoded::default());
     let [_, timestamp, _, sequence, uuid, body] = payload.fields()?;
     Json::new(out, bytes_max).object(|json| {
+        if !topic.prefix.is_empty() {
+            json.name("prefix")?.value(topic.prefix)?;
+        }
         json.name("group")?.value(topic.group)?;
         json.name("type")?.value(topic.kind)?;
         json.name("node")?.value(topic.node)?;

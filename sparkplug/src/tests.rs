@@ -3,6 +3,7 @@
 use crate::{Birth, Error, Topic, to_json};
 
 const TOPIC: Topic<'_> = Topic {
+    prefix: "",
     group: "g",
     kind: "NDATA",
     node: "n",
@@ -45,6 +46,11 @@ fn decode(payload: &[u8], birth: Option<&Birth>) -> Result<(String, usize), Erro
 #[test]
 fn only_the_topics_with_a_protobuf_payload_are_recognised() {
     assert_eq!(Topic::parse(b"spBv1.0/g/NDATA/n"), Some(TOPIC));
+    let prefixed = Topic {
+        prefix: "eu/north/",
+        ..TOPIC
+    };
+    assert_eq!(Topic::parse(b"eu/north/spBv1.0/g/NDATA/n"), Some(prefixed));
     assert!(Topic::parse(b"spBv1.0/g/DBIRTH/n/d").unwrap().is_birth());
     for other in [
         "spBv1.0/STATE/host",

@@ -1,4 +1,4 @@
-//! The MQTT topic of a Sparkplug B message: `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`.
+//! The MQTT topic of a Sparkplug B message: `[PREFIX]spBv1.0/GROUP/TYPE/NODE[/DEVICE]`.
 
 use kafka_lite::record_batch::Record;
 
@@ -8,6 +8,8 @@ const DEVICE_TYPES: [&str; 4] = ["DBIRTH", "DDATA", "DCMD", "DDEATH"];
 /// The parts of a topic whose messages have a Protobuf payload, which `STATE` has not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Topic<'a> {
+    /// What a bridge has put in front of the namespace; usually empty.
+    pub prefix: &'a str,
     /// The group.
     pub group: &'a str,
     /// The message type, such as `DDATA`.
@@ -25,9 +27,10 @@ impl<'a> Topic<'a> {
     /// `None` for any other topic.
     #[must_use]
     pub fn parse(text: &'a [u8]) -> Option<Self> {
-        let levels = str::from_utf8(text.strip_prefix(b"spBv1.0/")?).ok()?;
+        let (prefix, levels) = str::from_utf8(text).ok()?.split_once("spBv1.0/")?;
         let mut levels = levels.split('/');
         let topic = Self {
+            prefix,
             group: levels.next()?,
             kind: levels.next()?,
             node: levels.next()?,

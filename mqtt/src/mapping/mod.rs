@@ -74,8 +74,10 @@ impl Target {
 /// `GROUP/NODE` of `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`. Sparkplug numbers the messages of an edge
 /// node across all its topics, so they have to share a partition.
 fn sparkplug_node(topic: &str) -> Option<String> {
-    let mut levels = topic.strip_prefix(SPARKPLUG_PREFIX)?.split('/');
-    Some(format!("{}/{}", levels.next()?, levels.nth(1)?))
+    // A bridge may have put a prefix in front.
+    let (prefix, levels) = topic.split_once(SPARKPLUG_PREFIX)?;
+    let mut levels = levels.split('/');
+    Some(format!("{prefix}{}/{}", levels.next()?, levels.nth(1)?))
 }
 
 /// All rules.
@@ -228,6 +230,7 @@ mod tests {
         for (topic, hashed) in [
             ("spBv1.0/g/NBIRTH/e", "g/e"),
             ("spBv1.0/g/DDATA/e/d", "g/e"),
+            ("north/spBv1.0/g/DDATA/e/d", "north/g/e"),
             ("spBv1.0/ruled/NDEATH/e", "ruled/e"),
             ("spBv1.0/own/NDATA/e", "NDATA/e"),
             ("spBv1.0/STATE/host", "spBv1.0/STATE/host"),

@@ -88,7 +88,12 @@ impl Sparkplug {
 
 fn source_of(partition: i32, topic: &Topic<'_>) -> Source {
     let levels = [topic.group, topic.node].into_iter().chain(topic.device);
-    (partition, Vec::from_iter(levels).join("/"))
+    let name = Vec::from_iter(levels).join("/");
+    // Two plants may use the same names, with other aliases.
+    match topic.prefix {
+        "" => (partition, name),
+        prefix => (partition, format!("{prefix}spBv1.0/{name}")),
+    }
 }
 
 fn size_bytes(source: &Source, stored: &Stored) -> usize {
