@@ -3,13 +3,16 @@
 //! What it is        the cursors and the send window of one bridge, with the mirror's rules for
 //!                   retention, the rate and the bytes in flight.
 //! What it is not    MQTT's codec, the connection, or the choice of messages (`mqtt::forward`).
-//! Invariants        1. a cursor passes a message only when the broker has acknowledged it, or its
+//! Invariants        1. a stored cursor passes a message only when the broker has accepted it, or its
 //!                      dead letter is durable. 2. retention keeps all from the stored cursor on.
 //!                   3. memory is bounded by the partitions, [`BRIDGE_QUEUE_BYTES`] and one read.
-//! Reading order     here, then `cursors`, `window`, `refusal`.
+//! Reading order     here, then `cursors`, `window`, `refusal`, `denials`, `deferred`.
 
 mod cursors;
+mod deferred;
+mod denials;
 mod refusal;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -21,10 +24,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::cursors::Cursors;
-pub use self::cursors::{Hold, LogBounds, Save, StoredCursor};
+pub use self::cursors::{Hold, LogBounds, Save};
+use self::deferred::{TopicKey, topic_key};
+use self::denials::Denials;
 use self::refusal::Refusals;
-pub use self::window::Publish;
+pub use self::stored::{RETRY_PARTITION, StateRecord, StoredCursor};
 use self::window::Window;
+pub use self::window::{BrokerLimits, Publish};
 use crate::limits::{BRIDGE_LETTERS_BYTES, BRIDGE_MESSAGE_OVERHEAD_BYTES, BRIDGE_QUEUE_BYTES};
 use crate::output::SourceKey;
 use crate::time::Now;
@@ -134,6 +140,8 @@ pub struct ForwardStatus {
     pub counts: ForwardCounts,
     /// Messages without a PUBACK.
     pub in_flight: usize,
+    /// MQTT topics whose messages wait because the broker denies them.
+    pub denied_topics: usize,
     /// What keeps messages from leaving, beside the connection.
     pub fault: Option<String>,
 }
@@ -143,15 +151,26 @@ struct Entry {
     source: SourceKey,
     topic: Arc<str>,
     message: Message,
+    topic_key: TopicKey,
     state: State,
+    /// Why it cannot be sent.
+    defect: Option<String>,
+    /// Its refusals since the broker accepted a later message of its topic, if it has.
+    late_attempts: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// To be sent, or sent and not acknowledged.
+    /// To be sent.
     Open,
+    Sent,
+    /// It waits for the trial of its topic.
+    Denied,
+    /// It stays in the log for later, under this key.
+    Deferred(TopicKey),
     /// It waits for its dead letter.
     Refused,
+    DeadLetter,
     Done,
 }
 
@@ -169,13 +188,18 @@ pub struct Forwarder {
     letters: VecDeque<(u64, String)>,
     window: Window,
     refusals: Refusals,
+    denials: Denials,
+    /// Denied topics were due at this time. Nothing is read until the queue is empty.
+    release_at: Option<Now>,
+    prefix_bytes: usize,
     counts: ForwardCounts,
 }
 
 impl Forwarder {
-    /// A forwarder without partitions.
+    /// A forwarder without partitions. Each topic begins with a prefix of `prefix_bytes`, which
+    /// may change between starts.
     #[must_use]
-    pub fn new(options: ForwardOptions) -> Self {
+    pub fn new(options: ForwardOptions, prefix_bytes: usize) -> Self {
         Self {
             options,
             cursors: Cursors::new(options.keep),
@@ -185,6 +209,9 @@ impl Forwarder {
             letters: VecDeque::new(),
             window: Window::new(&options),
             refusals: Refusals::default(),
+            denials: Denials::default(),
+            release_at: None,
+            prefix_bytes,
             counts: ForwardCounts::default(),
         }
     }
@@ -193,7 +220,7 @@ impl Forwarder {
     pub fn reset(&mut self) {
         *self = Self {
             counts: self.counts,
-            ..Self::new(self.options)
+            ..Self::new(self.options, self.prefix_bytes)
         };
     }
 
@@ -234,10 +261,55 @@ impl Forwarder {
 
     /// The partition and offset to read next, one read at a time.
     pub fn poll_read(&mut self) -> Option<(SourceKey, i64)> {
+        if let Some(now) = self.release_at.take_if(|_| self.queue.is_empty()) {
+            self.cursors.resume(&self.denials.release(&now));
+        }
+        let may_read = self.has_space() && self.release_at.is_none();
+        may_read.then(|| self.cursors.next_read()).flatten()
+    }
+
+    fn has_space(&self) -> bool {
         // A refused first message of any size must not hide the ones that could show the refusal.
         let first = self.queue.front().map_or(0, |one| one.message.size_bytes());
-        let has_space = self.queue_bytes - first < BRIDGE_QUEUE_BYTES;
-        has_space.then(|| self.cursors.next_read()).flatten()
+        self.queue_bytes - first < BRIDGE_QUEUE_BYTES
+    }
+
+    /// Starts the trials of denied topics that are due; to be called about once a second.
+    pub fn handle_tick(&mut self, now: &Now) {
+        if self.refusals.is_examining {
+            return;
+        }
+        self.denials
+            .retain(|topic| self.cursors.has_deferred(topic));
+        self.release_at = self.denials.is_any_due(now).then_some(*now);
+    }
+
+    /// The messages that are read and that the broker has not accepted.
+    pub fn waiting(&self) -> impl Iterator<Item = &Message> {
+        let waiting = self.queue.iter().filter(|one| one.state != State::Done);
+        waiting.map(|one| &one.message)
+    }
+
+    /// Whether the next read could add to [`Forwarder::waiting`].
+    #[must_use]
+    pub fn is_reading(&self) -> bool {
+        self.has_space() && self.cursors.has_unread()
+    }
+
+    /// Whether messages of a topic may wait beside [`Forwarder::waiting`].
+    #[must_use]
+    pub fn may_have_more(&self, topic: &str) -> bool {
+        !self.has_space() && self.cursors.has_unread()
+            || self.cursors.has_deferred(self.key_of(topic))
+    }
+
+    fn key_of(&self, topic: &str) -> TopicKey {
+        topic_key(
+            topic
+                .as_bytes()
+                .get(self.prefix_bytes..)
+                .unwrap_or_default(),
+        )
     }
 
     /// The read from [`Forwarder::poll_read`] has ended. One that failed is repeated after the next
@@ -246,24 +318,36 @@ impl Forwarder {
         let Some(topic) = self.cursors.handle_read_ended(key, offset, read.as_ref()) else {
             return;
         };
-        let Ok(chunk) = read else { return };
+        let Ok(mut chunk) = read else { return };
+        if self.cursors.is_new(key, offset) {
+            self.counts.loops += chunk.loops;
+            self.counts.expired += chunk.expired;
+        }
+        chunk.messages.retain(|(one, _)| {
+            self.cursors
+                .is_unsent(key, self.key_of(&one.topic), one.offset)
+        });
         self.handle_source_moved(key, chunk.bounds);
         (self.cursors).advance_read(key, chunk.end_offset, chunk.messages.len());
         for offsets in chunk.lost {
             self.cursors.skip(key, offsets);
         }
-        self.counts.loops += chunk.loops;
-        self.counts.expired += chunk.expired;
         for (message, refusal) in chunk.messages {
             let number = self.first_number + self.queue.len() as u64;
             self.queue_bytes += message.size_bytes();
+            let topic_key = self.key_of(&message.topic);
+            let is_new = self.cursors.is_new(key, message.offset)
+                && self.denials.refusal(topic_key).is_none();
             self.queue.push_back(Entry {
                 source: key,
                 topic: Arc::clone(&topic),
                 message,
+                topic_key,
                 state: State::Open,
+                late_attempts: None,
+                defect: refusal.clone(),
             });
-            if let Some(reason) = refusal {
+            if let Some(reason) = refusal.filter(|_| is_new) {
                 self.refuse(number, reason);
             }
         }
@@ -300,7 +384,7 @@ impl Forwarder {
         for _ in 0..count {
             if let Some((number, _)) = self.letters.pop_front() {
                 self.counts.dead_letters += 1;
-                self.complete(number);
+                self.finish(number, State::DeadLetter);
             }
         }
     }
@@ -348,7 +432,8 @@ impl Forwarder {
         ForwardStatus {
             counts: self.counts,
             in_flight: self.window.in_flight(),
-            fault: self.suspicion().or_else(|| self.cursors.fault()),
+            denied_topics: self.denials.count(),
+            fault: self.cursors.fault().or_else(|| self.denials.fault()),
         }
     }
 
@@ -357,9 +442,13 @@ impl Forwarder {
         self.queue.get(index)
     }
 
+    fn entry_mut(&mut self, number: u64) -> Option<&mut Entry> {
+        let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
+        self.queue.get_mut(index)
+    }
+
     fn set_state(&mut self, number: u64, state: State) {
-        let index = usize::try_from(number - self.first_number).unwrap_or(usize::MAX);
-        if let Some(entry) = self.queue.get_mut(index) {
+        if let Some(entry) = self.entry_mut(number) {
             entry.state = state;
         }
     }
@@ -369,15 +458,24 @@ impl Forwarder {
         self.letters.push_back((number, reason));
     }
 
-    /// A message needs no more sending. Cursors pass those at the front.
-    fn complete(&mut self, number: u64) {
-        self.set_state(number, State::Done);
-        while (self.queue.front()).is_some_and(|first| first.state == State::Done)
-            && let Some(entry) = self.queue.pop_front()
-        {
+    fn finish(&mut self, number: u64, state: State) {
+        self.set_state(number, state);
+        self.pass_finished();
+    }
+
+    /// Cursors pass the finished messages at the front of the queue.
+    fn pass_finished(&mut self) {
+        while let Some(first) = self.queue.front() {
+            let deferred = match first.state {
+                State::Done | State::DeadLetter => None,
+                State::Deferred(topic) => Some(topic),
+                State::Open | State::Sent | State::Denied | State::Refused => return,
+            };
             self.first_number += 1;
-            self.queue_bytes -= entry.message.size_bytes();
-            self.cursors.pass(entry.source, entry.message.offset);
+            self.queue_bytes -= first.message.size_bytes();
+            self.cursors
+                .pass(first.source, first.message.offset, deferred);
+            self.queue.pop_front();
         }
     }
 }

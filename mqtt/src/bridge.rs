@@ -11,11 +11,20 @@
 //!                      in the next one: messages keep their order.
 //! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
 
-use std::collections::VecDeque;
+pub mod echo;
+pub mod history;
+mod setup;
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use kafka_lite::backoff::Backoff;
+use kafka_lite::random::Random;
+
+pub use self::setup::{Request, RequestKind, Setup};
 use crate::limits::{
-    BRIDGE_BATCH_BYTES_MAX, BRIDGE_FILTERS_PER_PACKET_MAX, BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_MAX,
-    BRIDGE_PAUSE_MS_MAX, BRIDGE_PAUSE_MS_MIN, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS,
+    BRIDGE_BATCH_BYTES_MAX, BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX,
+    BRIDGE_PAUSE_MS_MIN, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS,
 };
 use crate::message::{Message, Qos};
 
@@ -63,17 +72,19 @@ pub struct BridgeCounts {
     pub connects: u64,
     /// Connections that were accepted and of whose client the broker had no session.
     pub sessions_lost: u64,
+    /// Messages that could not be stored and will not come again.
+    pub skipped: u64,
 }
 
 /// The state of one bridge.
 #[derive(Debug)]
 pub struct Bridge {
-    filters: Vec<BridgeFilter>,
+    /// The subscriptions.
+    pub setup: Setup,
     link: Link,
-    is_subscribed: bool,
-    subscribe_due: bool,
-    /// Filters that the broker has granted on this connection, from the first one on.
-    granted_count: usize,
+    backoff: Backoff,
+    /// A message of this connection was not taken, so no later one is.
+    has_overflowed: bool,
     held: VecDeque<Held>,
     held_bytes: usize,
     on_its_way: Option<OnItsWay>,
@@ -82,14 +93,14 @@ pub struct Bridge {
     link_error: Option<String>,
     log_error: Option<String>,
     counts: BridgeCounts,
-    random: u64,
+    random: Random,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
-    Down { dial_at_ms: u64, failures: u32 },
-    Dialling { failures: u32 },
-    Up { since_ms: u64, failures: u32 },
+    Down { dial_at_ms: u64 },
+    Dialling,
+    Up { since_ms: u64 },
 }
 
 /// A message that is not acknowledged.
@@ -112,16 +123,12 @@ struct OnItsWay {
 impl Bridge {
     /// A bridge that dials at once. `seed` is for jitter.
     #[must_use]
-    pub fn new(filters: Vec<BridgeFilter>, seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self {
-            filters,
-            link: Link::Down {
-                dial_at_ms: 0,
-                failures: 0,
-            },
-            is_subscribed: false,
-            subscribe_due: false,
-            granted_count: 0,
+            setup: Setup::default(),
+            link: Link::Down { dial_at_ms: 0 },
+            backoff: Backoff::default(),
+            has_overflowed: false,
             held: VecDeque::new(),
             held_bytes: 0,
             on_its_way: None,
@@ -130,70 +137,40 @@ impl Bridge {
             link_error: None,
             log_error: None,
             counts: BridgeCounts::default(),
-            random: seed | 1,
+            random: Random::new(seed),
         }
+    }
+
+    /// The bridge starts, or starts again, and dials at once.
+    pub fn handle_started(&mut self, setup: Setup) {
+        (self.setup, self.link) = (setup, Link::Down { dial_at_ms: 0 });
+        self.backoff.reset();
     }
 
     /// The broker is being dialled.
     pub fn handle_dialling(&mut self) {
-        let failures = self.failures();
-        self.link = Link::Dialling { failures };
+        self.link = Link::Dialling;
     }
 
-    /// The broker has accepted the connection. A subscription is due when the broker has no session
-    /// of this client, and once after the start, since the filters may be others than before. Not
-    /// otherwise: each one brings all retained messages again.
+    /// The broker has accepted the connection.
     pub fn handle_connected(&mut self, now_ms: u64, session_present: bool) {
-        let failures = self.failures();
-        self.link = Link::Up {
-            since_ms: now_ms,
-            failures,
-        };
+        self.link = Link::Up { since_ms: now_ms };
         self.counts.connects += 1;
-        if self.filters.is_empty() {
-            // A bridge that only forwards needs no session.
-            self.is_subscribed = true;
-        } else if !session_present {
-            self.counts.sessions_lost += 1;
-            self.is_subscribed = false;
-        }
-        self.subscribe_due = !self.is_subscribed;
-        self.granted_count = 0;
+        // A bridge that only forwards needs no session.
+        self.counts.sessions_lost += u64::from(!session_present && self.setup.has_filters());
+        self.setup.handle_connected(session_present);
+        self.link_error = None;
         self.forget_held();
-        if self.is_subscribed {
-            self.link_error = None;
-        }
     }
 
-    /// The broker has answered the subscription: for each filter whether it was granted.
-    ///
-    /// # Errors
-    /// A sentence that names what was refused; the connection is to be given up.
-    pub fn handle_subscribed(&mut self, granted: &[bool]) -> Result<(), String> {
-        let asked = self.next_filters();
-        let mut numbered = asked.iter().enumerate();
-        if let Some((_, filter)) = numbered.find(|(index, _)| granted.get(*index) != Some(&true)) {
-            let filter = &filter.filter;
-            return Err(format!("the broker refuses the subscription to {filter}"));
-        }
-        self.granted_count += asked.len();
-        self.subscribe_due = self.granted_count < self.filters.len();
-        if !self.subscribe_due {
-            self.is_subscribed = true;
-            self.link_error = None;
-        }
-        Ok(())
-    }
-
-    /// The filters of the SUBSCRIBE that is next, or waits for its SUBACK.
-    fn next_filters(&self) -> &[BridgeFilter] {
-        let rest = self.filters.get(self.granted_count..).unwrap_or_default();
-        rest.get(..BRIDGE_FILTERS_PER_PACKET_MAX).unwrap_or(rest)
-    }
-
-    /// A message came; `packet_id` is `None` with QoS 0.
+    /// A message came; `packet_id` is `None` with QoS 0. Without [`Bridge::can_receive`] it is left
+    /// to the broker, which sends it again on the next connection unless it has QoS 0.
     pub fn handle_publish(&mut self, packet_id: Option<u16>, message: Message) {
         self.counts.received += 1;
+        if self.overflows(packet_id) {
+            self.counts.skipped += u64::from(packet_id.is_none());
+            return;
+        }
         self.held_bytes += size_bytes(&message);
         self.held.push_back(Held {
             packet_id,
@@ -204,6 +181,9 @@ impl Bridge {
 
     /// A message came that the bridge has forwarded itself: it is only acknowledged.
     pub fn handle_echo(&mut self, packet_id: Option<u16>) {
+        if self.overflows(packet_id) {
+            return;
+        }
         let message = Message::default();
         self.held_bytes += size_bytes(&message);
         self.held.push_back(Held {
@@ -213,11 +193,30 @@ impl Bridge {
         });
     }
 
-    /// The broker has acknowledged a forwarded message, so the next pause is the shortest.
-    pub fn handle_forwarded(&mut self) {
-        if let Link::Up { failures, .. } = &mut self.link {
-            *failures = 0;
-        }
+    /// A message came that can never be stored: it is counted and acknowledged.
+    pub fn handle_unusable(&mut self, packet_id: Option<u16>) {
+        self.counts.received += 1;
+        self.counts.skipped += 1;
+        self.handle_echo(packet_id);
+    }
+
+    fn overflows(&mut self, packet_id: Option<u16>) -> bool {
+        let is_full = !self.can_receive();
+        self.has_overflowed |= is_full && packet_id.is_some();
+        is_full || self.has_overflowed && packet_id.is_some()
+    }
+
+    /// Whether the log takes messages again, and only a new connection brings those it missed.
+    #[must_use]
+    pub fn needs_redelivery(&self) -> bool {
+        self.has_overflowed
+            && self.held.iter().all(|one| one.packet_id.is_none())
+            && self.log_error.is_none()
+    }
+
+    /// The connection was of use, so the next pause is the shortest.
+    pub fn handle_progress(&mut self) {
+        self.backoff.reset();
     }
 
     /// What became of a batch: for each message why it was refused, if it was. Outcomes that are
@@ -255,29 +254,24 @@ impl Bridge {
         }
     }
 
-    /// The connection has ended, or there was none. What it brought is forgotten.
-    pub fn handle_lost(&mut self, now_ms: u64, reason: String) {
-        let was_steady = matches!(self.link, Link::Up { since_ms, .. }
+    /// The connection has ended, or there was none. What it brought is forgotten. Returns whether
+    /// this is the first failure in a row.
+    pub fn handle_lost(&mut self, now_ms: u64, reason: String) -> bool {
+        let was_steady = matches!(self.link, Link::Up { since_ms }
             if now_ms.saturating_sub(since_ms) >= BRIDGE_STEADY_MS);
-        let failures = if was_steady { 0 } else { self.failures() };
-        let pause_ms = self.pause_ms(failures);
+        if self.setup.handle_lost(now_ms) || was_steady {
+            self.backoff.reset();
+        }
+        let [first, longest] =
+            [BRIDGE_PAUSE_MS_MIN, BRIDGE_PAUSE_MS_MAX].map(Duration::from_millis);
+        let pause = self.backoff.fail(&mut self.random, first, longest);
+        let pause_ms = u64::try_from(pause.as_millis()).unwrap_or(BRIDGE_PAUSE_MS_MAX);
         self.link = Link::Down {
             dial_at_ms: now_ms + pause_ms,
-            failures: failures.saturating_add(1),
         };
-        self.subscribe_due = false;
         self.link_error = Some(reason);
         self.forget_held();
-    }
-
-    /// The filters of the next SUBSCRIBE, on a connection that needs one. A further one is due
-    /// after its SUBACK.
-    pub fn poll_subscribe(&mut self) -> Option<Vec<BridgeFilter>> {
-        let is_up = matches!(self.link, Link::Up { .. });
-        if !is_up || !std::mem::take(&mut self.subscribe_due) {
-            return None;
-        }
-        Some(self.next_filters().to_vec())
+        self.backoff.failures() == 1
     }
 
     /// The next batch for the log, at most [`BRIDGE_BATCH_BYTES_MAX`] or one larger message; `None`
@@ -324,14 +318,18 @@ impl Bridge {
         first.packet_id
     }
 
-    /// Time in ms at which something is due by itself: to dial, or to try the log again.
+    /// Time in ms at which something is due by itself: to dial, to subscribe or to append again.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
         match self.link {
-            Link::Down { dial_at_ms, .. } => Some(dial_at_ms),
-            Link::Dialling { .. } | Link::Up { .. } => {
+            Link::Down { dial_at_ms } => Some(dial_at_ms),
+            Link::Dialling | Link::Up { .. } => {
                 let waits = self.on_its_way.is_none() && self.held.iter().any(|it| !it.is_stored);
-                self.retry_at_ms.filter(|_| waits)
+                let retry_at_ms = self.retry_at_ms.filter(|_| waits);
+                retry_at_ms
+                    .into_iter()
+                    .chain(self.setup.poll_timeout())
+                    .min()
             }
         }
     }
@@ -347,11 +345,9 @@ impl Bridge {
     pub fn state(&self) -> BridgeState {
         match self.link {
             Link::Down { .. } => BridgeState::Waiting,
-            Link::Up { .. } if self.is_subscribed && self.log_error.is_some() => {
-                BridgeState::Paused
-            }
-            Link::Up { .. } if self.is_subscribed => BridgeState::Running,
-            Link::Dialling { .. } | Link::Up { .. } => BridgeState::Connecting,
+            Link::Up { .. } if self.log_error.is_some() => BridgeState::Paused,
+            Link::Up { .. } if self.setup.is_settled() => BridgeState::Running,
+            Link::Dialling | Link::Up { .. } => BridgeState::Connecting,
         }
     }
 
@@ -373,14 +369,6 @@ impl Bridge {
         self.counts
     }
 
-    fn failures(&self) -> u32 {
-        match self.link {
-            Link::Down { failures, .. }
-            | Link::Dialling { failures }
-            | Link::Up { failures, .. } => failures,
-        }
-    }
-
     fn take_first(&mut self) {
         if let Some(first) = self.held.pop_front() {
             self.held_bytes -= size_bytes(&first.message);
@@ -388,29 +376,13 @@ impl Bridge {
     }
 
     fn forget_held(&mut self) {
+        self.has_overflowed = false;
         self.held.clear();
         self.held_bytes = 0;
         self.log_error = None;
         if let Some(on_its_way) = &mut self.on_its_way {
             on_its_way.places.clear();
         }
-    }
-
-    /// Doubles with each failure in a row; half of it is chance, so that gateways which lost their
-    /// broker together do not come back together.
-    fn pause_ms(&mut self, failures: u32) -> u64 {
-        let doubled = BRIDGE_PAUSE_MS_MIN << failures.min(16);
-        let longest = doubled.min(BRIDGE_PAUSE_MS_MAX);
-        let half = longest.div_euclid(2);
-        half + self.next_random() % (longest - half + 1)
-    }
-
-    /// Xorshift: chance enough for a pause.
-    fn next_random(&mut self) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random
     }
 }
 
@@ -463,7 +435,22 @@ impl KeepAlive {
 
 /// Bytes that a message holds, roughly.
 fn size_bytes(message: &Message) -> usize {
-    message.topic.len() + message.payload.len() + 128
+    let properties = message.properties.as_deref().map_or(0, |one| {
+        let texts = [&one.content_type, &one.response_topic]
+            .into_iter()
+            .flatten();
+        let pairs = one
+            .user_properties
+            .iter()
+            .flat_map(|(name, value)| [name, value]);
+        let correlation = one.correlation_data.as_ref().map_or(0, |data| data.len());
+        texts
+            .chain(pairs)
+            .map(|text| text.len() + 32)
+            .sum::<usize>()
+            + correlation
+    });
+    message.topic.len() + message.payload.len() + properties + 128
 }
 
 #[cfg(test)]

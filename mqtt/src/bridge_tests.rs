@@ -1,24 +1,39 @@
 //! The bridge's rules, without a broker and without a log.
 
-use super::{Bridge, BridgeFilter, BridgeState, KeepAlive};
+use super::{Bridge, BridgeFilter, BridgeState, KeepAlive, RequestKind, Setup};
 use crate::limits::{BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS};
 use crate::message::{Message, Qos};
 
-fn bridge() -> Bridge {
-    let filter = BridgeFilter {
-        filter: "plant/#".to_owned(),
+fn filters(count: usize) -> Vec<BridgeFilter> {
+    let filter = |number| BridgeFilter {
+        filter: format!("f{number}"),
         qos: Qos::AtLeastOnce,
     };
-    Bridge::new(vec![filter], 7)
+    (0..count).map(filter).collect()
+}
+
+fn bridge() -> Bridge {
+    let mut bridge = Bridge::new(7);
+    bridge.handle_started(Setup::new(&filters(1), (&[], false), None));
+    bridge
+}
+
+/// Grants all requests that are due; returns the kind and the number of filters of each.
+fn grant(bridge: &mut Bridge, now_ms: u64) -> Vec<(RequestKind, usize)> {
+    let mut requests = Vec::new();
+    while let Some(request) = bridge.setup.poll_request(now_ms) {
+        assert_eq!(bridge.setup.poll_request(now_ms), None, "one at a time");
+        bridge.setup.handle_response(now_ms, &[1; 8]);
+        requests.push((request.kind, request.filters.len()));
+    }
+    requests
 }
 
 fn connected(session_present: bool) -> Bridge {
     let mut bridge = bridge();
     bridge.handle_dialling();
     bridge.handle_connected(0, session_present);
-    if bridge.poll_subscribe().is_some() {
-        bridge.handle_subscribed(&[true]).unwrap();
-    }
+    grant(&mut bridge, 0);
     bridge
 }
 
@@ -141,33 +156,38 @@ fn an_outcome_of_a_lost_connection_acknowledges_nothing_on_the_next_one() {
 
 #[test]
 fn it_subscribes_after_the_start_and_when_the_session_was_lost() {
-    let mut bridge = bridge();
-    bridge.handle_dialling();
-    assert_eq!(bridge.state(), BridgeState::Connecting);
-    bridge.handle_connected(0, true);
-    assert!(bridge.poll_subscribe().is_some(), "the filters may be new");
-    assert!(bridge.poll_subscribe().is_none());
-    // The connection ends before the answer.
-    bridge.handle_lost(0, "gone".to_owned());
-    bridge.handle_connected(1, true);
-    assert!(bridge.poll_subscribe().is_some());
-    bridge.handle_subscribed(&[true]).unwrap();
-    bridge.handle_lost(1, "gone".to_owned());
-    bridge.handle_connected(2, true);
-    assert!(bridge.poll_subscribe().is_none());
+    use RequestKind::{Announce, Renew, Subscribe, Unsubscribe};
+    let (mut bridge, known) = (bridge(), ["f0", "old"].map(str::to_owned));
+    bridge.handle_started(Setup::new(&filters(10), (&known, true), Some("state")));
+    for (session_present, expected) in [
+        (
+            true,
+            &[
+                (Renew, 1),
+                (Subscribe, 8),
+                (Subscribe, 1),
+                (Unsubscribe, 1),
+                (Announce, 1),
+            ][..],
+        ),
+        (true, &[(Announce, 1)]),
+        (false, &[(Renew, 8), (Renew, 2), (Announce, 1)]),
+    ] {
+        bridge.handle_connected(0, session_present);
+        assert_eq!(bridge.state(), BridgeState::Connecting);
+        assert_eq!(grant(&mut bridge, 0), expected);
+        assert_eq!(
+            (bridge.state(), bridge.error()),
+            (BridgeState::Running, None)
+        );
+        bridge.handle_lost(0, "gone".to_owned());
+    }
     assert_eq!(
-        (bridge.state(), bridge.error()),
-        (BridgeState::Running, None)
-    );
-    bridge.handle_lost(2, "gone".to_owned());
-    bridge.handle_connected(3, false);
-    assert!(bridge.poll_subscribe().is_some());
-    let error = bridge.handle_subscribed(&[false]).unwrap_err();
-    assert!(error.contains("plant/#"), "{error}");
-    assert!(bridge.handle_subscribed(&[]).is_err());
-    assert_eq!(
-        (bridge.counts().connects, bridge.counts().sessions_lost),
-        (4, 1)
+        (
+            bridge.setup.subscribed().len(),
+            bridge.counts().sessions_lost
+        ),
+        (10, 1)
     );
 }
 
@@ -221,38 +241,44 @@ fn what_is_held_is_bounded_by_count_and_by_bytes() {
 }
 
 #[test]
-fn filters_are_subscribed_to_eight_at_a_time() {
-    let filter = |number| BridgeFilter {
-        filter: format!("f{number}"),
-        qos: Qos::AtLeastOnce,
-    };
-    let filters: Vec<_> = (0..17).map(filter).collect();
-    let mut bridge = Bridge::new(filters.clone(), 7);
-    bridge.handle_connected(0, false);
-    bridge.poll_subscribe().unwrap();
-    bridge.handle_subscribed(&[true; 8]).unwrap();
-    bridge.poll_subscribe().unwrap();
-    assert!(
-        bridge
-            .handle_subscribed(&[true, false])
-            .unwrap_err()
-            .ends_with("f9")
-    );
-    // A session that holds only some of them is subscribed to again.
-    bridge.handle_lost(0, String::new());
-    bridge.handle_connected(0, true);
-    for expected in filters.chunks(8) {
-        assert_eq!(bridge.state(), BridgeState::Connecting);
-        assert_eq!(bridge.poll_subscribe().unwrap(), expected);
-        assert_eq!(bridge.poll_subscribe(), None, "SUBACK comes first");
-        bridge
-            .handle_subscribed(&vec![true; expected.len()])
-            .unwrap();
+fn a_refused_filter_stops_no_other_and_is_tried_rarely() {
+    for (closes, attempts_max) in [(false, 300), (true, 85)] {
+        let (mut bridge, mut attempts) = (bridge(), 0);
+        bridge.handle_started(Setup::new(&filters(3), (&[], false), None));
+        bridge.handle_connected(0, false);
+        while let Some(now_ms @ ..86_400_000) = bridge.poll_timeout() {
+            let asked = bridge.setup.poll_request(now_ms).unwrap().filters;
+            let codes = Vec::from_iter(asked.iter().map(|one| u8::from(one.filter == "f1") << 7));
+            attempts += 1;
+            if closes && codes.contains(&0x80) {
+                bridge.handle_lost(now_ms, String::new());
+                bridge.handle_connected(now_ms, true);
+            } else {
+                bridge.setup.handle_response(now_ms, &codes);
+            }
+        }
+        assert!(attempts <= attempts_max, "{attempts}");
+        assert_eq!(bridge.state(), BridgeState::Running);
+        assert_eq!(bridge.setup.subscribed(), ["f0", "f2"]);
+        assert!(bridge.setup.fault().unwrap().ends_with("f1"));
+        grant(&mut bridge, 2 * 86_400_000);
+        assert_eq!(bridge.setup.fault(), None);
     }
-    assert_eq!(
-        (bridge.state(), bridge.poll_subscribe()),
-        (BridgeState::Running, None)
-    );
+}
+
+#[test]
+fn messages_beyond_the_bound_are_left_to_the_broker() {
+    let mut bridge = connected(false);
+    bridge.handle_publish(Some(1), message(&"x".repeat(300_000)));
+    bridge.handle_publish(Some(2), message("left"));
+    bridge.handle_publish(None, message("lost"));
+    let batch = bridge.poll_batch(0).unwrap();
+    assert!(!bridge.needs_redelivery());
+    bridge.handle_outcome(0, batch.number, &[Ok(())]);
+    assert_eq!(acknowledgements(&mut bridge), [1]);
+    bridge.handle_publish(Some(3), message("must not overtake"));
+    assert_eq!((bridge.poll_batch(0), bridge.counts().skipped), (None, 1));
+    assert!(bridge.needs_redelivery());
 }
 
 #[test]

@@ -154,6 +154,24 @@ pub const BRIDGE_ECHO_MS: u64 = 60_000;
 /// Echoes that a bridge expects, about 60 bytes each. At the bound the oldest is given up.
 pub const BRIDGE_ECHOES_MAX: usize = 8_192;
 
+/// Expected echoes that are stored with the cursors. Older ones do not survive a restart.
+pub const BRIDGE_STORED_ECHOES_MAX: usize = 1_024;
+
+/// Earlier pairs of address and client identifier that a bridge remembers.
+pub const BRIDGE_FORMER_CLIENTS_MAX: usize = 8;
+
+/// Earlier destinations or sets of filters that a bridge remembers. An older one counts as new.
+pub const BRIDGE_FORMER_ROUTES_MAX: usize = 8;
+
+/// Connections lost in a row during a subscription that count as its refusal.
+pub const BRIDGE_REQUEST_LOSSES: u32 = 3;
+
+/// First and longest pause in ms before a refused subscription is tried again.
+pub const BRIDGE_REFUSED_REQUEST_PAUSE_MS: (u64, u64) = (2_000, 300_000);
+
+/// The same, for each subscription that the broker refuses by closing the connection.
+pub const BRIDGE_CLOSING_REQUEST_PAUSE_MS: (u64, u64) = (10_000, 1_200_000);
+
 /// Bytes of messages that one read of a forwarding bridge is made into, beside the last one. The
 /// rest of a batch is read again.
 pub const BRIDGE_CHUNK_BYTES: usize = 1 << 20;

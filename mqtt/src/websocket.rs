@@ -13,6 +13,8 @@
 //! Source            RFC 6455; MQTT 5.0 §6.
 //! Reading order     [`WebSocket::handle_bytes`], [`frame`].
 
+pub mod client;
+
 use std::io::Cursor;
 use std::sync::Arc;
 
@@ -48,6 +50,8 @@ pub struct WebSocket {
     out: Vec<u8>,
     /// Origins whose pages may connect; `None` is any.
     origins: Option<Arc<[String]>>,
+    /// Only if this side is the [`client`].
+    pong_mask: Option<[u8; 4]>,
 }
 
 #[derive(Debug, Default)]
@@ -216,7 +220,9 @@ impl WebSocket {
         if header.rsv1 || header.rsv2 || header.rsv3 {
             return Err(WebSocketError::Frame("reserved bits"));
         }
-        let mask = header.mask.ok_or(WebSocketError::Frame("missing mask"))?;
+        // A server does not mask its frames.
+        let mask = header.mask.or_else(|| self.pong_mask.map(|_| [0; 4]));
+        let mask = mask.ok_or(WebSocketError::Frame("missing mask"))?;
         if length > u64::MAX >> 1 {
             return Err(WebSocketError::Frame("invalid length"));
         }
@@ -281,7 +287,11 @@ impl WebSocket {
         self.state = State::Header;
         match control {
             Some((Control::Ping, data)) => {
-                let pong = frame(OpCode::Control(Control::Pong), &data);
+                let opcode = OpCode::Control(Control::Pong);
+                let pong = match self.pong_mask {
+                    Some(mask) => client::masked(opcode, &data, mask),
+                    None => frame(opcode, &data),
+                };
                 self.out.extend_from_slice(&pong);
                 Ok(())
             }

@@ -4,7 +4,9 @@ import time
 
 import pytest
 
-from support import wait_until
+from mqtt_client import Client
+from relay import Relay
+from support import Broker, wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
 from support.kafka import EARLIEST, Connection
 
@@ -88,3 +90,36 @@ def test_the_home_moves_to_the_only_node_that_reaches_the_broker(make_cluster, c
         views[with_modem.index].is_up = True
         assert_all_in_order(views[with_modem.index], numbered(0, 100))
         assert home(site) is with_modem
+
+
+def test_a_denied_topic_survives_a_failover_and_any_node_takes_a_replay(make_cluster, cloud):
+    cloud.speaks_5, cloud.is_allowed = True, lambda topic: topic != "plant/0"
+    site = start_site(make_cluster, [bridge_table(cloud.port)] * 3)
+    first = home(site)
+    publish(first.mqtt_port, spread(0, 700))
+    wait_for_counts(first, messages=600, denied_topics=1)
+    first.kill()
+    cloud.is_allowed = lambda _topic: True
+    assert_all_in_order(cloud, spread(0, 700))
+    site.heal()
+    wait_for_counts(home(site), lag_records=0)
+    cloud.arrivals.clear()
+    site.others(home(site))[0].cli("mqtt", "replay", "cloud", "--from=-1h", "--wait")
+    assert_all_in_order(cloud, spread(0, 700))
+
+
+def test_a_bridge_that_only_subscribes_moves_too(make_cluster, tmp_path, request):
+    with Broker(tmp_path / "centre") as centre:
+        links = [Relay(f"127.0.0.1:{centre.mqtt_port}") for _ in range(3)]
+        for link in links:
+            request.addfinalizer(link.close)
+            link.cut()
+        publish(centre.mqtt_port, [("commands/valve", b"open")], retain=True)
+        tables = [bridge_table(link.port, forward=[], filters=["commands/#"]) for link in links]
+        site = start_site(make_cluster, tables)
+        with_modem = site.others(home(site))[-1]
+        links[with_modem.index].mend()
+        wait_until(lambda: home(site) is with_modem, "the move")
+        device = Client(with_modem.mqtt_port, "device")
+        device.subscribe(1, ("commands/#", 1))
+        assert device.message()[1] == b"open"

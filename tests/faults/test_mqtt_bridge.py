@@ -236,7 +236,7 @@ def test_retained_messages_come_once_for_each_subscription_not_for_each_connecti
     assert stored(broker)["plant/a"] == [b"kept", b"next"]
     late = Client(broker.mqtt_port, "late")
     late.subscribe(1, ("plant/a", 0))
-    late.is_quiet()
+    assert late.message()[1] == b"kept"
     assert broker.stop() == 0
 
 
@@ -357,9 +357,11 @@ def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is
     until(lambda: stored(broker, "small") == {"plant/small": [b"x" * 400] * 10 + [b"z"]})
     until(lambda: acknowledged(broker))
     assert stored(broker) == {"plant/small": [b"y" * 5000]}
-    publish(mosquitto.port, "plant/huge", "h" * 4_200_000)
-    until(lambda: bridge(broker)["error"])
-    assert "mqtt.packet.max.bytes" in bridge(broker)["error"]
+    publish(mosquitto.port, "plant/huge", "h" * 4_200_000, "next")
+    until(lambda: stored(broker).get("plant/huge") == [b"next"])
+    assert stored(broker, "mqtt.dead-letter") == {"plant/huge": [None]}
+    assert (bridge(broker)["skipped"], bridge(broker)["reconnects"]) == (1, 0)
+    assert "larger than mqtt.packet.max.bytes" in broker.log()
     assert broker.stop() == 0
 
 

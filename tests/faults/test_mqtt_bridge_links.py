@@ -1,6 +1,7 @@
 """Bridges to brokers that limit SUBSCRIBE, over slow links, and with unusable certificates."""
 
 import socket
+import ssl
 import struct
 import subprocess
 import time
@@ -8,9 +9,11 @@ import time
 import pytest
 
 from mosquitto import table
-from mqtt_client import PUBACK, SUBSCRIBE, Client, packet, publish_packet
-from secure_centre import make_authority
-from support import Broker, wait_until
+from mqtt_client import PUBACK, PUBLISH, PUBREC, SUBSCRIBE, Client, packet, publish_packet
+from secure_centre import make_authority, make_certificate
+from support import Broker, free_port, wait_until
+from support.forwarding import bridge_table, numbered, publish
+from support.proxy import Tinyproxy
 
 
 class Remote(Client):
@@ -75,6 +78,94 @@ def test_a_message_may_take_longer_than_the_keep_alive_and_silence_may_not(tmp_p
             time.sleep(1)
         assert remote.acknowledged() == 7
         assert "keep-alive timeout" in wait_until(lambda: status(broker)["error"], "the timeout")
+
+
+def test_one_bad_subscription_or_message_stops_nothing_else(tmp_path, listener):
+    tables = bridge_to(listener, 'filters = ["a", "denied"]', 'forward = ["up"]')
+    with Broker(tmp_path, tables=tables) as broker:
+        remote = Remote(listener)
+        remote.send(packet(0x90, remote.receive()[2][:2] + b"\1\x80"))
+        assert remote.receive()[2].endswith(b"denied\1")
+        remote.send(packet(0x32, b"\0\1\xff\0\5") + publish_packet("a/#", b"", 1, 6))
+        assert [remote.acknowledged(), remote.acknowledged()] == [5, 6]
+        remote.send(publish_packet("a", b"left in the session", 2, 7))
+        remote.expect(PUBREC, 7)
+        publish(broker.mqtt_port, [("up", b"reading")])
+        assert remote.receive()[0] == PUBLISH
+        assert "refuses the subscription to denied" in broker.status_text()
+        remote.send(packet(0x90, b"\0\1\1"))
+        wait_until(lambda: status(broker)["error"] is None, "the subscription")
+        assert (status(broker)["stored"], status(broker)["skipped"]) == (1, 2)
+
+
+@pytest.mark.parametrize(("closes", "levels"), [(1, [5, 4, 5]), (2, [5, 4, 5, 4])])
+def test_one_closed_connection_causes_no_fallback(tmp_path, listener, closes, levels):
+    listener.settimeout(60)
+    with Broker(tmp_path, tables=bridge_table(listener.getsockname()[1])) as broker:
+        for level in levels:
+            connection = listener.accept()[0]
+            assert connection.recv(1000).partition(b"MQTT")[2][0] == level
+            if level == 5 and (closes := closes - 1) >= 0:
+                connection.close()
+            else:
+                connection.sendall(packet(0x20, bytes(level - 2)))
+        protocol = wait_until(lambda: status(broker)["protocol"], "the connection")
+        assert protocol == {5: "5", 4: "3.1.1"}[levels[-1]]
+
+
+@pytest.mark.timed
+def test_a_connection_that_a_nat_has_forgotten_costs_seconds(tmp_path, listener):
+    with Broker(tmp_path, tables=bridge_table(listener.getsockname()[1])) as broker:
+        _forgotten = Remote(listener)
+        time.sleep(6)
+        publish(broker.mqtt_port, [("plant/a", b"reading")])
+        began = time.monotonic()
+        assert Remote(listener).receive()[2].endswith(b"reading")
+        assert time.monotonic() - began < 12
+
+
+@pytest.mark.default
+def test_both_directions_over_wss_through_a_proxy(tmp_path, make_mosquitto):
+    make_authority(tmp_path, "ca")
+    make_certificate(tmp_path, "ca", "broker", "DNS:localhost")
+    port = free_port()
+    mosquitto = make_mosquitto(
+        f"listener {port} 127.0.0.1\nsocket_domain ipv4\nprotocol websockets",
+        f"certfile {tmp_path}/broker.pem\nkeyfile {tmp_path}/broker.key",
+    )
+    keys = {"address": f"wss://localhost:{port}", "ssl.ca.location": f"{tmp_path}/ca.pem"}
+    with Tinyproxy(tmp_path) as proxy:
+        tables = bridge_table(port, filters=["down"], **keys, **proxy.keys())
+        with Broker(tmp_path, tables=tables) as broker:
+            wait_until(lambda: status(broker)["state"] == "running", "the connection")
+            for source, target, topic in [
+                (broker.mqtt_port, mosquitto.port, "plant/a"),
+                (mosquitto.port, broker.mqtt_port, "down"),
+            ]:
+                reader = Client(target, "reader")
+                reader.subscribe(1, (topic, 1))
+                messages = [(topic, bytes(range(250)) * 1000), *numbered(0, 50, topic)]
+                publish(source, messages)
+                assert [reader.message()[:2] for _ in messages] == messages
+            assert proxy.tunnels() == [f"localhost:{port}"]
+            assert broker.metrics().total("sluice_mqtt_bridge_sent_bytes_total") > 250_000
+
+
+def test_the_handshake_offers_the_protocol_of_ssl_alpn(tmp_path, listener):
+    make_authority(tmp_path, "ca")
+    make_certificate(tmp_path, "ca", "broker", "DNS:iot.test")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "broker.pem", tmp_path / "broker.key")
+    context.set_alpn_protocols(["http/1.1", "x-amzn-mqtt-ca"])
+    keys = {"ca.location": tmp_path / "ca.pem", "server.name": "iot.test", "alpn": "x-amzn-mqtt-ca"}
+    lines = [f'ssl.{key} = "{value}"' for key, value in keys.items()]
+    listener.settimeout(60)
+    with (
+        Broker(tmp_path, tables=bridge_to(listener, *lines).replace("mqtt://", "mqtts://")),
+        context.wrap_socket(listener.accept()[0], server_side=True) as connection,
+    ):
+        assert connection.selected_alpn_protocol() == "x-amzn-mqtt-ca"
+        assert b"MQTT" in connection.recv(1000)
 
 
 def sign(directory, name, extensions):

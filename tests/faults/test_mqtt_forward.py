@@ -87,11 +87,13 @@ def test_nothing_is_lost_when_the_gateway_is_killed_again_and_again(tmp_path, se
     assert cloud.first_copies() == payloads(numbered(0, 4000))
 
 
-def test_a_bridge_in_both_directions_neither_loops_nor_stores_its_echo(tmp_path, make_mosquitto):
+@pytest.mark.parametrize("version", ["5", "3.1.1"])
+def test_a_two_way_bridge_neither_loops_nor_stores_its_echo(tmp_path, make_mosquitto, version):
     mosquitto = make_mosquitto()
     reader = Client(mosquitto.port, "reader")
     reader.subscribe(1, ("#", 1))
-    with Broker(tmp_path, tables=bridge_table(mosquitto.port, filters=["plant/#"])) as gateway:
+    tables = bridge_table(mosquitto.port, filters=["plant/#"], **{"protocol.version": version})
+    with Broker(tmp_path, tables=tables) as gateway:
         wait_until(lambda: "running" in gateway.status_text(), "the subscription")
         publish(gateway.mqtt_port, numbered(0, 500))
         wait_for_counts(gateway, messages=500)
@@ -128,9 +130,13 @@ def test_a_forbidden_subtree_does_not_block_the_other_topics(tmp_path):
         for turn in range(50):
             forbidden = [(f"plant/secret/{number}", bytes(50 - turn)) for number in range(12)]
             publish(gateway.mqtt_port, [*numbered(turn, turn + 1), *forbidden])
-        wait_for_counts(gateway, messages=50, dead_letters=600, lag_records=0)
+        wait_for_counts(gateway, messages=50, dead_letters=0, denied_topics=12)
         assert cloud.first_copies() == payloads(numbered(0, 50))
         assert cloud.connections <= 12 * 7
+        cloud.is_allowed = lambda _topic: True
+        gateway.cli("mqtt", "retry", "cloud")
+        wait_for_counts(gateway, dead_letters=0, denied_topics=0, lag_records=0)
+        assert len(set(cloud.arrivals)) == 650
 
 
 def test_a_missing_right_to_publish_makes_no_dead_letters(tmp_path):
@@ -162,7 +168,7 @@ def test_the_limits_of_aws_iot_with_the_settings_of_the_manual(tmp_path):
         Broker(tmp_path, tables=bridge_table(cloud.port, **keys)) as gateway,
     ):
         publish(gateway.mqtt_port, [*accepted[:-5], *refused, *accepted[-5:]])
-        wait_for_counts(gateway, messages=len(accepted), dead_letters=3, lag_records=0)
+        wait_for_counts(gateway, messages=len(accepted), dead_letters=1, denied_topics=2)
         assert (cloud.first_copies(), cloud.throttled) == (payloads(accepted), 0)
         reasons = [dict(one.headers)["_error"] for one in records(gateway, "mqtt.dead-letter")]
         assert b"forward.message.max.bytes" in reasons[0]

@@ -87,7 +87,7 @@ class Plant(Cluster):
         self.uplink = Relay(self.centre.bootstrap)
         self.stack.callback(self.uplink.close)
         self.centre.settings["kafka.advertise"] = self.uplink.bootstrap
-        self.cloud = self.stack.enter_context(LimitedBroker())
+        self.cloud = self.stack.enter_context(LimitedBroker(speaks_5=True))
         self.bucket = self.make_bucket()
         self.settings = self.bucket.settings | SETTINGS
         self.settings["site.files.dir"] = str(directory / "site-files")

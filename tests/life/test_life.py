@@ -11,6 +11,7 @@ import time
 import pytest
 
 from life import (  # noqa: F401 (they fill the deck)
+    bridge_events,
     bucket_events,
     events,
     mirror_events,

@@ -43,12 +43,15 @@ EVENT_GRID = Limits(512 << 10, 256, 65535, 1000, 1 << 20, takes_retained=False)
 
 
 class LimitedBroker:
-    """Takes publishes with QoS 1 and records them. It has no subscriptions."""
+    """Takes publishes with QoS 1 and records them. It has no subscriptions.
 
-    def __init__(self, limits: Limits | None = None) -> None:
+    With `speaks_5`, a denied topic gets a reason code instead of a closed connection.
+    """
+
+    def __init__(self, limits: Limits | None = None, speaks_5: bool = False) -> None:
         self.limits = limits or Limits()
         self.is_allowed: Callable[[str], bool] = lambda _topic: True
-        self.is_up = True
+        self.is_up, self.speaks_5 = True, speaks_5
         self.arrivals: list[Arrival] = []
         self.throttled = 0
         self.connections = 0
@@ -79,29 +82,43 @@ class LimitedBroker:
         peer = Client.__new__(Client)
         peer.socket, peer.buffer = connection, b""
         recent: list[tuple[float, int]] = []
+        is_5 = False
         with connection, contextlib.suppress(Closed):
             while True:
                 kind, flags, body = peer.receive()
                 if not self.is_up:
                     return
                 if kind == CONNECT:
+                    if (is_5 := body[6] == 5) and not self.speaks_5:
+                        peer.send(packet(0x20, b"\0\1"))
+                        return
                     if time.monotonic() < self._connected_at + self.limits.connect_interval:
                         return
                     self._connected_at = time.monotonic()
                     self.connections += 1
-                    peer.send(packet(0x20, b"\0\0"))
+                    peer.send(packet(0x20, bytes(2 + is_5)))
                 elif kind == PINGREQ:
                     peer.send(packet(0xD0, b""))
                 elif (kind, flags >> 1 & 3) != (PUBLISH, 1) or not self._take(
-                    peer, bool(flags & 1), body, recent
+                    peer, bool(flags & 1), body, recent, is_5
                 ):
                     return
 
     def _take(
-        self, peer: Client, is_retained: bool, body: bytes, recent: list[tuple[float, int]]
+        self,
+        peer: Client,
+        is_retained: bool,
+        body: bytes,
+        recent: list[tuple[float, int]],
+        is_5: bool,
     ) -> bool:
         limits, end = self.limits, 2 + struct.unpack(">H", body[:2])[0]
         topic, packet_id, payload = body[2:end], body[end : end + 2], body[end + 2 :]
+        if is_5:
+            payload = payload[1 + payload[0] :]
+            if not self.is_allowed(topic.decode()):
+                peer.send(packet(0x40, packet_id + b"\x87"))
+                return True
         if (
             len(payload) > limits.payload_bytes
             or len(topic) > limits.topic_bytes

@@ -7,6 +7,7 @@
 //!                      anything: outside of [`page`], a POST that has an `Origin` is refused.
 
 mod access;
+mod bridges;
 mod cluster;
 pub mod degraded;
 mod group_lag;
@@ -42,7 +43,7 @@ use axum::routing::{get, post};
 use config::Config;
 use health::Finding;
 use health::certificates::Files;
-use mqtt_server::bridge::BridgeTask;
+use mqtt_server::bridge::Bridges;
 use node::shard::Process;
 use node::shard::control::Control;
 use runtime::io::disk::FileDriver;
@@ -64,7 +65,7 @@ pub struct Admin {
     /// How the shards reach files.
     pub driver: FileDriver,
     /// The bridges to other MQTT brokers.
-    pub bridges: Vec<Arc<BridgeTask>>,
+    pub bridges: Arc<Bridges>,
     /// The state of the files of each listener and uplink.
     pub files: Mutex<Vec<Arc<Mutex<Files>>>>,
     /// Finds an error for which the next start would refuse the configuration. It blocks.
@@ -90,11 +91,11 @@ impl Admin {
             }
         }
         let mut lags = node::readers::Report::default();
-        if !self.bridges.is_empty() && silent == 0 {
+        if !self.bridges.all().is_empty() && silent == 0 {
             let of_node = |shard| async move { node::readers::of_node(&shard).await };
             lags = self.control.ask_async(0, of_node).await.unwrap_or_default();
         }
-        for bridge in &self.bridges {
+        for bridge in self.bridges.all() {
             bridge.collect(&mut process, &lags);
         }
         node::limit_events::collect(&mut process);
@@ -144,6 +145,7 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
         .merge(site::routes())
         .route("/losses", get(losses::list))
         .route("/mqtt", get(mqtt::status))
+        .merge(bridges::routes())
         .route("/mirrors", get(mirrors::status))
         .route("/readers", get(readers::list))
         .route("/readers/{kind}/{name}/forget", post(readers::forget))

@@ -17,14 +17,14 @@ const USAGE: &str = "expected offset=N|lost or timestamp=MS, and optionally part
                      dry_run=true, each once and not negative\n";
 
 #[derive(Clone, Copy)]
-struct Parameters {
-    from: ReplayStart,
-    partition: Option<i32>,
-    is_dry_run: bool,
+pub(super) struct Parameters {
+    pub(super) from: ReplayStart,
+    pub(super) partition: Option<i32>,
+    pub(super) is_dry_run: bool,
 }
 
 impl Parameters {
-    fn parse(query: &str) -> Option<Self> {
+    pub(super) fn parse(query: &str) -> Option<Self> {
         let (mut from, mut partition, mut dry_run) = (None, None, None);
         for pair in query.split('&') {
             let (name, value) = pair.split_once('=')?;

@@ -47,7 +47,7 @@ pub(super) async fn status(State(admin): State<Arc<Admin>>) -> Response {
 
 /// The body of `GET /mqtt`.
 pub(super) async fn report(admin: &Admin) -> Result<Value, NoAnswer> {
-    let bridges = admin.bridges.clone();
+    let bridges = admin.bridges.all();
     let asked = admin.control.ask_async(0, |shard| async move {
         match ask_home(&shard).await {
             Some(status) => status,
@@ -65,11 +65,11 @@ pub(super) async fn report(admin: &Admin) -> Result<Value, NoAnswer> {
 pub async fn serve_mqtt_status(admin: &Arc<Admin>) -> Result<(), NoAnswer> {
     super::page::start(admin);
     for id in admin.control.shards() {
-        let bridges = admin.bridges.clone();
+        let bridges = Arc::clone(&admin.bridges);
         let registered = admin.control.ask(id, move |shard| {
             super::page::serve(shard);
             peers::serve(shard, move |shard, _from, _: HomeStatus, _payload| {
-                let bridges = bridges.clone();
+                let bridges = bridges.all();
                 async move {
                     let status = own_status(&shard, &bridges).await;
                     ((), Bytes::from(status.to_string()))
@@ -103,7 +103,7 @@ async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
         parts.push((id, part));
     }
     let readers = match shard
-        .config()
+        .settings()
         .mqtt_bridges
         .iter()
         .any(|one| one.forward.is_enabled())
@@ -186,7 +186,10 @@ fn bridge_json(bridge: &BridgeStatus, readers: &Report) -> Value {
         "address": bridge.address,
         "client_id": bridge.client_id,
         "state": bridge.state,
+        "protocol": bridge.protocol,
         "error": bridge.error,
+        "notice": bridge.notice,
+        "skipped": bridge.counts.skipped,
         "received": bridge.counts.received,
         "stored": bridge.counts.stored,
         "acknowledged": bridge.counts.acknowledged,
@@ -204,6 +207,8 @@ fn bridge_json(bridge: &BridgeStatus, readers: &Report) -> Value {
             "missing_records": forward.counts.missing_records,
             "loops": forward.counts.loops,
             "expired": forward.counts.expired,
+            "unretried_dead_letters": bridge.unretried_letters,
+            "denied_topics": forward.denied_topics,
             "fault": forward.fault,
         })),
     })

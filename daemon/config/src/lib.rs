@@ -7,6 +7,7 @@
 //! Reading order     [`keys`], then [`load`] and [`environment`], then [`check`] and [`memory`].
 
 pub mod address;
+pub mod bridge_change;
 pub mod check;
 pub mod cluster;
 pub mod downlink;

@@ -16,13 +16,14 @@ use mqtt::message::Qos;
 use super::hint::{self, Hint};
 use super::mirror::{expected, filled_in, name};
 use super::mqtt_forward::ForwardConfig;
+use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
 use super::value::{self, TimeUnit, duration, list, path};
 use super::{Config, HostPort, machine_name};
 
 /// Every key of a bridge.
-const KEYS: [&str; 20] = [
+const KEYS: [&str; 28] = [
     "name",
     "address",
     "client.id",
@@ -31,6 +32,14 @@ const KEYS: [&str; 20] = [
     "ssl.ca.location",
     "ssl.certificate.location",
     "ssl.key.location",
+    "ssl.server.name",
+    "ssl.alpn",
+    "proxy.url",
+    "proxy.username",
+    "proxy.password.file",
+    "protocol.version",
+    "will.topic",
+    "will.retain",
     "filters",
     "topic.prefix",
     "keep.alive.seconds",
@@ -46,7 +55,7 @@ const KEYS: [&str; 20] = [
 ];
 
 /// Names in Mosquitto's bridges, with our key for the same purpose and unit.
-const FOREIGN_KEYS: [(&str, &str); 17] = [
+const FOREIGN_KEYS: [(&str, &str); 20] = [
     ("connection", "name"),
     ("host", "address"),
     ("port", "address"),
@@ -58,6 +67,9 @@ const FOREIGN_KEYS: [(&str, &str); 17] = [
     ("remote.username", "username"),
     ("remote.password", "password.file"),
     ("keepalive.interval", "keep.alive.seconds"),
+    ("bridge.alpn", "ssl.alpn"),
+    ("bridge.protocol.version", "protocol.version"),
+    ("notification.topic", "will.topic"),
     ("cafile", "ssl.ca.location"),
     ("certfile", "ssl.certificate.location"),
     ("keyfile", "ssl.key.location"),
@@ -67,10 +79,29 @@ const FOREIGN_KEYS: [(&str, &str); 17] = [
 ];
 
 /// Schemes of `address`: ours, then those of the Paho clients.
-const SCHEMES: [&str; 5] = ["mqtt", "mqtts", "tcp", "ssl", "tls"];
+const SCHEMES: [&str; 7] = ["mqtt", "mqtts", "ws", "wss", "tcp", "ssl", "tls"];
 
 /// The registered port of MQTT over TLS.
 const TLS_PORT: u16 = 8883;
+
+/// A version of MQTT that a bridge speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// MQTT 3.1.1
+    V3,
+    /// MQTT 5
+    V5,
+}
+
+impl Protocol {
+    /// As in `protocol.version`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::V3 => "3.1.1",
+            Self::V5 => "5",
+        }
+    }
+}
 
 /// A bridge as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +110,20 @@ pub struct BridgeConfig {
     pub name: String,
     /// `address`: where the broker listens.
     pub address: HostPort,
-    /// `address` begins with `mqtts://`.
+    /// `address` begins with `mqtts://` or `wss://`.
     pub has_tls: bool,
+    /// The path, if `address` begins with `ws://` or `wss://`.
+    pub websocket_path: Option<String>,
+    /// `ssl.alpn`
+    pub alpn: Option<String>,
+    /// `proxy.*`
+    pub proxy: ProxyConfig,
+    /// `protocol.version`; `None` is the highest that the broker speaks.
+    pub protocol: Option<Protocol>,
+    /// `will.topic`
+    pub will_topic: Option<String>,
+    /// `will.retain`
+    pub retains_will: bool,
     /// `client.id`; `None` is made of the machine's name and the bridge's.
     pub client_id: Option<String>,
     /// `username`
@@ -105,6 +148,12 @@ impl Default for BridgeConfig {
             name: String::new(),
             address: HostPort::default(),
             has_tls: false,
+            websocket_path: None,
+            alpn: None,
+            proxy: ProxyConfig::default(),
+            protocol: None,
+            will_topic: None,
+            retains_will: true,
             client_id: None,
             username: None,
             password_file: None,
@@ -125,9 +174,10 @@ impl Table for BridgeConfig {
 
     fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
         match key {
-            "password" => {
-                let reason = "put the password in a file and set password.file";
-                return Err(Some(reason.to_owned()));
+            "password" | "proxy.password" => {
+                return Err(Some(format!(
+                    "put the password in a file and set {key}.file"
+                )));
             }
             _ if !KEYS.contains(&key) => return Err(None),
             "filters" if values.is_empty() => self.filters.clear(),
@@ -151,7 +201,7 @@ impl Table for BridgeConfig {
             return Err("mqtt.bridge.name is missing".to_owned());
         }
         let missing = |key: &str| Err(format!("{key} is missing"));
-        let of_no_use = |key: &str| Err(format!("{key} is of no use without mqtts://"));
+        let of_no_use = |key: &str| Err(format!("{key} is of no use without mqtts:// or wss://"));
         let checked = if self.address.host.is_empty() {
             missing("address")
         } else if !self.forward.is_enabled() && self.forward != ForwardConfig::default() {
@@ -162,9 +212,15 @@ impl Table for BridgeConfig {
             missing("username")
         } else if self.tls_files.authorities.is_some() && !self.has_tls {
             of_no_use("ssl.ca.location")
+        } else if self.alpn.is_some() && !self.has_tls {
+            of_no_use("ssl.alpn")
+        } else if self.tls_files.server_name.is_some() && !self.has_tls {
+            of_no_use("ssl.server.name")
+        } else if !self.retains_will && self.will_topic.is_none() {
+            missing("will.topic")
         } else {
             let is_idle = self.tls_files.certificate.is_some() && !self.has_tls;
-            let checked = self.tls_files.check();
+            let checked = self.tls_files.check().and_then(|()| self.proxy.check());
             checked.and_then(|()| match is_idle {
                 true => of_no_use("ssl.certificate.location"),
                 false => Ok(()),
@@ -230,7 +286,15 @@ impl BridgeConfig {
         self.client_id.clone().unwrap_or_else(made)
     }
 
+    /// Whether both report their state in the same place.
+    pub fn has_same_will(&self, other: &Self) -> bool {
+        (&self.address, &self.will_topic) == (&other.address, &other.will_topic)
+    }
+
     fn apply_single(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
+        if let Some(key) = key.strip_prefix("proxy.") {
+            return self.proxy.apply(key, value);
+        }
         let file = || path(value).map(Some);
         let text = |most: usize| {
             let value = filled_in(value)?;
@@ -240,13 +304,28 @@ impl BridgeConfig {
         };
         match key {
             "name" => self.name = name(value)?,
-            "address" => (self.address, self.has_tls) = address(value)?,
+            "address" => {
+                let (authority, path) = split_path(value)?;
+                (self.address, self.has_tls) = address(authority)?;
+                self.websocket_path = path;
+            }
             "client.id" => self.client_id = text(CLIENT_ID_BYTES_MAX)?,
             "username" => self.username = text(usize::from(u16::MAX))?,
             "password.file" => self.password_file = file()?,
-            "ssl.ca.location" => self.tls_files.authorities = file()?,
-            "ssl.certificate.location" => self.tls_files.certificate = file()?,
-            "ssl.key.location" => self.tls_files.key = file()?,
+            "ssl.alpn" => self.alpn = text(usize::from(u8::MAX))?,
+            "protocol.version" => {
+                self.protocol = match value::clean(value) {
+                    "auto" => None,
+                    "5" | "5.0" | "mqttv50" => Some(Protocol::V5),
+                    "3.1.1" | "mqttv311" => Some(Protocol::V3),
+                    _ => return Err(expected("auto, 5 or 3.1.1", value)),
+                }
+            }
+            "will.topic" if !is_topic_name(value) => {
+                return Err(expected("a topic without wildcards", value));
+            }
+            "will.topic" => self.will_topic = text(usize::from(u16::MAX))?,
+            "will.retain" => self.retains_will = value::boolean(value)?,
             "topic.prefix" => {
                 let is_fine = is_topic_name(value)
                     && filled_in(value).is_ok()
@@ -262,21 +341,50 @@ impl BridgeConfig {
                 let seconds = duration(value, TimeUnit::Seconds, 5, 3600)?;
                 self.keep_alive = Duration::from_secs(seconds);
             }
-            _ => return Err(None),
+            _ => return self.tls_files.apply(key, value),
         }
         Ok(())
     }
 }
 
-/// `mqtt://HOST[:PORT]` or `mqtts://HOST[:PORT]`; without a scheme it has no TLS, as in Mosquitto.
+/// Splits the path off a WebSocket address. Most brokers and both large clouds use `/mqtt`.
+fn split_path(text: &str) -> Result<(&str, Option<String>), Option<String>> {
+    let text = value::clean(text);
+    let is_websocket = |scheme: &str| ["ws", "wss"].contains(&&*scheme.to_ascii_lowercase());
+    let Some((_, rest)) = text
+        .split_once("://")
+        .filter(|(scheme, _)| is_websocket(scheme))
+    else {
+        return Ok((text, None));
+    };
+    let Some((_, path)) = rest.find('/').map(|index| rest.split_at(index)) else {
+        return Ok((text, Some("/mqtt".to_owned())));
+    };
+    if !filled_in(path)?.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Some(
+            "the path must be percent-encoded ASCII without blanks".to_owned(),
+        ));
+    }
+    Ok((
+        text.strip_suffix(path).unwrap_or(text),
+        Some(path.to_owned()),
+    ))
+}
+
+/// `SCHEME://HOST[:PORT]`; without a scheme it has no TLS, as in Mosquitto.
 fn address(text: &str) -> Result<(HostPort, bool), Option<String>> {
     let url = value::url(text, &SCHEMES)?;
     if url.scheme.is_none() && url.port == Some(TLS_PORT) {
         let reason = "port 8883 is usually TLS: begin the address with mqtts:// or mqtt://";
         return Err(Some(reason.to_owned()));
     }
-    let has_tls = matches!(url.scheme.as_deref(), Some("mqtts" | "ssl" | "tls"));
-    let parsed = url.remote(if has_tls { TLS_PORT } else { value::MQTT.port })?;
+    let (has_tls, port) = match url.scheme.as_deref() {
+        Some("mqtts" | "ssl" | "tls") => (true, TLS_PORT),
+        Some("wss") => (true, 443),
+        Some("ws") => (false, 80),
+        Some(_) | None => (false, value::MQTT.port),
+    };
+    let parsed = url.remote(port)?;
     if has_tls && parsed.host.contains(':') {
         let reason = "TLS needs the name of the broker, or an IPv4 address";
         return Err(Some(reason.to_owned()));
@@ -343,6 +451,8 @@ mod tests {
             ("mqtts://broker", "broker:8883", true),
             ("mqtts://10.0.0.7:1", "10.0.0.7:1", true),
             ("broker:1884", "broker:1884", false),
+            ("wss://broker/mqtt?a=b", "broker:443", true),
+            ("ws://broker", "broker:80", false),
             ("tcp://broker", "broker:1883", false),
             ("SSL://broker", "broker:8883", true),
             ("mqtt://[::1]", "[::1]:1883", false),
@@ -354,7 +464,8 @@ mod tests {
         }
         for value in [
             "broker:8883",
-            "ws://broker",
+            "ws://broker/a b",
+            "http://broker",
             "mqtt://${HOST}",
             "mqtt://",
             "mqtt://u:p@broker",
@@ -397,7 +508,7 @@ mod tests {
         );
         assert_eq!(
             check(&[("ssl.ca.location", "f")]),
-            "mqtt.bridge.ssl.ca.location of bridge p is of no use without mqtts://"
+            "mqtt.bridge.ssl.ca.location of bridge p is of no use without mqtts:// or wss://"
         );
         assert_eq!(
             check(&[("address", "mqtts://b"), ("ssl.key.location", "f")]),

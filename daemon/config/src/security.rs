@@ -62,8 +62,8 @@ impl Security {
 pub struct BridgeSecurity {
     /// With `password.file`.
     pub password: Option<String>,
-    /// With TLS.
-    pub tls: Option<Arc<ClientConfig>>,
+    /// The proxy and TLS.
+    pub route: Route,
 }
 
 impl BridgeSecurity {
@@ -78,10 +78,11 @@ impl BridgeSecurity {
             .as_deref()
             .map(|file| required_password("password.file", file));
         let password = password.transpose().map_err(named)?;
-        let tls = config.has_tls.then(|| tls(&config.tls_files).map(Arc::new));
+        let tls = config.has_tls.then_some(&config.tls_files);
+        let route = Route::load(&config.proxy, tls, &SSL_KEYS).map_err(named)?;
         Ok(Self {
             password,
-            tls: tls.transpose().map_err(named)?,
+            route: route.with_alpn(config.alpn.as_slice()),
         })
     }
 }

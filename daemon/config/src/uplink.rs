@@ -127,7 +127,10 @@ impl Uplink {
             Self::Bridge(bridge) => FileSet::of_client(
                 format!("bridge {}", bridge.name),
                 &bridge.tls_files,
-                &[("password.file", &bridge.password_file)],
+                &[
+                    ("password.file", &bridge.password_file),
+                    ("proxy.password.file", &bridge.proxy.password_file),
+                ],
             ),
             Self::Bucket(tier) => FileSet::of_client(
                 "tiered storage".to_owned(),

@@ -60,7 +60,9 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
 fn of_site(facts: &Facts, site: &SiteFacts) -> Vec<Finding> {
     let mut findings = vec![listeners::kafka(facts)];
     findings.extend(if_known("mqtt", &site.mqtt, |mqtt| {
-        std::iter::once(listeners::mqtt(facts, mqtt)).chain(mqtt.bridges.iter().map(links::bridge))
+        std::iter::once(listeners::mqtt(facts, mqtt))
+            .chain(mqtt.bridges.iter().map(links::bridge))
+            .chain(mqtt.bridges.iter().filter_map(links::bridge_letters))
     }));
     findings.extend(listeners::http(facts));
     findings.extend(listeners::others(facts));

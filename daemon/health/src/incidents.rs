@@ -47,7 +47,8 @@ const LIMITS: &[(&str, Kind)] = &[
     ("access_denied", Kind::Harmless),
     // The node is not ready while this lasts, and clients try again.
     ("not_caught_up", Kind::Harmless),
-    // Their own metrics name the transform.
+    // Their own metrics name the bridge or the transform.
+    ("mqtt_bridge_skipped", Kind::Harmless),
     ("transform_rejected", Kind::Harmless),
     ("transform_skipped", Kind::Harmless),
     // A removal, a failover or a deployment causes these for a moment.
@@ -103,9 +104,9 @@ const COUNTERS: &[Counter] = counters! {
     SESSIONS_LOST_METRIC => Loss,
         "bridge {name} lost its session and the messages queued in it {count}", "time",
         "enable persistence at the bridged broker";
-    "sluice_mqtt_bridge_dead_letters_total" => Loss,
-        "bridge {name} could not forward {count}, now in a dead-letter topic", "message",
-        "the header `_error` of each has the reason";
+    "sluice_mqtt_bridge_skipped_total" => Loss,
+        "bridge {name} skipped {count} of the other broker", "message",
+        "see mqtt.dead-letter; raise mqtt.packet.max.bytes, or free the disk";
     "sluice_transform_rejected_records_total" => Refusal,
         "transform {name} rejected {count}", "record", "see `sluice transform logs`";
     "sluice_disk_failures_total" => Repeated,

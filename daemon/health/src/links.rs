@@ -32,11 +32,13 @@ pub(crate) struct Bridge {
     error: Option<String>,
     stored: u64,
     subscribes: Option<bool>,
+    notice: Option<String>,
     forward: Option<Forward>,
 }
 
 #[derive(Debug, Deserialize)]
 struct Forward {
+    unretried_dead_letters: Option<u64>,
     messages: u64,
     lag_records: u64,
     lag_seconds: u64,
@@ -126,23 +128,48 @@ pub(crate) fn bridge(bridge: &Bridge) -> Finding {
     let Some(forward) = &bridge.forward else {
         let stored = count(bridge.stored, "message");
         return match state {
+            "running" if bridge.error.is_some() => warning(format!("works in part{error}")),
             "running" => Finding::ok(&name, format!("{place}, {stored} stored")),
             _ => warning(format!("receives nothing ({place}){error}")),
         };
     };
     let lag = lag(forward.lag_records, forward.lag_seconds);
     match (&forward.fault, state) {
+        (Some(fault), _) if bridge.error.is_some() => {
+            warning(format!("cannot forward: {fault}; {place}{error}; {lag}"))
+        }
         (Some(fault), _) => warning(format!("cannot forward: {fault}; {lag}")),
+        (None, "running") if bridge.error.is_some() => {
+            warning(format!("works in part{error}; {lag}"))
+        }
         (None, "running") => {
             let mut figures = count(forward.messages, "message") + " forwarded";
             if bridge.subscribes == Some(true) {
                 figures = format!("{} stored, {figures}", bridge.stored);
             }
-            Finding::ok(&name, format!("{place}, {figures}, {lag}"))
+            let notice = bridge
+                .notice
+                .as_ref()
+                .map_or_else(String::new, |text| format!("; {text}"));
+            Finding::ok(&name, format!("{place}, {figures}, {lag}{notice}"))
         }
         (None, "paused") => warning(format!("receives nothing ({place}){error}; {lag}")),
         (None, _) => warning(format!("forwards nothing ({place}){error}; {lag}")),
     }
+}
+
+pub(crate) fn bridge_letters(Bridge { name, forward, .. }: &Bridge) -> Option<Finding> {
+    let letters = forward
+        .as_ref()?
+        .unretried_dead_letters
+        .filter(|letters| *letters > 0)?;
+    let letters = count(letters, "message");
+    let detail = format!("bridge {name} could not forward {letters}, now in a dead-letter topic");
+    let advice = format!(
+        "fix the cause in the header `_error` of each, or trim that topic; then run \
+         `sluice mqtt retry {name}`"
+    );
+    Some(Finding::warning("losses", detail).advise(advice))
 }
 
 fn lag(records: u64, age_seconds: u64) -> String {

@@ -2,11 +2,11 @@
 //!
 //! What it is        the shard's part of a bridge: the mapping of the listener, one batch per
 //!                   partition, an answer when all are committed or refused.
-//! What it is not    the connection to the broker: that is `mqtt_bridge`. Nothing is retained here:
-//!                   a bridged broker does not say when a retained message is deleted.
+//! What it is not    the connection to the broker: that is `mqtt_bridge`.
 //! Invariants        1. memory is reserved from the requests budget before a batch is built.
 //!                   2. a message is not appended when one before it found no place: order.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::promise::promise;
 
-use super::publish::{OwnRecord, is_rejected, place_of};
+use super::publish::{OwnRecord, is_rejected, place_of, retaining};
+use super::retained::{self, Retaining};
 use super::topics::{self, Found};
 use super::{home, refusals};
 use crate::MqttService;
@@ -33,6 +34,9 @@ use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 
 /// Of each message whether it is committed, or why not.
 pub(crate) type Outcomes = Vec<Result<(), String>>;
+
+/// Where a message was committed, unless it was rejected; or why it has to be tried again.
+type Stored = Result<Option<(Location, i64)>, String>;
 
 /// Place of a message in the batch of the bridge, its target and its record.
 type Member = (usize, Target, OwnRecord);
@@ -47,7 +51,7 @@ struct Group {
 pub(crate) async fn append_all(
     shard: &Rc<Shard>,
     client_id: &Arc<str>,
-    messages: &[Message],
+    messages: &mut [Message],
 ) -> Outcomes {
     let length = |one: &Message| one.topic.len() + one.payload.len();
     let bytes = u64::try_from(messages.iter().map(length).sum::<usize>()).unwrap_or(u64::MAX);
@@ -56,27 +60,42 @@ pub(crate) async fn append_all(
     let requests = Rc::clone(&shard.budgets().requests);
     let _memory = requests.reserve(bytes.saturating_add(overhead)).await;
     let _appending = crate::rules::enter(shard).await;
+    let history = crate::rules::history(shard);
+    for message in &mut *messages {
+        history.rules().incoming.remove_forged_properties(message);
+    }
+    let mut retained = BTreeMap::new();
     let mut outcomes =
         vec![Err("blocked by an earlier message that failed".to_owned()); messages.len()];
     let mut groups: Vec<Group> = Vec::new();
     for (number, message) in messages.iter().enumerate() {
-        if !is_topic_name(&message.topic) {
-            let topic = &message.topic;
-            refusals::UNDELIVERABLE.reached(format_args!(
-                "a bridged message is stored, but its topic is too long or has a control \
-                 character: {topic:?}"
-            ));
-        }
+        let is_deliverable = check_topic(&message.topic);
         let publisher = Publisher {
             client_id,
             user: None,
         };
         match place_of(shard, publisher, message).await {
             Ok((place, target)) => {
+                if message.retain && is_deliverable {
+                    let admission = retained::admit(shard, message).await;
+                    retained.extend(
+                        retaining(shard, admission, message, client_id).map(|one| (number, one)),
+                    );
+                }
                 let record = OwnRecord::new(shard, place, message, &target, client_id);
                 // A transform or a schema refuses a batch whole, so there each message has its own.
                 let is_alone = judges_records(shard, place.topic_id);
                 add(&mut groups, place, (number, target, record), is_alone);
+            }
+            Err(ErrorCode::InvalidTopicException) => {
+                // The remote broker would send it for ever.
+                let topic = &message.topic;
+                refusals::REJECTED.reached(format_args!(
+                    "a bridge, no topic can be created for {topic:?}"
+                ));
+                if let Some(outcome) = outcomes.get_mut(number) {
+                    *outcome = Ok(None);
+                }
             }
             Err(code) => {
                 if let Some(outcome) = outcomes.get_mut(number) {
@@ -96,7 +115,44 @@ pub(crate) async fn append_all(
         let result = result.await;
         finish(shard, client_id, messages, group, result, &mut outcomes).await;
     }
+    retain(shard, retained, &mut outcomes).await;
     outcomes
+        .into_iter()
+        .map(|stored| stored.map(drop))
+        .collect()
+}
+
+/// Whether subscribers can get a message of this topic; warns otherwise.
+fn check_topic(topic: &str) -> bool {
+    let is_valid = is_topic_name(topic);
+    if !is_valid {
+        refusals::UNDELIVERABLE.reached(format_args!(
+            "a bridged message is stored, but its topic is too long or has a control character: \
+             {topic:?}"
+        ));
+    }
+    is_valid
+}
+
+/// Retains the committed ones of these messages, which are listed by their place in the batch.
+async fn retain(shard: &Rc<Shard>, messages: BTreeMap<usize, Retaining>, outcomes: &mut [Stored]) {
+    let committed = messages.into_iter().filter_map(|(number, message)| {
+        let (place, offset) = outcomes.get(number)?.clone().ok()??;
+        Some(async move {
+            (
+                number,
+                retained::retain(shard, place, vec![(offset, message)]).await,
+            )
+        })
+    });
+    for (number, result) in futures_util::future::join_all(Vec::from_iter(committed)).await {
+        // Other failures are logged. They may last, and each attempt would add a record.
+        if let Err(code @ (ErrorCode::NotLeaderOrFollower | ErrorCode::RequestTimedOut)) = result
+            && let Some(outcome) = outcomes.get_mut(number)
+        {
+            *outcome = Err(format!("failed to retain a message: {}", code.name()));
+        }
+    }
 }
 
 fn add(groups: &mut Vec<Group>, place: Location, member: Member, is_alone: bool) {
@@ -141,15 +197,15 @@ async fn finish(
     messages: &[Message],
     group: &Group,
     result: Result<AppendResult, String>,
-    outcomes: &mut Outcomes,
+    outcomes: &mut [Stored],
 ) {
     let is_too_large = matches!(&result, Ok(Err(fault)) if is_too_large(fault.error));
-    for member in &group.members {
+    for (index, member) in (0..).zip(&group.members) {
         let (number, target, _) = member;
         let outcome = if is_too_large {
             append_one(shard, client_id, messages, group.place, member).await
         } else {
-            told(shard, &target.topic, &result)
+            told(shard, &target.topic, (group.place, index), &result)
         };
         let is_stored = outcome.is_ok();
         if let (true, Some(message)) = (is_stored, messages.get(*number)) {
@@ -172,17 +228,17 @@ async fn append_one(
     messages: &[Message],
     place: Location,
     member: &Member,
-) -> Result<(), String> {
+) -> Stored {
     let (number, target, _) = member;
     let sequence = Sequence::default();
     let result = start(shard, place, &sequence, slice::from_ref(member)).await;
     let is_too_large = matches!(&result, Ok(Err(fault)) if is_too_large(fault.error));
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
-        return told(shard, &target.topic, &result);
+        return told(shard, &target.topic, (place, 0), &result);
     };
     if !crate::rules::may_fall_back(shard, &target.topic) {
         // In the catch-all it would be stored untransformed. The partition has counted it.
-        return Ok(());
+        return Ok(None);
     }
     let other = target.clone().fall_back();
     let find = || topics::find(shard, &other);
@@ -191,7 +247,7 @@ async fn append_one(
         made.map_err(|code| reason(shard, &other.topic, code))?;
     }
     let Found::Place(place) = find() else {
-        return told(shard, &target.topic, &result);
+        return told(shard, &target.topic, (place, 0), &result);
     };
     if topics::is_limit_too_low(shard, place, message) {
         topics::raise_limit(shard, place).await;
@@ -199,7 +255,7 @@ async fn append_one(
     let record = OwnRecord::new(shard, place, message, &other, client_id);
     let member = (*number, other, record);
     let result = start(shard, place, &sequence, slice::from_ref(&member)).await;
-    told(shard, &member.1.topic, &result)
+    told(shard, &member.1.topic, (place, 0), &result)
 }
 
 fn is_too_large(code: ErrorCode) -> bool {
@@ -212,14 +268,15 @@ fn is_too_large(code: ErrorCode) -> bool {
 fn told(
     shard: &Rc<Shard>,
     topic: &str,
+    (place, index): (Location, i64),
     result: &Result<AppendResult, String>,
-) -> Result<(), String> {
+) -> Stored {
     match result {
-        Ok(Ok(_)) => Ok(()),
+        Ok(Ok(appended)) => Ok(Some((place, appended.base_offset + index))),
         // The remote broker would send it for ever.
         Ok(Err(fault)) if is_rejected(shard, topic, fault) => {
             refusals::REJECTED.reached(format_args!("a bridge, topic {topic}"));
-            Ok(())
+            Ok(None)
         }
         Ok(Err(fault)) => Err(reason(shard, topic, fault.error)),
         Err(line) => Err(format!("topic {topic}: {line}")),

@@ -340,6 +340,10 @@ impl Service for MqttService {
         rules::subscribed_topic(shard, topic)
     }
 
+    fn retried_end(&self, partition: &Partition) -> Option<i64> {
+        self.forwarding.retried_end(partition)
+    }
+
     fn position_store(&self) -> Option<&dyn PositionStore> {
         Some(&self.forwarding)
     }

@@ -182,6 +182,27 @@ pub(crate) const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the home node to send its status; below the admin API's own timeout.
 pub const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time in which a bridged broker must respond to a subscription.
+pub(crate) const MQTT_BRIDGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Time that a bridge which stops waits for acknowledgements. Later ones cause duplicates.
+pub(crate) const MQTT_BRIDGE_DRAIN_WAIT: Duration = Duration::from_millis(500);
+
+/// Time after a fallback to MQTT 3.1.1 in which a bridge reconnects without trying MQTT 5.
+pub(crate) const MQTT_BRIDGE_FALLBACK_TIME: Duration = Duration::from_secs(3600);
+
+/// Time after a subscription in which a message may be older than the subscription.
+pub(crate) const MQTT_BRIDGE_SNAPSHOT_TIME: Duration = Duration::from_secs(10);
+
+/// Bytes that DNS, IP and TCP add to a short connection.
+pub(crate) const MQTT_BRIDGE_HANDSHAKE_BYTES: u64 = 800;
+
+/// Bytes of MQTT in one WebSocket frame of a bridge. Cloud services limit the size of frames.
+pub(crate) const MQTT_BRIDGE_FRAME_BYTES: usize = 32 * 1024;
+
+/// Messages that an MQTT 5 broker may send to a bridge without their acknowledgements.
+pub(crate) const MQTT_BRIDGE_RECEIVE_MAX: u16 = 128;
+
 /// Time between a bridge's checks whether its node is the home. It delays a move by that much.
 pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -216,7 +237,10 @@ pub(crate) const MQTT_FORWARD_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// ones are announced with each save. A node that misses one only keeps records longer.
 pub(crate) const MQTT_FORWARD_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Cursors of a bridge in one batch or one announcement, at most 250 bytes each.
+/// Bytes of a bridge's state in one batch, beside the last record.
+pub(crate) const MQTT_FORWARD_STATE_BYTES: usize = 256 * 1024;
+
+/// Cursors of a bridge in one announcement.
 pub(crate) const MQTT_FORWARD_CURSORS_AT_ONCE: usize = 1_000;
 
 /// Time in which a forwarding bridge's broker must acknowledge bytes, in TCP's sense. It finds a

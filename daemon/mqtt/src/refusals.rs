@@ -26,6 +26,8 @@ limits! {
         "check the client's link, or raise memory if other clients were waiting";
     PROTOCOL = "mqtt_protocol", "refusing an MQTT packet",
         "fix the client; no key changes this rule";
+    BRIDGE_SKIPPED = "mqtt_bridge_skipped", "skipping a message of a bridged broker",
+        "raise mqtt.packet.max.bytes, or fix its publisher";
     CONNECT_SIZE = "mqtt_connect_size", "refusing an MQTT client: CONNECT is above 8 KiB",
         "shorten its will or password; no key changes this limit";
     TOPIC_NAME = "mqtt_topic_name", "refusing an MQTT packet: invalid topic name",

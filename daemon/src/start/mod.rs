@@ -37,7 +37,7 @@ use cli::command::complain;
 use config::load::Flags;
 use config::plan::ShardPlan;
 use config::{Config, HostPort, machine_name};
-use mqtt_server::bridge;
+use mqtt_server::bridge::Bridges;
 use node::shard::control::Control;
 use node::shard::failure::Failure;
 use node::shard::{Message, Process, Protocol, ShardId};
@@ -100,8 +100,8 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     effective::record(&prepared, &process);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
     admin::process_info::set_driver(driver.name());
-    let bridges = bridge::build(&prepared.config, prepared.sizes.shards);
     let control = Arc::new(Control::new(&process).map_err(usage)?);
+    let bridges = Bridges::new(Arc::clone(&control), process.endpoint.is_some());
     let supervision = Supervision {
         hang_up,
         files: ConfigFiles::new(flags.clone(), prepared.loaded.clone()),
@@ -412,7 +412,7 @@ async fn serve(
         false => accept(&control, kafka, listeners).await?,
     }
     listeners::serve(tables, &admin, &process.config).await?;
-    let bridges = bridge::start(&admin.bridges, &control, process.endpoint.is_some());
+    site.start_bridges().await;
     let serving = admin::serve_mqtt_status(&admin).await;
     serving.map_err(no_answer)?;
     if let Some(listener) = admin_listener {
@@ -431,8 +431,8 @@ async fn serve(
         .await
         .map_err(failure("failed to handle signals"))?;
     info!("stopping");
-    drop((bridges, tasks));
-    bridge::save_cursors(&admin.bridges, &control).await;
+    drop(tasks);
+    admin.bridges.stop().await;
     membership::record_rejection(process);
     let Some(line) = reason else {
         service_manager::stopping();

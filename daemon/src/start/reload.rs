@@ -15,7 +15,7 @@ use config::uplink::Uplink;
 use config::{Config, environment, passwords};
 use mirror_service::MirrorService;
 use mqtt_server::MqttService;
-use mqtt_server::bridge::BridgeTask;
+use mqtt_server::bridge::Bridges;
 use node::shard::Shard;
 use node::shard::control::Control;
 use runtime::sys::process::StopSignals;
@@ -145,14 +145,15 @@ pub(super) async fn reload_listener(control: &Control, listener: &Listener) -> R
 /// Reads the files of an uplink again. Those that are read for each use are only checked.
 pub(super) async fn reload_uplink(
     control: &Control,
-    bridges: &[Arc<BridgeTask>],
+    bridges: &Bridges,
     uplink: &Uplink,
 ) -> Result<(), String> {
     match uplink {
         Uplink::Mirror(mirror) => reload_mirror(control, mirror).await,
         Uplink::Bridge(config) => {
             let mut named = bridges
-                .iter()
+                .all()
+                .into_iter()
                 .filter(|one| one.status().name == config.name);
             named.try_for_each(|bridge| bridge.reload())
         }

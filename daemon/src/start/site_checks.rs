@@ -107,6 +107,9 @@ pub(super) async fn try_uplinks(
     failures
 }
 
-async fn probe(_admin: &Admin, uplink: Uplink) -> Result<(), String> {
+async fn probe(admin: &Admin, uplink: Uplink) -> Result<(), String> {
+    if let Uplink::Bridge(bridge) = &uplink {
+        return admin.bridges.probe(bridge).await;
+    }
     blocking(move || outbound::probe(&uplink)).await
 }

@@ -91,6 +91,13 @@ impl SiteSettings {
         tasks
     }
 
+    /// Starts the bridges of the settings in force, between two changes.
+    pub(super) async fn start_bridges(&self) {
+        let _state = self.state.lock().await;
+        let settings = self.admin.process.settings();
+        self.admin.bridges.start_missing(&settings).await;
+    }
+
     /// Puts the settings of the files in force, unless applied ones are.
     pub(super) async fn reload(&self, loaded: Arc<Config>) -> Result<(), String> {
         let (mut state, process) = (self.follow().await?, &self.admin.process);
@@ -147,7 +154,7 @@ impl SiteSettings {
             process, control, ..
         } = &*self.admin;
         let changes = changes::between(&process.settings(), &next);
-        //BRIDGE_STOP
+        self.admin.bridges.stop_changed(&next).await;
         let (settings, version) = (Arc::clone(&next), source.catalog_version);
         control
             .run_on_all(move |shard| site::prepare(shard, settings))
@@ -162,7 +169,7 @@ impl SiteSettings {
         process_info::replace_site_settings(&next, &source);
         let revision = source.applied;
         process.set_settings(Arc::clone(&next), source);
-        //BRIDGE_START
+        self.admin.bridges.start_missing(&next).await;
         state.watch.follow(&self.admin).await;
         for change in changes {
             let (keys, effect) = (change.lines.join("; "), change.effects.join(" "));

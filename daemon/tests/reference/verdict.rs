@@ -58,6 +58,16 @@ const HARMLESS: &[(&str, &str)] = &[
         "nothing is lost; a lasting fault is reported",
     ),
     ("mirror_loops_total", "the centre has these records"),
+    (
+        "mqtt_bridge_dead_letters_total",
+        "the check counts those that were not retried",
+    ),
+    (
+        "mqtt_bridge_denied_topics",
+        "the bridge reports them as its fault",
+    ),
+    ("mqtt_bridge_sent_bytes_total", "traffic"),
+    ("mqtt_bridge_received_bytes_total", "traffic"),
     ("mqtt_bridge_expired_total", "the publisher asked for it"),
     ("mqtt_retained_index_limit_bytes", "a size"),
     (
@@ -102,6 +112,7 @@ const HARMLESS_LIMITS: &[&str] = &[
     "admin_timeout",
     "connections_max_idle_ms",
     "fetch_sessions",
+    "mqtt_bridge_skipped",
     "mqtt_subscription_start",
     "not_caught_up",
     "quota",

@@ -1,6 +1,5 @@
 //! How far each partition is read, acknowledged and stored, and what retention must leave.
 //!
-//! Layout            key `F` of `docs/formats/mqtt-sessions.md`.
 //! Invariants        1. a stored cursor holds only below the end of its leader epoch: the log may
 //!                      have lost its end since, and grown again.
 
@@ -12,12 +11,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Chunk;
+use super::deferred::{Deferred, TopicKey};
+use super::stored::{RETRY_PARTITION, StateRecord, StoredCursor, deferred_key};
 use crate::outcomes::{Outcome, Outcomes};
 use crate::output::SourceKey;
-use crate::progress::{Marks, ProgressError};
+use crate::progress::Marks;
 use crate::time::Now;
-
-const VERSION: u8 = 1;
 
 /// A partition as its leader has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,15 +34,8 @@ pub struct LogBounds {
 pub struct Hold {
     /// First offset that a crash would send again.
     pub hold_from: i64,
-    /// First offset that was forwarded too recently, or not at all.
+    /// First offset that was forwarded too recently, or not at all. For a retry: its end.
     pub keep_from: i64,
-}
-
-/// A cursor as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredCursor {
-    offset: i64,
-    marks: Marks,
 }
 
 /// A cursor that is to be stored.
@@ -51,40 +43,11 @@ pub struct StoredCursor {
 pub struct Save {
     /// The partition.
     pub key: SourceKey,
-    /// The record's value; `None` deletes it.
-    pub value: Option<Vec<u8>>,
+    /// What is to be written, in order.
+    pub records: Vec<StateRecord>,
     offset: i64,
-}
-
-impl StoredCursor {
-    /// Reads a value.
-    ///
-    /// # Errors
-    /// [`ProgressError`].
-    pub fn decode(value: &[u8]) -> Result<Self, ProgressError> {
-        let short = ProgressError::Damaged { field: "cursor" };
-        let (version, rest) = value.split_first().ok_or(short)?;
-        if *version != VERSION {
-            return Err(ProgressError::Version { got: *version });
-        }
-        let (offset, marks) = rest.split_first_chunk().ok_or(short)?;
-        Ok(Self {
-            offset: i64::from_be_bytes(*offset),
-            marks: Marks::decode(marks)?,
-        })
-    }
-
-    /// First offset that a restart would send.
-    #[must_use]
-    pub fn offset(&self) -> i64 {
-        self.offset
-    }
-
-    /// The leader epoch in which the records below it were read, or a later one.
-    #[must_use]
-    pub fn leader_epoch(&self) -> i32 {
-        self.marks.leader_epoch
-    }
+    cursor: i64,
+    has_deferred: bool,
 }
 
 #[derive(Debug)]
@@ -95,8 +58,11 @@ struct Source {
     read_offset: i64,
     /// Its messages in the queue.
     queued: usize,
-    /// First offset that may still have to be sent.
+    /// First offset that may still have to be sent, apart from deferred topics.
     cursor: i64,
+    deferred: Deferred,
+    /// A record of deferred topics may be stored.
+    has_stored_deferred: bool,
     /// The cursor that a crash would start from.
     stored_offset: i64,
     is_stored: bool,
@@ -110,9 +76,24 @@ struct Source {
 }
 
 impl Source {
-    fn encode(&self, now: &Now) -> Vec<u8> {
-        let (offset, marks) = (self.cursor.to_be_bytes(), self.marks.encode(now));
-        [&[VERSION][..], &offset, &marks].concat()
+    fn save(&mut self, now: &Now, key: SourceKey) -> Save {
+        self.deferred.advance(self.cursor);
+        let stored = StoredCursor {
+            offset: self.deferred.first_or(self.cursor),
+            marks: self.marks.clone(),
+            deferred: self.deferred.clone(),
+        };
+        let [deferred, cursor] = stored.records(now, key);
+        let has_deferred = deferred.1.is_some();
+        self.has_stored_deferred |= has_deferred;
+        let deferred = self.has_stored_deferred.then_some(deferred);
+        Save {
+            key,
+            records: deferred.into_iter().chain([cursor]).collect(),
+            offset: stored.offset,
+            cursor: self.cursor,
+            has_deferred,
+        }
     }
 
     /// Reports the offsets below `end` that were not skipped.
@@ -160,16 +141,28 @@ impl Cursors {
         bounds: LogBounds,
     ) {
         let is_stored = stored.is_some();
-        let (cursor, mut marks) = match stored {
-            Some((stored, epoch_end)) => {
-                let cursor = stored.offset.min(epoch_end).min(bounds.stable_offset);
-                if cursor < stored.offset {
+        let has_stored_deferred = stored
+            .as_ref()
+            .is_some_and(|(one, _)| one.deferred != Deferred::default());
+        let (cursor, mut marks, mut deferred) = match stored {
+            Some((mut stored, epoch_end)) => {
+                let end = epoch_end.min(bounds.stable_offset);
+                if end < stored.sent_end() {
+                    stored.rewind(end);
                     self.unsaved.insert(key);
                 }
-                (cursor, stored.marks)
+                (stored.offset, stored.marks, stored.deferred)
             }
-            None => (bounds.log_start_offset, Marks::default()),
+            None => (
+                bounds.log_start_offset,
+                Marks::default(),
+                Deferred::default(),
+            ),
         };
+        if key.partition == RETRY_PARTITION {
+            // Without an end, a letter that is refused again would be retried for ever.
+            deferred.retry_end.get_or_insert(cursor);
+        }
         marks.begin(now, bounds.leader_epoch);
         let source = Source {
             topic,
@@ -177,6 +170,8 @@ impl Cursors {
             read_offset: cursor,
             queued: 0,
             cursor,
+            deferred,
+            has_stored_deferred,
             stored_offset: cursor,
             is_stored,
             is_listed: false,
@@ -192,7 +187,8 @@ impl Cursors {
         self.faults.remove(&key);
         self.unsaved.insert(key);
         if let Some(mut source) = self.sources.remove(&key) {
-            source.report_delivered(key, source.cursor, &mut self.outcomes);
+            let end = source.deferred.first_or(source.cursor);
+            source.report_delivered(key, end, &mut self.outcomes);
         }
     }
 
@@ -202,7 +198,7 @@ impl Cursors {
             return None;
         }
         self.faults.remove(&key);
-        self.sources.remove(&key).map(|source| source.encode(now))
+        self.sources.remove(&key)?.save(now, key).records.pop()?.1
     }
 
     pub(super) fn read_offset(&self, key: SourceKey) -> Option<i64> {
@@ -216,7 +212,15 @@ impl Cursors {
         };
         match source.skipped.back_mut() {
             Some(last) if last.end == offsets.start => last.end = offsets.end,
-            Some(_) | None => source.skipped.push_back(offsets.clone()),
+            Some(_) | None => {
+                // Offsets are read again for deferred topics.
+                let index = source
+                    .skipped
+                    .partition_point(|one| one.start < offsets.start);
+                if source.skipped.get(index) != Some(&offsets) {
+                    source.skipped.insert(index, offsets.clone());
+                }
+            }
         }
         self.outcomes.push(key, Outcome::Skipped, offsets);
     }
@@ -225,11 +229,17 @@ impl Cursors {
         let Some(source) = self.sources.get_mut(&key) else {
             return;
         };
-        source.stable_offset = source.stable_offset.max(bounds.stable_offset);
+        let end = source.deferred.retry_end.unwrap_or(i64::MAX);
+        let start = bounds.log_start_offset.min(end);
+        source.stable_offset = source.stable_offset.max(bounds.stable_offset.min(end));
         source.marks.leader_epoch = source.marks.leader_epoch.max(bounds.leader_epoch);
-        let missing = source.read_offset..bounds.log_start_offset;
+        let missing = source.deferred.first_or(source.read_offset)..start;
+        if !missing.is_empty() {
+            source.deferred.restrict(start, i64::MAX);
+            self.unsaved.insert(key);
+        }
         self.skip(key, missing);
-        self.advance_read(key, bounds.log_start_offset, 0);
+        self.advance_read(key, start, 0);
     }
 
     /// The offsets below `end_offset` are examined, and so many of them were queued now.
@@ -237,14 +247,18 @@ impl Cursors {
         let Some(source) = self.sources.get_mut(&key) else {
             return;
         };
-        source.read_offset = source.read_offset.max(end_offset);
+        let end_offset = end_offset.min(source.deferred.retry_end.unwrap_or(i64::MAX));
+        let before = source.cursor;
+        source.read_offset = source
+            .deferred
+            .next_unsent(source.read_offset.max(end_offset));
         source.queued += queued;
         if source.queued == 0 {
             source.cursor = source.read_offset;
         }
         // The start is stored too, so that what is deleted from there on counts after a crash.
         let has_begun = !source.is_stored && source.stable_offset > source.stored_offset;
-        if has_begun || source.cursor != source.stored_offset {
+        if has_begun || source.cursor != before {
             self.unsaved.insert(key);
         }
         if source.read_offset < source.stable_offset && !source.is_listed {
@@ -253,20 +267,79 @@ impl Cursors {
         }
     }
 
-    /// The first queued message of a partition, at `offset`, needs no more sending.
-    pub(super) fn pass(&mut self, key: SourceKey, offset: i64) {
+    /// The first queued message of a partition, at `offset`, needs no more sending or is deferred.
+    pub(super) fn pass(&mut self, key: SourceKey, offset: i64, deferred: Option<TopicKey>) {
         if let Some(source) = self.sources.get_mut(&key) {
+            if let Some(topic) = deferred {
+                source.deferred.add(topic, offset);
+            }
             source.queued -= 1;
             source.cursor = match source.queued {
                 0 => source.read_offset,
                 _ => offset + 1,
             };
             self.unsaved.insert(key);
-        } else {
+        } else if deferred.is_none() {
             // Its topic was deleted while it was queued.
             self.outcomes
                 .push(key, Outcome::Delivered, offset..offset + 1);
         }
+    }
+
+    /// Whether a message that was read has yet to be sent.
+    pub(super) fn is_unsent(&self, key: SourceKey, topic: TopicKey, offset: i64) -> bool {
+        self.sources
+            .get(&key)
+            .is_some_and(|Source { deferred, .. }| {
+                deferred.is_unsent(topic, offset)
+                    && deferred.retry_end.is_none_or(|end| offset < end)
+            })
+    }
+
+    /// Whether an offset is read for the first time.
+    pub(super) fn is_new(&self, key: SourceKey, offset: i64) -> bool {
+        self.sources
+            .get(&key)
+            .is_some_and(|one| offset >= one.deferred.front)
+    }
+
+    /// Goes back to the first deferred message of these topics. The queue must be empty.
+    pub(super) fn resume(&mut self, topics: &[TopicKey]) {
+        let mut moved = Vec::new();
+        for (key, source) in &mut self.sources {
+            debug_assert_eq!(source.queued, 0);
+            source.deferred.advance(source.cursor);
+            if topics
+                .iter()
+                .filter(|topic| source.deferred.resume(**topic))
+                .count()
+                > 0
+            {
+                source.read_offset = 0;
+                moved.push(*key);
+            }
+        }
+        for key in moved {
+            self.advance_read(key, 0, 0);
+        }
+    }
+
+    pub(super) fn has_deferred(&self, topic: TopicKey) -> bool {
+        self.sources
+            .values()
+            .any(|one| one.deferred.contains(topic))
+    }
+
+    pub(super) fn is_rereading(&self) -> bool {
+        self.sources
+            .values()
+            .any(|one| one.read_offset < one.deferred.front)
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        self.sources
+            .values()
+            .any(|one| one.read_offset < one.stable_offset)
     }
 
     pub(super) fn next_read(&mut self) -> Option<(SourceKey, i64)> {
@@ -313,17 +386,22 @@ impl Cursors {
 
     pub(super) fn poll_saves(&mut self, now: &Now, is_sweep: bool) -> Vec<Save> {
         for (key, source) in self.sources.iter_mut().take_while(|_| is_sweep) {
-            if source.marks.advance(now, self.keep, source.cursor) {
+            if source
+                .marks
+                .advance(now, self.keep, source.deferred.first_or(source.cursor))
+            {
                 self.unsaved.insert(*key);
             }
         }
-        let save = |key: &SourceKey| {
-            let source = self.sources.get(key);
-            Save {
+        let save = |key: &SourceKey| match self.sources.get_mut(key) {
+            Some(source) => source.save(now, *key),
+            None => Save {
                 key: *key,
-                value: source.map(|one| one.encode(now)),
-                offset: source.map_or(0, |one| one.cursor),
-            }
+                records: vec![(deferred_key(*key), None), (*key, None)],
+                offset: -1,
+                cursor: -1,
+                has_deferred: false,
+            },
         };
         self.unsaved.iter().map(save).collect()
     }
@@ -334,9 +412,11 @@ impl Cursors {
                 Some(source) => {
                     (source.stored_offset, source.is_stored) = (save.offset, true);
                     source.report_delivered(save.key, save.offset, &mut self.outcomes);
-                    source.cursor == save.offset
+                    source.has_stored_deferred = save.has_deferred;
+                    source.cursor == save.cursor
+                        && source.deferred.first_or(save.cursor) == save.offset
                 }
-                None => save.value.is_none(),
+                None => save.offset < 0,
             };
             if is_current {
                 self.unsaved.remove(&save.key);
@@ -346,9 +426,10 @@ impl Cursors {
 
     pub(super) fn hold(&self, now: &Now, key: SourceKey) -> Option<Hold> {
         let source = self.sources.get(&key)?;
+        let keep_from = source.marks.keep_from(now, self.keep, source.stored_offset);
         Some(Hold {
             hold_from: source.stored_offset,
-            keep_from: source.marks.keep_from(now, self.keep, source.stored_offset),
+            keep_from: source.deferred.retry_end.unwrap_or(keep_from),
         })
     }
 

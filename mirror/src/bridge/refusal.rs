@@ -1,260 +1,277 @@
-//! Tells a message that the broker never takes from a broker or a link that takes none.
+//! Tells a message that the broker never takes from a topic that it denies for a while.
 //!
-//! MQTT 3.1.1 has no negative acknowledgement: a broker closes the connection. So a message with
-//! which that keeps happening is sent directly after a *control message*, a copy of another one.
+//! A refused message waits in the queue while a few later ones of its topic are tried. If one of
+//! them is accepted, it is sent again. If none is, the topic is [blocked](super::denials).
+//! MQTT 3.1.1 has no negative acknowledgement, so there repeated lost connections count as one.
 //!
-//! Invariants        1. a message becomes a dead letter only if the broker has accepted a control
-//!                      message on each of the last connections that were lost with it. So neither
-//!                      an outage nor a missing right to publish makes any.
-//!                   2. a control message is an extra copy. It is the last accepted message, or
-//!                      else a later one that has another topic or is much smaller.
-//!                   3. only the first refusal of a topic takes several connections. The next
-//!                      message gets one attempt, and further ones none for a while.
+//! Invariants        1. a message becomes a dead letter only if the broker calls it invalid, or
+//!                      refuses it both before and after it accepts a later one of its topic. The
+//!                      exceptions are a denial that lasts for days, and large messages that fill
+//!                      the queue and close each connection.
+//!                   2. a message that arrives late is followed by those that overtook it, so each
+//!                      topic ends with its newest message.
 
-use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::deferred::ANY_TOPIC;
+use super::denials::Turn;
 use super::{Forwarder, Message, State};
 use crate::limits::{
-    BRIDGE_CONTROL_BYTES_MAX, BRIDGE_REFUSALS, BRIDGE_REFUSED_TOPIC_TIME,
-    BRIDGE_REFUSED_TOPICS_MAX, BRIDGE_RETRIAL_SPACING, BRIDGE_SLOW_LOSS, LARGE_BATCH_BYTES,
+    BRIDGE_LOSSES, BRIDGE_OVERSIZE_BYTES, BRIDGE_RECENT_REFUSAL, BRIDGE_REPEATS, BRIDGE_SLOW_LOSS,
+    BRIDGE_TRIAL_WAIT, LARGE_BATCH_BYTES,
 };
 use crate::time::Now;
 
-const REFUSED: &str = "the broker closes the connection or sends no PUBACK whenever this message \
-                       is sent, and accepts others; check its size, its topic and the right to it";
+/// Bytes of a PUBLISH beside its topic and payload, at most.
+const PACKET_OVERHEAD_BYTES: usize = 32;
 
-const PRESUMED: &str = "not sent: the broker has recently refused such messages of this topic";
-
-/// A message of fewer bytes is not taken to be refused for its size.
-const SUSPECT_SIZE_BYTES: usize = 256;
-
-/// The losses from which a suspect is sent after a control message.
-const SUSPECT_LOSSES: u32 = BRIDGE_REFUSALS.0 * BRIDGE_SLOW_LOSS.1;
-
-/// What to do when it is the turn of a message.
-pub(super) enum Next {
-    Send(Message),
-    Control(Message),
-    Refuse(String),
-    Skip,
+/// How the broker has refused a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The reason code of an MQTT 5 PUBACK.
+    Code(u8),
+    /// It closes the connection, or sends no PUBACK.
+    Closed,
 }
 
-/// The message with which the last connections were lost.
-#[derive(Debug, Default)]
-struct Suspect {
-    number: u64,
-    /// Lost connections, in parts of [`BRIDGE_SLOW_LOSS`].
-    losses: u32,
-    /// Those that followed an accepted control message.
-    confirmations: u32,
-    /// A control message was accepted on this connection.
-    is_controlled: bool,
-    /// Connections that were lost with a control message.
-    failed_controls: usize,
+impl Refusal {
+    const NOT_AUTHORIZED: Self = Self::Code(0x87);
+    pub(super) const QUOTA: Self = Self::Code(0x97);
+
+    /// Whether no change of rights or load can help.
+    const fn is_final(self) -> bool {
+        matches!(self, Self::Code(0x90 | 0x95 | 0x99))
+    }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct RefusedTopic {
-    /// The smallest message that the refusal applies to; 0 if size was not the cause.
-    bytes_min: usize,
-    refused_at: Duration,
-    /// A second message was refused, so further ones are not tried for a while.
-    is_repeated: bool,
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self::Code(code) = *self else {
+            return formatter.write_str("it closes the connection or sends no PUBACK");
+        };
+        let name = match code {
+            0x87 => "not authorized",
+            0x90 => "topic name invalid",
+            0x95 => "packet too large",
+            0x97 => "quota exceeded",
+            0x99 => "payload format invalid",
+            _ => "error",
+        };
+        write!(formatter, "{name}, reason code {code:#04x}")
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    suspect: Option<Suspect>,
-    last_accepted: Option<Message>,
-    /// The broker has accepted a message on this connection.
-    is_accepting: bool,
-    last_refused_at: Option<Duration>,
-    /// By [`topic_key`].
-    topics: BTreeMap<u64, RefusedTopic>,
+    /// The message with which the last connections were lost, and how many, in parts of
+    /// [`BRIDGE_SLOW_LOSS`].
+    suspect: Option<(u64, u32)>,
+    /// The queue may have entries in [`State::Denied`].
+    pub(super) is_examining: bool,
+    denied_at: Option<Duration>,
+    dead_letter_at: Option<Duration>,
 }
 
-/// A broker may refuse a topic only with the retain flag, so that is part of the key.
-fn topic_key(message: &Message) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (&message.topic, message.is_retained).hash(&mut hasher);
-    hasher.finish()
-}
-
-impl Suspect {
-    fn needs_control(&self) -> bool {
-        self.losses >= SUSPECT_LOSSES
-    }
-}
-
-impl Refusals {
-    pub(super) fn handle_accepted(&mut self, number: u64, message: Message) {
-        self.suspect.take_if(|suspect| suspect.number == number);
-        if let Some(refused) = self.refusal_of(&message) {
-            self.topics.remove(&topic_key(&message));
-            if refused.is_repeated {
-                // The broker's policy has changed, perhaps for the other topics too.
-                for other in self.topics.values_mut() {
-                    other.is_repeated = false;
-                }
-            }
-        }
-        let bytes = message.content_bytes();
-        self.is_accepting = true;
-        self.last_accepted = (bytes <= BRIDGE_CONTROL_BYTES_MAX).then_some(message);
-    }
-
-    pub(super) fn handle_control_accepted(&mut self) {
-        if let Some(suspect) = &mut self.suspect {
-            suspect.is_controlled = true;
-        }
-    }
-
-    /// The earlier refusal that applies to a message.
-    fn refusal_of(&self, message: &Message) -> Option<RefusedTopic> {
-        if self.topics.is_empty() {
-            return None;
-        }
-        let known = self.topics.get(&topic_key(message)).copied();
-        known.filter(|known| message.content_bytes() >= known.bytes_min)
-    }
-
-    fn has_just_refused(&self, now: &Now) -> bool {
-        (self.last_refused_at).is_some_and(|at| now.monotonic < at + BRIDGE_REFUSED_TOPIC_TIME)
-    }
-
-    /// However many topics are refused, one of them is tried after a time without refusals.
-    fn is_presumed(&self, now: &Now, refused: RefusedTopic) -> bool {
-        let count = u32::try_from(self.topics.len()).unwrap_or(u32::MAX);
-        let time = BRIDGE_REFUSED_TOPIC_TIME.max(BRIDGE_RETRIAL_SPACING * count);
-        let is_recent = now.monotonic < refused.refused_at + time;
-        refused.is_repeated && is_recent && self.has_just_refused(now)
-    }
-
-    fn remember(&mut self, now: &Now, message: &Message) {
-        let (key, bytes) = (topic_key(message), message.content_bytes());
-        let known = self.topics.remove(&key);
-        if self.topics.len() >= BRIDGE_REFUSED_TOPICS_MAX {
-            let oldest = self.topics.iter().min_by_key(|(_, one)| one.refused_at);
-            if let Some(oldest) = oldest.map(|(key, _)| *key) {
-                self.topics.remove(&oldest);
-            }
-        }
-        let accepted_bytes = (self.last_accepted.as_ref()).map_or(0, |one| one.payload.len());
-        let may_be_too_large = bytes >= SUSPECT_SIZE_BYTES && bytes > accepted_bytes;
-        let bytes_min = if may_be_too_large { bytes } else { 0 };
-        let refused = RefusedTopic {
-            bytes_min: known.map_or(bytes_min, |known| known.bytes_min.min(bytes_min)),
-            refused_at: now.monotonic,
-            is_repeated: known.is_some(),
-        };
-        self.topics.insert(key, refused);
-        self.last_refused_at = Some(now.monotonic);
-    }
+/// What to do when it is the turn of a message.
+pub(super) enum Next {
+    Send(Message),
+    Skip,
 }
 
 impl Forwarder {
     /// `None` if the message is not read yet, or waits for those in flight.
     pub(super) fn judge(&mut self, now: &Now, number: u64) -> Option<Next> {
-        let entry = self.entry(number)?;
+        let Some(entry) = self.entry(number) else {
+            return self.conclude(now).then_some(Next::Skip);
+        };
         if entry.state != State::Open {
             return Some(Next::Skip);
         }
-        let message = entry.message.clone();
-        if let Some(refused) = self.refusals.refusal_of(&message) {
-            if self.refusals.is_presumed(now, refused) {
-                return Some(Next::Refuse(PRESUMED.to_owned()));
+        let (topic, message) = (entry.topic_key, entry.message.clone());
+        let bytes_max = self.window.limits.packet_bytes;
+        let is_too_large = message.content_bytes() + PACKET_OVERHEAD_BYTES > bytes_max;
+        let too_large = || format!("the broker takes packets of at most {bytes_max} bytes");
+        let defect = entry
+            .defect
+            .clone()
+            .or_else(|| is_too_large.then(too_large));
+        match self.denials.turn(topic, &message, defect.is_none()) {
+            Turn::Defer => self.finish(number, State::Deferred(topic)),
+            Turn::Wait => {
+                self.refusals.is_examining = true;
+                self.set_state(number, State::Denied);
             }
-            if !self.window.make_alone() {
-                return None;
-            }
-            self.refusals.suspect.take_if(|one| one.number != number);
-            self.refusals.suspect.get_or_insert(Suspect {
-                number,
-                losses: SUSPECT_LOSSES,
-                confirmations: BRIDGE_REFUSALS.1 - 1,
-                is_controlled: self.refusals.is_accepting,
-                failed_controls: 0,
-            });
+            Turn::GiveUp(refusal) => self.give_up(number, refusal),
+            Turn::Send | Turn::SendAlone if defect.is_some() => self.refuse(number, defect?),
+            Turn::SendAlone if !self.window.make_alone() => return None,
+            Turn::Send | Turn::SendAlone => return Some(Next::Send(message)),
         }
-        let suspect = self.refusals.suspect.as_ref();
-        let suspect = suspect.filter(|one| one.number == number && one.needs_control());
-        let control = suspect.filter(|one| !one.is_controlled);
-        let control = control.and_then(|one| self.control_for(&message, one.failed_controls));
-        Some(control.map_or(Next::Send(message), Next::Control))
+        Some(Next::Skip)
     }
 
-    /// Each attempt takes the next candidate, since a control message may be refused itself. After
-    /// the last one the suspect gets a try, in case it is the only one that is accepted.
-    fn control_for(&self, suspect: &Message, attempt: usize) -> Option<Message> {
-        if let Some(accepted) = &self.refusals.last_accepted {
-            return attempt.is_multiple_of(2).then(|| accepted.clone());
+    fn give_up(&mut self, number: u64, refusal: Refusal) {
+        self.refuse(
+            number,
+            format!("the broker has denied this topic for too long ({refusal})"),
+        );
+    }
+
+    /// Blocks the topics of the denied messages, once nothing is left to try. Returns whether the
+    /// queue has changed.
+    fn conclude(&mut self, now: &Now) -> bool {
+        if !self.refusals.is_examining || self.window.in_flight() > 0 {
+            return false;
         }
-        let bytes = suspect.content_bytes();
-        let is_different = |other: &&Message| {
-            let is_smaller = bytes >= SUSPECT_SIZE_BYTES && other.content_bytes() * 2 <= bytes;
-            other.topic != suspect.topic || is_smaller
+        let is_early = is_within(now, self.refusals.denied_at, BRIDGE_TRIAL_WAIT);
+        let may_read_more = self.has_space() && self.cursors.is_rereading();
+        if is_early && may_read_more && self.denials.wants_more() {
+            return false;
+        }
+        let numbered = (self.first_number..).zip(&self.queue);
+        let denied = numbered.filter(|(_, one)| one.state == State::Denied);
+        let denied = Vec::from_iter(denied.map(|(number, one)| (number, one.topic_key)));
+        if self.drop_oversized(now, &denied) {
+            return true;
+        }
+        self.refusals.is_examining = false;
+        let mut blocked = BTreeSet::new();
+        for entry in &mut self.queue {
+            let has_overtaken = entry.state == State::Done && blocked.contains(&entry.topic_key);
+            if entry.state == State::Denied || has_overtaken {
+                entry.state = State::Deferred(entry.topic_key);
+                blocked.insert(entry.topic_key);
+            }
+        }
+        for topic in blocked {
+            self.denials.block(now, topic);
+        }
+        self.pass_finished();
+        false
+    }
+
+    /// Large messages that fill the queue hide the later ones which could show that size is the
+    /// cause. So the first becomes a dead letter, and the next is tried.
+    fn drop_oversized(&mut self, now: &Now, denied: &[(u64, u64)]) -> bool {
+        let Some(&(first, topic)) = denied.first().filter(|_| !self.has_space()) else {
+            return false;
         };
-        let open = self.queue.iter().filter(|one| one.state == State::Open);
-        let mut candidates: Vec<&Message> = Vec::new();
-        for other in open.map(|one| &one.message).filter(is_different) {
-            // The first of each topic, so that none overtakes its own topic.
-            if candidates.iter().all(|known| known.topic != other.topic) {
-                candidates.push(other);
-            }
-            if candidates.len() > attempt {
-                break;
-            }
+        let mut own = self.queue.iter().filter(|one| one.topic_key == topic);
+        let are_large = own.all(|one| one.message.content_bytes() > BRIDGE_OVERSIZE_BYTES);
+        if !are_large || denied.len() < 2 || self.denials.refusal(topic) != Some(Refusal::Closed) {
+            return false;
         }
-        let index = attempt.checked_rem(candidates.len() + 1)?;
-        candidates.get(index).map(|one| (*one).clone())
+        self.denials.forget(topic);
+        for (number, _) in denied.iter().filter(|(_, other)| *other == topic) {
+            self.reopen(*number);
+        }
+        self.reject(now, first, Refusal::Closed);
+        true
     }
 
-    /// A connection was lost; `alone` had been the only message in flight, for `time`.
-    pub(super) fn blame(&mut self, now: &Now, alone: Option<u64>, time: Duration) {
-        self.refusals.is_accepting = false;
-        let was_controlled = self.refusals.suspect.as_mut().is_some_and(|suspect| {
-            let was_controlled = std::mem::take(&mut suspect.is_controlled);
-            suspect.failed_controls += usize::from(suspect.needs_control() && !was_controlled);
-            was_controlled
-        });
-        let blamed = alone.and_then(|number| Some((number, self.entry(number)?.message.clone())));
-        let Some((number, message)) = blamed else {
+    fn reject(&mut self, now: &Now, number: u64, refusal: Refusal) {
+        self.refusals.dead_letter_at = Some(now.monotonic);
+        self.refuse(
+            number,
+            format!("the broker refuses this message ({refusal})"),
+        );
+    }
+
+    /// The broker has accepted a message.
+    pub(super) fn accept(&mut self, now: &Now, number: u64) {
+        let Some(entry) = self.entry(number) else {
             return;
         };
-        let has_just_refused = self.refusals.has_just_refused(now);
-        self.refusals.suspect.take_if(|one| one.number != number);
-        let suspect = self.refusals.suspect.get_or_insert_with(|| Suspect {
-            number,
-            ..Suspect::default()
-        });
-        let (slow_time, parts) = BRIDGE_SLOW_LOSS;
-        let is_slow = message.content_bytes() > LARGE_BATCH_BYTES && time > slow_time;
-        let weight = match (is_slow, has_just_refused) {
-            (true, _) => 1,
-            (false, true) => SUSPECT_LOSSES,
-            (false, false) => parts,
-        };
-        suspect.losses = suspect.losses.saturating_add(weight);
-        suspect.confirmations += u32::from(was_controlled);
-        if suspect.confirmations >= BRIDGE_REFUSALS.1 {
-            self.refusals.suspect = None;
-            self.refusals.remember(now, &message);
-            self.refuse(number, REFUSED.to_owned());
+        let (topic, is_late) = (entry.topic_key, entry.late_attempts.is_some());
+        let was_denied = self.denials.refusal(topic).is_some();
+        let (mut reopened, mut has_overtaken) = (Vec::new(), false);
+        let numbered = (self.first_number..).zip(&mut self.queue);
+        let numbered = numbered.take_while(|_| was_denied || is_late);
+        for (other, entry) in numbered.filter(|(_, one)| one.topic_key == topic) {
+            let is_denied = entry.state == State::Denied;
+            if is_denied && other < number {
+                (entry.late_attempts, has_overtaken) = (Some(0), true);
+            }
+            if is_denied || is_late && other > number && entry.state == State::Done {
+                reopened.push(other);
+            }
         }
+        for other in reopened {
+            self.reopen(other);
+        }
+        self.denials.handle_accepted(now, topic, has_overtaken);
+        self.finish(number, State::Done);
     }
 
-    /// For the status: the message that the broker does not take, while that is being examined.
-    pub(super) fn suspicion(&self) -> Option<String> {
-        let suspect = self.refusals.suspect.as_ref();
-        let entry = self.entry(suspect.filter(|one| one.needs_control())?.number)?;
-        let message = Some(&entry.message).filter(|_| entry.state == State::Open)?;
-        Some(format!(
-            "the connection is lost whenever a message of {} bytes is sent to {:?}; check the \
-             broker's limits and the bridge's right to publish",
-            message.payload.len(),
-            message.topic
-        ))
+    /// The broker has refused a message. Returns false if its topic cannot be blocked.
+    pub(super) fn deny(&mut self, now: &Now, number: u64, refusal: Refusal) -> bool {
+        let Some(entry) = self.entry_mut(number) else {
+            return false;
+        };
+        let (topic, message) = (entry.topic_key, entry.message.clone());
+        entry.late_attempts = entry.late_attempts.map(|count| count + 1);
+        let may_pass = ![Refusal::NOT_AUTHORIZED, Refusal::Closed].contains(&refusal)
+            && message.content_bytes() <= LARGE_BATCH_BYTES;
+        match entry.late_attempts {
+            _ if refusal.is_final() => self.reject(now, number, refusal),
+            Some(..BRIDGE_REPEATS) if may_pass => self.reopen(number),
+            Some(_) => self.reject(now, number, refusal),
+            None => {
+                self.refusals.denied_at = Some(now.monotonic);
+                if self.denials.handle_denied(now, topic, &message, refusal) == ANY_TOPIC {
+                    self.defer_untracked(now, number, &message);
+                    return false;
+                }
+                self.refusals.is_examining = true;
+                self.set_state(number, State::Denied);
+            }
+        }
+        true
     }
+
+    fn defer_untracked(&mut self, now: &Now, number: u64, message: &Message) {
+        if let Turn::GiveUp(refusal) = self.denials.turn(ANY_TOPIC, message, true) {
+            return self.give_up(number, refusal);
+        }
+        self.denials.block(now, ANY_TOPIC);
+        self.finish(number, State::Deferred(ANY_TOPIC));
+    }
+
+    /// A connection was lost with only this message in flight, for `time`. Returns whether the
+    /// next connection will send something else.
+    pub(super) fn blame(&mut self, now: &Now, number: u64, time: Duration) -> bool {
+        let Some(entry) = self.entry(number) else {
+            return false;
+        };
+        let (slow_time, parts) = BRIDGE_SLOW_LOSS;
+        let is_slow = entry.message.content_bytes() > LARGE_BATCH_BYTES && time > slow_time;
+        let last = match entry.late_attempts {
+            Some(_) => self.refusals.dead_letter_at,
+            None => self.refusals.denied_at,
+        };
+        let weight = if self.denials.refusal(entry.topic_key).is_some() {
+            BRIDGE_LOSSES * parts
+        } else if is_slow {
+            1
+        } else if is_within(now, last, BRIDGE_RECENT_REFUSAL) {
+            BRIDGE_LOSSES * parts
+        } else {
+            parts
+        };
+        let suspect = self
+            .refusals
+            .suspect
+            .take()
+            .filter(|(known, _)| *known == number);
+        let losses = suspect.map_or(0, |(_, losses)| losses) + weight;
+        if losses < BRIDGE_LOSSES * parts {
+            self.refusals.suspect = Some((number, losses));
+            return false;
+        }
+        self.deny(now, number, Refusal::Closed)
+    }
+}
+
+fn is_within(now: &Now, since: Option<Duration>, time: Duration) -> bool {
+    since.is_some_and(|since| now.monotonic < since + time)
 }

@@ -11,6 +11,8 @@ use crate::output::SourceKey;
 use crate::random::Random;
 use crate::time::Now;
 
+mod denials;
+
 const STEP: Duration = Duration::from_millis(5);
 
 struct World {
@@ -26,6 +28,10 @@ struct World {
     wire: VecDeque<Publish>,
     connect_at: Duration,
     accepts: fn(&Message) -> bool,
+    /// The reason code for the other messages; without one the broker closes the connection.
+    code: Option<u8>,
+    /// What those have cost on the link.
+    refused_bytes: usize,
     /// Chance in 1,000 that a step loses the connection.
     loss: u64,
     received: Vec<Message>,
@@ -48,7 +54,7 @@ impl World {
         let mut world = Self {
             now: Now::default(),
             random: Random::new(seed),
-            forwarder: Forwarder::new(options),
+            forwarder: Forwarder::new(options, 0),
             logs: Default::default(),
             log_start: 0,
             epoch: (1, 0),
@@ -56,6 +62,8 @@ impl World {
             wire: VecDeque::new(),
             connect_at: Duration::ZERO,
             accepts: |_| true,
+            code: None,
+            refused_bytes: 0,
             loss: 0,
             received: Vec::new(),
             letters: Vec::new(),
@@ -77,8 +85,8 @@ impl World {
         self.forwarder.reset();
         self.wire.clear();
         for partition in 0..2 {
-            let stored = self.stored.get(&key(partition)).map(|value| {
-                let stored = StoredCursor::decode(value).unwrap();
+            let stored = StoredCursor::find(&self.stored, key(partition)).map(|stored| {
+                let stored = stored.unwrap();
                 let is_older = stored.leader_epoch() < self.epoch.0;
                 (stored, if is_older { self.epoch.1 } else { i64::MAX })
             });
@@ -122,13 +130,23 @@ impl World {
     fn exchange(&mut self) {
         let mut is_lost = self.random.below(1000) < self.loss;
         for publish in std::mem::take(&mut self.wire) {
-            if !(self.accepts)(&publish.message) {
+            let is_accepted = (self.accepts)(&publish.message);
+            if is_accepted {
+                self.received.push(publish.message);
+            } else {
+                self.refused_bytes +=
+                    publish.message.content_bytes() + self.code.map_or(7000, |_| 220);
+            }
+            let Some(code) = is_accepted.then_some(0).or(self.code) else {
                 is_lost = true;
                 break;
-            }
-            self.received.push(publish.message);
+            };
             if !is_lost {
-                assert!((self.forwarder).handle_acknowledged(&self.now, publish.packet_id));
+                assert_eq!(
+                    self.forwarder
+                        .handle_acknowledged(&self.now, publish.packet_id, code),
+                    is_accepted
+                );
             }
         }
         if is_lost {
@@ -152,12 +170,13 @@ impl World {
                 (self.letters).extend(letters.messages.into_iter().map(|one| one.0));
             }
             if step.is_multiple_of(150) {
+                self.forwarder.handle_tick(&self.now);
                 self.forwarder.retry_reads();
                 let saves = self.forwarder.poll_saves(&self.now, true);
-                let values = saves
-                    .iter()
-                    .map(|one| (one.key, one.value.clone().unwrap()));
-                self.stored.extend(values);
+                for (key, value) in saves.iter().flat_map(|one| one.records.clone()) {
+                    self.stored.remove(&key);
+                    self.stored.extend(value.map(|value| (key, value)));
+                }
                 self.forwarder.handle_saved(&saves);
             }
         }
@@ -206,99 +225,6 @@ fn all_arrives_in_order_through_losses_and_crashes_and_is_held_until_then() {
             assert_eq!(world.arrived(partition), expected, "{seed}");
         }
         assert!(world.forwarder.queue.is_empty(), "{seed}");
-    }
-}
-
-#[test]
-fn a_refused_message_becomes_a_dead_letter_wherever_it_is() {
-    for (place, topic) in [(0, "a"), (0, "b"), (1, "a"), (57, "a"), (99, "b")] {
-        let mut world = World::new(1, ForwardOptions::default());
-        world.accepts = |message| message.payload.len() < 1000;
-        for number in 0..100 {
-            match number == place {
-                true => world.append(0, topic, 2 << 20),
-                false => world.append(0, "a", 10),
-            }
-        }
-        world.run(10);
-        assert_eq!(world.letter_offsets(), [place]);
-        let others = Vec::from_iter((0..100).filter(|number| *number != place));
-        assert_eq!(world.arrived(0), others);
-        let hold = world.forwarder.hold(&world.now, key(0)).unwrap();
-        assert_eq!(hold.hold_from, 100);
-    }
-}
-
-#[test]
-fn a_forbidden_topic_does_not_delay_the_others_for_long() {
-    let mut world = World::new(1, ForwardOptions::default());
-    world.accepts = |message| &*message.topic == "a";
-    for number in 0..2000 {
-        world.append(0, ["secret", "a"][number % 2], 10);
-    }
-    world.run(10);
-    assert_eq!((world.arrived(0).len(), world.letters.len()), (1000, 1000));
-    world.accepts = |_| true;
-    world.run(60);
-    world.append(0, "secret", 10);
-    world.run(1);
-    assert_eq!(world.arrived(0).last(), Some(&2000));
-}
-
-#[test]
-fn many_forbidden_topics_do_not_keep_the_others_from_catching_up() {
-    let mut world = World::new(1, ForwardOptions::default());
-    world.accepts = |message| &*message.topic == "a";
-    let second = |world: &mut World, bytes| {
-        world.append(0, "a", 10);
-        for number in 0..50 {
-            world.append(1, &format!("secret/{number}"), bytes);
-        }
-        world.run(1);
-    };
-    for turn in 0..700 {
-        second(&mut world, 100 - turn % 90);
-        assert!(turn < 200 || world.arrived(0).len() + 40 > turn, "{turn}");
-    }
-    // A corrected policy is noticed within a minute, for all topics.
-    world.accepts = |_| true;
-    (0..62).for_each(|_| second(&mut world, 10));
-    let letters = world.letters.len();
-    (0..5).for_each(|_| second(&mut world, 10));
-    assert_eq!(world.letters.len(), letters);
-    assert_eq!(world.arrived(0), Vec::from_iter(0..767));
-}
-
-#[test]
-fn a_refusal_for_size_or_the_retain_flag_spares_the_other_messages_of_the_topic() {
-    let mut world = World::new(1, ForwardOptions::default());
-    world.accepts = |message| message.payload.len() < 1000 && !message.is_retained;
-    for number in 0..90 {
-        world.append(0, "a", [500, 1000, 10][number % 3]);
-        world.logs[0][number].is_retained = number % 3 == 2;
-    }
-    world.run(15);
-    assert_eq!(world.arrived(0), Vec::from_iter((0..90).step_by(3)));
-    assert_eq!(world.letters.len(), 60);
-}
-
-#[test]
-fn a_broker_that_takes_nothing_makes_no_dead_letters() {
-    for (accepted_before, seconds) in [(0, 100), (0, 101), (5, 100), (5, 101)] {
-        let mut world = World::new(1, ForwardOptions::default());
-        for number in 0..20 {
-            if number == accepted_before {
-                world.run(1);
-                world.accepts = |_| false;
-            }
-            world.append(0, "a", 10);
-        }
-        world.run(seconds);
-        assert!(world.forwarder.status().fault.is_some());
-        world.accepts = |_| true;
-        world.run(2);
-        assert_eq!(world.arrived(0), Vec::from_iter(0..20));
-        assert_eq!(world.letters, []);
     }
 }
 

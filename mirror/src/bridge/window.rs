@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::refusal::Next;
-use super::{ForwardOptions, Forwarder, Message};
-use crate::limits::{ANSWER_TIMEOUT, BRIDGE_RATE_SLACK, SILENCE_TIMEOUT};
+use super::refusal::{Next, Refusal};
+use super::{ForwardOptions, Forwarder, Message, State};
+use crate::limits::{ANSWER_TIMEOUT, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK, SILENCE_TIMEOUT};
 use crate::pace::{Pace, Passage};
 use crate::rate::Rate;
 use crate::time::Now;
@@ -26,11 +26,27 @@ pub struct Publish {
     pub message: Message,
 }
 
+/// What an MQTT 5 broker announces for a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BrokerLimits {
+    /// Messages without a PUBACK.
+    pub in_flight: usize,
+    /// Bytes of a packet.
+    pub packet_bytes: usize,
+}
+
+impl BrokerLimits {
+    /// Those of a broker that announces none.
+    pub const NONE: Self = Self {
+        in_flight: usize::MAX,
+        packet_bytes: usize::MAX,
+    };
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     packet_id: u16,
-    /// `None` for a control message.
-    number: Option<u64>,
+    number: u64,
     passage: Passage,
 }
 
@@ -38,6 +54,8 @@ struct Sent {
 pub(super) struct Window {
     sent: VecDeque<Sent>,
     size: usize,
+    pub(super) limits: BrokerLimits,
+    paused_until: Duration,
     next_number: u64,
     next_packet_id: u16,
     /// Since when the oldest message in flight is the oldest.
@@ -53,6 +71,8 @@ impl Window {
         Self {
             sent: VecDeque::new(),
             size: 1,
+            limits: BrokerLimits::NONE,
+            paused_until: Duration::ZERO,
             next_number: 0,
             next_packet_id: FIRST_PACKET_ID,
             waiting_since: Duration::ZERO,
@@ -76,7 +96,10 @@ impl Window {
     }
 
     fn clear_at(&self) -> Duration {
-        self.messages.clear_at.max(self.bytes.clear_at)
+        self.messages
+            .clear_at
+            .max(self.bytes.clear_at)
+            .max(self.paused_until)
     }
 
     /// Until when the oldest message may still be crossing the link.
@@ -84,7 +107,7 @@ impl Window {
         Some(self.waiting_since + self.sent.front()?.passage.expected_time)
     }
 
-    fn send(&mut self, now: &Now, number: Option<u64>, message: Message) -> Publish {
+    fn send(&mut self, now: &Now, number: u64, message: Message) -> Publish {
         let mut packet_id = self.next_packet_id;
         // Only the oldest can be unacknowledged for a whole round of identifiers.
         if self
@@ -120,31 +143,51 @@ impl Forwarder {
     pub fn poll_publish(&mut self, now: &Now) -> Option<Publish> {
         while self.window.sent.len() < self.window.size {
             let number = self.window.next_number.max(self.first_number);
-            let (sent_number, message) = match self.judge(now, number)? {
-                Next::Send(message) => (Some(number), message),
-                Next::Control(control) => (None, control),
-                Next::Refuse(reason) => {
-                    self.refuse(number, reason);
-                    continue;
-                }
-                Next::Skip => {
+            let entry = self.entry(number);
+            let topic = entry.map(|one| one.topic_key);
+            // Those that overtook it follow only if it is accepted.
+            let is_late =
+                entry.is_some_and(|one| one.state == State::Open && one.late_attempts.is_some());
+            if is_late && !self.window.make_alone() {
+                return None;
+            }
+            let Next::Send(message) = self.judge(now, number)? else {
+                if topic.is_some() {
                     self.window.next_number = number + 1;
-                    continue;
                 }
+                continue;
             };
             let pace = &self.window.pace;
             let fits = pace.is_clear() || pace.has_room(message.content_bytes());
             if !fits || self.window.clear_at() > now.monotonic {
                 return None;
             }
-            self.window.next_number = sent_number.map_or(number, |number| number + 1);
-            return Some(self.window.send(now, sent_number, message));
+            self.window.next_number = number + 1;
+            self.set_state(number, State::Sent);
+            self.denials.handle_sent(topic?, &message);
+            return Some(self.window.send(now, number, message));
         }
         None
     }
 
-    /// A PUBACK came. Returns false if nothing in flight has that identifier.
-    pub fn handle_acknowledged(&mut self, now: &Now, packet_id: u16) -> bool {
+    /// The broker has accepted a connection.
+    pub fn handle_connected(&mut self, limits: BrokerLimits) {
+        self.window.limits = limits;
+    }
+
+    /// PUBACKs cannot arrive now, so their time starts anew.
+    pub fn handle_delay(&mut self, now: &Now) {
+        self.window.waiting_since = now.monotonic;
+    }
+
+    /// Has a message sent again.
+    pub(super) fn reopen(&mut self, number: u64) {
+        self.set_state(number, State::Open);
+        self.window.next_number = self.window.next_number.min(number);
+    }
+
+    /// A PUBACK came, with its reason code or 0. Returns whether a message was accepted.
+    pub fn handle_acknowledged(&mut self, now: &Now, packet_id: u16, code: u8) -> bool {
         let window = &mut self.window;
         let index = window
             .sent
@@ -160,34 +203,46 @@ impl Forwarder {
             }
             window.waiting_since = now.monotonic;
         }
-        let Some(number) = sent.number else {
-            self.refusals.handle_control_accepted();
-            return true;
-        };
-        window.size = self.options.in_flight_max.min(window.size + 1);
-        if let Some(message) = self.entry(number).map(|entry| entry.message.clone()) {
-            self.counts.messages += 1;
-            self.counts.bytes += message.content_bytes() as u64;
-            self.refusals.handle_accepted(number, message);
+        window.size = (window.size + 1)
+            .min(self.options.in_flight_max)
+            .min(window.limits.in_flight);
+        if code >= 0x80 {
+            let refusal = Refusal::Code(code);
+            let topic = self.entry(sent.number).map(|entry| entry.topic_key);
+            // The quota of one topic must not slow the others for good.
+            if refusal == Refusal::QUOTA
+                && topic.and_then(|one| self.denials.refusal(one)).is_none()
+            {
+                (self.window.size, self.window.paused_until) =
+                    (1, now.monotonic + BRIDGE_QUOTA_PAUSE);
+            }
+            self.deny(now, sent.number, refusal);
+            return false;
         }
-        self.complete(number);
+        let bytes = self
+            .entry(sent.number)
+            .map_or(0, |entry| entry.message.content_bytes());
+        self.counts.messages += 1;
+        self.counts.bytes += bytes as u64;
+        self.accept(now, sent.number);
         true
     }
 
-    /// The connection has ended. `is_own_fault`: the bridge had stopped reading from it, so its end
-    /// says nothing about the message in flight.
-    pub fn handle_lost(&mut self, now: &Now, is_own_fault: bool) {
+    /// The connection has ended. `has_other_cause`: that says nothing about the message in flight.
+    /// Returns whether it counts as a refusal, so that the next connection sends something else.
+    pub fn handle_lost(&mut self, now: &Now, has_other_cause: bool) -> bool {
         if self.is_overdue(now) {
             self.window.timeout = (self.window.timeout * 2).min(ANSWER_TIMEOUT);
         }
         let sent = std::mem::take(&mut self.window.sent);
         for one in &sent {
             self.window.pace.handle_lost(one.passage);
+            self.reopen(one.number);
         }
         (self.window.size, self.window.next_number) = (1, 0);
-        let alone = sent.front().filter(|_| sent.len() == 1 && !is_own_fault);
+        let alone = sent.front().filter(|_| sent.len() == 1 && !has_other_cause);
         let time = now.monotonic.saturating_sub(self.window.waiting_since);
-        self.blame(now, alone.and_then(|one| one.number), time);
+        alone.is_some_and(|one| self.blame(now, one.number, time))
     }
 
     /// Whether a PUBACK is so late that the connection is to be given up.

@@ -33,7 +33,7 @@ pub struct ForgetArguments {
     output: Format,
 }
 
-fn reader_name(text: &str) -> Result<String, &'static str> {
+pub(super) fn reader_name(text: &str) -> Result<String, &'static str> {
     topic_name(text).map_err(|_| "a name has only letters, digits, `.`, `_` and `-`")
 }
 

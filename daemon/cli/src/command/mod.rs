@@ -26,6 +26,7 @@ pub mod mirror;
 mod mirror_replay;
 mod mirror_verify;
 pub mod mqtt;
+mod mqtt_resend;
 mod output;
 pub mod produce;
 mod progress;

@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
 use super::forget::ForgetArguments;
+use super::mqtt_resend::{ReplayArguments, RetryArguments};
 use super::output::{Format, Output, Report, Table};
 use super::secret;
 use crate::client::ClientError;
@@ -40,6 +41,10 @@ pub enum MqttCommand {
     Status(StatusArguments),
     /// Set or delete the password of a user in a password file
     Password(PasswordArguments),
+    /// Send a bridge's dead letters again, and try what its broker denies at once
+    Retry(RetryArguments),
+    /// Send stored messages again that a bridge has already forwarded
+    Replay(ReplayArguments),
     /// Stop keeping records for a bridge that no longer forwards them
     Forget(ForgetArguments),
 }
@@ -78,6 +83,8 @@ impl MqttCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         match self {
             Self::Status(arguments) => arguments.run(),
+            Self::Retry(arguments) => arguments.run(),
+            Self::Replay(arguments) => arguments.run(),
             Self::Forget(arguments) => arguments.run("bridge"),
             Self::Password(arguments) => arguments.run(),
         }

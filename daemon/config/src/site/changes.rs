@@ -160,7 +160,11 @@ fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
             all.retain(|sentence| sentence.starts_with(&format!("Mirror {name} ")));
             all
         }
-        BRIDGE => Vec::new(), //BRIDGE_EFFECTS
+        BRIDGE => {
+            let [old, new] =
+                both.map(|config| config.mqtt_bridges.iter().find(|one| one.name == name));
+            crate::bridge_change::effects(old, new)
+        }
         _ => {
             let is_named = |one: &&TransformConfig| one.definition.name == name;
             let [old, new] = both.map(|config| config.transforms.iter().find(is_named));

@@ -8,8 +8,10 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use mirror::bridge::{ForwardStatus, Forwarder, LogBounds, StoredCursor};
+use mirror::bridge::{ForwardStatus, Forwarder, LogBounds, RETRY_PARTITION, StoredCursor};
 use mirror::{Now, SourceKey};
+use mqtt::bridge::echo::Echoes;
+use mqtt::bridge::history::{Routes, encode};
 use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
@@ -19,12 +21,14 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::history::{self, ECHOES, LETTERS, LetterCounts, ROUTES, partition_key};
+use super::letters;
 use super::reads::{self, Query, Selector};
 use super::sources::{Followed, NO_END, Sources};
 use super::state::{self, Holds, Stored, log_key};
 use crate::limits::{
     MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_RETRY_PAUSE,
-    MQTT_FORWARD_SWEEP_INTERVAL, MQTT_FORWARD_WATCH_PAUSE,
+    MQTT_FORWARD_SWEEP_INTERVAL, MQTT_FORWARD_WATCH_PAUSE, MQTT_WATCH_WAIT,
 };
 
 /// What can fail, each with a fault of its own in the status.
@@ -37,8 +41,16 @@ enum Task {
 
 /// The forwarding of one bridge.
 pub(super) struct Forward {
-    config: BridgeConfig,
-    selector: Arc<Selector>,
+    config: Arc<BridgeConfig>,
+    /// The client identifiers of the bridges to the same broker.
+    own_clients: Vec<String>,
+    echoes: Mutex<Echoes>,
+    letters: Mutex<LetterCounts>,
+    /// Those two as they are stored.
+    stored: Mutex<(Vec<u64>, LetterCounts)>,
+    notice: Mutex<Option<String>>,
+    /// How many partitions are read, once that is known.
+    source_count: Mutex<Option<usize>>,
     followed: Mutex<Followed>,
     shard: ShardId,
     core: Mutex<Forwarder>,
@@ -53,13 +65,21 @@ pub(super) struct Forward {
 }
 
 impl Forward {
-    pub(super) fn new(config: &BridgeConfig, all: &[BridgeConfig], shard: ShardId) -> Self {
+    pub(super) fn new(config: &BridgeConfig, own_clients: Vec<String>, shard: ShardId) -> Self {
         Self {
-            config: config.clone(),
-            selector: Arc::new(Selector::new(config, all)),
+            config: Arc::new(config.clone()),
+            own_clients,
+            echoes: Mutex::default(),
+            letters: Mutex::default(),
+            stored: Mutex::default(),
+            notice: Mutex::default(),
+            source_count: Mutex::default(),
             followed: Mutex::default(),
             shard,
-            core: Mutex::new(Forwarder::new(config.forward.options)),
+            core: Mutex::new(Forwarder::new(
+                config.forward.options,
+                config.forward.selection.prefix.len(),
+            )),
             faults: Mutex::default(),
             started: Instant::now(),
             readable: Notify::new(),
@@ -70,6 +90,24 @@ impl Forward {
 
     pub(super) fn core(&self) -> MutexGuard<'_, Forwarder> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn echoes(&self) -> MutexGuard<'_, Echoes> {
+        lock(&self.echoes)
+    }
+
+    pub(super) fn unretried_letters(&self) -> u64 {
+        lock(&self.letters).values().sum()
+    }
+
+    pub(super) fn notice(&self) -> Option<String> {
+        lock(&self.notice).clone()
+    }
+
+    /// Whether the first messages are still being read.
+    pub(super) fn is_starting(&self) -> bool {
+        let core = self.core();
+        *lock(&self.source_count) != Some(core.sources().count()) || core.is_reading()
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<Task, String>> {
@@ -103,21 +141,36 @@ impl Forward {
     pub(super) fn reset(&self) {
         self.core().reset();
         self.faults().clear();
+        *lock(&self.source_count) = None;
     }
 
     /// Forwards from the stored cursors on, until it is dropped.
     pub(super) async fn run(self: &Arc<Self>, control: &Arc<Control>) {
-        let stored = loop {
-            let name = self.config.name.clone();
-            let loaded = self.on_shard(control, |shard| state::load(shard, name));
+        let ((stored, notice), mut own_clients) = loop {
+            let (config, now) = (Arc::clone(&self.config), self.now());
+            let loaded = self.on_shard(control, move |shard| async move {
+                let adopted = history::adopt(&shard, &config, now).await?;
+                Ok((adopted, history::former_clients(&shard, &config).await))
+            });
             match self.note(Task::State, loaded.await) {
                 Some(stored) => break stored,
                 None => sleep(MQTT_FORWARD_RETRY_PAUSE).await,
             }
         };
+        if let Some(effect) = notice {
+            warn!(bridge = %self.config.name, effect, "the settings of the bridge have changed");
+            *lock(&self.notice) = Some(effect);
+        }
+        let echoes: Vec<u64> = history::read(&stored, ECHOES);
+        *self.echoes() = Echoes::restore(&echoes);
+        *lock(&self.letters) = history::read(&stored, LETTERS);
+        *lock(&self.stored) = (echoes, history::read(&stored, LETTERS));
+        own_clients.extend_from_slice(&self.own_clients);
+        let selector = Arc::new(Selector::new(&self.config, own_clients));
+        let routes = history::read(&stored, ROUTES);
         tokio::join!(
             self.follow_catalog(control, stored),
-            self.read(control),
+            self.read(control, selector, routes),
             self.write_letters(control),
             self.keep_saving(control),
         );
@@ -158,14 +211,30 @@ impl Forward {
         let (mut tasks, mut version) = (JoinSet::new(), None);
         let mut watchers: BTreeMap<SourceKey, AbortHandle> = BTreeMap::new();
         *lock(&self.followed) = Followed::default();
+        let retries = Vec::from_iter(
+            stored
+                .keys()
+                .copied()
+                .filter(|key| key.partition == RETRY_PARTITION),
+        );
         loop {
             let found = self.on_shard(control, move |shard| async move {
-                Ok(Sources::after(&shard, version).await)
+                // The wait must not outlive a bridge that has stopped.
+                Ok(
+                    monoio::time::timeout(MQTT_WATCH_WAIT, Sources::after(&shard, version))
+                        .await
+                        .ok(),
+                )
             });
             // It fails only when the process ends.
             let Ok(sources) = found.await else { return };
+            let Some(sources) = sources else { continue };
             version = Some(sources.catalog.version());
-            let all = sources.all(&self.config.forward.selection.filters);
+            let mut all = sources.all(&self.config.forward.selection.filters);
+            all.extend(retries.iter().filter_map(|key| {
+                let topic = sources.catalog.topic_by_id(&key.topic_id.0)?;
+                Some((*key, (Arc::clone(&topic.name), NO_END)))
+            }));
             watchers.retain(|key, watcher| {
                 let stays = self.keep_source(*key, all.get(key).map(|one| one.1), &mut stored);
                 if !stays {
@@ -182,7 +251,8 @@ impl Forward {
                 if end == NO_END || start.is_some_and(|start| start < end) {
                     watchers.entry(key).or_insert_with(|| {
                         lock(&self.followed).starts.insert(key, start.unwrap_or(0));
-                        let (source, cursor) = ((key, topic), stored.remove(&key));
+                        let cursor = self.take_cursor(&mut stored, key, &topic);
+                        let source = (key, topic);
                         tasks.spawn(Arc::clone(self).watch(Arc::clone(control), source, cursor))
                     });
                 }
@@ -190,11 +260,25 @@ impl Forward {
                 version = version.filter(|_| end == NO_END || !watchers.contains_key(&key));
             }
             lock(&self.followed).version = sources.history.version();
+            *lock(&self.source_count) = Some(watchers.len());
             drop(sources);
             if version.is_none() {
                 sleep(MQTT_FORWARD_RETRY_PAUSE).await;
             }
         }
+    }
+
+    fn take_cursor(
+        &self,
+        stored: &mut Stored,
+        key: SourceKey,
+        topic: &str,
+    ) -> Option<StoredCursor> {
+        let taken = StoredCursor::take(stored, key)?.inspect_err(|error| {
+            let bridge = &self.config.name;
+            warn!(%bridge, %topic, %error, "unreadable cursor; forwarding from the log start");
+        });
+        taken.ok()
     }
 
     /// Whether a partition is still read, given its [`Sources::end`]; `None` if it was deleted.
@@ -216,8 +300,12 @@ impl Forward {
     async fn read_in_order(
         self: Arc<Self>,
         shard: Rc<Shard>,
+        selector: Arc<Selector>,
         next: (SourceKey, i64),
     ) -> Result<mirror::bridge::Chunk, String> {
+        if next.0.partition == RETRY_PARTITION {
+            return letters::read(&shard, &self.config, next).await;
+        }
         let filters = &self.config.forward.selection.filters[..];
         let end = |offset| {
             lock(&self.followed).sendable_end(&shard, (&self.core(), filters), (next.0, offset))
@@ -226,7 +314,7 @@ impl Forward {
         if first_end <= next.1 {
             return Ok(mirror::bridge::Chunk::default());
         }
-        let chunk = reads::read(Rc::clone(&shard), Arc::clone(&self.selector), next, end).await?;
+        let chunk = reads::read(Rc::clone(&shard), selector, next, end).await?;
         if chunk.end_offset >= first_end {
             self.core().retry_reads();
         }
@@ -238,7 +326,7 @@ impl Forward {
         self: Arc<Self>,
         control: Arc<Control>,
         (key, topic): (SourceKey, Arc<str>),
-        stored: Option<Vec<u8>>,
+        stored: Option<StoredCursor>,
     ) {
         let mut known = self.open(&control, (key, topic), stored).await;
         loop {
@@ -260,15 +348,8 @@ impl Forward {
         &self,
         control: &Control,
         (key, topic): (SourceKey, Arc<str>),
-        stored: Option<Vec<u8>>,
+        stored: Option<StoredCursor>,
     ) -> LogBounds {
-        let stored = stored.and_then(|value| {
-            let decoded = StoredCursor::decode(&value).inspect_err(|error| {
-                let bridge = &self.config.name;
-                warn!(%bridge, %topic, %error, "unreadable cursor; forwarding from the log start");
-            });
-            decoded.ok()
-        });
         let query = Query::EndOfEpoch(stored.as_ref().map_or(0, StoredCursor::leader_epoch));
         let mut is_first = true;
         loop {
@@ -288,7 +369,7 @@ impl Forward {
         }
     }
 
-    async fn read(self: &Arc<Self>, control: &Control) {
+    async fn read(self: &Arc<Self>, control: &Control, selector: Arc<Selector>, routes: Routes) {
         let (mut pause, mut is_downloading) = (DownloadPause::default(), false);
         loop {
             let next = self.core().poll_read();
@@ -305,9 +386,22 @@ impl Forward {
                 }
                 continue;
             };
-            let own = Arc::clone(self);
-            let read = self.on_shard(control, move |shard| own.read_in_order(shard, next));
-            let read = read.await;
+            let (forward, selector) = (Arc::clone(self), Arc::clone(&selector));
+            let mut read = self
+                .on_shard(control, move |shard| {
+                    forward.read_in_order(shard, selector, next)
+                })
+                .await;
+            if let Ok(chunk) = &mut read {
+                let (key, prefix) = (partition_key(next.0), &self.config.forward.selection.prefix);
+                chunk.messages.retain(|(one, _)| {
+                    !routes.is_sent(
+                        &key,
+                        one.offset,
+                        one.topic.get(prefix.len()..).unwrap_or_default(),
+                    )
+                });
+            }
             match &read {
                 Ok(chunk) if chunk.end_offset <= next.1 => is_downloading = true,
                 Ok(_) if !is_downloading => pause = DownloadPause::default(),
@@ -327,11 +421,11 @@ impl Forward {
                 self.refused.notified().await;
                 continue;
             };
-            let (count, bridge) = (letters.messages.len(), self.config.name.clone());
+            let (count, bridge) = (letters.messages.len(), Arc::clone(&self.config));
             let first = letters.messages.first();
             let reason = first.map(|(message, reason)| format!("{:?}: {reason}", message.topic));
-            let written = self.on_shard(control, |shard| {
-                reads::write_letters(shard, bridge, letters)
+            let written = self.on_shard(control, |shard| async move {
+                letters::write(&shard, &bridge, letters).await
             });
             let Some(topic) = self.note(Task::DeadLetters, written.await) else {
                 sleep(MQTT_FORWARD_RETRY_PAUSE).await;
@@ -342,25 +436,28 @@ impl Forward {
                 let bridge = &self.config.name;
                 warn!(%bridge, topic, reason, "a message cannot be forwarded and is a dead letter");
             }
+            *lock(&self.letters).entry(topic).or_default() += count as u64;
             self.core().handle_dead_letters(count);
             self.readable.notify_one();
         }
     }
 
     async fn keep_saving(&self, control: &Control) {
-        let mut swept_at = Instant::now();
+        let mut swept_at: Option<Instant> = None;
         self.record_outcomes(control).await;
         loop {
             sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+            self.core().handle_tick(&self.now());
+            self.sendable.notify_one();
             self.core().retry_reads();
             self.readable.notify_one();
-            let is_sweep = swept_at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL;
+            let is_sweep = swept_at.is_none_or(|at| at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL);
             self.save(control, is_sweep).await;
             if self.core().has_outcomes() {
                 self.record_outcomes(control).await;
             }
             if is_sweep {
-                swept_at = Instant::now();
+                swept_at = Some(Instant::now());
             }
         }
     }
@@ -387,11 +484,18 @@ impl Forward {
             // A skip is listed before a cursor beyond it is stored.
             self.record_outcomes(control).await;
         }
-        for part in saves.chunks(MQTT_FORWARD_CURSORS_AT_ONCE) {
-            let (name, copy) = (self.config.name.clone(), part.to_vec());
-            let saved = self.on_shard(control, |shard| state::save(shard, name, copy));
+        // What the messages below these cursors have left is stored before them.
+        let (echoes, letters) = (self.echoes().awaited(), lock(&self.letters).clone());
+        let stored = lock(&self.stored).clone();
+        let mut records = Vec::from_iter((echoes != stored.0).then(|| (ECHOES, encode(&echoes))));
+        records.extend((letters != stored.1).then(|| (LETTERS, encode(&letters))));
+        records.extend(saves.iter().flat_map(|save| save.records.clone()));
+        if !records.is_empty() {
+            let name = self.config.name.clone();
+            let saved = self.on_shard(control, |shard| state::save(shard, name, records));
             if self.note(Task::State, saved.await).is_some() {
-                self.core().handle_saved(part);
+                self.core().handle_saved(&saves);
+                *lock(&self.stored) = (echoes, letters);
             }
         }
         let holds: Vec<_> = {

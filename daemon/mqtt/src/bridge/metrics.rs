@@ -20,6 +20,10 @@ impl BridgeTask {
         collector.number(&UNACKNOWLEDGED, &labels, unacknowledged);
         collector.number(&CONNECTS, &labels, counts.connects);
         collector.number(&SESSIONS_LOST, &labels, counts.sessions_lost);
+        collector.number(&SKIPPED, &labels, counts.skipped);
+        let (sent, received) = self.meter.totals();
+        collector.number(&SENT_BYTES, &labels, sent);
+        collector.number(&RECEIVED_BYTES, &labels, received);
         let Some(forward) = status.forward else {
             return;
         };
@@ -31,6 +35,7 @@ impl BridgeTask {
             (&LAG_SECONDS, lag.age_seconds),
             (&DEAD_LETTERS, forward.counts.dead_letters),
             (&MISSING, forward.counts.missing_records),
+            (&DENIED, forward.denied_topics as u64),
             (&LOOPS, forward.counts.loops),
             (&EXPIRED, forward.counts.expired),
         ] {
@@ -113,4 +118,24 @@ static EXPIRED: Family = Family {
     name: "sluice_mqtt_bridge_expired_total",
     help: "Messages that were not forwarded because their message expiry had passed.",
     kind: Kind::Counter,
+};
+static SKIPPED: Family = Family {
+    name: "sluice_mqtt_bridge_skipped_total",
+    help: "Messages of the bridged broker that could not be stored and were skipped.",
+    kind: Kind::Counter,
+};
+static SENT_BYTES: Family = Family {
+    name: "sluice_mqtt_bridge_sent_bytes_total",
+    help: "Bytes sent to the bridged broker, with TLS, the proxy and failed attempts.",
+    kind: Kind::Counter,
+};
+static RECEIVED_BYTES: Family = Family {
+    name: "sluice_mqtt_bridge_received_bytes_total",
+    help: "Bytes received from the bridged broker, with TLS, the proxy and failed attempts.",
+    kind: Kind::Counter,
+};
+static DENIED: Family = Family {
+    name: "sluice_mqtt_bridge_denied_topics",
+    help: "MQTT topics whose messages wait because the bridged broker denies them.",
+    kind: Kind::Gauge,
 };

@@ -8,64 +8,104 @@
 //!                      another connection than the one on which its message came.
 //!                   2. in a cluster only the MQTT home keeps a connection.
 //! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
-//! Reading order     [`start`], [`BridgeTask::run`], [`session`], [`client`], [`forward`].
+//! Reading order     [`Bridges`], [`BridgeTask::run`], [`link`], [`session`], [`forward`].
 
 mod client;
+mod codec;
+mod commands;
 mod forward;
+mod history;
+mod inbound;
+mod letters;
+mod link;
 mod losses;
 mod metrics;
 mod reads;
 mod session;
+mod set;
 mod sources;
 mod state;
+mod transport;
 mod uplink;
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use config::Config;
-use config::mqtt_bridge::BridgeConfig;
+use config::mqtt_bridge::{BridgeConfig, Protocol};
 use mirror::bridge::ForwardStatus;
-use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
-use mqtt::forward::Echoes;
+use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeFilter, BridgeState};
 use mqtt::limits::BRIDGE_RETRY_MS;
 use node::health::trouble;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tracing::{debug, info, warn};
+use outbound::Meter;
+use runtime::lock::lock;
+use tokio::sync::{Notify, watch};
+use tracing::warn;
 
-use self::client::{Client, Dialler};
+pub use self::commands::{Queued, Resend, ResendError, Start};
 use self::forward::Forward;
-use self::session::Session;
+use self::inbound::Check;
+use self::link::Link;
+pub use self::set::Bridges;
 pub(crate) use self::state::{Forwarding, load_cursor, unload_cursors};
 use self::uplink::Uplinks;
 pub(crate) use self::uplink::may_return;
 use crate::limits::{MQTT_BRIDGE_HOME_INTERVAL, MQTT_FORWARD_STOP_WAIT};
-use crate::{MqttService, bridged, home};
+use crate::{bridged, home};
 
-/// Why a bridge to this gateway itself is given up.
-const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT listener: what it \
-                            stores would come again for ever; name the other broker";
+/// Whoever has stopped a bridge may let it run again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Running,
+    /// With `is_returning` the broker is told to discard the will.
+    Stopping {
+        is_returning: bool,
+    },
+    /// Its cursors are stored.
+    Stopped,
+}
+
+/// The client identifiers and filters of the bridges to one broker.
+type Siblings = Vec<(String, Vec<BridgeFilter>)>;
+
+fn siblings_of(bridge: &BridgeConfig, all: &[BridgeConfig]) -> Siblings {
+    let is_same = |other: &&BridgeConfig| {
+        other.address == bridge.address || other.address.is_reached_by(&bridge.address)
+    };
+    all.iter()
+        .filter(is_same)
+        .map(|one| (one.client_identifier(), one.filters.clone()))
+        .collect()
+}
 
 /// One bridge.
 pub struct BridgeTask {
     config: BridgeConfig,
     client_id: Arc<str>,
     packet_bytes_max: usize,
-    /// For the next connection; a reload replaces it. `None` until the files have been read.
-    dialler: Mutex<Option<Dialler>>,
+    /// It is one of them.
+    siblings: Siblings,
+    link: Mutex<Link>,
+    /// A CONNACK has had no session since the last connection that was served.
+    has_new_session: AtomicBool,
+    meter: Meter,
+    mode: watch::Sender<Mode>,
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
     forward: Option<Arc<Forward>>,
-    echoes: Mutex<Echoes>,
     uplinks: Uplinks,
     started: Instant,
     /// There may be something for the broker or for the log.
     work: Notify,
+    /// A subscription may have been granted or refused.
+    setup_changed: Notify,
+    /// Ends the pause before the next connection.
+    dial_wanted: Notify,
 }
 
 /// What a bridge says of itself.
@@ -79,7 +119,11 @@ pub struct BridgeStatus {
     pub client_id: String,
     /// The state of the connection.
     pub state: &'static str,
-    /// The last failure, if any.
+    /// The version of MQTT on the last connection.
+    pub protocol: Option<&'static str>,
+    /// What the last change of its settings did to the forwarded history.
+    pub notice: Option<String>,
+    /// The last failure, or what the broker refuses.
     pub error: Option<String>,
     /// Counters since the start.
     pub counts: BridgeCounts,
@@ -87,106 +131,51 @@ pub struct BridgeStatus {
     pub unacknowledged: usize,
     /// Whether it has filters to subscribe to.
     pub is_subscribing: bool,
+    /// Its dead letters since the last retry.
+    pub unretried_letters: u64,
     /// How far it is, if it forwards.
     pub forward: Option<ForwardStatus>,
 }
 
-/// Makes the bridges of a configuration; nothing is read or dialled yet.
-pub fn build(config: &Config, shards: u16) -> Vec<Arc<BridgeTask>> {
-    let configs = config.mqtt_bridges.iter().enumerate();
-    configs
-        .map(|(number, bridge)| {
-            let client_id = bridge.client_identifier();
-            let packet_bytes = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
-            let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
-            let shard = u16::try_from(number).unwrap_or_default() % shards.max(1);
-            let forward = || Arc::new(Forward::new(bridge, &config.mqtt_bridges, shard));
-            Arc::new(BridgeTask {
-                config: bridge.clone(),
-                client_id: client_id.into(),
-                packet_bytes_max: packet_bytes,
-                dialler: Mutex::default(),
-                shard,
-                forward: bridge.forward.is_enabled().then(forward),
-                echoes: Mutex::default(),
-                uplinks: Uplinks::default(),
-                core: Mutex::new(Bridge::new(bridge.filters.clone(), seed)),
-                started: Instant::now(),
-                work: Notify::new(),
-            })
-        })
-        .collect()
-}
-
-/// Starts the bridges; they end when what is returned is dropped.
-pub fn start(
-    bridges: &[Arc<BridgeTask>],
-    control: &Arc<Control>,
-    is_clustered: bool,
-) -> JoinSet<()> {
-    let mut tasks = JoinSet::new();
-    for bridge in bridges {
-        tasks.spawn(Arc::clone(bridge).run(Arc::clone(control), is_clustered));
-        if is_clustered && bridge.forward.is_some() {
-            tasks.spawn(Arc::clone(bridge).check_on_request());
-            for id in control.shards() {
-                let (bridge, control) = (Arc::clone(bridge), Arc::clone(control));
-                tasks.spawn(async move {
-                    let added = control.call::<()>(id, |shard, _answer| {
-                        state::forwarding(shard).bridges.borrow_mut().push(bridge);
-                    });
-                    let _unanswered = added.await;
-                });
-            }
-        }
-    }
-    tasks
-}
-
-/// Stores how far the bridges have forwarded, after they have ended and before the shards stop.
-pub async fn save_cursors(bridges: &[Arc<BridgeTask>], control: &Control) {
-    let saving = async {
-        for forward in bridges.iter().filter_map(|one| one.forward.as_ref()) {
-            forward.save(control, false).await;
-        }
-    };
-    let _late: Result<(), _> = tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, saving).await;
-}
-
 /// Serves the bridges of other nodes.
 pub(crate) fn register(shard: &Shard) {
+    commands::register(shard);
     reads::register(shard);
     state::register(shard);
     uplink::register(shard);
 }
 
 impl BridgeTask {
-    /// Reads the password and certificates again, for the next connection.
-    ///
-    /// # Errors
-    /// A file cannot be used; the bridge keeps what it had.
-    pub fn reload(&self) -> Result<(), String> {
-        self.load().map(drop)
-    }
-
-    fn load(&self) -> Result<Dialler, String> {
-        let dialler = Dialler::new(&self.config, &self.client_id, self.packet_bytes_max)?;
-        *self.dialler() = Some(dialler.clone());
-        Ok(dialler)
-    }
-
-    /// As [`Dialler::dial`]. Until the files have been read, each attempt reads them first.
-    async fn dial(&self) -> Result<(Client, bool), String> {
-        let loaded = self.dialler().clone();
-        loaded
-            .map_or_else(|| self.load(), Ok)?
-            .dial(&self.config)
-            .await
+    /// Nothing is read or dialled yet.
+    fn new(config: &BridgeConfig, settings: &Config, shard: ShardId) -> Self {
+        let siblings = siblings_of(config, &settings.mqtt_bridges);
+        let clients = siblings.iter().map(|(id, _)| id.clone()).collect();
+        Self {
+            config: config.clone(),
+            client_id: config.client_identifier().into(),
+            packet_bytes_max: usize::try_from(settings.mqtt_packet_max_bytes).unwrap_or(usize::MAX),
+            siblings,
+            link: Mutex::default(),
+            has_new_session: AtomicBool::new(false),
+            meter: Meter::default(),
+            mode: watch::Sender::new(Mode::Running),
+            shard,
+            forward: config
+                .forward
+                .is_enabled()
+                .then(|| Arc::new(Forward::new(config, clients, shard))),
+            uplinks: Uplinks::default(),
+            core: Mutex::new(Bridge::new(uuid::Uuid::new_v4().as_u64_pair().0)),
+            started: Instant::now(),
+            work: Notify::new(),
+            setup_changed: Notify::new(),
+            dial_wanted: Notify::new(),
+        }
     }
 
     /// What it is doing.
     pub fn status(&self) -> BridgeStatus {
-        let core = self.core();
+        let (core, link) = (self.core(), self.link());
         BridgeStatus {
             name: self.config.name.clone(),
             address: self.config.address.to_string(),
@@ -197,35 +186,82 @@ impl BridgeTask {
                 BridgeState::Running => "running",
                 BridgeState::Paused => "paused",
             },
-            error: core.error().map(str::to_owned),
+            protocol: link.protocol.map(Protocol::name),
+            notice: self.forward.as_deref().and_then(Forward::notice),
+            error: core
+                .error()
+                .map(str::to_owned)
+                .or_else(|| link.fault.clone())
+                .or_else(|| core.setup.fault()),
             counts: core.counts(),
             unacknowledged: core.held(),
+            unretried_letters: self
+                .forward
+                .as_deref()
+                .map_or(0, Forward::unretried_letters),
             is_subscribing: !self.config.filters.is_empty(),
             forward: self.forward.as_deref().map(Forward::status),
         }
     }
 
-    /// Runs the bridge whenever this node is the home.
+    fn mode(&self) -> Mode {
+        *self.mode.borrow()
+    }
+
+    async fn wait_for(&self, is_wanted: fn(Mode) -> bool) {
+        // The sender lives as long as `self`.
+        drop(
+            self.mode
+                .subscribe()
+                .wait_for(|mode| is_wanted(*mode))
+                .await,
+        );
+    }
+
+    fn change_mode(&self, is_expected: fn(Mode) -> bool, next: Mode) -> bool {
+        self.mode.send_if_modified(|mode| {
+            let is_changed = is_expected(*mode);
+            *mode = if is_changed { next } else { *mode };
+            is_changed
+        })
+    }
+
+    /// False if somebody else has asked first.
+    fn request_stop(&self, is_returning: bool) -> bool {
+        let is_first = self.change_mode(
+            |mode| mode == Mode::Running,
+            Mode::Stopping { is_returning },
+        );
+        self.work.notify_one();
+        is_first
+    }
+
+    /// Runs the bridge whenever this node is the home and nobody has stopped it.
     async fn run(self: Arc<Self>, control: Arc<Control>, is_clustered: bool) {
-        if !is_clustered {
-            return self.operate(&control).await;
-        }
-        let mut term = None;
         loop {
-            if term.is_none() {
-                term = self.next_term(&control, None).await;
-            }
-            tokio::select! {
-                () = self.operate(&control) => {}
-                () = self.watch_uplink(&control), if self.forward.is_some() => {}
-                next = self.next_term(&control, term) => term = next,
-            }
-            let now_ms = self.now_ms();
-            let reason = "this node is no longer the MQTT home".to_owned();
-            self.core().handle_lost(now_ms, reason);
+            self.wait_for(|mode| mode != Mode::Stopped).await;
+            let term = match is_clustered {
+                true => self
+                    .unless_stopped(self.next_term(&control, None))
+                    .await
+                    .flatten(),
+                false => None,
+            };
+            let is_deposed = is_clustered && term.is_none()
+                || tokio::select! {
+                    () = Box::pin(self.operate(&control)) => false,
+                    () = self.watch_uplink(&control), if is_clustered => false,
+                    _ = self.next_term(&control, term), if is_clustered => true,
+                };
+            let reason = match is_deposed {
+                true => "this node is no longer the MQTT home",
+                false => "it is restarting",
+            };
+            self.core().handle_lost(self.now_ms(), reason.to_owned());
             if let Some(forward) = &self.forward {
                 forward.reset();
             }
+            self.change_mode(|mode| mode != Mode::Running, Mode::Stopped);
         }
     }
 
@@ -243,76 +279,32 @@ impl BridgeTask {
         }
     }
 
-    /// Keeps the connection and the forwarding going, for ever.
+    /// Keeps the connection and the forwarding going until a stop, and then stores the cursors.
     async fn operate(self: &Arc<Self>, control: &Arc<Control>) {
-        match &self.forward {
-            Some(forward) => {
-                tokio::join!(self.keep_connected(control), forward.run(control));
-            }
-            None => self.keep_connected(control).await,
-        }
-    }
-
-    /// Dials, serves the connection until it is lost, and dials again, for ever.
-    async fn keep_connected(self: &Arc<Self>, control: &Arc<Control>) {
-        loop {
-            self.wait_until_due().await;
-            self.core().handle_dialling();
-            let reason = self.serve(control).await;
-            let is_new = self.core().error() != Some(&reason);
-            let (bridge, address) = (&self.config.name, &self.config.address);
-            if is_new {
-                warn!(%bridge, %address, reason, "the bridged broker is not connected");
-            } else {
-                debug!(%bridge, %address, reason, "the bridged broker is still not connected");
-            }
-            let now_ms = self.now_ms();
-            self.core().handle_lost(now_ms, reason);
-        }
-    }
-
-    /// One connection, from dialling to its end; returns why it ended.
-    async fn serve(self: &Arc<Self>, control: &Arc<Control>) -> String {
-        let dialled = Instant::now();
-        let (client, session_present) = match self.dial().await {
-            Ok(accepted) => accepted,
-            Err(reason) => return reason,
+        let Some(forward) = &self.forward else {
+            return self.run_link(control).await;
         };
-        if self.is_own_listener(control, dialled).await {
-            return OWN_LISTENER.to_owned();
+        tokio::select! {
+            () = self.run_link(control) => {}
+            () = forward.run(control) => {}
         }
-        let now_ms = self.now_ms();
-        self.core().handle_connected(now_ms, session_present);
-        self.handle_accepted();
-        let (bridge, address) = (&self.config.name, &self.config.address);
-        info!(%bridge, %address, session_present, "the bridged broker is connected");
-        Session::new(self, control, client).serve().await
-    }
-
-    /// Whether the broker that has accepted is this gateway, whatever address leads here: what it
-    /// stores it would send to itself again, for ever.
-    async fn is_own_listener(&self, control: &Control, dialled: Instant) -> bool {
-        for shard in control.shards() {
-            let client_id = Arc::clone(&self.client_id);
-            let is_here = control.ask(shard, move |shard| {
-                let mqtt = shard.service::<MqttService>();
-                mqtt.has_accepted(shard, &client_id, dialled.elapsed())
-            });
-            if is_here.await == Ok(true) {
-                return true;
-            }
-        }
-        false
+        let _late: Result<(), _> =
+            tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, forward.save(control, false)).await;
     }
 
     /// Outlives the connection: the next batch waits for this one in any case.
-    async fn append(self: Arc<Self>, control: Arc<Control>, batch: BridgeBatch) {
+    async fn append(
+        self: Arc<Self>,
+        control: Arc<Control>,
+        batch: BridgeBatch,
+        checks: Vec<Check>,
+    ) {
         let BridgeBatch { number, messages } = batch;
         let client_id = Arc::clone(&self.client_id);
         let answered = control.call(self.shard, move |shard, answer| {
             let shard = std::rc::Rc::clone(shard);
             drop(monoio::spawn(async move {
-                let outcomes = bridged::append_all(&shard, &client_id, &messages).await;
+                let outcomes = inbound::store(&shard, &client_id, messages, checks).await;
                 // The bridge may have ended with the process.
                 let _gone: Result<(), bridged::Outcomes> = answer.send(outcomes);
             }));
@@ -327,6 +319,7 @@ impl BridgeTask {
             if let Ok(Some(trouble)) = control.ask(self.shard, |shard| trouble(shard)).await {
                 self.warn_of(&trouble);
                 self.core().handle_delay(trouble);
+                self.work.notify_one();
             }
         };
         if let Some(reason) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
@@ -344,12 +337,6 @@ impl BridgeTask {
         }
     }
 
-    async fn wait_until_due(&self) {
-        let due_ms = self.core().poll_timeout().unwrap_or_default();
-        let left_ms = due_ms.saturating_sub(self.now_ms());
-        tokio::time::sleep(Duration::from_millis(left_ms)).await;
-    }
-
     async fn wait_for_work(&self) {
         let due_ms = self.core().poll_timeout();
         let Some(due_ms) = due_ms else {
@@ -362,16 +349,12 @@ impl BridgeTask {
         }
     }
 
-    fn dialler(&self) -> MutexGuard<'_, Option<Dialler>> {
-        self.dialler.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn echoes(&self) -> MutexGuard<'_, Echoes> {
-        self.echoes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn link(&self) -> MutexGuard<'_, Link> {
+        lock(&self.link)
     }
 
     fn core(&self) -> MutexGuard<'_, Bridge> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.core)
     }
 
     fn now_ms(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! What a forwarding bridge does with the logs: reads at their leaders, and dead letters.
+//! What a forwarding bridge does with the logs: reads at their leaders.
 //!
 //! Invariants        1. only stable records are read: none of an open or aborted transaction.
 //!                   2. a batch that cannot be decoded stops its partition; it is never skipped.
@@ -11,23 +11,20 @@ use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::producer::batch_headers;
-use kafka_lite::record_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
-};
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::ExpiryClock;
-use mirror::bridge::{Chunk, DeadLetters, LogBounds, Message};
-use mirror::limits::TOPIC_BYTES_MAX;
-use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
+use mirror::SourceKey;
+use mirror::bridge::{Chunk, LogBounds, Message};
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
 use mqtt::limits::BRIDGE_CHUNK_BYTES;
-use mqtt::record::{RETAIN, StoredMessage};
+use mqtt::record::StoredMessage;
+use node::housekeeping;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::Call;
 use node::shard::Shard;
-use node::{dead_letter, housekeeping};
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
@@ -37,9 +34,6 @@ use crate::limits::{
     MQTT_CALL_TIMEOUT, MQTT_FORWARD_LEADER_WAIT, MQTT_FORWARD_READ_BYTES, MQTT_WATCH_WAIT,
 };
 use crate::{refusals, rules};
-
-/// Header of a dead letter: `BRIDGE/PARTITION/OFFSET` of its record.
-const BRIDGE_HEADER: &[u8] = b"_bridge";
 
 /// What a leader is asked for, beside the bounds of its log.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -162,7 +156,11 @@ pub(super) async fn ask(
     key: SourceKey,
     query: Query,
 ) -> Result<(LogBounds, i64, Vec<Bytes>), String> {
-    let key = log_key(key);
+    // A retry reads the first partition of its dead-letter topic.
+    let key = log_key(SourceKey {
+        partition: key.partition.max(0),
+        ..key
+    });
     let called = node::call_leader(&shard, ForwardRead { key, query }, Bytes::new()).await;
     let (response, pieces) = called.map_err(|error| error.to_string())?;
     response.map(|(bounds, offset)| (bounds, offset, pieces))
@@ -177,15 +175,11 @@ pub(super) struct Selector {
 }
 
 impl Selector {
-    pub(super) fn new(bridge: &BridgeConfig, all: &[BridgeConfig]) -> Self {
-        let is_same = |other: &&BridgeConfig| {
-            other.address == bridge.address || other.address.is_reached_by(&bridge.address)
-        };
-        let same = all.iter().filter(is_same);
+    pub(super) fn new(bridge: &BridgeConfig, own_clients: Vec<String>) -> Self {
         Self {
             bridge: Recipient::new(RecipientKind::Bridge, &bridge.name),
             selection: bridge.forward.selection.clone(),
-            own_clients: same.map(BridgeConfig::client_identifier).collect(),
+            own_clients,
         }
     }
 
@@ -268,7 +262,7 @@ pub(super) async fn read(
 }
 
 /// Visits the records from `first_offset` on until `take` returns false; returns the next offset.
-fn visit(
+pub(super) fn visit(
     pieces: &[Bytes],
     first_offset: i64,
     mut take: impl FnMut(&BatchHeader, &Record<'_>) -> bool,
@@ -319,37 +313,4 @@ fn message_of(
         refusals::UNDELIVERABLE.reached(format_args!("topic {topic} offset {offset}: {error}"));
         None
     })
-}
-
-/// Appends dead letters; returns their topic.
-pub(super) async fn write_letters(
-    shard: Rc<Shard>,
-    bridge: String,
-    letters: DeadLetters,
-) -> Result<String, String> {
-    let source = letters
-        .topic
-        .get(..TOPIC_BYTES_MAX - DEAD_LETTER_SUFFIX.len());
-    let name = [source.unwrap_or(&letters.topic), DEAD_LETTER_SUFFIX].concat();
-    let failed = || format!("failed to write to topic {name}");
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    for (message, reason) in &letters.messages {
-        let place = format!("{bridge}/{}/{}", letters.source.partition, message.offset);
-        let retain = message.is_retained.then_some((RETAIN, "true"));
-        let own = [(BRIDGE_HEADER, place.as_str()), (ERROR_HEADER, reason)];
-        let headers = retain.into_iter().chain(own);
-        let headers = Vec::from_iter(headers.map(|(key, value)| RecordHeader {
-            key,
-            value: Some(value.as_bytes()),
-        }));
-        // Of now, so that retention does not take it at once after a long outage.
-        let (key, value) = (message.topic.as_bytes(), &message.payload[..]);
-        let added = builder.append(shard.wall_clock_ms(), Some(key), Some(value), &headers);
-        added.map_err(|_| failed())?;
-    }
-    let batch = builder.finish().map_err(|_| failed())?;
-    match dead_letter::append_to(&shard, name.clone(), batch.into()).await {
-        true => Ok(name),
-        false => Err(failed()),
-    }
 }

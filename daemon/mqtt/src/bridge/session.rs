@@ -1,23 +1,42 @@
-//! One accepted connection of a bridge: packets in both directions, until it fails.
+//! One accepted connection of a bridge: packets in both directions, until it fails or is stopped.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use mqtt::bridge::{BridgeState, KeepAlive};
-use mqtt::filter::matches;
-use mqtt::message::Message;
+use mqtt::bridge::{BridgeState, KeepAlive, RequestKind};
+use mqtt::message::Qos;
 use node::shard::control::Control;
-use rumqttc::Packet;
+use rumqttc::mqttbytes::v4;
 
-use super::BridgeTask;
-use super::client::{self, Client, Received};
+use super::client::Client;
+use super::codec::{self, Inbound, Packet, Received};
 use super::forward::Forward;
+use super::inbound::OwnMessages;
+use super::{BridgeTask, Mode};
+use crate::limits::{MQTT_BRIDGE_DRAIN_WAIT, MQTT_BRIDGE_REQUEST_TIMEOUT};
 
 pub(super) struct Session<'a> {
     bridge: &'a Arc<BridgeTask>,
     control: &'a Arc<Control>,
     client: Client,
     keep_alive: KeepAlive,
+    own: OwnMessages<'a>,
+    /// Messages with QoS 2, which another client has left in the session. They are taken at least
+    /// once, like the others.
+    exact_ids: BTreeSet<u16>,
+    /// The meter's count of received bytes, and when that last grew.
+    heard: (u64, Instant),
+    /// When the first packet since then was sent that needs a response.
+    asked_at: Option<Instant>,
+    /// The connection had been idle before that.
+    was_idle: bool,
+    /// When the open request was sent, or a message last delayed its response.
+    requested_at: Instant,
+    /// When a stop was asked for.
+    stopping_since: Option<Instant>,
+    /// The end of the connection says nothing about a message in flight.
+    has_other_cause: bool,
 }
 
 impl<'a> Session<'a> {
@@ -26,138 +45,319 @@ impl<'a> Session<'a> {
         control: &'a Arc<Control>,
         client: Client,
     ) -> Self {
-        let period_ms = u64::try_from(bridge.config.keep_alive.as_millis()).unwrap_or(u64::MAX);
+        let period_ms = u64::try_from(client.terms.keep_alive.as_millis()).unwrap_or(u64::MAX);
         Self {
             bridge,
             control,
+            own: OwnMessages::new(bridge, &client.terms),
             client,
             keep_alive: KeepAlive::new(period_ms, bridge.now_ms()),
+            exact_ids: BTreeSet::new(),
+            heard: (bridge.meter.totals().1, Instant::now()),
+            asked_at: None,
+            was_idle: false,
+            requested_at: Instant::now(),
+            stopping_since: None,
+            has_other_cause: false,
         }
     }
 
-    /// Returns why the connection has ended.
-    pub(super) async fn serve(mut self) -> String {
-        let reason = loop {
+    /// Returns why the connection has failed, or `None` after a stop.
+    pub(super) async fn serve(mut self) -> Option<String> {
+        let bridge = self.bridge;
+        while !self.is_drained() {
             if let Err(reason) = self.turn().await {
-                break reason;
+                self.handle_failure();
+                return Some(reason);
             }
-        };
+        }
+        if bridge.mode() == (Mode::Stopping { is_returning: true }) {
+            self.client.disconnect().await;
+        }
+        None
+    }
+
+    fn handle_failure(&self) {
+        let mut core = self.bridge.core();
         if let Some(forward) = &self.bridge.forward {
-            let is_own_fault = !self.bridge.core().can_receive();
-            forward.core().handle_lost(&forward.now(), is_own_fault);
+            let has_other_cause =
+                self.has_other_cause || core.setup.is_open() || !core.can_receive();
+            if forward.core().handle_lost(&forward.now(), has_other_cause) {
+                core.handle_progress();
+            }
             forward.wake();
         }
-        reason
+        if self.has_other_cause {
+            core.handle_progress();
+        }
     }
 
-    /// Queues what is due, gives a batch to the log, and waits for the next event.
+    /// A stop waits a moment for the acknowledgements in both directions, to repeat nothing.
+    fn is_drained(&mut self) -> bool {
+        if self.bridge.mode() == Mode::Running {
+            return false;
+        }
+        let since = self.stopping_since.get_or_insert_with(Instant::now);
+        let in_flight = self
+            .bridge
+            .forward
+            .as_ref()
+            .map_or(0, |one| one.core().status().in_flight);
+        let is_idle =
+            in_flight == 0 && self.bridge.core().held() == 0 && !self.client.writer.is_pending();
+        is_idle || since.elapsed() >= MQTT_BRIDGE_DRAIN_WAIT
+    }
+
+    /// While the log refuses messages, a bridge that forwards has to read on for its PUBACKs.
+    fn may_read(&self) -> bool {
+        let core = self.bridge.core();
+        let is_waiting = |forward: &Forward| forward.core().status().in_flight > 0;
+        core.can_receive()
+            || core.state() == BridgeState::Paused
+                && self.bridge.forward.as_deref().is_some_and(is_waiting)
+    }
+
+    /// Takes what has arrived, queues what is due, and waits for the next event.
     async fn turn(&mut self) -> Result<(), String> {
-        let (bridge, now_ms) = (self.bridge, self.bridge.now_ms());
-        self.queue_due_packets(now_ms)?;
-        let forward = bridge.forward.as_deref();
-        let mut left = Duration::from_millis(self.keep_alive.poll_timeout().saturating_sub(now_ms));
-        if let Some(forward) = forward {
-            left = left.min(self.queue_messages(forward)?);
+        let (bridge, forward) = (self.bridge, self.bridge.forward.as_deref());
+        self.queue_acknowledgements()?;
+        let mut has_taken = false;
+        while self.may_read()
+            && let Some(frame) = self.client.reader.next_frame()?
+        {
+            self.take(codec::decode(self.client.terms.protocol, frame)?)
+                .await?;
+            has_taken = true;
         }
-        let batch = bridge.core().poll_batch(now_ms);
+        if has_taken {
+            return Ok(());
+        }
+        let mut left = self.queue_due_packets()?;
+        left = left.min(self.check_timeouts()?);
+        let batch = bridge.core().poll_batch(bridge.now_ms());
         if let Some(batch) = batch {
-            tokio::spawn(Arc::clone(bridge).append(Arc::clone(self.control), batch));
+            let checks = self.own.checks(&batch.messages);
+            tokio::spawn(Arc::clone(bridge).append(Arc::clone(self.control), batch, checks));
         }
-        let can_receive = bridge.core().can_receive();
-        let Client { reader, writer } = &mut self.client;
-        let prefix = &bridge.config.topic_prefix;
+        let may_read = self.may_read();
+        let Client { reader, writer, .. } = &mut self.client;
+        writer.queue_pong(reader);
         let sendable = async {
             match forward {
                 Some(forward) => forward.sendable.notified().await,
                 None => std::future::pending().await,
             }
         };
-        let received = tokio::select! {
+        tokio::select! {
             biased;
-            written = writer.write(), if writer.is_pending() => return written,
-            received = reader.receive(prefix), if can_receive => Some(received?),
-            () = bridge.wait_for_work() => None,
-            () = sendable => None,
-            () = tokio::time::sleep(left) => None,
-        };
+            written = writer.write(), if writer.is_pending() => written?,
+            filled = reader.fill(), if may_read => filled?,
+            () = bridge.wait_for_work() => {}
+            () = sendable => {}
+            () = tokio::time::sleep(left) => {}
+        }
+        self.note_progress(may_read);
+        Ok(())
+    }
+
+    /// Bytes count below TLS: on a slow link one TLS record can take several keep-alive periods.
+    fn note_progress(&mut self, has_read: bool) {
+        let received = self.bridge.meter.totals().1;
+        if received == self.heard.0 && has_read {
+            return;
+        }
+        self.heard = (received, Instant::now());
+        if let Some(asked_at) = self.asked_at.take().filter(|_| has_read) {
+            self.client.terms.response_time = asked_at.elapsed();
+        }
+        if !has_read {
+            self.handle_delay();
+        }
+        self.keep_alive.handle_progress(self.bridge.now_ms());
+        self.own.handle_progress();
+    }
+
+    /// Responses cannot arrive now, for no fault of their requests.
+    fn handle_delay(&mut self) {
+        self.requested_at = Instant::now();
+        if let Some(forward) = &self.bridge.forward {
+            forward.core().handle_delay(&forward.now());
+        }
+    }
+
+    /// Returns the time until the next one.
+    fn check_timeouts(&mut self) -> Result<Duration, String> {
+        let (now_ms, forward) = (self.bridge.now_ms(), self.bridge.forward.as_deref());
+        let is_receiving = self.client.reader.is_receiving();
+        if is_receiving && self.heard.1 > self.requested_at {
+            self.handle_delay();
+        }
         let is_sending = forward.is_some_and(|one| one.core().is_sending(&one.now()));
-        if reader.take_progress() || received.is_some() || !can_receive || is_sending {
-            self.keep_alive.handle_progress(bridge.now_ms());
-        } else if self.keep_alive.has_timed_out(bridge.now_ms()) {
+        if is_sending {
+            self.keep_alive.handle_progress(now_ms);
+            self.asked_at = self.asked_at.map(|_| Instant::now());
+        }
+        if self.keep_alive.has_timed_out(now_ms) {
             return Err("keep-alive timeout: no response to PINGREQ".to_owned());
         }
-        match received {
-            Some(Received::Subscribed(granted)) => bridge.core().handle_subscribed(&granted)?,
-            Some(Received::Published(packet_id, message)) => self.take_message(packet_id, message),
-            Some(Received::Acknowledged(packet_id)) => self.take_acknowledgements(packet_id),
-            Some(Received::Nothing) | None => {}
-        }
-        Ok(())
-    }
-
-    /// Queues the subscription, the acknowledgements and the ping that are due.
-    fn queue_due_packets(&mut self, now_ms: u64) -> Result<(), String> {
-        let (mut core, writer) = (self.bridge.core(), &mut self.client.writer);
-        if let Some(filters) = core.poll_subscribe() {
-            writer.queue(&client::subscribe(&filters))?;
-        }
-        // A broker that does not read gets no more, so the bridge soon stops reading too.
-        let is_blocked = writer.is_pending();
-        while !is_blocked && let Some(packet_id) = core.next_acknowledgement() {
-            writer.queue(&client::acknowledge(packet_id))?;
-            core.handle_acknowledged();
-        }
-        if self.keep_alive.poll_ping(now_ms) {
-            writer.queue(&Packet::PingReq)?;
-        }
-        Ok(())
-    }
-
-    /// Queues the messages that may be forwarded; returns the time until that can change by itself.
-    fn queue_messages(&mut self, forward: &Forward) -> Result<Duration, String> {
-        // Not before the subscriptions, or an echo would be expected in vain.
-        if self.bridge.core().state() == BridgeState::Connecting {
-            return Ok(Duration::MAX);
-        }
-        let (now, mut core) = (forward.now(), forward.core());
-        if core.is_overdue(&now) {
+        if forward.is_some_and(|one| one.core().is_overdue(&one.now())) {
             return Err("timeout: the broker does not acknowledge a message".to_owned());
         }
-        while let Some(publish) = core.poll_publish(&now) {
-            let (topic, payload) = (&publish.message.topic, &publish.message.payload);
-            let mut filters = self.bridge.config.filters.iter();
-            if filters.any(|one| matches(&one.filter, topic)) {
-                (self.bridge.echoes()).handle_sent(self.bridge.now_ms(), topic, payload);
+        let request_left = MQTT_BRIDGE_REQUEST_TIMEOUT.saturating_sub(self.requested_at.elapsed());
+        let request_left = self.bridge.core().setup.is_open().then_some(request_left);
+        if request_left == Some(Duration::ZERO) {
+            return Err(
+                "timeout: the broker does not acknowledge a subscription or will.topic".to_owned(),
+            );
+        }
+        let idle_left = self
+            .asked_at
+            .filter(|_| self.was_idle && !is_receiving)
+            .and_then(|at| {
+                let timeout =
+                    mirror::nat::timeout(at - self.heard.1, self.client.terms.response_time)?;
+                Some(timeout.saturating_sub(at.elapsed()))
+            });
+        if idle_left == Some(Duration::ZERO) {
+            self.has_other_cause = true;
+            return Err("keep-alive timeout: no response after an idle time".to_owned());
+        }
+        let stop_left = self
+            .stopping_since
+            .map(|at| MQTT_BRIDGE_DRAIN_WAIT.saturating_sub(at.elapsed()));
+        let ping_left =
+            Duration::from_millis(self.keep_alive.poll_timeout().saturating_sub(now_ms));
+        Ok([request_left, idle_left, stop_left]
+            .into_iter()
+            .flatten()
+            .fold(ping_left, Duration::min))
+    }
+
+    /// Queues a packet that gets a response.
+    fn ask(&mut self, packet: &Packet) -> Result<(), String> {
+        if self.asked_at.is_none() {
+            self.was_idle = mirror::nat::timeout(self.heard.1.elapsed(), Duration::ZERO).is_some();
+            self.asked_at = Some(Instant::now());
+        }
+        packet.write(self.client.writer.buffer())
+    }
+
+    fn queue_acknowledgements(&mut self) -> Result<(), String> {
+        // A broker that does not read gets no more, so the bridge soon stops reading too.
+        if self.client.writer.is_pending() {
+            return Ok(());
+        }
+        let mut core = self.bridge.core();
+        if core.needs_redelivery() {
+            self.has_other_cause = true;
+            return Err(
+                "reconnecting for the messages that came while the log took none".to_owned(),
+            );
+        }
+        while let Some(packet_id) = core.next_acknowledgement() {
+            let packet = match self.exact_ids.remove(&packet_id) {
+                true => v4::Packet::PubRec(v4::PubRec::new(packet_id)),
+                false => v4::Packet::PubAck(v4::PubAck::new(packet_id)),
+            };
+            Packet::V3(packet).write(self.client.writer.buffer())?;
+            core.handle_acknowledged();
+        }
+        Ok(())
+    }
+
+    /// Returns the time until more may be forwarded, or a PUBACK is overdue.
+    fn queue_due_packets(&mut self) -> Result<Duration, String> {
+        let (bridge, now_ms) = (self.bridge, self.bridge.now_ms());
+        let (protocol, takes_retained) =
+            (self.client.terms.protocol, self.client.terms.takes_retained);
+        if self.keep_alive.poll_ping(now_ms) {
+            self.ask(&Packet::V3(v4::Packet::PingReq))?;
+        }
+        if self.stopping_since.is_some() {
+            return Ok(Duration::MAX);
+        }
+        let request = bridge.core().setup.poll_request(now_ms);
+        if let Some(request) = request {
+            if request.kind == RequestKind::Subscribe {
+                self.own.expect_retained();
             }
-            self.client.writer.queue(&client::publish(publish))?;
+            self.requested_at = Instant::now();
+            self.ask(&codec::request(
+                protocol,
+                &request,
+                bridge.config.retains_will && takes_retained,
+            ))?;
+        }
+        // Not before the subscriptions, or an echo would be expected in vain.
+        let is_ready = bridge.core().state() != BridgeState::Connecting
+            && self.client.terms.limits.in_flight > 0;
+        let Some(forward) = bridge.forward.as_deref().filter(|_| is_ready) else {
+            return Ok(Duration::MAX);
+        };
+        let now = forward.now();
+        for publish in std::iter::from_fn(|| forward.core().poll_publish(&now)) {
+            let (origin, message) = (self.own.handle_sent(&publish.message), publish.message);
+            let (content, retain) = (
+                (&*message.topic, message.payload),
+                message.is_retained && takes_retained,
+            );
+            self.ask(&codec::publish(
+                protocol,
+                publish.packet_id,
+                content,
+                retain,
+                origin,
+            ))?;
         }
         forward.wake();
-        let due = core.poll_timeout(&now);
+        let due = forward.core().poll_timeout(&now);
         Ok(due.map_or(Duration::MAX, |due| due.saturating_sub(now.monotonic)))
     }
 
-    fn take_message(&self, packet_id: Option<u16>, message: Message) {
-        let (bridge, payload) = (self.bridge, &message.payload);
-        let topic = message.topic.get(bridge.config.topic_prefix.len()..);
-        let is_echo = (bridge.echoes()).take(bridge.now_ms(), topic.unwrap_or_default(), payload);
-        match is_echo {
-            true => bridge.core().handle_echo(packet_id),
-            false => bridge.core().handle_publish(packet_id, message),
+    async fn take(&mut self, received: Received) -> Result<(), String> {
+        let bridge = self.bridge;
+        match received {
+            Received::Response(codes) => {
+                bridge.core().setup.handle_response(bridge.now_ms(), &codes);
+                bridge.setup_changed.notify_one();
+            }
+            Received::Published(inbound) => self.take_message(inbound).await,
+            Received::Acknowledged(packet_id, code) => {
+                let accepts =
+                    |one: &Forward| one.core().handle_acknowledged(&one.now(), packet_id, code);
+                if bridge.forward.as_deref().is_some_and(accepts) {
+                    bridge.core().handle_progress();
+                }
+            }
+            Received::Released(packet_id) => {
+                Packet::V3(v4::Packet::PubComp(v4::PubComp::new(packet_id)))
+                    .write(self.client.writer.buffer())?;
+            }
+            Received::Nothing => {}
         }
+        Ok(())
     }
 
-    /// Takes a PUBACK, and those that have arrived directly after it.
-    fn take_acknowledgements(&mut self, first: u16) {
-        let Some(forward) = &self.bridge.forward else {
+    async fn take_message(&mut self, mut inbound: Inbound) {
+        let (bridge, packet_id) = (self.bridge, inbound.packet_id);
+        if self.stopping_since.is_some() && packet_id.is_some() {
+            // The next connection gets it.
             return;
-        };
-        let (now, mut is_accepted) = (forward.now(), false);
-        let others = std::iter::from_fn(|| self.client.reader.next_acknowledgement());
-        for packet_id in std::iter::once(first).chain(others) {
-            is_accepted |= forward.core().handle_acknowledged(&now, packet_id);
         }
-        if is_accepted {
-            self.bridge.core().handle_forwarded();
+        self.exact_ids
+            .extend(packet_id.filter(|_| inbound.message.qos == Qos::ExactlyOnce));
+        if let Some(defect) = inbound.defect.take() {
+            bridge
+                .report_skipped(self.control, inbound.message.topic, defect)
+                .await;
+            bridge.core().handle_unusable(packet_id);
+        } else if self.own.contains(&inbound) {
+            bridge.core().handle_echo(packet_id);
+        } else {
+            inbound.message.topic = [&bridge.config.topic_prefix, &*inbound.message.topic]
+                .concat()
+                .into();
+            bridge.core().handle_publish(packet_id, inbound.message);
         }
     }
 }

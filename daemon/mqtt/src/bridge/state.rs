@@ -13,12 +13,13 @@ use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
-use mirror::bridge::{Hold, Save, StoredCursor};
+use mirror::bridge::{Hold, RETRY_PARTITION, StateRecord, StoredCursor};
 use mqtt::session::{Cursor, PartitionName, SessionKey};
 use node::controller;
+use node::partition::Partition;
 use node::peers::{self, Call};
 use node::readers::{
-    Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
+    LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,7 @@ use storage::LogKey;
 use storage::room::Unmirrored;
 
 use super::BridgeTask;
-use crate::limits::MQTT_STATUS_TIMEOUT;
+use crate::limits::{MQTT_FORWARD_STATE_BYTES, MQTT_STATUS_TIMEOUT};
 use crate::registry::owner_of;
 use crate::{MqttService, home, sessions};
 
@@ -40,8 +41,10 @@ pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
 #[derive(Default)]
 pub(crate) struct Forwarding {
     /// On the shard that owns the bridge's name.
-    stored: RefCell<BTreeMap<String, Stored>>,
-    /// In a cluster: the bridges that forward.
+    pub(super) stored: RefCell<BTreeMap<String, Stored>>,
+    /// By dead-letter topic and bridge: the offsets that a retry has yet to send.
+    retries: RefCell<BTreeMap<Uuid, BTreeMap<String, std::ops::Range<i64>>>>,
+    /// Those of this node's settings.
     pub(super) bridges: RefCell<Vec<Arc<BridgeTask>>>,
 }
 
@@ -73,7 +76,25 @@ fn is_source(shard: &Shard, bridge: &BridgeConfig, topic: &str) -> bool {
     super::sources::is_selected(shard, &bridge.forward.selection.filters, topic)
 }
 
+/// A bridge's records rank with the first pattern of a mirror.
+fn when_full(bridge: &BridgeConfig) -> Unmirrored {
+    match bridge.forward.rejects_when_full {
+        true => Unmirrored::Stays,
+        false => Unmirrored::Goes { priority: 0 },
+    }
+}
+
 impl Forwarding {
+    /// The offset below which the dead letters of a partition were sent again.
+    pub(crate) fn retried_end(&self, partition: &Partition) -> Option<i64> {
+        let retries = self.retries.borrow();
+        retries
+            .get(&partition.topic_id())?
+            .values()
+            .map(|offsets| offsets.start)
+            .max()
+    }
+
     /// The stored cursors of the bridges whose names this shard owns.
     pub(crate) fn cursors(&self) -> Vec<Cursor> {
         let cursor = |(key, value): (&SourceKey, &Vec<u8>)| {
@@ -87,6 +108,7 @@ impl Forwarding {
             .borrow()
             .values()
             .flatten()
+            .filter(|(key, _)| key.partition >= 0)
             .filter_map(cursor)
             .collect()
     }
@@ -101,19 +123,37 @@ impl PositionStore for Forwarding {
         MQTT_SESSIONS_TOPIC
     }
 
-    /// A bridge's records rank with the first pattern of a mirror.
     fn selected(&self, shard: &Shard, topic: &str) -> Vec<Selection> {
         let select = |bridge: &BridgeConfig| Selection {
             reader: Reader::new(ReaderKind::Bridge, &bridge.name),
-            when_full: Some(match bridge.forward.rejects_when_full {
-                true => Unmirrored::Stays,
-                false => Unmirrored::Goes { priority: 0 },
-            }),
+            when_full: Some(when_full(bridge)),
         };
-        let bridges = shard.config().mqtt_bridges.iter();
+        let settings = shard.settings();
+        let bridges = settings.mqtt_bridges.iter();
         bridges
             .filter(|one| is_source(shard, one, topic))
             .map(select)
+            .collect()
+    }
+
+    fn local_holds(&self, shard: &Shard, partition: &Partition) -> Vec<LocalHold> {
+        let retries = self.retries.borrow();
+        let hold = |bridge: &BridgeConfig| {
+            let first_offset = retries
+                .get(&partition.topic_id())?
+                .get(&bridge.name)?
+                .clone()
+                .next()?;
+            bridge.forward.is_enabled().then(|| LocalHold {
+                first_offset,
+                when_full: when_full(bridge),
+            })
+        };
+        shard
+            .settings()
+            .mqtt_bridges
+            .iter()
+            .filter_map(hold)
             .collect()
     }
 
@@ -151,7 +191,8 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
     sessions::wait_until_loaded(&shard).await;
     let mut positions = Vec::new();
     for (bridge, stored) in forwarding(&shard).stored.borrow().iter() {
-        let all = stored.iter().map(|(key, value)| {
+        let cursors = stored.iter().filter(|(key, _)| key.partition >= 0);
+        let all = cursors.map(|(key, value)| {
             let offset = StoredCursor::decode(value).map_or(0, |cursor| cursor.offset());
             (log_key(*key), bridge.clone(), Position::keeping_all(offset))
         });
@@ -201,14 +242,22 @@ pub(super) async fn load(shard: Rc<Shard>, bridge: String) -> Result<Stored, Str
     loaded.await
 }
 
-/// Stores cursors, in the term of this home.
-pub(super) async fn save(shard: Rc<Shard>, bridge: String, saves: Vec<Save>) -> Result<(), String> {
-    write(
-        &shard,
-        bridge,
-        saves.into_iter().map(|save| (save.key, save.value)),
-    )
-    .await
+/// Stores records in their order, in the term of this home.
+pub(super) async fn save(
+    shard: Rc<Shard>,
+    bridge: String,
+    records: Vec<StateRecord>,
+) -> Result<(), String> {
+    let (mut records, mut part, mut bytes) = (records.into_iter(), Vec::new(), 0);
+    while let Some(record) = records.next() {
+        bytes += size_of::<StateRecord>() + bridge.len() + record.1.as_ref().map_or(0, Vec::len);
+        part.push(record);
+        if bytes >= MQTT_FORWARD_STATE_BYTES || records.len() == 0 {
+            write(&shard, bridge.clone(), part.drain(..)).await?;
+            bytes = 0;
+        }
+    }
+    Ok(())
 }
 
 async fn write(
@@ -269,7 +318,13 @@ fn apply(shard: &Rc<Shard>, holds: &Holds) {
                 },
             ) in holds
             {
-                if let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition) {
+                if key.partition == RETRY_PARTITION {
+                    let mut retries = forwarding(there).retries.borrow_mut();
+                    retries
+                        .entry(Uuid(key.topic_id))
+                        .or_default()
+                        .insert(bridge.clone(), hold_from..keep_from);
+                } else if let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition) {
                     partition.set_position(
                         &reader,
                         Position {

@@ -1,5 +1,5 @@
-//! Moves the MQTT home, and so its bridges, to a node that reaches a broker to which this one
-//! cannot forward. The rule is the mirror's: `mirror::handover`.
+//! Moves the MQTT home, and so its bridges, to a node that reaches a broker which this one
+//! cannot. The rule is the mirror's: `mirror::handover`.
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mirror::handover::{Handover, Step, Uplink};
 use mirror::limits::{LINK_CHECK_TIME, LINK_PROOF_TIME};
+use mirror::refusal::Streak;
 use mqtt::bridge::BridgeState;
 use node::append::Location;
 use node::partition::Partition;
@@ -62,13 +63,24 @@ impl BridgeTask {
         is_connected || lock(&self.uplinks.accepted_at).is_some_and(is_recent)
     }
 
-    /// Connects once whenever a check is wanted, for ever.
+    /// Connects once whenever a check is wanted, for ever. Checks that keep having the same result
+    /// become rarer, since they cost bytes.
     pub(super) async fn check_on_request(self: Arc<Self>) {
+        let (mut streak, mut was_accepted) = (Streak::default(), false);
         loop {
             self.uplinks.check_wanted.notified().await;
-            if !self.has_uplink() && self.dial().await.is_ok() {
-                self.handle_accepted();
+            if self.has_uplink() {
+                continue;
             }
+            let (before, is_accepted) = (self.meter.totals(), self.check().await.is_ok());
+            if is_accepted {
+                self.handle_accepted();
+                self.dial_wanted.notify_waiters();
+            }
+            if std::mem::replace(&mut was_accepted, is_accepted) != is_accepted {
+                streak = Streak::default();
+            }
+            tokio::time::sleep(self.price_since(before, &mut streak)).await;
         }
     }
 
@@ -107,9 +119,7 @@ fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step, mut nodes: 
         let Some(partition) = there.state().partitions().get(place.topic_id, 0) else {
             return;
         };
-        // Two bridges with their uplinks on different nodes would keep disconnecting all clients.
-        let bridges = forwarding(there).bridges.borrow();
-        if step != Step::Wait && !bridges.iter().any(|one| one.has_uplink()) {
+        if step != Step::Wait {
             let catalog = there.catalog();
             let all = catalog.nodes().keys().copied();
             nodes.extend(all.filter(|node| partition.can_hand_over_to(*node)));
@@ -132,17 +142,32 @@ fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step, mut nodes: 
     });
 }
 
+/// A node has the uplink only if it also reaches the brokers that are connected here. Otherwise two
+/// bridges with their uplinks on different nodes would keep disconnecting all clients. Forwarding
+/// ranks above subscribing.
 async fn ask(shard: Rc<Shard>, task: Arc<BridgeTask>, node: i32) {
-    let (bridge, timeout) = (
-        task.config.name.clone(),
-        LINK_CHECK_TIME + MQTT_STATUS_TIMEOUT,
-    );
-    let called = peers::call(&shard, node, CheckBroker { bridge }, Bytes::new(), timeout);
-    let uplink = match called.await {
-        Ok((has_uplink, _)) => Uplink::reported(has_uplink),
-        Err(CallError::NotSent) if peers::is_up(&shard, node) => Uplink::Unknown,
-        Err(_) => Uplink::Down,
-    };
+    let mut others = forwarding(&shard).bridges.borrow().clone();
+    others.retain(|one| {
+        !task.has_uplink() && one.has_uplink() && (one.forward.is_some() || task.forward.is_none())
+    });
+    let mut uplink = Uplink::Down;
+    for bridge in std::iter::once(&task).chain(&others) {
+        let (bridge, timeout) = (
+            bridge.config.name.clone(),
+            LINK_CHECK_TIME + MQTT_STATUS_TIMEOUT,
+        );
+        let called = peers::call(&shard, node, CheckBroker { bridge }, Bytes::new(), timeout).await;
+        uplink = match called {
+            Ok((has_uplink, _)) => Uplink::reported(has_uplink),
+            Err(CallError::NotSent) if peers::is_up(&shard, node) && others.is_empty() => {
+                Uplink::Unknown
+            }
+            Err(_) => Uplink::Down,
+        };
+        if !matches!(called, Ok((Some(true), _))) {
+            break;
+        }
+    }
     lock(&task.uplinks.handover).handle_report(task.started.elapsed(), node, uplink);
 }
 

@@ -222,7 +222,7 @@ impl Redactor {
         let bridges = config
             .mqtt_bridges
             .iter()
-            .flat_map(|one| &one.password_file);
+            .flat_map(|one| one.password_file.iter().chain(&one.proxy.password_file));
         let files = mirrors.chain(bridges);
         let mut passwords = Vec::new();
         for file in files {

@@ -1,0 +1,135 @@
+//! Loads and stores what a bridge remembers of its settings. The rules are `mqtt::bridge::history`.
+
+use std::rc::Rc;
+
+use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::primitive::Uuid;
+use mirror::bridge::StoredCursor;
+use mirror::{Now, SourceKey};
+use mqtt::bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
+use node::shard::Shard;
+use serde::de::DeserializeOwned;
+
+use super::sources::is_selected;
+use super::state::{self, Stored, forwarding};
+
+/// The keys of these records, among those of the cursors.
+pub(super) const ROUTES: SourceKey = own_key(-1);
+pub(super) const SESSIONS: SourceKey = own_key(-2);
+pub(super) const ECHOES: SourceKey = own_key(-3);
+pub(super) const LETTERS: SourceKey = own_key(-4);
+
+/// By dead-letter topic: the letters of the bridge since its last retry.
+pub(super) type LetterCounts = std::collections::BTreeMap<String, u64>;
+
+const fn own_key(partition: i32) -> SourceKey {
+    SourceKey {
+        topic_id: Uuid([0; 16]),
+        partition,
+    }
+}
+
+pub(super) const fn partition_key(key: SourceKey) -> PartitionKey {
+    (key.topic_id.0, key.partition)
+}
+
+/// A record that is missing or unreadable counts as empty.
+pub(super) fn read<T: DeserializeOwned + Default>(stored: &Stored, key: SourceKey) -> T {
+    stored
+        .get(&key)
+        .and_then(|value| history::decode(value))
+        .unwrap_or_default()
+}
+
+/// The readable cursors, without those of retries.
+pub(super) fn cursors(stored: &Stored) -> impl Iterator<Item = (SourceKey, StoredCursor)> {
+    let keys = stored.keys().filter(|key| key.partition >= 0);
+    keys.filter_map(|key| Some((*key, StoredCursor::find(stored, *key)?.ok()?)))
+}
+
+/// The client identifiers under which any bridge, of any name, has subscribed at this one's broker,
+/// and those of this bridge anywhere: a new address may lead to the same broker.
+pub(super) async fn former_clients(shard: &Rc<Shard>, config: &BridgeConfig) -> Vec<String> {
+    let mut clients = Vec::new();
+    for owner in 0..shard.shard_count() {
+        let (name, address) = (config.name.clone(), config.address.to_string());
+        let found = shard.call_async(owner, |there| async move {
+            crate::sessions::wait_until_loaded(&there).await;
+            let mut found = Vec::new();
+            for (bridge, stored) in forwarding(&there).stored.borrow().iter() {
+                let sessions = read::<Vec<RemoteSession>>(stored, SESSIONS).into_iter();
+                found.extend(
+                    sessions
+                        .filter(|one| *bridge == name || one.address == address)
+                        .map(|one| one.client_id),
+                );
+            }
+            found
+        });
+        clients.extend(found.await);
+    }
+    clients
+}
+
+/// The state of a bridge that forwards, with its cursors moved as its present settings require.
+/// Also returns a notice if these have changed.
+pub(super) async fn adopt(
+    shard: &Rc<Shard>,
+    config: &BridgeConfig,
+    now: Now,
+) -> Result<(Stored, Option<String>), String> {
+    let load = || state::load(Rc::clone(shard), config.name.clone());
+    let (stored, selection) = (load().await?, &config.forward.selection);
+    let before: Routes = read(&stored, ROUTES);
+    let offsets = cursors(&stored).map(|(key, one)| (partition_key(key), one.offset()));
+    let destination = Destination {
+        address: config.address.to_string(),
+        prefix: selection.prefix.clone(),
+    };
+    let mut routes = before.clone();
+    let change = routes.adopt(&destination, &selection.filters, &offsets.collect());
+    if routes == before {
+        return Ok((stored, None));
+    }
+    let (mut records, mut count) = (Vec::new(), 0);
+    for (key, mut cursor) in cursors(&stored) {
+        let catalog = shard.catalog();
+        let topic = catalog.topic_by_id(&key.topic_id.0);
+        if let Some(offset) = change.rewinds.get(&partition_key(key))
+            && topic.is_some_and(|one| is_selected(shard, &change.returned, &one.name))
+        {
+            count += cursor.sent_end() - offset;
+            cursor.rewind(*offset);
+            records.extend(cursor.records(&now, key));
+        }
+    }
+    // Last, so that a crash before it only repeats messages.
+    records.push((ROUTES, history::encode(&routes)));
+    state::save(Rc::clone(shard), config.name.clone(), records).await?;
+    Ok((load().await?, notice(config, &change, count)))
+}
+
+fn notice(config: &BridgeConfig, change: &Change, records: i64) -> Option<String> {
+    let BridgeConfig { name, address, .. } = config;
+    let place = format!(
+        "{address} with prefix {:?}",
+        config.forward.selection.prefix
+    );
+    let added = (!change.added.is_empty()).then(|| {
+        format!(
+            "{place} gets {} without the records that were forwarded earlier; `sluice mqtt replay \
+             {name}` sends those",
+            change.added.join(", ")
+        )
+    });
+    let returned = (records > 0).then(|| {
+        format!(
+            "{place} gets {} again from where that stopped, {records} records back",
+            change.returned.join(", ")
+        )
+    });
+    added
+        .into_iter()
+        .chain(returned)
+        .reduce(|first, second| format!("{first}; {second}"))
+}

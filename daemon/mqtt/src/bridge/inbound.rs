@@ -1,0 +1,235 @@
+//! Which messages of the broker are news, and which of them are retained here.
+//!
+//! A subscription brings the broker's retained messages, the site's own among them. In MQTT 5 those
+//! carry their origin. Without one, a retained message is dropped if the site has the same value or
+//! is about to replace it.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use config::mqtt_bridge::Protocol;
+use crc32c::crc32c;
+use mqtt::bridge::echo::origin;
+use mqtt::filter::matches;
+use mqtt::limits::BRIDGE_ECHOES_MAX;
+use mqtt::message::Message;
+use node::shard::Shard;
+
+use super::BridgeTask;
+use super::client::Terms;
+use super::codec::Inbound;
+use crate::bridged::{self, Outcomes};
+use crate::limits::MQTT_BRIDGE_SNAPSHOT_TIME;
+use crate::messages::Deliverable;
+use crate::retained;
+
+/// What one connection knows of the messages that the site has forwarded.
+pub(super) struct OwnMessages<'a> {
+    bridge: &'a BridgeTask,
+    protocol: Protocol,
+    connected_at: Instant,
+    /// When retained messages were last asked for.
+    subscribed_at: Option<Instant>,
+    /// In MQTT 3.1.1: hashes of the topics whose retained message this connection has replaced.
+    replaced: BTreeSet<u32>,
+}
+
+/// What the retained messages of this site have to decide about a message.
+pub(super) enum Check {
+    None,
+    /// MQTT 3.1.1 clears the retain flag of updates. So a message is retained if the last one was.
+    MayBeUpdate,
+    /// It may have been forwarded from this local topic, of which more may wait.
+    MayBeOwn {
+        topic: String,
+        has_backlog: bool,
+    },
+}
+
+impl<'a> OwnMessages<'a> {
+    pub(super) fn new(bridge: &'a BridgeTask, terms: &Terms) -> Self {
+        if let Some(forward) = &bridge.forward {
+            forward
+                .echoes()
+                .handle_connected(bridge.now_ms(), terms.session_present);
+        }
+        Self {
+            bridge,
+            protocol: terms.protocol,
+            connected_at: Instant::now(),
+            subscribed_at: (!terms.session_present).then(Instant::now),
+            replaced: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn expect_retained(&mut self) {
+        self.subscribed_at = Some(Instant::now());
+    }
+
+    pub(super) fn handle_progress(&self) {
+        if let Some(forward) = &self.bridge.forward {
+            forward.echoes().handle_progress(self.bridge.now_ms());
+        }
+    }
+
+    /// A message is forwarded. Returns its origin, if it could come back.
+    pub(super) fn handle_sent(&mut self, message: &mirror::bridge::Message) -> Option<String> {
+        let (bridge, topic) = (self.bridge, &*message.topic);
+        if self.protocol == Protocol::V5 {
+            let mut filters = bridge.siblings.iter().flat_map(|(_, filters)| filters);
+            let may_return = message.is_retained || filters.any(|one| matches(&one.filter, topic));
+            return may_return.then(|| origin(&bridge.client_id, topic, &message.payload));
+        }
+        if bridge
+            .config
+            .filters
+            .iter()
+            .any(|one| matches(&one.filter, topic))
+        {
+            bridge
+                .forward
+                .as_ref()?
+                .echoes()
+                .handle_sent(bridge.now_ms(), topic, &message.payload);
+            if message.is_retained && self.replaced.len() < BRIDGE_ECHOES_MAX {
+                self.replaced.insert(crc32c(topic.as_bytes()));
+            }
+        }
+        None
+    }
+
+    /// Whether it may have been retained before the subscription.
+    fn may_be_old(&self, message: &Message) -> bool {
+        let is_recent = self
+            .subscribed_at
+            .is_some_and(|at| at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME);
+        message.retain && (self.protocol == Protocol::V3 || is_recent)
+    }
+
+    /// Whether a message is the site's own, or an older value than the site is sending.
+    pub(super) fn contains(&self, inbound: &Inbound) -> bool {
+        let (bridge, Message { topic, payload, .. }) = (self.bridge, &inbound.message);
+        if bridge.config.will_topic.as_deref() == Some(&**topic) {
+            return true;
+        }
+        if let Some(named) = &inbound.origin {
+            return bridge
+                .link()
+                .own_clients
+                .iter()
+                .any(|one| origin(one, topic, payload) == *named);
+        }
+        let Some(forward) = bridge
+            .forward
+            .as_ref()
+            .filter(|_| self.local_topic(topic).is_some())
+        else {
+            return false;
+        };
+        let core = forward.core();
+        let mut waiting = core.waiting().filter(|one| one.topic == *topic);
+        if self.may_be_old(&inbound.message) {
+            return self.replaced.contains(&crc32c(topic.as_bytes()))
+                || waiting.any(|one| one.is_retained);
+        }
+        // After a crash, the session holds the echoes of messages that are sent again.
+        let is_early = self.protocol == Protocol::V3
+            && self.connected_at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME;
+        forward
+            .echoes()
+            .take(bridge.now_ms(), topic, payload, inbound.is_duplicate)
+            || is_early && waiting.any(|one| one.payload == *payload)
+    }
+
+    /// The topic whose messages are forwarded to this one.
+    fn local_topic<'t>(&self, remote: &'t str) -> Option<&'t str> {
+        let selection = &self.bridge.config.forward.selection;
+        let local = remote.strip_prefix(&selection.prefix)?;
+        selection
+            .filters
+            .iter()
+            .any(|one| matches(one, local))
+            .then_some(local)
+    }
+
+    /// One for each message of a batch.
+    pub(super) fn checks(&self, messages: &[Message]) -> Vec<Check> {
+        let is_v3 = self.protocol == Protocol::V3;
+        let check = |message: &Message| {
+            if !self.may_be_old(message) {
+                return is_v3.then_some(Check::MayBeUpdate);
+            }
+            let remote = message.topic.get(self.bridge.config.topic_prefix.len()..)?;
+            let topic = self.local_topic(remote)?.to_owned();
+            let has_backlog = is_v3 && self.bridge.forward.as_ref()?.core().may_have_more(remote);
+            Some(Check::MayBeOwn { topic, has_backlog })
+        };
+        messages
+            .iter()
+            .map(|one| check(one).unwrap_or(Check::None))
+            .collect()
+    }
+}
+
+/// The retained message of a topic.
+pub(super) async fn retained_of(shard: &Rc<Shard>, topic: &str) -> Option<Rc<Deliverable>> {
+    retained::wait_until_loaded(shard).await;
+    retained::read(
+        shard,
+        retained::list_retained(shard, topic, "", 1).await.pop()?,
+    )
+    .await
+}
+
+/// Of a large payload only the size and the beginning are compared.
+pub(super) fn has_payload(retained: &Deliverable, payload: &[u8]) -> bool {
+    let (head, tail) = (&retained.stored.message.payload, retained.tail.as_ref());
+    payload.starts_with(head) && payload.len() == head.len() + tail.map_or(0, |tail| tail.bytes)
+}
+
+/// Appends those messages that are news; the others count as stored.
+pub(super) async fn store(
+    shard: &Rc<Shard>,
+    client_id: &Arc<str>,
+    messages: Vec<Message>,
+    checks: Vec<Check>,
+) -> Outcomes {
+    let (mut news, mut are_old) = (Vec::<Message>::new(), Vec::new());
+    let is_bridged = |one: &Deliverable| one.stored.client_id.as_ref() == Some(client_id);
+    for (mut message, check) in messages.into_iter().zip(checks) {
+        let is_old = match check {
+            Check::None => false,
+            Check::MayBeUpdate => {
+                message.retain = news
+                    .iter()
+                    .any(|one| one.retain && one.topic == message.topic)
+                    || retained_of(shard, &message.topic)
+                        .await
+                        .is_some_and(|one| is_bridged(&one));
+                false
+            }
+            Check::MayBeOwn { topic, has_backlog } => {
+                retained_of(shard, &topic).await.is_some_and(|one| {
+                    !is_bridged(&one) && (has_backlog || has_payload(&one, &message.payload))
+                })
+            }
+        };
+        are_old.push(is_old);
+        news.extend((!is_old).then_some(message));
+    }
+    let mut outcomes = bridged::append_all(shard, client_id, &mut news)
+        .await
+        .into_iter();
+    are_old
+        .into_iter()
+        .map_while(|is_old| {
+            if is_old {
+                Some(Ok(()))
+            } else {
+                outcomes.next()
+            }
+        })
+        .collect()
+}

@@ -1,0 +1,174 @@
+//! The dead letters of a bridge: writing them, and reading them for a retry.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
+use mirror::bridge::{Chunk, DeadLetters, Message};
+use mirror::limits::TOPIC_BYTES_MAX;
+use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
+use mqtt::filter::{is_topic_name, matches};
+use mqtt::limits::BRIDGE_CHUNK_BYTES;
+use mqtt::mapping::CATCH_ALL_TOPIC;
+use mqtt::record::RETAIN;
+use node::dead_letter;
+use node::shard::Shard;
+use node::shard::control::Control;
+
+use super::BridgeTask;
+use super::inbound::{has_payload, retained_of};
+use super::reads::{self, Query};
+use crate::limits::MQTT_FORWARD_READ_BYTES;
+use crate::refusals;
+
+/// `BRIDGE/PARTITION/OFFSET` of its record, or only `BRIDGE` for a message of the other broker.
+const BRIDGE_HEADER: &[u8] = b"_bridge";
+
+/// The `forward.prefix` with which its key begins.
+const PREFIX_HEADER: &[u8] = b"_prefix";
+
+fn header<'a>((key, value): (&'a [u8], &'a str)) -> RecordHeader<'a> {
+    RecordHeader {
+        key,
+        value: Some(value.as_bytes()),
+    }
+}
+
+/// Returns the name of the dead-letter topic.
+async fn append(shard: &Rc<Shard>, source: &str, builder: BatchBuilder) -> Result<String, String> {
+    let shortened = source.get(..TOPIC_BYTES_MAX - DEAD_LETTER_SUFFIX.len());
+    let name = [shortened.unwrap_or(source), DEAD_LETTER_SUFFIX].concat();
+    let batch = builder.finish().map_err(|error| error.to_string())?;
+    match dead_letter::append_to(shard, name.clone(), batch.into()).await {
+        true => Ok(name),
+        false => Err(format!("failed to write to topic {name}")),
+    }
+}
+
+/// Appends dead letters; returns their topic.
+pub(super) async fn write(
+    shard: &Rc<Shard>,
+    bridge: &BridgeConfig,
+    letters: DeadLetters,
+) -> Result<String, String> {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for (message, reason) in &letters.messages {
+        let place = format!(
+            "{}/{}/{}",
+            bridge.name, letters.source.partition, message.offset
+        );
+        let retain = message.is_retained.then_some((RETAIN, "true"));
+        let prefix = bridge.forward.selection.prefix.as_str();
+        let own = [
+            (PREFIX_HEADER, prefix),
+            (BRIDGE_HEADER, &place),
+            (ERROR_HEADER, reason),
+        ];
+        let headers = Vec::from_iter(retain.into_iter().chain(own).map(header));
+        // Of now, so that retention does not take it at once after a long outage.
+        let (key, value) = (message.topic.as_bytes(), &message.payload[..]);
+        let added = builder.append(shard.wall_clock_ms(), Some(key), Some(value), &headers);
+        added.map_err(|error| error.to_string())?;
+    }
+    // A retried letter that is refused again returns to its topic.
+    let retried = letters
+        .topic
+        .strip_suffix(DEAD_LETTER_SUFFIX)
+        .filter(|_| letters.source.partition < 0);
+    append(shard, retried.unwrap_or(&letters.topic), builder).await
+}
+
+/// The next dead letters of a bridge, as its present settings would send them.
+pub(super) async fn read(
+    shard: &Rc<Shard>,
+    bridge: &BridgeConfig,
+    (key, offset): (SourceKey, i64),
+) -> Result<Chunk, String> {
+    let (budgets, selection) = (shard.budgets(), &bridge.forward.selection);
+    let (mut chunk, mut bytes) = (Chunk::default(), 0);
+    {
+        let _memory = budgets
+            .mqtt_reads
+            .reserve(MQTT_FORWARD_READ_BYTES as u64)
+            .await;
+        let _first_batch = budgets
+            .reserve_first_batch(MQTT_FORWARD_READ_BYTES as u64, 2)
+            .await;
+        let (bounds, _, pieces) = reads::ask(Rc::clone(shard), key, Query::Records(offset)).await?;
+        chunk.bounds = bounds;
+        chunk.end_offset =
+            reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {
+                if let Some(message) = message_of(bridge, record) {
+                    let refusal = selection.refusal(message.payload.len());
+                    bytes += message.size_bytes();
+                    chunk.messages.push((message, refusal));
+                }
+                bytes < BRIDGE_CHUNK_BYTES
+            })?;
+    }
+    // It must not replace a newer retained message at the broker.
+    for (message, _) in chunk.messages.iter_mut().filter(|(one, _)| one.is_retained) {
+        let current = retained_of(
+            shard,
+            message
+                .topic
+                .get(selection.prefix.len()..)
+                .unwrap_or_default(),
+        )
+        .await;
+        message.is_retained = current.map_or(message.payload.is_empty(), |one| {
+            has_payload(&one, &message.payload)
+        });
+    }
+    Ok(chunk)
+}
+
+/// `None` for the letters of others, and for a topic that the bridge does not forward.
+fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
+    let selection = &bridge.forward.selection;
+    let mut latest = record.headers.collect::<Vec<_>>();
+    latest.reverse();
+    let text = |name: &[u8]| str::from_utf8(latest.iter().find(|one| one.key == name)?.value?).ok();
+    // A mirror's or a transform's letter keeps the headers that a client has chosen.
+    latest
+        .get(1)
+        .filter(|one| one.key == BRIDGE_HEADER && latest.len() <= 4)?;
+    text(BRIDGE_HEADER)?
+        .strip_prefix(&bridge.name)?
+        .strip_prefix('/')?;
+    let topic = str::from_utf8(record.key?).ok()?;
+    let topic = topic.strip_prefix(text(PREFIX_HEADER).unwrap_or(&selection.prefix))?;
+    let is_forwarded =
+        is_topic_name(topic) && selection.filters.iter().any(|one| matches(one, topic));
+    is_forwarded.then(|| Message {
+        offset: record.offset,
+        timestamp_ms: record.timestamp,
+        topic: [&selection.prefix, topic].concat().into(),
+        payload: record.value.unwrap_or_default().to_vec().into(),
+        is_retained: text(RETAIN).is_some() && !selection.clears_retain,
+    })
+}
+
+impl BridgeTask {
+    /// Leaves a dead letter without a value for a message of the broker that cannot be stored.
+    pub(super) async fn report_skipped(&self, control: &Control, topic: Arc<str>, reason: String) {
+        let name = self.config.name.clone();
+        refusals::BRIDGE_SKIPPED.reached(format_args!("bridge {name}, topic {topic:?}: {reason}"));
+        let written = control.ask_async(self.shard, |shard| async move {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            let headers = [(BRIDGE_HEADER, &*name), (ERROR_HEADER, &*reason)].map(header);
+            builder
+                .append(
+                    shard.wall_clock_ms(),
+                    Some(topic.as_bytes()),
+                    None,
+                    &headers,
+                )
+                .ok()?;
+            append(&shard, CATCH_ALL_TOPIC, builder).await.ok()
+        });
+        // The log and the counter have it in any case.
+        let _unwritten = written.await;
+    }
+}

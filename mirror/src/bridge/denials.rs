@@ -1,0 +1,332 @@
+//! The MQTT topics that the broker denies, and when each gets its next trial.
+//!
+//! Invariants        1. no message of a blocked topic is sent, so none overtakes a deferred one.
+//!                   2. the trials of standing denials share one budget of bytes, and those of
+//!                      large messages another. A young denial is tried more often.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Message;
+use super::deferred::{ANY_TOPIC, TopicKey};
+use super::refusal::Refusal;
+use crate::limits::{
+    BRIDGE_ATTEMPT_BYTES, BRIDGE_DENIAL_TIME, BRIDGE_DENIED_TOPICS_MAX, BRIDGE_TRIAL_BYTE_TIME,
+    BRIDGE_TRIAL_MESSAGES, LARGE_BATCH_BYTES,
+};
+use crate::time::Now;
+
+/// A message of fewer bytes is not taken to be refused for its size.
+const SUSPECT_SIZE_BYTES: usize = 256;
+
+/// Trials of up to this many bytes in all are repeated after a quarter of the denial's age.
+const CHEAP_TRIAL_BYTES: usize = 4096;
+
+/// Characters of a topic that the status shows.
+const NAME_CHARACTERS: usize = 120;
+
+/// What becomes of a message, as far as its topic decides.
+pub(super) enum Turn {
+    Send,
+    /// A lost connection must be traced to it.
+    SendAlone,
+    /// It shares the outcome of the messages that are being tried.
+    Wait,
+    Defer,
+    GiveUp(Refusal),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Trial,
+    Blocked {
+        until: Duration,
+    },
+    /// Its deferred messages are becoming dead letters.
+    Expired,
+}
+
+/// The messages that were sent in one trial.
+#[derive(Clone, Copy, Debug, Default)]
+struct Trial {
+    messages: usize,
+    bytes: usize,
+    smallest_bytes: usize,
+    has_unretained: bool,
+    /// There were more.
+    has_untried: bool,
+}
+
+#[derive(Debug)]
+struct Denial {
+    name: Arc<str>,
+    refusal: Refusal,
+    since: Duration,
+    first_timestamp_ms: i64,
+    phase: Phase,
+    /// Trials that have failed.
+    failures: u32,
+    /// The most messages that one of them had.
+    longest_trial: usize,
+    trial: Trial,
+}
+
+impl Trial {
+    fn add(&mut self, message: &Message) {
+        let bytes = message.content_bytes();
+        self.smallest_bytes = if self.messages == 0 {
+            bytes
+        } else {
+            self.smallest_bytes.min(bytes)
+        };
+        self.messages += 1;
+        self.bytes += bytes;
+        self.has_unretained |= !message.is_retained;
+    }
+
+    /// Whether a message lacks a property for which all others may have been refused.
+    fn differs(&self, message: &Message) -> bool {
+        let is_smaller = message.content_bytes() * 2 <= self.smallest_bytes + SUSPECT_SIZE_BYTES;
+        is_smaller && self.smallest_bytes > 2 * SUSPECT_SIZE_BYTES
+            || !self.has_unretained && !message.is_retained
+    }
+}
+
+impl Denial {
+    /// The messages of a long trial.
+    fn trial_max(&self) -> usize {
+        let is_expensive = self.refusal == Refusal::Closed || self.trial.bytes > LARGE_BATCH_BYTES;
+        if is_expensive {
+            2
+        } else {
+            BRIDGE_TRIAL_MESSAGES
+        }
+    }
+
+    /// Most trials send only the first message, which can neither overtake nor cost much.
+    fn wants_more(&self) -> bool {
+        let is_long = self.longest_trial < self.trial_max() || self.failures.is_multiple_of(8);
+        self.trial.messages < if is_long { self.trial_max() } else { 1 }
+    }
+
+    /// The timestamp counts too, because `since` starts anew with each restart.
+    fn has_expired(&self, now: &Now) -> bool {
+        let (least, most) = BRIDGE_DENIAL_TIME;
+        let age_ms = now.age_ms(self.first_timestamp_ms).unwrap_or(0);
+        let is_old = Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)) >= most;
+        now.monotonic >= self.since + if is_old { least } else { most }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Denials {
+    topics: BTreeMap<TopicKey, Denial>,
+    /// Until when the budgets of small and of large trials are spent.
+    spent_until: (Duration, Duration),
+    accepted_at: Duration,
+}
+
+impl Denials {
+    pub(super) fn turn(&mut self, topic: TopicKey, message: &Message, is_valid: bool) -> Turn {
+        let Some(denial) = self.topics.get_mut(&topic) else {
+            return Turn::Send;
+        };
+        match denial.phase {
+            Phase::Expired => Turn::GiveUp(denial.refusal),
+            Phase::Blocked { .. } => {
+                // So few were tried that they, and not their topic, may be the cause.
+                let is_unclear = denial.longest_trial < denial.trial_max().min(4);
+                if is_unclear && !denial.trial.has_untried && topic != ANY_TOPIC {
+                    denial.longest_trial += usize::from(denial.failures > 4);
+                    denial.phase = Phase::Blocked {
+                        until: Duration::ZERO,
+                    };
+                }
+                Turn::Defer
+            }
+            // Otherwise each trial would make it a dead letter again.
+            Phase::Trial if !is_valid && denial.trial.messages > 0 => Turn::Wait,
+            Phase::Trial if !denial.wants_more() && !denial.trial.differs(message) => {
+                denial.trial.has_untried = true;
+                Turn::Wait
+            }
+            Phase::Trial if denial.refusal == Refusal::Closed || !denial.wants_more() => {
+                Turn::SendAlone
+            }
+            Phase::Trial => Turn::Send,
+        }
+    }
+
+    pub(super) fn handle_sent(&mut self, topic: TopicKey, message: &Message) {
+        if let Some(denial) = self.topics.get_mut(&topic) {
+            denial.trial.add(message);
+        }
+    }
+
+    /// Returns the key under which the denial is kept.
+    pub(super) fn handle_denied(
+        &mut self,
+        now: &Now,
+        topic: TopicKey,
+        message: &Message,
+        refusal: Refusal,
+    ) -> TopicKey {
+        let fits = self.topics.len() < BRIDGE_DENIED_TOPICS_MAX || self.topics.contains_key(&topic);
+        let key = if fits { topic } else { ANY_TOPIC };
+        let denial = self.topics.entry(key).or_insert_with(|| Denial {
+            name: String::from_iter(message.topic.chars().take(NAME_CHARACTERS)).into(),
+            refusal,
+            since: now.monotonic,
+            first_timestamp_ms: message.timestamp_ms,
+            phase: Phase::Trial,
+            failures: 0,
+            longest_trial: 0,
+            trial: Trial::default(),
+        });
+        denial.refusal = refusal;
+        if denial.trial.messages == 0 {
+            denial.trial.add(message);
+        }
+        key
+    }
+
+    pub(super) fn handle_accepted(&mut self, now: &Now, topic: TopicKey, has_overtaken: bool) {
+        self.accepted_at = now.monotonic;
+        let Some(ended) = self.topics.remove(&topic) else {
+            return;
+        };
+        debug_assert_eq!(
+            ended.phase,
+            Phase::Trial,
+            "only a trial sends a denied topic"
+        );
+        // The broker's policy has changed, perhaps for the other topics too.
+        let has_changed = ended.failures > 0 && !has_overtaken && ended.refusal != Refusal::QUOTA;
+        for other in self.topics.values_mut().take_while(|_| has_changed) {
+            if let Phase::Blocked { until } = &mut other.phase {
+                *until = Duration::ZERO;
+            }
+        }
+    }
+
+    /// Ends the trial of a topic, and plans the next.
+    pub(super) fn block(&mut self, now: &Now, topic: TopicKey) {
+        let count = self.topics.len();
+        let Some(denial) = self
+            .topics
+            .get_mut(&topic)
+            .filter(|one| one.phase == Phase::Trial)
+        else {
+            return;
+        };
+        let (packets, connection) = BRIDGE_ATTEMPT_BYTES;
+        let each = if denial.refusal == Refusal::Closed {
+            connection
+        } else {
+            packets
+        };
+        let bytes = denial.trial.bytes + denial.trial.messages * each;
+        let factor = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        let spent_until = match denial.trial.bytes > LARGE_BATCH_BYTES {
+            true => &mut self.spent_until.1,
+            false => &mut self.spent_until.0,
+        };
+        let affordable = now.monotonic.max(*spent_until) + BRIDGE_TRIAL_BYTE_TIME * factor(bytes);
+        let pause = (now.monotonic.saturating_sub(denial.since) / 4).max(Duration::from_secs(1));
+        // The next trial is likely to be a short one.
+        let round_bytes = bytes
+            .div_ceil(denial.trial.messages.max(1))
+            .saturating_mul(count);
+        let early = now.monotonic + pause * factor(round_bytes.div_ceil(CHEAP_TRIAL_BYTES));
+        let until = if topic == ANY_TOPIC {
+            // Its trial repeats everything, so it follows that of another topic.
+            now.monotonic + BRIDGE_DENIAL_TIME.1
+        } else if affordable <= early {
+            *spent_until = affordable;
+            affordable
+        } else {
+            early
+        };
+        denial.phase = Phase::Blocked { until };
+        denial.failures += 1;
+        denial.longest_trial = denial.longest_trial.max(denial.trial.messages);
+    }
+
+    pub(super) fn is_any_due(&self, now: &Now) -> bool {
+        let has_space = self.topics.len() < BRIDGE_DENIED_TOPICS_MAX;
+        self.topics
+            .iter()
+            .any(|(key, one)| is_due(now, (*key, one), has_space))
+    }
+
+    /// Unblocks the topics that are due. A broker that accepts nothing counts as an outage, so
+    /// nothing expires then.
+    pub(super) fn release(&mut self, now: &Now) -> Vec<TopicKey> {
+        let (mut released, has_space) = (Vec::new(), self.topics.len() < BRIDGE_DENIED_TOPICS_MAX);
+        let is_accepting = now.monotonic < self.accepted_at + BRIDGE_DENIAL_TIME.0;
+        for (key, denial) in &mut self.topics {
+            if is_due(now, (*key, denial), has_space) {
+                // A topic whose trial was brought forward is likely to be accepted now.
+                let is_planned = denial.phase
+                    != Phase::Blocked {
+                        until: Duration::ZERO,
+                    };
+                let has_expired = is_planned && is_accepting && denial.has_expired(now);
+                denial.phase = if has_expired {
+                    Phase::Expired
+                } else {
+                    Phase::Trial
+                };
+                denial.trial = Trial::default();
+                released.push(*key);
+            }
+        }
+        released
+    }
+
+    /// Forgets the unblocked topics of which nothing waits.
+    pub(super) fn retain(&mut self, is_waiting: impl Fn(TopicKey) -> bool) {
+        (self.topics)
+            .retain(|key, one| matches!(one.phase, Phase::Blocked { .. }) || is_waiting(*key));
+        if self.topics.is_empty() {
+            self.spent_until = Default::default();
+        }
+    }
+
+    pub(super) fn forget(&mut self, topic: TopicKey) {
+        self.topics.remove(&topic);
+    }
+
+    pub(super) fn wants_more(&self) -> bool {
+        self.topics
+            .values()
+            .any(|one| one.phase == Phase::Trial && one.wants_more())
+    }
+
+    pub(super) fn refusal(&self, topic: TopicKey) -> Option<Refusal> {
+        self.topics.get(&topic).map(|one| one.refusal)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// For the status.
+    pub(super) fn fault(&self) -> Option<String> {
+        let Denial { name, refusal, .. } = self.topics.values().min_by_key(|one| one.since)?;
+        let others = match self.topics.len() - 1 {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "the broker denies topic {name:?}{others} ({refusal}), so those messages wait; check \
+             the broker's limits and the bridge's right to publish"
+        ))
+    }
+}
+
+fn is_due(now: &Now, (key, denial): (TopicKey, &Denial), has_space: bool) -> bool {
+    matches!(denial.phase, Phase::Blocked { until }
+        if until <= now.monotonic || key == ANY_TOPIC && has_space)
+}
