@@ -1,12 +1,17 @@
 """The positions of readers across rolling changes, failovers, new replicas and older releases."""
 
+import contextlib
+import time
+
 from support import wait_until
 from support.forwarding import numbered, publish
+from support.kafka import Record, batch
 from support.old_releases import old_binary
 from support.readers import (
     FAST_RETENTION,
     FORGET,
     TOPIC,
+    TRANSFORM,
     all_tables,
     count,
     mirror_table,
@@ -97,12 +102,41 @@ def test_retention_continues_while_an_older_release_leads_the_state(make_cluster
 
 
 def test_a_new_topic_is_held_by_a_leader_whose_topics_are_mistyped(make_cluster):
-    site = make_site(make_cluster, mirror_table())
+    site = make_site(make_cluster, mirror_table() + TRANSFORM)
     first = site.nodes[0]
     first.tables = mirror_table(topic="mqt")
     site.start()
     site.create_topic(TOPIC, replicas=[1])
     first.cli("produce", TOPIC, stdin="1\n")
-    wait_for_readers(first, "orphaned_records", mirror=1)
+    wait_for_readers(first, "orphaned_records", mirror=1, transform=1)
     run_retention(first)
     assert count(first) == 1
+
+
+def test_followers_keep_a_tombstone_until_a_transform_has_it(make_cluster):
+    def write(key, value):
+        for topic in (TOPIC, "control"):
+            site.produce(topic, 0, batch([Record(key, value, int(time.time() * 1000))]))
+
+    def copies(topic):
+        write(b"other", b"{}")
+        time.sleep(1)
+        found = 0
+        for node in site.nodes:
+            for file in node.data_dir.glob(f"logs/{topic}-0*/*.log"):
+                with contextlib.suppress(FileNotFoundError):
+                    found += b"badge" in file.read_bytes()
+        return found
+
+    site = make_site(make_cluster, TRANSFORM)
+    site.start()
+    configs = {"cleanup.policy": "compact", "delete.retention.ms": 1, "segment.ms": 1000}
+    for topic in (TOPIC, "control", "out"):
+        site.create_topic(topic, configs=configs | {"min.cleanable.dirty.ratio": 0})
+    site.cli("transform", "pause", "copy")
+    write(b"badge", None)
+    wait_until(lambda: copies("control"), "a segment")
+    wait_until(lambda: not copies("control"), "two rounds of compaction")
+    assert copies(TOPIC) == 3
+    site.cli("transform", "resume", "copy")
+    wait_until(lambda: not copies(TOPIC), "the end of the hold")

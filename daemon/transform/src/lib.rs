@@ -107,6 +107,9 @@ impl Service for TransformService {
                 service.refresh(&shard);
                 service.take_memory(&shard);
                 service.start_lanes(&shard);
+                for running in service.all() {
+                    positions::register(&shard, &running);
+                }
                 service.changed.wait().await;
             }
         }));

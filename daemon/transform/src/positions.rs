@@ -13,7 +13,10 @@ use node::readers::{
 use node::shard::Shard;
 use storage::LogKey;
 use transform::Place;
+use transform::state::{Checkpoint, StateKey};
 
+use super::limits::CALL_TIMEOUT;
+use super::running::Running;
 use super::{DECLARED_BIT, TransformService, declared_id};
 
 const NOT_LOADED: &str = "it is not loaded";
@@ -25,6 +28,50 @@ fn name_of(id: u64) -> String {
 fn id_of(name: &str) -> Option<u64> {
     let id = u64::from_str_radix(name.strip_prefix("id-")?, 16).ok()?;
     (name_of(id) == name).then_some(id)
+}
+
+/// Gives a declared transform a position even if the settings of its input's leader lack it. An
+/// empty checkpoint leaves a stored one as it is.
+pub(super) fn register(shard: &Rc<Shard>, running: &Rc<Running>) {
+    let (id, definition) = (running.deployment.id, running.definition());
+    let is_due = shard.is_clustered()
+        && shard.id() == 0
+        && !shard.config().is_witness
+        && id & DECLARED_BIT != 0
+        && definition.on == Place::Topic;
+    let input = shard
+        .catalog()
+        .topic(&definition.input_topic)
+        .map(|one| one.topic_id);
+    let is_new = running.registered_in.replace(input) != input;
+    let Some(topic_id) = input.filter(|_| is_due && is_new) else {
+        return;
+    };
+    let (shard, key) = (
+        Rc::clone(shard),
+        StateKey::Checkpoint {
+            id,
+            topic_id: Uuid(topic_id),
+            partition: 0,
+        },
+    );
+    let running = Rc::downgrade(running);
+    let reader = move || {
+        let running = running.upgrade()?;
+        let is_current = !running.is_retired.get() && running.registered_in.get() == input;
+        is_current.then(|| Reader::new(ReaderKind::Transform, running.name()))
+    };
+    drop(monoio::spawn(async move {
+        while let Some(reader) = reader() {
+            if super::store::write(&shard, key, Checkpoint::default().encode().into())
+                .await
+                .is_ok()
+            {
+                return readers::announce(&shard, reader, topic_id).await;
+            }
+            monoio::time::sleep(CALL_TIMEOUT).await;
+        }
+    }));
 }
 
 impl PositionStore for TransformService {

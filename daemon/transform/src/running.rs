@@ -60,6 +60,8 @@ pub(super) struct Running {
     pub(super) is_retired: Cell<bool>,
     /// Why the module is not loaded or does not run.
     pub(super) fault: RefCell<Option<String>>,
+    /// The id of the input topic in which it has a stored position, or is storing one.
+    pub(super) registered_in: Cell<Option<[u8; 16]>>,
     /// Records that are committed in the dead-letter topic.
     pub(super) dead_letters: Cell<u64>,
 }
@@ -85,6 +87,7 @@ impl Running {
             is_paused: Cell::new(false),
             is_retired: Cell::new(false),
             fault: RefCell::default(),
+            registered_in: Cell::new(None),
             dead_letters: Cell::new(0),
         });
         drop(monoio::spawn(Rc::clone(&running).load(Rc::clone(shard))));

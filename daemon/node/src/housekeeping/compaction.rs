@@ -143,9 +143,16 @@ impl Cleaner {
 
     async fn compact(&mut self, partition: &Partition) {
         let key = partition.log().key();
+        Box::pin(crate::readers::refresh_transforms(&self.shard, partition)).await;
         let permit = partition.replica().begin_compaction().await;
         let planned = permit.and_then(|permit| {
-            let plan = self.plan(partition, permit.end_offset())?;
+            // First the part that all readers have, so that a steady lag keeps no old tombstones.
+            let (end, held) = (
+                permit.end_offset(),
+                holds::tombstones_from(&self.shard, partition),
+            );
+            let delivered = held.and_then(|held| self.plan(partition, end.min(held)));
+            let plan = delivered.or_else(|| self.plan(partition, end))?;
             Some((Rc::new(permit), plan))
         });
         let Some((permit, mut plan)) = planned else {

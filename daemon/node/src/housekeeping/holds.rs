@@ -1,6 +1,7 @@
 //! The holds of a partition's readers, as each kind of deletion needs them.
 
 use crate::partition::Partition;
+use crate::readers::ReaderKind;
 use crate::shard::Shard;
 
 /// First offset that replicas must keep as it is, so that any of them can rebuild a sent batch.
@@ -13,8 +14,8 @@ pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
 /// First offset whose tombstone must stay, or else a destination would keep the deleted key.
 pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     let readers = partition.readers().into_iter();
-    let known = readers.filter(|one| one.is_known && has_space(shard, partition));
-    known
+    readers
+        .filter(|one| one.reader.kind == ReaderKind::Transform && has_space(shard, partition))
         .map(|one| one.hold_from)
         .chain(hold_from(shard, partition))
         .min()

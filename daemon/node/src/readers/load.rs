@@ -145,6 +145,37 @@ pub fn reload(shard: &Shard) {
     shard.readers.changed.notify();
 }
 
+/// Updates a follower's positions of transforms, which the floor does not cover. After a failure
+/// the earlier ones stay, which hold more.
+pub(crate) async fn refresh_transforms(shard: &Rc<Shard>, partition: &Partition) {
+    let (kind, role) = (ReaderKind::Transform, partition.role());
+    let is_due = !partition.decides_start()
+        && partition
+            .readers()
+            .iter()
+            .any(|one| one.reader.kind == kind);
+    if let Some(store) = super::store_of(shard, kind).filter(|_| is_due)
+        && let Ok(all) = call_store(
+            shard,
+            store,
+            StoreRequest::Load(vec![partition.log().key()]),
+        )
+        .await
+        && !partition.decides_start()
+    {
+        let own = all
+            .iter()
+            .filter_map(|(_, name, at)| Some((store.reader(name)?, *at)))
+            .collect();
+        let selected = store.selected(shard, partition.topic());
+        (partition.registered.positions.borrow_mut()).handle_loaded(
+            (kind, role),
+            Some(own),
+            &selected,
+        );
+    }
+}
+
 /// Whether the loads of a kind have failed for longer than a failover takes.
 pub(super) fn is_overdue(shard: &Shard, kind: ReaderKind) -> bool {
     let since = shard.readers.failing_since.borrow().get(&kind).copied();
