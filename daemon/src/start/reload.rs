@@ -151,6 +151,8 @@ pub(super) async fn reload_uplink(
     match uplink {
         Uplink::Mirror(mirror) => reload_mirror(control, mirror).await,
         Uplink::Bridge(config) => {
+            // At startup the bridge does not exist yet.
+            uplink.check()?;
             let mut named = bridges
                 .all()
                 .into_iter()

@@ -52,8 +52,8 @@ enum Phase {
 struct Trial {
     messages: usize,
     bytes: usize,
-    smallest_bytes: usize,
-    has_unretained: bool,
+    smallest_bytes: Option<usize>,
+    smallest_unretained_bytes: Option<usize>,
     /// There were more.
     has_untried: bool,
 }
@@ -69,27 +69,33 @@ struct Denial {
     failures: u32,
     /// The most messages that one of them had.
     longest_trial: usize,
+    /// Trials that a new message has brought forward.
+    early_trials: u32,
     trial: Trial,
 }
 
 impl Trial {
     fn add(&mut self, message: &Message) {
         let bytes = message.content_bytes();
-        self.smallest_bytes = if self.messages == 0 {
-            bytes
-        } else {
-            self.smallest_bytes.min(bytes)
-        };
+        let lower = |known: Option<usize>| Some(known.unwrap_or(bytes).min(bytes));
+        self.smallest_bytes = lower(self.smallest_bytes);
         self.messages += 1;
         self.bytes += bytes;
-        self.has_unretained |= !message.is_retained;
+        if !message.is_retained {
+            self.smallest_unretained_bytes = lower(self.smallest_unretained_bytes);
+        }
     }
 
     /// Whether a message lacks a property for which all others may have been refused.
     fn differs(&self, message: &Message) -> bool {
-        let is_smaller = message.content_bytes() * 2 <= self.smallest_bytes + SUSPECT_SIZE_BYTES;
-        is_smaller && self.smallest_bytes > 2 * SUSPECT_SIZE_BYTES
-            || !self.has_unretained && !message.is_retained
+        let smallest = match message.is_retained {
+            true => self.smallest_bytes,
+            false => self.smallest_unretained_bytes,
+        };
+        let doubled = message.content_bytes() * 2;
+        smallest.is_none_or(|bytes| {
+            bytes > 2 * SUSPECT_SIZE_BYTES && doubled <= bytes + SUSPECT_SIZE_BYTES
+        })
     }
 }
 
@@ -134,11 +140,12 @@ impl Denials {
         };
         match denial.phase {
             Phase::Expired => Turn::GiveUp(denial.refusal),
-            Phase::Blocked { .. } => {
+            Phase::Blocked { until } => {
                 // So few were tried that they, and not their topic, may be the cause.
-                let is_unclear = denial.longest_trial < denial.trial_max().min(4);
-                if is_unclear && !denial.trial.has_untried && topic != ANY_TOPIC {
-                    denial.longest_trial += usize::from(denial.failures > 4);
+                let is_unclear = denial.longest_trial < denial.trial_max();
+                let is_new = !denial.trial.has_untried && !until.is_zero();
+                if is_unclear && is_new && denial.early_trials < 3 && topic != ANY_TOPIC {
+                    denial.early_trials += 1;
                     denial.phase = Phase::Blocked {
                         until: Duration::ZERO,
                     };
@@ -182,6 +189,7 @@ impl Denials {
             phase: Phase::Trial,
             failures: 0,
             longest_trial: 0,
+            early_trials: 0,
             trial: Trial::default(),
         });
         denial.refusal = refusal;

@@ -67,6 +67,8 @@ impl Bridges {
     }
 
     fn start(&self, bridge: BridgeTask) -> (Arc<BridgeTask>, JoinSet<()>) {
+        // Each attempt to connect reports a file that cannot be used.
+        let _unusable = bridge.reload();
         let (bridge, mut tasks) = (Arc::new(bridge), JoinSet::new());
         tasks.spawn(Arc::clone(&bridge).run(Arc::clone(&self.control), self.is_clustered));
         if self.is_clustered {
