@@ -10,6 +10,7 @@ from mqtt_client import Client
 from support import Broker, wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
 from support.kafka import Connection
+from support.secure import table as toml_table
 from support.site_settings import apply, refusal, reload, reloadable
 
 both_versions = pytest.mark.parametrize("version", ["5", "3.1.1"])
@@ -224,3 +225,21 @@ def test_applying_tries_the_broker_first_and_names_the_effect(tmp_path):
         publish(gateway.mqtt_port, numbered(0, 3))
         assert "all stored messages" in str(apply(gateway, bridge_table(cloud.port)))
         wait_for_counts(gateway, messages=3)
+
+
+def test_forwarding_continues_while_inbound_messages_cannot_be_stored(tmp_path, make_mosquitto):
+    mosquitto = make_mosquitto()
+    transform = {"name": "t", "builtin": "keep", "var.FIELDS": "n", "input.topic": "down"}
+    tables = bridge_table(mosquitto.port, filters=["down"])
+    tables += toml_table("transform", transform | {"on": "ingest"})
+    with Broker(tmp_path, {"mqtt.rules": "down -> down"}, tables) as gateway:
+        wait_until_running(gateway)
+        gateway.cli("transform", "pause", "t")
+        commands = [b'{"n":%d,"pad":"%s"}' % (number, b"x" * 50_000) for number in range(15)]
+        publish(mosquitto.port, [("down", one) for one in commands])
+        wait_until(lambda: status(gateway)["state"] == "paused", "the pause")
+        publish(gateway.mqtt_port, numbered(0, 200))
+        wait_for_counts(gateway, messages=200)
+        gateway.cli("transform", "resume", "t")
+        wait_until(lambda: status(gateway)["stored"] >= 15, "the commands")
+        assert [json.loads(one)["n"] for one in stored(gateway, "down")] == list(range(15))
