@@ -83,10 +83,16 @@ impl Cleaner {
     fn reclaim(&self, partition: &Partition) -> Reclaim {
         let budget = self.shard.state().engine().disk_budget();
         let expiry = self.expiries.get(&partition.log().key());
+        let clean_end = self.clean_ends.get(&partition.log().key());
+        let clean_end = clean_end.and_then(|cursor| cursor.offset_in(partition.log()));
+        let mut clock = ages::horizon_clock(&self.shard, &mut rules(partition));
+        // No round is due for tombstones that it would have to keep.
+        clock.is_synchronised &= holds::tombstones_from(&self.shard, partition)
+            .is_none_or(|held| Some(held) >= clean_end);
         Reclaim {
             is_space_short: budget.has_at_most_left(COMPACTION_SHORT_SPACE_PARTS),
             expiry_ms: expiry.and_then(|cursor| cursor.offset_in(partition.log())),
-            clock: ages::horizon_clock(&self.shard, &mut rules(partition)),
+            clock,
         }
     }
 
