@@ -10,8 +10,18 @@ pub const ACTIVE_WRITER_TIMEOUT: Duration = Duration::from_millis(3_500);
 /// more a resend would not be recognised. At the bound: nothing new is read.
 pub const IN_FLIGHT_MAX: usize = 5;
 
-/// Requests of one connection that are not answered. At the bound: batches wait.
+/// Unanswered requests of one connection that may carry or return records. At the bound: all
+/// requests wait.
 pub const REQUESTS_PER_CONNECTION_MAX: usize = 5;
+
+/// The same with the small ones, of which each starting partition needs several.
+pub const SMALL_REQUESTS_PER_CONNECTION_MAX: usize = 48;
+
+/// Bytes of a Fetch response up to which the next fetches count as a quarter of a large request.
+pub const SMALL_FETCH_BYTES: u64 = 1024;
+
+/// Starting lanes that get a full connection before it is the turn of a Produce request.
+pub const STARTS_PER_PRODUCE: u32 = 32;
 
 /// Default bytes of records in one batch before compression. With header and framing it stays
 /// below 1,048,588 bytes, the largest batch that a centre with default settings takes.

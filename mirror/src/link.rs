@@ -19,7 +19,7 @@ use kafka_lite::header::decode_response_header;
 use crate::backoff::Backoff;
 use crate::limits::{
     CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE, REQUESTS_PER_CONNECTION_MAX,
-    SLOWEST_LINK_BYTES,
+    SLOWEST_LINK_BYTES, SMALL_FETCH_BYTES, SMALL_REQUESTS_PER_CONNECTION_MAX,
 };
 use crate::options::Login;
 use crate::output::{Address, ConnectionId, Output, SourceKey};
@@ -116,6 +116,8 @@ struct Connection {
     sending_until: Duration,
     /// Bytes of the next answer that have come and are counted.
     arrived_bytes: u64,
+    /// The last Fetch response had few records or none.
+    are_fetches_small: bool,
     session: Session,
     activity: Activity,
 }
@@ -367,6 +369,9 @@ impl Link {
         let size = u64::try_from(frame.len()).unwrap_or(0).saturating_add(4);
         let new_bytes = size.saturating_sub(std::mem::take(&mut connection.arrived_bytes));
         self.received_bytes = self.received_bytes.saturating_add(new_bytes);
+        if pending.api == ApiKey::Fetch {
+            connection.are_fetches_small = size <= SMALL_FETCH_BYTES;
+        }
         if pending.api == ApiKey::Fetch
             && !matches!(pending.purpose, Purpose::Downlink(Question::Check(_)))
             && let Some(dial) = self.dials.get_mut(&connection.address)
@@ -488,6 +493,7 @@ impl Link {
             pending: VecDeque::new(),
             next_correlation_id: 0,
             arrived_bytes: 0,
+            are_fetches_small: false,
             deadline: Some(now.monotonic + CONNECT_TIMEOUT),
             sending_until: Duration::ZERO,
             session: Session::default(),
@@ -680,9 +686,14 @@ impl Connection {
 
     /// How many more requests it takes.
     fn room(&self) -> usize {
+        let count = |api| self.pending.iter().filter(|one| one.api == api).count();
+        let fetches = count(ApiKey::Fetch) >> (2 * usize::from(self.are_fetches_small));
+        let large = REQUESTS_PER_CONNECTION_MAX.saturating_sub(count(ApiKey::Produce) + fetches);
         match self.session.is_closing {
             true => 0,
-            false => REQUESTS_PER_CONNECTION_MAX.saturating_sub(self.pending.len()),
+            false => {
+                large.min(SMALL_REQUESTS_PER_CONNECTION_MAX.saturating_sub(self.pending.len()))
+            }
         }
     }
 }

@@ -79,7 +79,8 @@ pub struct Mirror {
     due: BTreeSet<LaneKey>,
     /// Lanes with a request for a connection that is full; `None` stands for any connection.
     blocked: Queues<Option<ConnectionId>, LaneKey>,
-    is_batch_next: bool,
+    /// Counts the lanes that have left those queues.
+    unblocked: u32,
     refusals: refused::Refusals,
     /// Lanes with a batch to send, in the order of priority.
     ready: ByLeader<(u8, LaneKey)>,
@@ -160,7 +161,7 @@ impl Mirror {
             unplaced_filled: BTreeSet::new(),
             unplaced_retry_at: None,
             blocked: Queues::new(),
-            is_batch_next: false,
+            unblocked: 0,
             refusals: refused::Refusals::default(),
             ready: ByLeader::new(),
             reads: 0,

@@ -6,7 +6,7 @@
 use super::Mirror;
 use crate::indexed::{Queues, Summary};
 use crate::lane::Lane;
-use crate::limits::LONG_LINGER;
+use crate::limits::{LONG_LINGER, STARTS_PER_PRODUCE};
 use crate::options::Options;
 use crate::output::ConnectionId;
 use crate::progress::LaneKey;
@@ -63,8 +63,8 @@ impl Mirror {
         }
         // Batches and the requests of starting lanes take turns on a full connection.
         if self.blocked.awaited().any(|one| self.takes_request(one)) {
-            self.is_batch_next = !self.is_batch_next;
-            if self.is_batch_next {
+            self.unblocked = self.unblocked.wrapping_add(1);
+            if self.unblocked.is_multiple_of(STARTS_PER_PRODUCE) {
                 self.pump(now);
             }
         }

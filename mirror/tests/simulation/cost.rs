@@ -82,3 +82,21 @@ fn a_long_linger_costs_less_than_the_default() {
     });
     assert!(long * 3 < default, "{long} against {default}");
 }
+
+#[test]
+fn many_partitions_share_their_round_trips_and_produce_requests() {
+    let weather = Weather {
+        latency_ms: 300,
+        ..Weather::CALM
+    };
+    let mut world = World::new(1, 250, weather, |_| {});
+    for partition in 0..250 {
+        world.append(partition, 1);
+    }
+    world.restart();
+    world.finish(600_000);
+    let (time_ms, requests) = (world.now_ms, world.centre.produced_requests);
+    println!("{time_ms} ms, {requests} requests");
+    assert!(time_ms < 40_000 && requests < 100);
+    assert_eq!(world.judge(&BTreeSet::new()), 250);
+}
