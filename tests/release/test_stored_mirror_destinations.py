@@ -1,4 +1,4 @@
-"""Format 1.27: earlier destinations in mirror state kind 13, and earlier cursors (kind 17).
+"""Format 1.23: earlier destinations in mirror state kind 13, and earlier cursors (kind 17).
 
 `record` made the archive. It is not run again: the point is that the bytes are old.
 """

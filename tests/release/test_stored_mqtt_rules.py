@@ -1,4 +1,4 @@
-"""Later releases deliver a backlog by the stored history of the MQTT rules (format 1.25).
+"""Later releases deliver a backlog by the stored history of the MQTT rules (format 1.22).
 
 `record` made the archive. It is not run again: the point is that the bytes are old.
 """
