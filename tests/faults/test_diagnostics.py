@@ -159,7 +159,7 @@ def test_doctor_checks_the_targets_of_stored_topics_and_the_advertised_address(t
         def detail():
             return report("doctor", gateway)[1]["mirror hq"]["detail"]
 
-        assert detail() == "topic north.boiler-1: does not exist"
+        assert detail().startswith("topic north.boiler-1: does not exist (checked with ")
         centre.cli("topic", "create", "north.boiler-1")
         assert "may write to 1 topic" in detail()
         centre.stop()
