@@ -296,13 +296,6 @@ impl Forwarder {
         self.has_space() && self.cursors.has_unread()
     }
 
-    /// Whether messages of a topic may wait beside [`Forwarder::waiting`].
-    #[must_use]
-    pub fn may_have_more(&self, topic: &str) -> bool {
-        !self.has_space() && self.cursors.has_unread()
-            || self.cursors.has_deferred(self.key_of(topic))
-    }
-
     fn key_of(&self, topic: &str) -> TopicKey {
         topic_key(
             topic

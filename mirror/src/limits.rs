@@ -380,7 +380,7 @@ pub const BRIDGE_OVERSIZE_BYTES: usize = 64 << 10;
 pub const BRIDGE_TRIAL_MESSAGES: usize = 16;
 
 /// How long such a trial waits for further messages to be read.
-pub const BRIDGE_TRIAL_WAIT: Duration = Duration::from_secs(5);
+pub const BRIDGE_TRIAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Time that each byte of a trial must be followed by in the long run: 0.43 MB a day.
 pub const BRIDGE_TRIAL_BYTE_TIME: Duration = Duration::from_millis(200);

@@ -152,6 +152,12 @@ def test_retained_messages_of_the_broker_stay_retained(tmp_path, make_mosquitto,
         publish(mosquitto.port, [("state/a", b"off"), ("state/b", b"")], retain=True)
         publish(mosquitto.port, [("state/c", b"passing")])
         wait_until(lambda: status(gateway)["acknowledged"] == 5, "the messages")
+        gateway.stop()
+        gateway.start()
+        wait_until_running(gateway)
+        publish(mosquitto.port, [("state/c", b"end")])
+        wait_until(lambda: b"end" in stored(gateway), "the last message")
+        assert len(stored(gateway)) == 6
         mosquitto.stop()
         gateway.kill()
         gateway.start()
@@ -178,7 +184,9 @@ def test_its_own_retained_messages_do_not_return(tmp_path, make_mosquitto, versi
         wait_for_counts(gateway, messages=2)
         publish(mosquitto.port, [("plant/end", b"end")])
         wait_until(lambda: b"end" in stored(gateway), "the last message")
-        assert stored(gateway)[4:] == [b"new", b"", b"news", b"end"]
+        # In 3.1.1 it could as well be an old value of the site, from a backup of the broker.
+        news = [b"news"] * (versions[1] == "5")
+        assert stored(gateway)[4:] == [b"new", b"", *news, b"end"]
 
 
 @both_versions

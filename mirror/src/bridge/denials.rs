@@ -56,6 +56,8 @@ struct Trial {
     smallest_unretained_bytes: Option<usize>,
     /// There were more.
     has_untried: bool,
+    /// Once the newest waiting message is chosen: how many are sent with it.
+    with_newest: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -71,6 +73,8 @@ struct Denial {
     longest_trial: usize,
     /// Trials that a new message has brought forward.
     early_trials: u32,
+    /// Offset of the last message that was tried as the newest.
+    newest_offset: Option<i64>,
     trial: Trial,
 }
 
@@ -116,6 +120,10 @@ impl Denial {
         self.trial.messages < if is_long { self.trial_max() } else { 1 }
     }
 
+    fn wants_newest(&self) -> bool {
+        self.phase == Phase::Trial && self.trial.with_newest.is_none() && self.failures.is_multiple_of(2)
+    }
+
     /// The timestamp counts too, because `since` starts anew with each restart.
     fn has_expired(&self, now: &Now) -> bool {
         let (least, most) = BRIDGE_DENIAL_TIME;
@@ -154,6 +162,7 @@ impl Denials {
             }
             // Otherwise each trial would make it a dead letter again.
             Phase::Trial if !is_valid && denial.trial.messages > 0 => Turn::Wait,
+            Phase::Trial if Some(denial.trial.messages) < denial.trial.with_newest => Turn::SendAlone,
             Phase::Trial if !denial.wants_more() && !denial.trial.differs(message) => {
                 denial.trial.has_untried = true;
                 Turn::Wait
@@ -163,6 +172,18 @@ impl Denials {
             }
             Phase::Trial => Turn::Send,
         }
+    }
+
+    /// Whether a trial ends with this message, the newest that is read. It finds the end of a run of
+    /// bad messages.
+    pub(super) fn choose_newest(&mut self, topic: TopicKey, message: &Message) -> bool {
+        let is_open = |one: &&mut Denial| one.wants_newest() && one.trial.has_untried;
+        let Some(denial) = self.topics.get_mut(&topic).filter(is_open) else {
+            return false;
+        };
+        let is_new = denial.newest_offset.replace(message.offset) != Some(message.offset);
+        denial.trial.with_newest = Some(denial.trial.messages + usize::from(is_new));
+        is_new
     }
 
     pub(super) fn handle_sent(&mut self, topic: TopicKey, message: &Message) {
@@ -189,7 +210,7 @@ impl Denials {
             phase: Phase::Trial,
             failures: 0,
             longest_trial: 0,
-            early_trials: 0,
+            early_trials: 0, newest_offset: None,
             trial: Trial::default(),
         });
         denial.refusal = refusal;
@@ -309,7 +330,7 @@ impl Denials {
     pub(super) fn wants_more(&self) -> bool {
         self.topics
             .values()
-            .any(|one| one.phase == Phase::Trial && one.wants_more())
+            .any(|one| one.phase == Phase::Trial && one.wants_more() || one.wants_newest())
     }
 
     pub(super) fn refusal(&self, topic: TopicKey) -> Option<Refusal> {

@@ -131,7 +131,7 @@ impl Forwarder {
         let numbered = (self.first_number..).zip(&self.queue);
         let denied = numbered.filter(|(_, one)| one.state == State::Denied);
         let denied = Vec::from_iter(denied.map(|(number, one)| (number, one.topic_key)));
-        if self.drop_oversized(now, &denied) {
+        if self.try_newest(&denied) || self.drop_oversized(now, &denied) {
             return true;
         }
         self.refusals.is_examining = false;
@@ -147,6 +147,18 @@ impl Forwarder {
             self.denials.block(now, topic);
         }
         self.pass_finished();
+        false
+    }
+
+    fn try_newest(&mut self, denied: &[(u64, u64)]) -> bool {
+        for &(number, topic) in denied.iter().rev() {
+            let message = self.entry(number).map(|one| one.message.clone());
+            let small = message.filter(|one| one.content_bytes() <= LARGE_BATCH_BYTES);
+            if small.is_some_and(|one| self.denials.choose_newest(topic, &one)) {
+                self.reopen(number);
+                return true;
+            }
+        }
         false
     }
 

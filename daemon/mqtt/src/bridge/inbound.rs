@@ -2,7 +2,7 @@
 //!
 //! A subscription brings the broker's retained messages, the site's own among them. In MQTT 5 those
 //! carry their origin. Without one, a retained message is dropped if the site has the same value or
-//! is about to replace it.
+//! is about to replace it, and in MQTT 3.1.1 if the site has any value of its own.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -41,11 +41,11 @@ pub(super) enum Check {
     None,
     /// MQTT 3.1.1 clears the retain flag of updates. So a message is retained if the last one was.
     MayBeUpdate,
-    /// It may have been forwarded from this local topic, of which more may wait.
-    MayBeOwn {
-        topic: String,
-        has_backlog: bool,
-    },
+    /// A subscription in MQTT 3.1.1 has brought it, perhaps not for the first time. It may be any
+    /// earlier value of this local topic, if one is forwarded to it.
+    MayBeOld(Option<String>),
+    /// It may have been forwarded from this local topic without an origin.
+    MayBeOwn(String),
 }
 
 impl<'a> OwnMessages<'a> {
@@ -162,9 +162,8 @@ impl<'a> OwnMessages<'a> {
                 return is_v3.then_some(Check::MayBeUpdate);
             }
             let remote = message.topic.get(self.bridge.config.topic_prefix.len()..)?;
-            let topic = self.local_topic(remote)?.to_owned();
-            let has_backlog = is_v3 && self.bridge.forward.as_ref()?.core().may_have_more(remote);
-            Some(Check::MayBeOwn { topic, has_backlog })
+            let topic = self.local_topic(remote).map(str::to_owned);
+            Some(if is_v3 { Check::MayBeOld(topic) } else { Check::MayBeOwn(topic?) })
         };
         messages
             .iter()
@@ -210,11 +209,17 @@ pub(super) async fn store(
                         .is_some_and(|one| is_bridged(&one));
                 false
             }
-            Check::MayBeOwn { topic, has_backlog } => {
-                retained_of(shard, &topic).await.is_some_and(|one| {
-                    !is_bridged(&one) && (has_backlog || has_payload(&one, &message.payload))
-                })
+            Check::MayBeOld(local) => {
+                let own = match local {
+                    Some(topic) => retained_of(shard, &topic).await,
+                    None => None,
+                };
+                let known = retained_of(shard, &message.topic).await;
+                // A large one cannot be compared whole.
+                let is_known = known.is_some_and(|one| one.tail.is_none() && has_payload(&one, &message.payload));
+                own.is_some_and(|one| !is_bridged(&one)) || is_known && news.iter().all(|one| one.topic != message.topic)
             }
+            Check::MayBeOwn(topic) => retained_of(shard, &topic).await.is_some_and(|one| !is_bridged(&one) && has_payload(&one, &message.payload)),
         };
         are_old.push(is_old);
         news.extend((!is_old).then_some(message));

@@ -65,6 +65,19 @@ fn a_refused_message_becomes_a_dead_letter_wherever_it_is() {
 }
 
 #[test]
+fn a_run_of_refused_messages_does_not_hold_the_later_ones() {
+    for (code, delay) in [(Some(0x83), 0), (Some(0x83), 20), (None, 0), (None, 20)] {
+        let mut world = world(1, code, |message| message.offset >= 20);
+        (0..20).for_each(|_| world.append(0, "a", 10));
+        world.run(delay);
+        (0..5).for_each(|_| world.append(0, "a", 10));
+        world.run(90);
+        assert_eq!(world.letter_offsets(), Vec::from_iter(0..20), "{code:?}");
+        assert!(world.offsets_of("a").ends_with(&[20, 21, 22, 23, 24]));
+    }
+}
+
+#[test]
 fn a_lone_refused_message_does_not_delay_the_next_of_its_topic() {
     for code in CODES {
         let mut world = world(1, code, |message| message.offset > 0);
