@@ -157,6 +157,8 @@ struct Entry {
     defect: Option<String>,
     /// Its refusals since the broker accepted a later message of its topic, if it has.
     late_attempts: Option<u32>,
+    /// The broker has refused this very message.
+    was_refused: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -338,6 +340,7 @@ impl Forwarder {
                 topic_key,
                 state: State::Open,
                 late_attempts: None,
+                was_refused: false,
                 defect: refusal.clone(),
             });
             if let Some(reason) = refusal.filter(|_| is_new) {

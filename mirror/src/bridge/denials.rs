@@ -121,7 +121,9 @@ impl Denial {
     }
 
     fn wants_newest(&self) -> bool {
-        self.phase == Phase::Trial && self.trial.with_newest.is_none() && self.failures.is_multiple_of(2)
+        self.phase == Phase::Trial
+            && self.trial.with_newest.is_none()
+            && self.failures.is_multiple_of(2)
     }
 
     /// The timestamp counts too, because `since` starts anew with each restart.
@@ -162,7 +164,9 @@ impl Denials {
             }
             // Otherwise each trial would make it a dead letter again.
             Phase::Trial if !is_valid && denial.trial.messages > 0 => Turn::Wait,
-            Phase::Trial if Some(denial.trial.messages) < denial.trial.with_newest => Turn::SendAlone,
+            Phase::Trial if Some(denial.trial.messages) < denial.trial.with_newest => {
+                Turn::SendAlone
+            }
             Phase::Trial if !denial.wants_more() && !denial.trial.differs(message) => {
                 denial.trial.has_untried = true;
                 Turn::Wait
@@ -210,7 +214,8 @@ impl Denials {
             phase: Phase::Trial,
             failures: 0,
             longest_trial: 0,
-            early_trials: 0, newest_offset: None,
+            early_trials: 0,
+            newest_offset: None,
             trial: Trial::default(),
         });
         denial.refusal = refusal;

@@ -221,10 +221,24 @@ impl Forwarder {
             return false;
         };
         let (topic, message) = (entry.topic_key, entry.message.clone());
+        let was_refused = std::mem::replace(&mut entry.was_refused, true);
+        let was_overtaken_untried = entry.late_attempts.take_if(|_| !was_refused).is_some();
         entry.late_attempts = entry.late_attempts.map(|count| count + 1);
+        let late_attempts = entry.late_attempts;
+        if was_overtaken_untried {
+            // A denial may have begun since, so a later one has to be accepted again.
+            for later in number + 1..self.first_number + self.queue.len() as u64 {
+                if self
+                    .entry(later)
+                    .is_some_and(|one| one.topic_key == topic && one.state == State::Done)
+                {
+                    self.reopen(later);
+                }
+            }
+        }
         let may_pass = ![Refusal::NOT_AUTHORIZED, Refusal::Closed].contains(&refusal)
             && message.content_bytes() <= LARGE_BATCH_BYTES;
-        match entry.late_attempts {
+        match late_attempts {
             _ if refusal.is_final() => self.reject(now, number, refusal),
             Some(..BRIDGE_REPEATS) if may_pass => self.reopen(number),
             Some(_) => self.reject(now, number, refusal),

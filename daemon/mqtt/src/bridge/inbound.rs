@@ -163,7 +163,11 @@ impl<'a> OwnMessages<'a> {
             }
             let remote = message.topic.get(self.bridge.config.topic_prefix.len()..)?;
             let topic = self.local_topic(remote).map(str::to_owned);
-            Some(if is_v3 { Check::MayBeOld(topic) } else { Check::MayBeOwn(topic?) })
+            Some(if is_v3 {
+                Check::MayBeOld(topic)
+            } else {
+                Check::MayBeOwn(topic?)
+            })
         };
         messages
             .iter()
@@ -216,10 +220,14 @@ pub(super) async fn store(
                 };
                 let known = retained_of(shard, &message.topic).await;
                 // A large one cannot be compared whole.
-                let is_known = known.is_some_and(|one| one.tail.is_none() && has_payload(&one, &message.payload));
-                own.is_some_and(|one| !is_bridged(&one)) || is_known && news.iter().all(|one| one.topic != message.topic)
+                let is_known = known
+                    .is_some_and(|one| one.tail.is_none() && has_payload(&one, &message.payload));
+                own.is_some_and(|one| !is_bridged(&one))
+                    || is_known && news.iter().all(|one| one.topic != message.topic)
             }
-            Check::MayBeOwn(topic) => retained_of(shard, &topic).await.is_some_and(|one| !is_bridged(&one) && has_payload(&one, &message.payload)),
+            Check::MayBeOwn(topic) => retained_of(shard, &topic)
+                .await
+                .is_some_and(|one| !is_bridged(&one) && has_payload(&one, &message.payload)),
         };
         are_old.push(is_old);
         news.extend((!is_old).then_some(message));
