@@ -152,7 +152,8 @@ def cost_of_starting(directory, count, is_downlink):
         wait_until(is_done, "all partitions", 300)
         fields = Path(f"/proc/{gateway.process.pid}/stat").read_text().rsplit(")")[-1].split()
         seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-        peak = kilobytes(gateway, "VmHWM")
+        # A test build maps several times the code of a release.
+        peak = kilobytes(gateway, "VmHWM") - max(0, kilobytes(gateway, "RssFile") - 20_000)
         print(f"{count} partitions: {seconds} s, {peak} kB")
         return seconds, peak
 
