@@ -142,13 +142,17 @@ impl<'a> Collector<'a> {
         }
     }
 
-    pub(crate) fn finish(self, echo: Echo, part: u32) -> Result<Batches, Refusal> {
+    pub(crate) fn finish(self, echo: Echo, part: u32, is_last: bool) -> Result<Batches, Refusal> {
+        // The device's own counter means that the request is complete, however a retry is cut.
+        let completes = is_last && (part == 0 || self.builders.len() == 1);
         let key = self.write.idempotency_key.as_ref();
         let mark = key.map(|key| {
-            (
-                key.of_part(part).producer_id(self.context.user),
-                key.counter,
-            )
+            let user = self.context.user;
+            let producer_id = match completes {
+                true => key.producer_id(user),
+                false => key.of_part(part, &self.context).producer_id(user),
+            };
+            (producer_id, key.counter)
         });
         let finish = |(partition, builder): (i32, BatchBuilder)| {
             let count = builder.records_count();

@@ -7,6 +7,7 @@ use kafka_lite::producer::Watermark;
 use sha2::{Digest, Sha256};
 
 use crate::Refusal;
+use crate::batches::Context;
 use crate::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
 /// `DEVICE:COUNTER`. Any other key is a device with counter 1.
@@ -43,12 +44,11 @@ impl FromStr for IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// Each part after the first counts as another device, with a name that no header can have.
-    pub(crate) fn of_part(&self, part: u32) -> Self {
-        let device = match part {
-            0 => self.device.clone(),
-            _ => format!("{}\n{part}", self.device),
-        };
+    /// A part counts as another device, with a name that no header can have. The name includes the
+    /// settings that decide its records: a retry that is cut differently must not match it.
+    pub(crate) fn of_part(&self, part: u32, context: &Context<'_>) -> Self {
+        let (partitions, bytes_max) = (context.partition_count, context.batch_bytes_max);
+        let device = format!("{}\n{part} {partitions} {bytes_max}", self.device);
         Self { device, ..*self }
     }
 

@@ -172,7 +172,7 @@ impl<'a> Parts<'a> {
             Format::Envelope(encoding) => self.add_elements(encoding, &mut collector)?,
             Format::Ndjson | Format::Influx(_) => self.add_lines(&mut collector)?,
         };
-        let part = collector.finish(echo, self.part_count)?;
+        let part = collector.finish(echo, self.part_count, self.is_done)?;
         self.part_count += 1;
         self.record_count += part.records.len();
         self.batch_bytes += part.batches.values().map(Vec::len).sum::<usize>();

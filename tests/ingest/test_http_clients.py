@@ -54,6 +54,28 @@ def test_webhooks_health_checks_and_a_bad_line(broker, client):
         assert influx.version() == client.get("/ping?verbose=true").json["version"]
 
 
+@pytest.mark.parametrize(
+    "limit", [4000, 2500, 9000, pytest.param(1_000_000, marks=pytest.mark.default)]
+)
+def test_a_retry_that_is_cut_differently_skips_no_record(broker, client, limit):
+    configs = ["-c", "max.message.bytes=4000", "-c", "cleanup.policy=compact"]
+    broker.cli("topic", "create", "t", *configs)
+    # The compacted topic refuses the part that has the record without a key.
+    records = [{"key": None if n == 700 else n, "value": n} for n in range(1000)]
+    body = json.dumps({"records": records})
+    headers = {"Content-Type": "application/vnd.kafka.json.v2+json", "Idempotency-Key": "plc:7"}
+    assert client.post("/topics/t", body, headers).status == 422
+    before = texts(read(broker, "t"))
+    assert before
+    changes = ["--set", f"max.message.bytes={limit}", "--set", "cleanup.policy=delete"]
+    broker.cli("topic", "alter", "t", *changes)
+    assert client.post("/topics/t", body, headers).status == 200
+    assert client.post("/topics/t", body, headers).headers["Idempotent-Replayed"] == "true"
+    repeated = [] if limit == 4000 else before
+    assert texts(read(broker, "t")) == repeated + [str(n) for n in range(1000)]
+    assert client.post("/topics/t", "1", {"Idempotency-Key": "plc:6"}).status == 409
+
+
 def test_a_fault_at_the_end_of_a_large_body_stores_nothing(broker, client):
     broker.cli("topic", "create", "t")
     lines = "".join(f"[{number}]\n" for number in range(25_000)).encode()
