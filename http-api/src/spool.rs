@@ -139,6 +139,31 @@ impl Spool {
         }
     }
 
+    /// The memory that it takes now, with that of the compressor.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        match &self.encoder {
+            Some(encoder) => encoder.get_ref().len().max(2 * BODY_BYTES_MAX),
+            None => self.body.bytes.len(),
+        }
+    }
+
+    /// An estimate of the length after [`Self::finish`]. Gzip ends with its inflated length.
+    #[must_use]
+    pub fn expected_bytes(&self) -> usize {
+        let trailer = self.body.bytes.last_chunk().filter(|_| self.body.is_gzip);
+        let inflated = trailer.map_or(0, |one| u32::from_le_bytes(*one) as usize);
+        let held = self.memory_bytes();
+        inflated.min(self.inflated_bytes_max()).max(held)
+    }
+
+    const fn inflated_bytes_max(&self) -> usize {
+        match self.bounds.may_stay_compressed() {
+            true => INFLATE_STEP_BYTES,
+            false => self.bounds.bytes,
+        }
+    }
+
     /// The body, inflated unless it has many lines.
     ///
     /// # Errors
@@ -154,11 +179,7 @@ impl Spool {
             return Ok(self.body);
         }
         let is_lines = self.bounds.may_stay_compressed();
-        let bytes_max = if is_lines {
-            INFLATE_STEP_BYTES
-        } else {
-            self.bounds.bytes
-        };
+        let bytes_max = self.inflated_bytes_max();
         let mut bytes = Vec::new();
         let read = MultiGzDecoder::new(&*self.body.bytes)
             .take(bytes_max as u64 + 1)

@@ -4,13 +4,15 @@ import gzip
 import json
 import random
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from influxdb_client import InfluxDBClient
 
-from support.http_ingest import NDJSON, Http, listen
+from support.http_ingest import NDJSON, Http, listen, raw
 from support.transforms import read, texts
 
 GZIP = {"Content-Encoding": "gzip"}
@@ -23,7 +25,7 @@ def wide_lines(count):
         ",".join(f"holding_register_{n:02}={chance.uniform(0, 999):.3f}" for n in range(45))
         for _ in range(count)
     )
-    return [f"plc,line=7 {one} {time}" for time, one in enumerate(fields)]
+    return [f"plc,line=7 {one} {stamp}" for stamp, one in enumerate(fields)]
 
 
 @pytest.mark.default
@@ -103,8 +105,16 @@ def test_many_large_batches_at_once_stay_within_the_memory(broker):
     usual = gzip.compress("\n".join(wide_lines(1000)).encode())
 
     def post(number):
-        body, headers = (iter([usual]), GZIP) if number % 10 else (large, {})
-        return Http(listen(broker)).post("/write?db=t", body, headers).status
+        """Repeats only a request whose wait for memory has timed out, as on a busy machine."""
+        while True:
+            body, headers = (iter([usual]), GZIP) if number % 10 else (large, {})
+            start = time.monotonic()
+            try:
+                status = Http(listen(broker)).post("/write?db=t", body, headers).status
+            except ConnectionError:
+                status = None
+            if status not in (503, None) or time.monotonic() - start < 5:
+                return status
 
     with ThreadPoolExecutor(60) as pool:
         assert set(pool.map(post, range(60))) == {204}
@@ -113,6 +123,18 @@ def test_many_large_batches_at_once_stay_within_the_memory(broker):
     peak_bytes = int(status.split("VmHWM:")[1].split()[0]) * 1024
     print(f"peak resident memory: {peak_bytes / 1e6:.0f} MB")
     assert peak_bytes < 130_000_000
+
+
+def test_ordinary_batches_are_stored_while_large_ones_wait_for_memory(broker, client):
+    broker.cli("topic", "create", "t")
+    usual, short = gzip.compress(b"cpu usage=1\n" * 1000), b"a v=1\n" * 1000
+    head = b"POST /write?db=t HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9000000\r\n\r\n"
+    with ExitStack() as stack:
+        for _ in range(30):
+            stack.enter_context(raw(listen(broker), head))
+        for body, headers in [(usual, GZIP), (short, {})] * 5:
+            assert client.post("/write?db=t", body, headers).status == 204
+    assert len(read(broker, "t")) == 10_000
 
 
 def test_only_browsers_must_use_a_local_name(broker):

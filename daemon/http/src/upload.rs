@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use http_api::limits::BODY_BYTES_MAX;
 use http_api::spool::{self, Bounds, Spool};
 use http_api::{Refusal, body};
 use http_body_util::BodyExt;
@@ -92,12 +93,17 @@ impl Upload {
                 if memory.own.is_none() {
                     Box::pin(memory.wait_for(connection, CHUNKED_BODY_BYTES)).await?;
                 }
-                memory.grow_to(connection, wanted(length)?)?;
+                memory.grow_to(connection, spool.memory_bytes())?;
             }
         }
         self.state = State::Complete;
+        let expected = spool.expected_bytes();
+        if expected > SMALL_BODY_BYTES && memory.grow_to(connection, wanted(expected)?).is_err() {
+            memory.hold_parts(connection).await?;
+        }
         let body = spool.finish()?;
-        if body.bytes.len() > SMALL_BODY_BYTES {
+        let is_covered = memory.parts.is_some() && body.bytes.len() <= BODY_BYTES_MAX;
+        if body.bytes.len() > SMALL_BODY_BYTES && !is_covered {
             memory.grow_to(connection, wanted(body.bytes.len())?)?;
         }
         Ok((body, memory))
@@ -173,14 +179,25 @@ impl Memory {
         connection: &Connection,
         bytes: usize,
     ) -> Result<(), Refusal> {
+        let is_held = self.try_hold(connection, bytes).await?;
+        is_held.then_some(()).ok_or_else(no_memory)
+    }
+
+    /// As [`Self::hold`]. False if they are not free, and too many to keep while waiting.
+    pub(crate) async fn try_hold(
+        &mut self,
+        connection: &Connection,
+        bytes: usize,
+    ) -> Result<bool, Refusal> {
         if self.parts.is_some() {
-            return Ok(());
+            return Ok(true);
         }
         if (self.bytes + 1..=2 * self.bytes).contains(&bytes) {
-            return Box::pin(self.add(connection, bytes - self.bytes)).await;
+            Box::pin(self.add(connection, bytes - self.bytes)).await?;
+            return Ok(true);
         }
         if self.shared.is_some() || bytes > 2 * SMALL_BODY_BYTES {
-            return self.grow_to(connection, bytes);
+            return Ok(self.grow_to(connection, bytes).is_ok());
         }
         let budgets = connection.shard.budgets();
         let bytes = bytes as u64 + access::limits::REQUEST_OVERHEAD_BYTES;
@@ -192,7 +209,7 @@ impl Memory {
             ));
             self.shared = Some(reserved.await.map_err(|_| no_memory())?);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Reserves what any one part of a large request takes.

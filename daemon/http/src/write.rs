@@ -104,14 +104,14 @@ pub(crate) async fn handle(
     let mut parts = BodyParts::new(write, &body, context);
     let mut part = parts.next_part()?;
     check_mqtt_topics(shard, session, &write.topic, &part.batches)?;
-    if !parts.is_done() {
+    let bytes = memory_bytes(&body, &part);
+    if !parts.is_done() || !memory.try_hold(connection, bytes).await? {
         drop(part);
         Box::pin(check(shard, session, write, parts)).await?;
         memory.hold_parts(connection).await?;
         parts = BodyParts::new(write, &body, context);
         part = parts.next_part()?;
     }
-    memory.hold(connection, memory_bytes(&body, &part)).await?;
     let (summary, memory) = store_all(shard, (write, &topic), (part, &mut parts), memory).await?;
     session.charge(
         shard,
