@@ -174,6 +174,17 @@ def test_a_copied_record_with_an_imported_id_waits_and_binary_data_does_not(cent
     assert "celsius" in centre.registry.ask("GET", f"/schemas/ids/{remote}")["schema"]
 
 
+def test_a_key_of_eight_bytes_that_fits_waits_until_others_prove_to_be_numbers(centre, tmp_path):
+    with gateway_of(centre, tmp_path) as gateway, Connection(gateway.bootstrap) as kafka:
+        gateway.registry.adopt("raw-key", avro("sensor"), 2)
+        gateway.cli("topic", "create", "t")
+        keys = [serialised(2) + b"\x80\x80\x01", (40_000_000).to_bytes(8, "big")]
+        kafka.produce("t", 0, batch_of(b"x", key=keys[0]))
+        wait_until(lambda: "into subject t-key" in gateway.cli("mirror", "status").stdout, "why")
+        kafka.produce("t", 0, batch_of(b"x", key=keys[1]))
+        assert [one.key for one in centre.records("plant.t", 2)] == keys
+
+
 def test_a_small_id_of_a_record_subject_is_translated_only_where_it_fits(centre, tmp_path):
     centre.registry.adopt("Reading", avro("a"), 41)
     with gateway_of(centre, tmp_path) as gateway, Connection(gateway.bootstrap) as kafka:
@@ -185,7 +196,7 @@ def test_a_small_id_of_a_record_subject_is_translated_only_where_it_fits(centre,
     assert copies == [(number, serialised(41, 5)), (number, number)]
 
 
-@pytest.mark.parametrize("trigger", ["restart", "time"])
+@pytest.mark.parametrize("trigger", ["restart", "time", "outage"])
 def test_an_id_that_the_centre_has_given_to_another_schema_is_replaced(centre, tmp_path, trigger):
     centre.registry.adopt("plant.t-value", avro("celsius"), 1)
     timeline = Timeline(tmp_path)
@@ -198,6 +209,9 @@ def test_an_id_that_the_centre_has_given_to_another_schema_is_replaced(centre, t
         def forward():
             with Connection(gateway.bootstrap) as kafka:
                 count = kafka.produce("t", 0, batch_of(serialised(local, 21))) + 1
+            # After an outage, a batch with the old id has been built by now.
+            time.sleep(1)
+            centre.relays[0].mend()
             return id_of(centre.records("plant.t", count)[-1].value)
 
         assert forward() == 1
@@ -207,6 +221,8 @@ def test_an_id_that_the_centre_has_given_to_another_schema_is_replaced(centre, t
         centre.registry.adopt("plant.t-value", avro("celsius"), 2)
         if trigger == "time":
             timeline.skip(HOUR)
+        elif trigger == "outage":
+            centre.relays[0].cut()
         else:
             gateway.kill()
             gateway.start()

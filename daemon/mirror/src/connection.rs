@@ -49,6 +49,8 @@ pub(super) trait Host: 'static {
     fn config(&self) -> &MirrorConfig;
     /// How connections are opened; `None` until the files have been read.
     fn transport(&self) -> Option<Transport>;
+    /// Runs once a connection is open, before anything is sent on it.
+    async fn prepare(self: &Rc<Self>) {}
     /// The connection is open.
     fn handle_connected(self: &Rc<Self>, id: ConnectionId);
     /// It could not be opened, or is gone.
@@ -256,6 +258,7 @@ async fn serve<H: Host>(
     id: ConnectionId,
     (stream, mut address): (Stream, Unconfirmed),
 ) -> io::Error {
+    Box::pin(host.prepare()).await;
     if let Err(error) = link.check_open() {
         return error;
     }

@@ -307,7 +307,10 @@ impl Runner {
             Output::Connect {
                 connection,
                 address,
-            } => Links::connect(self, connection, address),
+            } => {
+                self.registry.mappings.count_link_event();
+                Links::connect(self, connection, address);
+            }
             Output::Send { connection, frame } => self.links.send(connection, frame),
             Output::Close { connection, reason } => {
                 debug!(mirror = %self.config.name, reason, "closing a connection to the centre");
@@ -529,11 +532,16 @@ impl Host for Runner {
         self.transport.borrow().clone()
     }
 
+    async fn prepare(self: &Rc<Self>) {
+        self.check_mappings_after_outage().await;
+    }
+
     fn handle_connected(self: &Rc<Self>, id: ConnectionId) {
         self.input(|mirror, now| mirror.handle_connected(now, id));
     }
 
     fn handle_closed(self: &Rc<Self>, id: ConnectionId, reason: &str) {
+        self.registry.mappings.count_link_event();
         self.input(|mirror, now| mirror.handle_closed(now, id, reason));
     }
 

@@ -1,8 +1,8 @@
 //! The stored mappings from local schema ids to the centre's, and whether they are still true.
 //!
 //! A registry that is restored or emptied gives its ids to other schemas. So a mapping is checked
-//! when it is loaded, and the most recent one also at intervals while records flow. A stored
-//! mapping never changes: a false one is followed by the next *generation*.
+//! when it is loaded, and the most recent one also after an outage and at intervals while records
+//! flow. A stored mapping never changes: a false one is followed by the next *generation*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -35,6 +35,17 @@ pub(super) struct Mappings {
     checked: Notify,
     /// Until then mappings are loaded unchecked, because the registry has not responded.
     unreachable_until: Cell<Duration>,
+    /// The length of that pause. A registry usually starts soon after its Kafka cluster.
+    pause: Cell<Duration>,
+    /// Attempts to connect to the centre, and lost connections, since the last one was opened.
+    link_events: Cell<u32>,
+}
+
+impl Mappings {
+    pub(super) fn count_link_event(&self) {
+        self.link_events
+            .set(self.link_events.get().saturating_add(1));
+    }
 }
 
 /// The number of generations for a centre, or for any, and the last one unless it is a guess.
@@ -124,9 +135,11 @@ impl Runner {
     fn watch_mapping(&self, ids: (i32, i32)) {
         let mappings = &self.registry.mappings;
         if mappings.newest.get().is_none() {
+            let now = self.shard().clock().now();
+            let retry_at = Some(mappings.unreachable_until.get()).filter(|at| *at > now);
             mappings
                 .check_at
-                .set(self.shard().clock().now() + MIRROR_SCHEMA_CHECK_INTERVAL);
+                .set(retry_at.unwrap_or(now + MIRROR_SCHEMA_CHECK_INTERVAL));
         }
         if mappings
             .newest
@@ -134,6 +147,24 @@ impl Runner {
             .is_none_or(|(_, newest)| ids.1 >= newest.min(LOCAL_ID_MIN))
         {
             mappings.newest.set(Some(ids));
+        }
+    }
+
+    /// A centre that was away may be back with another registry. Batches that are built already
+    /// wait for the check; otherwise the next read makes it.
+    pub(super) async fn check_mappings_after_outage(self: &Rc<Self>) {
+        let mappings = &self.registry.mappings;
+        if mappings.link_events.take() > 1 {
+            for time in [
+                &mappings.check_at,
+                &mappings.unreachable_until,
+                &mappings.pause,
+            ] {
+                time.set(Duration::ZERO);
+            }
+        }
+        if self.inspect(|mirror, _| mirror.kept_bytes() > 0) {
+            self.check_mappings().await;
         }
     }
 
@@ -152,7 +183,7 @@ impl Runner {
             mappings.is_checking.set(true);
             if self.seems_false(ids).await {
                 mappings.newest.set(None);
-                self.input(|mirror, _| mirror.forget_mappings());
+                self.input(mirror::Mirror::forget_mappings);
             }
             mappings.is_checking.set(false);
             mappings.checked.notify();
@@ -162,11 +193,8 @@ impl Runner {
     /// Whether the centre says that its id names no schema or another one. Forwarding does not wait
     /// for a registry that cannot be reached.
     async fn seems_false(self: &Rc<Self>, (id, remote_id): (i32, i32)) -> bool {
-        let (until, now) = (
-            &self.registry.mappings.unreachable_until,
-            self.shard().clock().now(),
-        );
-        if now < until.get() || !self.may_use_link() {
+        let (mappings, now) = (&self.registry.mappings, self.shard().clock().now());
+        if now < mappings.unreachable_until.get() || !self.may_use_link() {
             return false;
         }
         let Ok(Some(local)) = schema_service::find(self.shard(), id).await else {
@@ -185,7 +213,13 @@ impl Runner {
             }
             Ok(Ok(Err(Absence::Unknown | Absence::Unusable(_)))) => true,
             Ok(Err(_)) | Err(_) => {
-                until.set(now + MIRROR_SCHEMA_CHECK_INTERVAL);
+                let pause = (2 * mappings.pause.get())
+                    .clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_INTERVAL);
+                mappings.pause.set(pause);
+                mappings
+                    .unreachable_until
+                    .set(self.shard().clock().now() + pause);
+                mappings.check_at.set(mappings.unreachable_until.get());
                 false
             }
         }

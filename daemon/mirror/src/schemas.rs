@@ -302,8 +302,14 @@ impl Runner {
             schema_service::unrecognized(self.shard(), place, local.bundle.clone(), pieces);
         let offsets = offsets.await.map_err(|failure| failure.to_string())?;
         let mut binary: Binary = offsets.into_iter().map(|offset| (offset, id.0)).collect();
-        // Three bytes of a number fit many schemas.
-        if id.0 == Part::Key && usage.is_foreign() {
+        // Three bytes of a number fit many schemas, so keys that do not fit speak for the others.
+        let has_binary = !binary.is_empty()
+            || self
+                .registry
+                .reported
+                .borrow()
+                .contains(&(topic.to_owned(), id));
+        if id.0 == Part::Key && usage.is_foreign() && has_binary {
             binary.append(&mut numeric_keys(pieces, id.1));
         }
         if !binary.is_empty() && remember(&self.registry.reported, topic, id) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::Mirror;
 use crate::backoff::Backoff;
-use crate::lane::Lane;
+use crate::lane::{BatchState, Lane};
 use crate::limits::{RETRY_PAUSE, SCHEMA_RETRY_PAUSE};
 use crate::progress::LaneKey;
 use crate::schemas::{Binary, Ids, Mapping, SchemaOutput, Translation, Unknown, Wanted};
@@ -73,9 +73,24 @@ impl Mirror {
         self.schemas.binary.clear();
     }
 
-    /// Has each mapping loaded again before its next use.
-    pub fn forget_mappings(&mut self) {
+    /// Has each mapping loaded again before its next use, and the waiting batches built again.
+    pub fn forget_mappings(&mut self, now: &Now) {
         self.schemas.ids.clear();
+        let translated = self
+            .lanes
+            .values()
+            .filter(|lane| self.translation(lane).is_some());
+        for key in Vec::from_iter(translated.map(|lane| lane.key)) {
+            if let Some(lane) = self.lanes.get_mut(&key) {
+                let waiting = lane
+                    .batches
+                    .iter_mut()
+                    .filter(|one| one.state == BatchState::Waiting);
+                waiting.for_each(|batch| batch.bytes = None);
+            }
+            self.due.insert(key);
+        }
+        self.drive(now);
     }
 
     /// `None` if the lane's records are not translated. Dead letters already have the centre's ids.

@@ -52,6 +52,8 @@ fn patterns_of_any_size_and_dialect_match() {
         (r"^[\p{L}\-\_ ]{1,255}$", "Kühler-A", "7"),
         (r"^[\w-.]{1,50000}$", "a-b.c", "ü"),
         (r"^(?!^[-+.]*$)[+-]?0*\d*\.?\d*$", "21.5", "-"),
+        (r"^\p{Alnum}+\P{XDigit}$", "ab1g", "ab1f"),
+        (r"^(?!0)[\p{XDigit}\p{Punct}]+$", "a$1", "g"),
         (r"^(a|b)\1$", "aa", "ab"),
         (r"(?i)\A(?P<unit>k)(?=e).*\Z", "KELVIN", "a kelvin"),
         (r"^\<[^]\>$", "<\n>", "a"),

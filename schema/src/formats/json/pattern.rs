@@ -21,6 +21,18 @@ const STATES_BYTES: usize = 16 << 10;
 /// White space as ECMA 262 defines it.
 const SPACE: &str = r"\t-\r \xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000\ufeff";
 
+/// Java's names for POSIX classes, where Unicode has no such property or a smaller one.
+const POSIX_CLASSES: [(&str, &str); 8] = [
+    ("{Alnum}", "0-9A-Za-z"),
+    ("{Blank}", r" \t"),
+    ("{Digit}", "0-9"),
+    ("{Graph}", r"\x21-\x7e"),
+    ("{Print}", r"\x20-\x7e"),
+    ("{Punct}", r"\x21-\x2f\x3a-\x40\x5b-\x60\x7b-\x7e"),
+    ("{Space}", r"\t-\r "),
+    ("{XDigit}", "0-9A-Fa-f"),
+];
+
 enum Matcher {
     Automaton(meta::Regex),
     Backtracking(Box<regress::Regex>),
@@ -104,6 +116,13 @@ fn backtracking(pattern: &str, unicode_flag: &str) -> Result<Matcher, String> {
     let leading = leading.filter(|(flags, _)| flags.chars().all(|flag| "ims".contains(flag)));
     let (flags, pattern) = leading.unwrap_or(("", pattern));
     let pattern = with_escapes(pattern, |_| None).replace("(?P<", "(?<");
+    // These letters mean something in other dialects, so they must not match themselves.
+    let is_foreign = |rest: &str| rest.starts_with(|letter| "pPhHQRXG".contains(letter));
+    let unicode_flag = if pattern.split('\\').skip(1).any(is_foreign) {
+        "u"
+    } else {
+        unicode_flag
+    };
     let regex = regress::Regex::with_flags(&pattern, format!("{flags}{unicode_flag}").as_str());
     regex
         .map(|one| Matcher::Backtracking(Box::new(one)))
@@ -114,9 +133,24 @@ fn backtracking(pattern: &str, unicode_flag: &str) -> Result<Matcher, String> {
 /// means, so it is given by its code.
 fn with_escapes(pattern: &str, replace: impl Fn(char) -> Option<String>) -> String {
     let (mut text, mut letters) = (String::new(), pattern.chars());
+    let mut is_in_class = false;
     while let Some(letter) = letters.next() {
+        is_in_class = letter == '[' || (is_in_class && letter != ']');
         match (letter == '\\').then(|| letters.next()).flatten() {
             None => text.push(letter),
+            Some(sign @ ('p' | 'P')) => {
+                let rest = letters.as_str();
+                let known = POSIX_CLASSES
+                    .iter()
+                    .find_map(|(name, ranges)| Some((rest.strip_prefix(name)?, *ranges)));
+                letters = known.map_or(rest, |(after, _)| after).chars();
+                text.push_str(&match known {
+                    None => format!("\\{sign}"),
+                    Some((_, ranges)) if sign == 'P' => format!("[^{ranges}]"),
+                    Some((_, ranges)) if is_in_class => ranges.to_owned(),
+                    Some((_, ranges)) => format!("[{ranges}]"),
+                });
+            }
             Some('A') => text.push_str("(?-m:^)"),
             Some('z' | 'Z') => text.push_str("(?-m:$)"),
             Some(mark) if mark.is_ascii_punctuation() || mark == ' ' => {
