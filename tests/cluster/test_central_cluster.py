@@ -19,7 +19,7 @@ from confluent_kafka.admin import (
 )
 
 from support import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
-from support.kafka import Connection, checked
+from support.kafka import Connection, batch, checked
 from support.kafka_cluster import KafkaCluster
 from support.secure import PASSWORD, secret_file, table
 from support.transforms import produce, records_of, texts
@@ -97,7 +97,7 @@ def test_every_record_reaches_kafka_once_through_restarts_and_moves(make_cluster
         with Connection(gateway.bootstrap) as kafka:
             while not stop.wait(0.05):
                 for index in range(PARTITIONS):
-                    kafka.produce("t", index, records_of([f"{index} {len(rounds)}"]))
+                    kafka.produce("t", index, batch(records_of([f"{index} {len(rounds)}"])))
                 rounds.append(len(rounds))
 
     def catch_up(step):
@@ -123,7 +123,7 @@ def test_every_record_reaches_kafka_once_through_restarts_and_moves(make_cluster
                 catch_up(step)
         finally:
             stop.set()
-        writing.result()
+            writing.result()
         wait_until(lambda: forwarded(gateway) >= PARTITIONS * len(rounds), "the last records")
         for index in range(PARTITIONS):
             assert texts(centre.read("t", index)) == [f"{index} {number}" for number in rounds]
