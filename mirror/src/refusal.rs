@@ -13,6 +13,9 @@ const BYTES_PER_AGE: u32 = 16 << 10;
 /// The bytes count between an eighth and three times of that.
 const WEIGHT_BYTES: (u32, u32) = (2 << 10, 48 << 10);
 
+/// Tasks take no turns during a shorter refusal.
+const TURNS_FREE_TIME: Duration = Duration::from_secs(30);
+
 /// Refusals in a row. Replace it with the default after a success.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Streak {
@@ -52,6 +55,25 @@ impl Streak {
     }
 }
 
+/// Attempts of any number of tasks that meet the same refusal, and share its cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Turns {
+    streak: Streak,
+    last: Duration,
+}
+
+impl Turns {
+    /// Notes a refused attempt of this many bytes; returns when that task may make its next one.
+    pub fn take(&mut self, now: Duration, bytes: u64) -> Duration {
+        let pause = self.streak.fail(now, bytes);
+        self.last = match self.streak.age(now) < TURNS_FREE_TIME {
+            true => now,
+            false => self.last.max(now) + pause,
+        };
+        self.last
+    }
+}
+
 /// The time in which [`REFUSAL_DAY_BYTES`] a day pay for these bytes.
 pub(crate) fn price(bytes: u64) -> Duration {
     Duration::from_secs(86_400).saturating_mul(saturated(bytes)) / REFUSAL_DAY_BYTES
@@ -59,4 +81,26 @@ pub(crate) fn price(bytes: u64) -> Duration {
 
 fn saturated(bytes: u64) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Turns};
+
+    #[test]
+    fn attempts_stay_rare_and_regular_for_any_number_of_tasks() {
+        let day = Duration::from_secs(86_400);
+        for tasks in [1, 20, 200] {
+            let (mut turns, mut due) = (Turns::default(), vec![Duration::ZERO; tasks]);
+            let (mut now, mut attempts) = (Duration::ZERO, 0);
+            while now < day * 3 {
+                let next = due.iter_mut().min().unwrap();
+                assert!(*next < now + Duration::from_secs(1500));
+                now = *next;
+                *next = turns.take(now, 8 << 10).max(now + Duration::from_secs(10));
+                attempts += u32::from(now > day * 2);
+            }
+            assert!((60..=63).contains(&attempts), "{tasks}: {attempts}");
+        }
+    }
 }

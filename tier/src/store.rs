@@ -78,6 +78,11 @@ impl TierError {
         matches!(self, Self::Missing(_) | Self::Corrupt { .. })
     }
 
+    /// Whether the store will respond the same until somebody acts.
+    pub const fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::NoBucket(_) | Self::Denied(_))
+    }
+
     /// For a report on the object `key`, which not every error names.
     pub(crate) fn naming(self, key: &str) -> Self {
         match self.is_data_loss() || matches!(self, Self::Archived(_)) {

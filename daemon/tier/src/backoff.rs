@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use node::shard::Shard;
+use outbound::Turns;
 use storage::disk::Clock;
+use tier::TierError;
 
-use crate::limits::{BACKOFF_MAX, BACKOFF_MIN};
+use crate::TierService;
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, REFUSED_ATTEMPT_BYTES};
 
 /// A random number.
 pub(crate) fn random() -> u64 {
@@ -17,7 +20,26 @@ pub(crate) fn random() -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
     pauses: kafka_lite::backoff::Backoff,
+    refusals: Refusals,
     until: Duration,
+}
+
+/// Spaces the attempts that the store keeps refusing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Refusals {
+    turns: Turns,
+    /// The shard's count of requests at the last failure.
+    requests: u64,
+}
+
+impl Refusals {
+    /// The time of the next attempt. `None` for another error, or if no request was sent.
+    pub(crate) fn take_turn(&mut self, shard: &Shard, error: &TierError) -> Option<Duration> {
+        let requests = shard.service::<TierService>().counters.requests();
+        let has_sent = std::mem::replace(&mut self.requests, requests) != requests;
+        (has_sent && error.is_refusal())
+            .then(|| self.turns.take(shard.clock().now(), REFUSED_ATTEMPT_BYTES))
+    }
 }
 
 impl Backoff {
@@ -32,6 +54,13 @@ impl Backoff {
             .pauses
             .fail(&mut outbound::jitter(), BACKOFF_MIN, longest);
         self.until = shard.clock().now() + pause;
+    }
+
+    /// The same, with longer pauses during a standing refusal.
+    pub(crate) fn handle_error(&mut self, shard: &Shard, error: &TierError) {
+        self.handle_failure(shard);
+        let turn = self.refusals.take_turn(shard, error);
+        self.until = self.until.max(turn.unwrap_or_default());
     }
 
     /// What is left of the pause; `None` if it is over.

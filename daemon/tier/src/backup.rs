@@ -227,7 +227,7 @@ async fn run(shard: Rc<Shard>) {
         }
         match &result {
             Ok(_) => (saved, backoff) = (Some((now, versions)), Backoff::default()),
-            Err(_) => backoff.handle_failure(&shard),
+            Err(error) => backoff.handle_error(&shard, error),
         }
         report(&shard, result);
     }

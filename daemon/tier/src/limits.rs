@@ -78,6 +78,10 @@ pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(250);
 pub(crate) const BACKOFF_MAX: (Duration, Duration) =
     (Duration::from_secs(2), Duration::from_secs(300));
 
+/// Assumed cost of an attempt that the store refuses: a TLS handshake and a request. The pauses of
+/// a standing refusal grow until they pay for it, to 24 minutes.
+pub(crate) const REFUSED_ATTEMPT_BYTES: u64 = 8 << 10;
+
 /// An upload that takes longer halves the size of objects; one of half that time doubles it.
 pub(crate) const UPLOAD_TIME: Duration = Duration::from_secs(30);
 

@@ -201,7 +201,7 @@ impl Owner {
         };
         if let Err(error) = &result {
             service.warn(what, None, error);
-            self.backoff.handle_failure(&shard);
+            self.backoff.handle_error(&shard, error);
         }
     }
 

@@ -83,6 +83,10 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    pub(crate) fn requests(&self) -> u64 {
+        self.traffic.get().requests
+    }
+
     pub(crate) fn add_traffic(&self, more: Traffic) {
         self.traffic.update(|traffic| Traffic {
             sent: traffic.sent + more.sent,

@@ -22,7 +22,7 @@ use tier::reader::Reader;
 use tier::uploader::{Facts, Log, Outcome, Settings, Step, Uploader};
 use tracing::{debug, warn};
 
-use crate::backoff::{Backoff, random};
+use crate::backoff::{Backoff, Refusals, random};
 use crate::limits::{BUSY_TICK, COMMIT_TIMEOUT, IDLE_TICK, UPLOAD_TIME};
 use crate::site::{self, Owned};
 use crate::store::{ShardStore, request_bytes_max};
@@ -62,6 +62,10 @@ struct Uploads {
     claim_version: u64,
     /// For the verification, which also finds out when the store is back.
     backoff: Backoff,
+    /// Refused lanes try one after the other, so the cost does not grow with their number.
+    refusals: Refusals,
+    /// When each of them may try again.
+    turns: BTreeMap<LogId, Duration>,
 }
 
 /// Runs until the broker stops.
@@ -205,6 +209,8 @@ impl Uploads {
             object_bytes_max: object_bytes,
             owned: None,
             claim_version: 0,
+            refusals: Refusals::default(),
+            turns: BTreeMap::new(),
             backoff: Backoff::default(),
         }
     }
@@ -220,6 +226,11 @@ impl Uploads {
             }
         }
         let claim_version = catalog.entries_changed_at(TIER_SPACE);
+        if self.claim_version != claim_version
+            || self.turns.keys().any(|log| !lanes.contains_key(log))
+        {
+            (self.refusals, self.turns) = Default::default();
+        }
         if std::mem::replace(&mut self.claim_version, claim_version) != claim_version {
             (self.owned, self.backoff) = (None, Backoff::default());
             lanes
@@ -261,7 +272,7 @@ impl Uploads {
                 Ok(None) => {}
                 Err(error) => {
                     service.warn("verify its claim", None, &error);
-                    self.backoff.handle_failure(shard);
+                    self.backoff.handle_error(shard, &error);
                 }
             }
         }
@@ -272,10 +283,14 @@ impl Uploads {
     async fn step(&mut self, lane: &mut Lane) -> Option<bool> {
         let (shard, led) = (Rc::clone(&self.shard), Rc::clone(&lane.led));
         let (log, clock) = (LocalLog(&shard, &led), shard.clock());
+        if led.wants_flush.get() && self.turns.contains_key(&led.log) {
+            (self.refusals, self.turns) = Default::default();
+        }
         if !led.is_current() || lane.poll(&shard, &self.settings).is_none() {
             return None;
         }
-        if lane.backoff.left(&shard).is_some() {
+        // Appends may be waiting for an eviction.
+        if lane.backoff.left(&shard).is_some() || self.awaits_turn(led.log) && !log.may_evict() {
             return Some(false);
         }
         let Some(owned) = self.owned().await.filter(|_| led.is_current()) else {
@@ -317,6 +332,26 @@ impl Uploads {
         Some(true)
     }
 
+    fn awaits_turn(&self, log: LogId) -> bool {
+        self.turns
+            .get(&log)
+            .is_some_and(|at| self.shard.clock().now() < *at)
+    }
+
+    /// The first upload of a refused lane ends the pauses of all.
+    fn update_turns(&mut self, log: LogId, step: Step, error: Option<&TierError>) {
+        match error {
+            None if step == Step::Upload && self.turns.contains_key(&log) => {
+                (self.refusals, self.turns) = Default::default();
+            }
+            Some(error) if !self.awaits_turn(log) => {
+                let turn = self.refusals.take_turn(&self.shard, error);
+                self.turns.extend(turn.map(|at| (log, at)));
+            }
+            None | Some(_) => {}
+        }
+    }
+
     /// On a poor link, a small object gets through where a large one is cut again and again.
     fn adapt_object_size(&mut self, is_stored: bool, elapsed: Duration) {
         let bytes = self.settings.object_bytes;
@@ -328,7 +363,8 @@ impl Uploads {
         self.settings.object_bytes = bytes.clamp(OBJECT_BYTES_MIN, self.object_bytes_max);
     }
 
-    fn finish(&self, lane: &mut Lane, step: Step, result: Result<Outcome, TierError>) {
+    fn finish(&mut self, lane: &mut Lane, step: Step, result: Result<Outcome, TierError>) {
+        self.update_turns(lane.led.log, step, result.as_ref().err());
         let (service, led) = (self.shard.service::<TierService>(), &lane.led);
         let partition = &*led.partition;
         let state = partition.tier_state().unwrap_or_default();
@@ -392,6 +428,13 @@ fn record_losses(partition: &Partition, outcome: &Outcome) {
 
 /// A partition as its uploader sees it.
 struct LocalLog<'a>(&'a Rc<Shard>, &'a Led);
+
+impl LocalLog<'_> {
+    fn may_evict(&self) -> bool {
+        let facts = self.facts();
+        facts.evict_to.min(facts.state.end_offset()) > facts.local_start
+    }
+}
 
 impl Log for LocalLog<'_> {
     fn facts(&self) -> Facts {
