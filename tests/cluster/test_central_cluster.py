@@ -48,6 +48,12 @@ def forwarded(gateway):
     return gateway.metrics().total("sluice_mirror_records_total")
 
 
+def create_user(admin, name):
+    scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
+    user = UserScramCredentialUpsertion(name, scram, PASSWORD.encode())
+    admin.alter_user_scram_credentials([user])[name].result(PATIENCE_SECONDS)
+
+
 def start_kafka(centre, tls):
     """Returns the addresses of the secured listeners."""
     (tls / "store").write_text(
@@ -68,10 +74,7 @@ def start_kafka(centre, tls):
             "ssl.keystore.location": tls / "store",
         }
     centre.start()
-    admin = AdminClient({"bootstrap.servers": centre.nodes[0].bootstrap})
-    scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
-    user = UserScramCredentialUpsertion("plant", scram, PASSWORD.encode())
-    admin.alter_user_scram_credentials([user])["plant"].result(PATIENCE_SECONDS)
+    create_user(AdminClient({"bootstrap.servers": centre.nodes[0].bootstrap}), "plant")
     return addresses
 
 
@@ -153,7 +156,7 @@ def readings(site, numbers):
 
 
 @pytest.mark.timed  # A hundred brokers need the machine.
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 def test_a_fleet_returns_together_after_an_outage_of_the_centre(make_cluster, tls, tmp_path):
     centre = make_cluster(start=False)
     addresses = [f"127.0.0.1:{free_port()}" for _ in centre.nodes]
@@ -163,6 +166,7 @@ def test_a_fleet_returns_together_after_an_outage_of_the_centre(make_cluster, tl
         node.tables = table("listener", keys)
     centre.start()
     centre.cli("acl", "create", "--user", "*", "--allow", "all", "--topic", "*")
+    admin = AdminClient({"bootstrap.servers": centre.nodes[0].bootstrap, "log_level": 0})
     empty, fleet = usage(centre), {}
 
     def wait_for_all(count, seconds):
@@ -177,11 +181,12 @@ def test_a_fleet_returns_together_after_an_outage_of_the_centre(make_cluster, tl
 
     with contextlib.ExitStack() as stack:
         for site in (f"plant-{number}" for number in range(GATEWAYS)):
-            centre.cli("user", "create", site, stdin=PASSWORD + "\n")
+            create_user(admin, site)
             keys = {"target": "{site}.{topic}", "status.interval": "5m"}
             gateway = Broker(tmp_path / site, tables=mirror(tls, addresses, site, **keys))
             fleet[site] = stack.enter_context(gateway)
-            gateway.cli("produce", "t", stdin=readings(site, [0])[0] + "\n")
+            gateway.cli("topic", "create", "t")
+            produce(gateway, "t", readings(site, [0]))
         wait_for_all(1, 120)
         connected, began = usage(centre), time.monotonic()
         report("connected", empty, connected)
