@@ -2,12 +2,16 @@
 //!
 //! Such a device drops the packets of a connection that was idle, and tells neither end. Keep-alive
 //! traffic would cost a metered link more than its records. Instead, the first request after a
-//! silence gets a short timeout, and is repeated on a new connection with the usual one.
+//! silence gets a short timeout, and is repeated on a new connection with the usual one. A large
+//! request may take long on any connection, so a small one goes before it.
 
 use std::time::Duration;
 
 /// A connection that was silent for this time may have been forgotten.
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(5);
+
+/// A larger request follows a small one after a silence. The slowest link takes 4 s for this size.
+pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// Allows for a modem to wake up, and for two retransmissions.
 const TIMEOUT_MIN: Duration = Duration::from_secs(6);

@@ -114,14 +114,27 @@ def test_one_closed_connection_causes_no_fallback(tmp_path, listener, closes, le
 
 
 @pytest.mark.timed
-def test_a_connection_that_a_nat_has_forgotten_costs_seconds(tmp_path, listener):
+@pytest.mark.parametrize("padding", [0, 200_000])
+def test_a_connection_that_a_nat_has_forgotten_costs_seconds(tmp_path, listener, padding):
     with Broker(tmp_path, tables=bridge_table(listener.getsockname()[1])) as broker:
         _forgotten = Remote(listener)
         time.sleep(6)
-        publish(broker.mqtt_port, [("plant/a", b"reading")])
+        publish(broker.mqtt_port, [("plant/a", bytes(padding) + b"reading")])
         began = time.monotonic()
         assert Remote(listener).receive()[2].endswith(b"reading")
         assert time.monotonic() - began < 12
+
+
+def test_a_large_message_after_an_idle_time_keeps_its_place(tmp_path, make_mosquitto):
+    mosquitto = make_mosquitto()
+    reader = Client(mosquitto.port, "reader")
+    reader.subscribe(1, ("plant/a", 1))
+    messages = [("plant/a", bytes(50_000)), *numbered(0, 20, "plant/a")]
+    with Broker(tmp_path, tables=bridge_table(mosquitto.port)) as broker:
+        time.sleep(7)
+        publish(broker.mqtt_port, messages)
+        assert [reader.message()[:2] for _ in messages] == messages
+        assert "not connected" not in broker.log()
 
 
 @pytest.mark.default

@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import json
+import random
 import socket
 import ssl
 import subprocess
@@ -187,8 +188,9 @@ def test_a_forgotten_connection_costs_seconds_each_time_and_is_no_fault(
     for count in range(1, 4):
         time.sleep(7 if count > 1 else 0)
         began = time.monotonic()
-        produce(broker, "t", [str(count)])
-        assert len(read_until(centre, "t", str(count))) == count
+        value = str(count) if count < 3 else random.Random(1).randbytes(200_000).hex()
+        produce(broker, "t", [value])
+        assert len(read_until(centre, "t", value)) == count
         assert time.monotonic() - began < 12
     assert nat.connections >= 3 and "connection to the centre failed" not in broker.log()
 
@@ -204,6 +206,30 @@ def test_a_downlink_polls_more_often_than_the_nat_forgets(tmp_path, enter, behin
     before = nat.from_centre_bytes
     time.sleep(12)
     assert nat.connections == 3 and nat.from_centre_bytes > before
+
+
+def test_partitions_take_turns_at_a_refusing_bucket_and_resume_together(tmp_path, enter):
+    bucket, refused, is_full = enter(s3.Bucket(tmp_path)), [], True
+    broker = enter(Broker(tmp_path / "gateway", bucket.settings))
+    broker.cli("topic", "create", "t", "--partitions", 20, "-c", "remote.storage.enable=true")
+    broker.cli("tier", "flush")
+
+    def fault(method, key):
+        if is_full and method == "PUT":
+            refused.append(key)
+            return s3.error(403, "AccessDenied")
+        return None
+
+    bucket.fault = fault
+    for partition in range(20):
+        produce(broker, "t", ["reading"], partition)
+    wait_until(lambda: len(refused) >= 20, "the refusals")
+    time.sleep(40)
+    before = len(refused)
+    time.sleep(20)
+    assert len(refused) - before < 10
+    is_full = False
+    wait_until(lambda: len(bucket.log_keys()) >= 20, "all uploads", 60)
 
 
 def test_a_refused_object_crosses_the_link_only_once(tmp_path, enter, monkeypatch):

@@ -41,6 +41,10 @@ impl Connection {
         self.is_ready && self.pending.is_empty()
     }
 
+    fn may_be_forgotten(&self, now: &Now) -> bool {
+        self.is_idle() && now.monotonic >= self.activity.heard_at + IDLE_TIME
+    }
+
     fn is_overdue(&self, now: &Now) -> bool {
         self.deadline().is_some_and(|at| at <= now.monotonic)
     }
@@ -161,10 +165,17 @@ impl Link {
             self.silence.handle_timeout();
         }
         let overdue = self.connections.iter().filter(|(_, one)| {
-            let is_stale = one.is_idle() && now.monotonic >= one.activity.heard_at + IDLE_TIME;
-            one.is_overdue(now) || is_any_forgotten && is_stale
+            one.is_overdue(now) || is_any_forgotten && one.may_be_forgotten(now)
         });
         overdue.map(|(id, _)| *id).collect()
+    }
+
+    /// Precedes a large request with a small one, which finds a forgotten connection sooner.
+    pub(crate) fn probe_before(&mut self, now: &Now, id: ConnectionId, bytes: usize) {
+        let is_suspect = |one: &Connection| one.may_be_forgotten(now) && one.room() > 1;
+        if bytes > nat::SMALL_REQUEST_BYTES && self.connections.get(&id).is_some_and(is_suspect) {
+            let _supported: Result<(), String> = self.ask_identity(now, id);
+        }
     }
 
     /// The longest time for which a broker may hold the next fetch.

@@ -244,6 +244,7 @@ impl Mirror {
             .handle_sent(now, u64::try_from(bytes).unwrap_or(0));
         let purpose = Purpose::Produce(batches.collect(), load);
         let before = self.link.sent_bytes;
+        self.link.probe_before(now, connection, bytes);
         if self.link.send(now, connection, &request, purpose).is_err() {
             self.pace.handle_lost(load);
             return false;

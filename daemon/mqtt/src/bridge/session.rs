@@ -31,6 +31,8 @@ pub(super) struct Session<'a> {
     asked_at: Option<Instant>,
     /// The connection had been idle before that.
     was_idle: bool,
+    /// A large message after an idle time, and those after it. They wait for a response to a ping.
+    deferred: Vec<Packet>,
     /// When the open request was sent, or a message last delayed its response.
     requested_at: Instant,
     /// When a stop was asked for.
@@ -56,6 +58,7 @@ impl<'a> Session<'a> {
             heard: (bridge.meter.totals().1, Instant::now()),
             asked_at: None,
             was_idle: false,
+            deferred: Vec::new(),
             requested_at: Instant::now(),
             stopping_since: None,
             has_other_cause: false,
@@ -80,8 +83,10 @@ impl<'a> Session<'a> {
     fn handle_failure(&self) {
         let mut core = self.bridge.core();
         if let Some(forward) = &self.bridge.forward {
-            let has_other_cause =
-                self.has_other_cause || core.setup.is_open() || !core.can_receive();
+            let has_other_cause = self.has_other_cause
+                || !self.deferred.is_empty()
+                || core.setup.is_open()
+                || !core.can_receive();
             if forward.core().handle_lost(&forward.now(), has_other_cause) {
                 core.handle_progress();
             }
@@ -193,7 +198,7 @@ impl<'a> Session<'a> {
             self.handle_delay();
         }
         let is_sending = forward.is_some_and(|one| one.core().is_sending(&one.now()));
-        if is_sending {
+        if is_sending && self.deferred.is_empty() {
             self.keep_alive.handle_progress(now_ms);
             self.asked_at = self.asked_at.map(|_| Instant::now());
         }
@@ -233,10 +238,31 @@ impl<'a> Session<'a> {
             .fold(ping_left, Duration::min))
     }
 
+    /// Whether nothing has shown since an idle time that the connection works.
+    fn is_idle(&self) -> bool {
+        match self.asked_at {
+            Some(_) => self.was_idle,
+            None => mirror::nat::timeout(self.heard.1.elapsed(), Duration::ZERO).is_some(),
+        }
+    }
+
+    /// The transfer time of a large message would hide that a NAT has forgotten the connection.
+    fn publish(&mut self, packet: Packet, bytes: usize) -> Result<(), String> {
+        let needs_probe = bytes > mirror::nat::SMALL_REQUEST_BYTES && self.is_idle();
+        if !needs_probe && self.deferred.is_empty() {
+            return self.ask(&packet);
+        }
+        self.deferred.push(packet);
+        match self.asked_at {
+            Some(_) => Ok(()),
+            None => self.ask(&Packet::V3(v4::Packet::PingReq)),
+        }
+    }
+
     /// Queues a packet that gets a response.
     fn ask(&mut self, packet: &Packet) -> Result<(), String> {
         if self.asked_at.is_none() {
-            self.was_idle = mirror::nat::timeout(self.heard.1.elapsed(), Duration::ZERO).is_some();
+            self.was_idle = self.is_idle();
             self.asked_at = Some(Instant::now());
         }
         packet.write(self.client.writer.buffer())
@@ -270,6 +296,11 @@ impl<'a> Session<'a> {
         let (bridge, now_ms) = (self.bridge, self.bridge.now_ms());
         let (protocol, takes_retained) =
             (self.client.terms.protocol, self.client.terms.takes_retained);
+        if self.asked_at.is_none() {
+            for packet in std::mem::take(&mut self.deferred) {
+                self.ask(&packet)?;
+            }
+        }
         if self.keep_alive.poll_ping(now_ms) {
             self.ask(&Packet::V3(v4::Packet::PingReq))?;
         }
@@ -301,13 +332,9 @@ impl<'a> Session<'a> {
                 (&*message.topic, message.payload),
                 message.is_retained && takes_retained,
             );
-            self.ask(&codec::publish(
-                protocol,
-                publish.packet_id,
-                content,
-                retain,
-                origin,
-            ))?;
+            let bytes = content.1.len();
+            let packet = codec::publish(protocol, publish.packet_id, content, retain, origin);
+            self.publish(packet, bytes)?;
         }
         forward.wake();
         let due = forward.core().poll_timeout(&now);
