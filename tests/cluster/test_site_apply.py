@@ -126,6 +126,22 @@ def test_a_minority_keeps_its_settings_and_changes_nothing(tmp_path, centre):
         assert "majority" in refusal(node, settings(centre, "t2"))
 
 
+def test_a_partition_that_is_out_of_reach_is_named(tmp_path, centre):
+    with Cluster(tmp_path / "site") as site:
+        first, _, away = site.nodes
+        site.create_topic("t", replicas=[3])
+        connect(first)
+        apply(first, 'mqtt.rules = "plant/# -> t"')
+        away.stop()
+        wait_until(lambda: site.brokers(first) == {1, 2}, "the node to count as down")
+        connect(first)
+        assert "partition t-0" in refusal(first, settings(centre, "t"))
+        assert "partition t-0" in str(apply(first, settings(centre, "t"), "--force")["warnings"])
+        result = first.cli("site", "apply", "-", stdin=settings(centre, "u"), check=False)
+        assert result.returncode == 1
+        assert "rules are not in force" in result.stderr
+
+
 def test_one_node_refuses_for_all(tmp_path):
     with Cluster(tmp_path) as site:
         keys = {"name": "b", "address": f"127.0.0.1:{site.nodes[1].mqtt_port}", "filters": "#"}

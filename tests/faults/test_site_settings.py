@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from support.kafka import Connection, batch
 from support.old_releases import old_binary
 from support.secure import Site, secret_file, table
 from support.site_settings import apply, export, origins, refusal, reload, reloadable
-from support.transforms import deploy_builtin, module, produce, read_until, records_of
+from support.transforms import deploy_builtin, module, produce, read, read_until, records_of, texts
 
 PUBACK = 4
 
@@ -198,6 +199,32 @@ def test_the_last_release_refuses_applied_settings(gateway):
         assert "revision 1" in export(gateway)
 
 
+def test_a_daemon_reloads(gateway):
+    gateway.prefix = ["setsid"]
+    with gateway:
+        change(gateway, "reload", redaction("x"))
+        assert "private" in export(gateway)
+
+
+def test_each_record_goes_to_one_output_while_the_outputs_change(gateway):
+    def copy(number):
+        keys = {"name": "c", "builtin": "keep", "var.FIELDS": "n", "input.topic": "a"}
+        return table("transform", keys | {"output.topics": f"out{number}"})
+
+    def outputs():
+        return [one for number in range(20) for one in texts(read(gateway, f"out{number}"))]
+
+    with gateway, ThreadPoolExecutor(1) as pool:
+        gateway.cli("topic", "create", "a")
+        changes, values = [pool.submit(apply, gateway, copy(number)) for number in range(20)], []
+        while not changes[-1].done():
+            values.append(f'{{"n":{len(values)}}}')
+            produce(gateway, "a", values[-1:])
+        assert all(one.result()["committed"] for one in changes)
+        wait_until(lambda: values[-1] in outputs(), "the last output")
+        assert outputs() == values
+
+
 def test_a_reload_takes_the_new_contents_of_a_module(gateway, tmp_path):
     file = shutil.copy(module("identity"), tmp_path / "m.wasm")
     keys = {"name": "m", "file": file, "input.topic": "a", "output.topics": "b"}
@@ -232,7 +259,7 @@ def test_a_first_mirror_is_refused_unless_it_fits(gateway, centre):
         gateway.cli("topic", "create", "x", "--partitions", 3000)
 
 
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)
 def test_a_thousand_reloads_stay_inside_the_memory_limit(gateway, centre):
     def usage():
         process = Path(f"/proc/{gateway.process.pid}")

@@ -143,11 +143,24 @@ fn tune_allocator_for(shards: u16) {
 
 /// The signals that stop the broker and the one that reloads, unless a terminal's end may send it.
 fn open_signals() -> std::io::Result<(StopSignals, Option<StopSignals>)> {
-    if !service_manager::is_present() && !process::is_hang_up_ignored() {
+    if !service_manager::is_present() && !process::is_hang_up_ignored() && !is_daemon() {
         return Ok((StopSignals::block_and_open()?, None));
     }
     let (stop, hang_up) = StopSignals::block_and_open_with_hang_up_apart()?;
     Ok((stop, Some(hang_up)))
+}
+
+/// Whether the process is detached from any terminal and from whoever started it. Otherwise SIGHUP
+/// says that one of them is gone.
+fn is_daemon() -> bool {
+    let fields = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let after_name = fields.rsplit(')').next().unwrap_or_default();
+    match Vec::from_iter(after_name.split_whitespace()).as_slice() {
+        [_state, parent, _group, session, terminal, ..] => {
+            *terminal == "0" && (*parent == "1" || *session == std::process::id().to_string())
+        }
+        _ => false,
+    }
 }
 
 /// What reloads and a service manager need.

@@ -85,6 +85,13 @@ fn check_on_disk(
     Ok((Arc::new(next), lines))
 }
 
+/// Checks that no node that is down could later pass records around a transform of `next`.
+pub(super) async fn check_replicas(admin: &Admin, next: Arc<Config>) -> Result<(), String> {
+    let check = move |shard: &Rc<Shard>| transform_service::manage::check_reach(shard, &next);
+    let checked = admin.control.ask(0, check).await;
+    checked.map_err(|error| error.to_string())?
+}
+
 /// Connects and logs in to each changed uplink; returns a line for each failure.
 pub(super) async fn try_uplinks(
     admin: &Arc<Admin>,

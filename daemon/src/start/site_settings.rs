@@ -199,6 +199,17 @@ impl SiteSettings {
         turn.await
     }
 
+    async fn wait_for_rules(&self) -> Result<(), String> {
+        let postponed = self.admin.control.run(0, |shard| async move {
+            mqtt_server::rules::settled(&shard).await;
+            mqtt_server::rules::postponement(&shard)
+        });
+        match postponed.await.map_err(|error| error.to_string())? {
+            Some(reason) => Err(format!("the MQTT rules are not in force yet: {reason}")),
+            None => Ok(()),
+        }
+    }
+
     async fn respond(&self, request: Request) -> Result<Response, String> {
         let (state, process) = (self.follow().await?, &self.admin.process);
         let (current, source) = (process.settings(), process.site_source());
@@ -208,11 +219,7 @@ impl SiteSettings {
             (_, Some(reason)) => return Err(format!("cannot use the applied settings: {reason}")),
             (Request::Follow, None) => {
                 drop(state);
-                let settled = |shard| async move { mqtt_server::rules::settled(&shard).await };
-                let settled = self.admin.control.run(0, settled).await;
-                return settled
-                    .map(|()| Response::default())
-                    .map_err(|error| error.to_string());
+                return self.wait_for_rules().await.map(|()| Response::default());
             }
             (Request::Export, None) => return Ok(export(&current, source.applied)),
         };
@@ -230,8 +237,14 @@ impl SiteSettings {
                 |_| "its configuration files have an error; run `sluice config check` there",
             )?,
         };
-        let (next, warnings) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
+        let (next, mut warnings) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
         drop(state);
+        match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
+            Err(reason) if tries_uplinks => {
+                return Err(format!("{reason}; start its nodes, or add --force"));
+            }
+            checked => warnings.extend(checked.err()),
+        }
         Ok(Response {
             text: next.site_text.to_stored(),
             changes: changes::between(&current, &next),

@@ -148,8 +148,9 @@ impl Lane {
                 .await?;
         }
         loop {
-            self.check()?;
+            // Before a stop, so that the last checkpoint covers the last pass.
             self.next_offset.set(Some(offset));
+            self.check()?;
             self.report_position();
             let due = self.checkpoint_due();
             if due == Some(Duration::ZERO) {

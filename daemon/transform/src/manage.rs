@@ -197,6 +197,39 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
     Ok(warnings)
 }
 
+/// Checks that a majority of the replicas of each input partition is up, for the transforms on
+/// ingest or on a mirror that `next` adds or changes. Every later leader then learns of them.
+///
+/// # Errors
+/// A sentence that names the first partition without one.
+pub fn check_reach(shard: &Shard, next: &config::Config) -> Result<(), String> {
+    let (current, catalog) = (shard.settings(), shard.catalog());
+    let added = next
+        .transforms
+        .iter()
+        .filter(|one| !current.transforms.contains(one));
+    for definition in added.map(|one| &one.definition) {
+        let (name, input) = (&definition.name, &definition.input_topic);
+        let Some(topic) = catalog
+            .topic(input)
+            .filter(|_| definition.on != Place::Topic)
+        else {
+            continue;
+        };
+        for (index, partition) in topic.partitions.iter().enumerate() {
+            let replicas = partition.replicas.iter();
+            let up = replicas.filter(|one| node::peers::is_up(shard, one.node_id));
+            if 2 * up.count() <= partition.replicas.len() {
+                return Err(format!(
+                    "no majority of the replicas of partition {input}-{index} is up, so records \
+                     could pass around transform {name} there"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The uploaded module, or the placeholder of a built-in.
 fn module_to_store(
     shard: &Shard,

@@ -180,8 +180,7 @@ fn of_transform(old: Option<&TransformConfig>, new: Option<&TransformConfig>) ->
         if from == to {
             let module = (old.contents != new.contents).then_some("Its module has changed.");
             let progress = (old != new).then_some(
-                "It continues with the next record, without what it has kept in memory. No \
-                 record is transformed again.",
+                "It continues with the next record, without what it has kept in memory.",
             );
             return module
                 .into_iter()

@@ -133,6 +133,15 @@ pub async fn settled(shard: &Rc<Shard>) {
     state(shard).changed.until(|| !is_changing(shard)).await;
 }
 
+/// Why the home has not put the rules of the settings in force, if so.
+pub fn postponement(shard: &Shard) -> Option<String> {
+    state(shard)
+        .postponed
+        .borrow()
+        .clone()
+        .filter(|_| is_due(shard))
+}
+
 /// Waits until a partition may be chosen for a message.
 pub(crate) async fn enter(shard: &Rc<Shard>) -> Appending {
     settled(shard).await;

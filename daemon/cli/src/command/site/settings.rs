@@ -37,7 +37,7 @@ pub struct ExportArguments {
 pub struct ApplyArguments {
     /// The settings, in the syntax of the configuration; - is standard input
     file: PathBuf,
-    /// Do not try changed uplinks first, and accept an empty file
+    /// Do not try changed uplinks first; accept replicas that are down, and an empty file
     #[arg(long)]
     force: bool,
     #[command(flatten)]
