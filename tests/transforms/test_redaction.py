@@ -10,6 +10,7 @@ from support import Broker, wait_until
 from support.forwarding import LimitedBroker, bridge_table, publish
 from support.rules import Gateway, change, findings
 from support.secure import table
+from support.site_settings import apply
 from support.transforms import deploy, deploy_builtin, is_stored, read
 
 SECRET = "078-05-1120"
@@ -92,3 +93,47 @@ def test_a_rule_and_its_transform_move_together_under_load(tmp_path):
         assert sum(len(read(broker, f"t{one}")) for one in range(3)) == 5001
         assert not findings(broker, "mqtt rules")
         assert not is_stored(broker, SECRET)
+
+
+def test_a_copy_keeps_its_redaction_without_its_writer_and_beside_its_own_transform(tmp_path):
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path / "gateway", {}, mirror_table(centre)) as gateway,
+    ):
+        deploy_builtin(gateway, "pii", "redact", ON_MIRROR)
+        deploy_builtin(gateway, "thin", "downsample", "-i mqtt -o thin --var INTERVAL=1m")
+        weaker = "-i thin --on mirror --mirror hq --var FIELDS=photo"
+        deployed = deploy_builtin(gateway, "own", "redact", weaker)
+        assert "held back" in deployed.stdout + deployed.stderr
+        publish(gateway.mqtt_port, [MESSAGE])
+        wait_until(lambda: read(gateway, "thin"), "the copy")
+        assert_redacted(centre, "mqtt")
+        gateway.cli("transform", "delete", "thin")
+        gateway.stop()
+        gateway.start()
+        assert "held back" in findings(gateway, "transform pii")[0]
+        gateway.cli("transform", "delete", "own")
+        assert_redacted(centre, "thin")
+
+
+def test_a_moved_transform_and_a_bridges_prefix_are_examined_too(tmp_path):
+    def site(rules, topic, prefix):
+        keys = {"name": "pii", "builtin": "redact", "on": "ingest", "var.FIELDS": "ssn"}
+        bridge = bridge_table(other.mqtt_port, filters=["p/#"], **{"topic.prefix": prefix})
+        transform = table("transform", keys | {"input.topic": topic})
+        return f'mqtt.rules = "{rules}"\n{transform}{bridge}'
+
+    with Broker(tmp_path / "other") as other, Broker(tmp_path / "gateway") as gateway:
+        apply(gateway, site("north/# -> t", "t", "north/"))
+        for settings, is_bypass in [
+            (site("north/# -> t", "t", "south/"), True),
+            (site("north/# -> t", "t", "north/hall-"), False),
+            (site("north/# -> a", "a", "north/"), False),
+            (split := site("north/p/a -> a; north/# -> b", "a", "north/"), True),
+        ]:
+            assert ("bypasses" in str(apply(gateway, settings, "--dry-run"))) == is_bypass
+        apply(gateway, split)
+        publish(gateway.mqtt_port, [MESSAGE])
+        gateway.stop()
+        gateway.start()
+        assert "north/# to topic b" in findings(gateway, "mqtt rules")[0]

@@ -30,39 +30,28 @@ impl Definition {
     pub fn covers(&self, other: &Self) -> bool {
         let is_in_time =
             self.on == Place::Ingest || (self.on, &self.mirror) == (other.on, &other.mirror);
-        let removes_as_much = match self.builtin {
-            Some(Builtin::Redact) => self.fields().is_superset(&other.fields()),
-            Some(Builtin::Keep) => self.fields().is_subset(&other.fields()),
-            Some(_) | None => !self.may_redact() || self.variables == other.variables,
-        };
-        is_in_time && self.builtin == other.builtin && removes_as_much
+        is_in_time && self.removes_as_much(other)
+    }
+
+    fn removes_as_much(&self, other: &Self) -> bool {
+        let (own, others) = (self.fields(), other.fields());
+        match (self.builtin, other.builtin) {
+            (Some(Builtin::Redact), Some(Builtin::Redact)) => own.is_superset(&others),
+            (Some(Builtin::Keep), Some(Builtin::Keep)) => own.is_subset(&others),
+            (left, right) => {
+                left == right && (!self.may_redact() || self.variables == other.variables)
+            }
+        }
+    }
+
+    fn is_redaction(&self) -> bool {
+        self.removes_members() || self.builtin.is_none()
     }
 
     fn fields(&self) -> BTreeSet<&str> {
         let list = self.variables.get("FIELDS").into_iter();
         let fields = list.flat_map(|list| list.split(','));
         fields.map(|one| one.trim().trim_end_matches('?')).collect()
-    }
-
-    /// The topics that hold its input, or what transforms that `is_followed` make of that.
-    fn reach<'a>(&'a self, all: &[&'a Self], is_followed: impl Fn(&Self) -> bool) -> Vec<&'a str> {
-        let (mut topics, mut next) = (vec![self.input_topic.as_str()], 0);
-        while let Some(&topic) = topics.get(next) {
-            let reads = |input: &str| input == topic || has_letters_of(input, topic);
-            let readers = all
-                .iter()
-                .filter(|one| reads(&one.input_topic) && is_followed(one));
-            for output in readers.flat_map(|one| &one.output_topics) {
-                let is_own = |one: &&Self| one.mirror == self.mirror && one.input_topic == *output;
-                if !topics.contains(&output.as_str())
-                    && !all.iter().any(|one| is_own(one) && one.may_redact())
-                {
-                    topics.push(output);
-                }
-            }
-            next += 1;
-        }
-        topics
     }
 }
 
@@ -76,52 +65,165 @@ fn has_letters_of(mut topic: &str, source: &str) -> bool {
     false
 }
 
-/// The transform through which a mirror reads a topic: the topic's own, or an inherited one.
-///
-/// Dead letters inherit their source's. The outputs of built-ins inherit `redact` and `keep`, since
-/// they have the form of their input. A retry sends records that may be transformed already, so it
-/// too inherits only these two.
-#[must_use]
-pub fn on_mirror<'a>(
-    all: &[&'a Definition],
-    (mirror, topic): (&str, &str),
-    is_retry: bool,
-) -> Option<&'a Definition> {
-    let own = || {
-        all.iter()
-            .copied()
-            .filter(|one| one.mirror.as_deref() == Some(mirror))
-    };
-    let keeps_form = |one: &Definition| one.builtin.is_some_and(|kind| kind != Builtin::Sparkplug);
-    let is_inherited = |one: &&Definition| match one.removes_members() {
-        true => {
-            let mut sources = one.reach(all, keeps_form).into_iter();
-            sources.any(|source| source == topic || has_letters_of(topic, source))
-        }
-        false => one.may_redact() && !is_retry && has_letters_of(topic, &one.input_topic),
-    };
-    own()
-        .find(|one| one.input_topic == topic)
-        .or_else(|| own().find(is_inherited))
+/// Records flow from one topic to another.
+#[derive(Debug)]
+struct Flow<'a> {
+    input: &'a str,
+    output: &'a str,
+    /// `None` for a built-in that may be gone.
+    by: Option<&'a Definition>,
 }
 
-/// The topics that are derived from the input of a transform on a mirror, and do not inherit it.
-#[must_use]
-pub fn exposed_topics<'a>(all: &[&'a Definition], redaction: &'a Definition) -> Vec<&'a str> {
-    let is_redaction = redaction.removes_members() || redaction.builtin.is_none();
-    let Some(mirror) = redaction.mirror.as_deref().filter(|_| is_redaction) else {
-        return Vec::new();
-    };
-    let mut topics = redaction.reach(all, |_| true);
-    topics.retain(|topic| {
-        on_mirror(all, (mirror, topic), false).is_none_or(|one| !one.covers(redaction))
-    });
-    topics
+impl Flow<'_> {
+    fn keeps_form(&self) -> bool {
+        self.by
+            .is_none_or(|one| one.builtin.is_some_and(|kind| kind != Builtin::Sparkplug))
+    }
+
+    /// Whether the output may still hold what a redaction removes from the topic `source`.
+    fn carries(&self, source: &str, redaction: &Definition) -> bool {
+        let is_removed = |one: &Definition| one.removes_members() && one.removes_as_much(redaction);
+        is_within(self.input, source) && !self.by.is_some_and(is_removed)
+    }
+}
+
+fn is_within(topic: &str, source: &str) -> bool {
+    topic == source || has_letters_of(topic, source)
+}
+
+/// All transforms, and which topics are derived from which.
+#[derive(Debug)]
+pub struct Lineage<'a> {
+    all: Vec<&'a Definition>,
+    flows: Vec<Flow<'a>>,
+}
+
+impl<'a> Lineage<'a> {
+    /// `copies` are earlier results of [`Lineage::redacted_copies`].
+    pub fn new(all: impl Iterator<Item = &'a Definition>, copies: &[(&'a str, &'a str)]) -> Self {
+        let all = Vec::from_iter(all);
+        let mut flows = Vec::from_iter(copies.iter().map(|&(input, output)| Flow {
+            input,
+            output,
+            by: None,
+        }));
+        for &one in &all {
+            let (input, by) = (one.input_topic.as_str(), Some(one));
+            flows.extend(
+                one.output_topics
+                    .iter()
+                    .map(|output| Flow { input, output, by }),
+            );
+        }
+        Self { all, flows }
+    }
+
+    /// The input and output of each built-in whose output inherits a redaction.
+    #[must_use]
+    pub fn redacted_copies(&self) -> BTreeSet<(&'a str, &'a str)> {
+        let mut copies = BTreeSet::new();
+        for one in self
+            .all
+            .iter()
+            .filter(|one| one.mirror.is_some() && one.removes_members())
+        {
+            for topic in self.reach(one, true) {
+                let flows = self
+                    .flows
+                    .iter()
+                    .filter(|flow| flow.keeps_form() && flow.carries(topic, one));
+                copies.extend(flows.map(|flow| (flow.input, flow.output)));
+            }
+        }
+        copies
+    }
+
+    /// The transform through which a mirror reads a topic: the topic's own, or an inherited one.
+    ///
+    /// Dead letters inherit their source's. The outputs of built-ins inherit `redact` and `keep`,
+    /// since they have the form of their input. A retry sends records that may be transformed
+    /// already, so it too inherits only these two.
+    ///
+    /// # Errors
+    /// An inherited redaction that the topic's one transform would skip. A module is trusted.
+    pub fn on_mirror(
+        &self,
+        (mirror, topic): (&str, &str),
+        is_retry: bool,
+    ) -> Result<Option<&'a Definition>, &'a Definition> {
+        let all = || {
+            self.all
+                .iter()
+                .copied()
+                .filter(|one| one.mirror.as_deref() == Some(mirror))
+        };
+        let inherited = Vec::from_iter(all().filter(|one| {
+            match one.removes_members() {
+                true => self
+                    .reach(one, true)
+                    .iter()
+                    .any(|source| is_within(topic, source)),
+                false => one.may_redact() && !is_retry && has_letters_of(topic, &one.input_topic),
+            }
+        }));
+        let skipped_by = |chosen: &Definition| {
+            let mut required = inherited.iter().copied().filter(|one| one.is_redaction());
+            required.find(|one| chosen.builtin.is_some() && !chosen.covers(one))
+        };
+        let best = || {
+            inherited
+                .iter()
+                .copied()
+                .min_by_key(|one| skipped_by(one).is_some())
+        };
+        let chosen = all().find(|one| one.input_topic == topic).or_else(best);
+        chosen.and_then(skipped_by).map_or(Ok(chosen), Err)
+    }
+
+    /// The topics derived from the input of a redaction on a mirror that do not pass it, each with
+    /// whether the mirror holds it back for that reason.
+    #[must_use]
+    pub fn exposed_topics(&self, redaction: &'a Definition) -> Vec<(&'a str, bool)> {
+        let Some(mirror) = redaction
+            .mirror
+            .as_deref()
+            .filter(|_| redaction.is_redaction())
+        else {
+            return Vec::new();
+        };
+        let sources = self.reach(redaction, false);
+        let inputs = self.all.iter().map(|one| one.input_topic.as_str());
+        let letters = inputs.filter(|topic| sources.iter().any(|one| has_letters_of(topic, one)));
+        let topics = BTreeSet::from_iter(letters.chain(sources.iter().copied()));
+        let exposed = |topic: &'a str| match self.on_mirror((mirror, topic), false) {
+            Ok(chosen) => (!chosen.is_some_and(Definition::is_redaction)).then_some((topic, false)),
+            Err(skipped) => (skipped == redaction).then_some((topic, true)),
+        };
+        topics.into_iter().filter_map(exposed).collect()
+    }
+
+    /// The topics that may hold what a redaction removes from its input.
+    fn reach(&self, redaction: &'a Definition, in_same_form: bool) -> Vec<&'a str> {
+        let (mut topics, mut next) = (vec![redaction.input_topic.as_str()], 0);
+        while let Some(&topic) = topics.get(next) {
+            for flow in self
+                .flows
+                .iter()
+                .filter(|one| one.carries(topic, redaction))
+            {
+                if (!in_same_form || flow.keeps_form()) && !topics.contains(&flow.output) {
+                    topics.push(flow.output);
+                }
+            }
+            next += 1;
+        }
+        topics
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Builtin, Definition, Place, exposed_topics, on_mirror};
+    use super::{Builtin, Definition, Lineage, Place};
 
     fn transform(builtin: Option<Builtin>, input: &str, output: Option<&str>) -> Definition {
         Definition {
@@ -146,10 +248,11 @@ mod tests {
             transform(Some(Builtin::Filter), "hot", Some("thin")),
             transform(None, "hot", Some("converted")),
         ];
-        let all = all.each_ref();
+        let lineage = Lineage::new(all.iter(), &[("raw", "former")]);
         for (topic, is_retry, expected) in [
             ("raw.dead-letter", true, Some("raw")),
             ("raw.dead-letter.dead-letter", false, Some("raw")),
+            ("former", false, Some("raw")),
             ("hot", false, Some("raw")),
             ("hot.dead-letter", false, Some("raw")),
             ("custom.dead-letter", false, Some("custom")),
@@ -161,10 +264,13 @@ mod tests {
             ),
             ("raw2.dead-letter", false, None),
         ] {
-            let found = on_mirror(&all, ("hq", topic), is_retry);
+            let found = lineage.on_mirror(("hq", topic), is_retry).unwrap();
             assert_eq!(found.map(|one| &*one.input_topic), expected, "{topic}");
-            assert_eq!(on_mirror(&all, ("other", topic), is_retry), None);
+            assert_eq!(lineage.on_mirror(("other", topic), is_retry), Ok(None));
         }
-        assert_eq!(exposed_topics(&all, all[0]), ["thin", "converted"]);
+        assert_eq!(
+            lineage.exposed_topics(&all[0]),
+            [("converted", false), ("thin", true)]
+        );
     }
 }

@@ -329,8 +329,8 @@ impl Service for MqttService {
         rules::prepare(shard, next)
     }
 
-    fn handle_settings_changed(&self, shard: &Rc<Shard>, _previous: &Config) {
-        self.rules.handle_settings_changed();
+    fn handle_settings_changed(&self, shard: &Rc<Shard>, previous: &Config) {
+        self.rules.handle_settings_changed(shard, previous);
         if self.is_dormant.take() {
             self.start(shard);
         }

@@ -11,6 +11,7 @@
 
 mod births;
 mod calls;
+mod copies;
 mod facts;
 mod ingest;
 mod lane;
@@ -100,6 +101,9 @@ impl Service for TransformService {
         status::serve(shard);
         takeover::serve(shard);
         metrics::register(shard);
+        if shard.id() == 0 {
+            drop(monoio::spawn(copies::record(Rc::clone(shard))));
+        }
         let shard = Rc::clone(shard);
         drop(monoio::spawn(async move {
             let service = shard.service::<Self>();
@@ -203,7 +207,10 @@ impl Service for TransformService {
 
     fn transforms_for_mirror(&self, shard: &Rc<Shard>, mirror: &str, topic: &str) -> bool {
         self.refresh(shard);
-        redaction::on_mirror(&self.all(), (mirror, topic), false).is_some()
+        !matches!(
+            redaction::on_mirror(shard, &self.all(), (mirror, topic), false),
+            Ok(None)
+        )
     }
 
     fn topic_transforms(&self, shard: &Shard, settings: &config::Config) -> Vec<TopicTransform> {
@@ -228,14 +235,17 @@ impl TransformService {
     fn read_transformed(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading> {
         self.refresh(shard);
         let (all, topic) = (self.all(), &**read.partition.topic());
-        let find = |mirror: &str| redaction::on_mirror(&all, (mirror, topic), read.is_retry);
-        if let Some(running) = find(read.mirror) {
-            return Some(mirrored::read(shard, running, read));
+        let find = |mirror: &str| redaction::on_mirror(shard, &all, (mirror, topic), read.is_retry);
+        match find(read.mirror) {
+            Ok(Some(running)) => return Some(mirrored::read(shard, running, read)),
+            Ok(None) => {}
+            Err(reason) => return Some(Box::pin(std::future::ready(Err(reason)))),
         }
         // The transform may be meant for this mirror, which has been renamed.
         let reason = all.iter().find_map(|one| {
             mirrored::missing_mirror(shard, one)?;
-            mirrored::missing_mirror(shard, find(one.definition().mirror.as_ref()?)?)
+            let found = find(one.definition().mirror.as_ref()?);
+            found.map_or_else(Some, |found| mirrored::missing_mirror(shard, found?))
         })?;
         Some(Box::pin(std::future::ready(Err(reason))))
     }

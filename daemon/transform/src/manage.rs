@@ -25,7 +25,8 @@ pub use super::modules::HOME_SHARD;
 use super::modules::compiler;
 use super::running::{Backoff, release_idle_instances};
 use super::{
-    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, status, store, writer,
+    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, redaction, status, store,
+    writer,
 };
 
 /// The protocol version from which all nodes have the built-in transforms.
@@ -131,6 +132,7 @@ pub async fn deploy(
         ))
     })?;
     notices.extend(wait_until_applied(shard, &name).await);
+    notices.extend(redaction::warnings(shard, &shard.settings(), None));
     Ok(Deployed {
         is_replacement: replaced.is_some(),
         notices,
@@ -142,7 +144,8 @@ pub async fn deploy(
 /// # Errors
 /// A declared transform conflicts with a deployed one, or something does not fit.
 pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String>, String> {
-    let (current, catalog, mut warnings) = (shard.settings(), shard.catalog(), Vec::new());
+    let (current, catalog) = (shard.settings(), shard.catalog());
+    let mut warnings = redaction::warnings(shard, next, None);
     let all = deployments(&next.transforms, &catalog);
     for added in next
         .transforms
@@ -436,7 +439,7 @@ fn refuse_declared(deployment: &Deployment) -> Result<(), Refusal> {
 /// Space, key and new value of a catalog entry.
 type EntryChange = (&'static str, String, Option<Vec<u8>>);
 
-async fn change(
+pub(super) async fn change(
     shard: &Rc<Shard>,
     plan: impl Fn(&kafka_lite::catalog::CatalogSnapshot) -> Result<Vec<EntryChange>, String>
     + Send

@@ -299,7 +299,7 @@ pub async fn list(shard: &Rc<Shard>) -> Value {
     let all = deployments(&shard.settings().transforms, &catalog);
     let describe = |(name, deployment): (&String, &Deployment)| {
         let is_paused = catalog.entry(PAUSED, name).is_some();
-        let warnings = super::redaction::warnings(shard, &deployment.definition);
+        let warnings = super::redaction::warnings(shard, &shard.settings(), Some(name));
         transform_json(deployment, (is_paused, warnings), &shards)
     };
     json!({"transforms": Vec::from_iter(all.iter().map(describe)), "silent_nodes": silent})

@@ -107,13 +107,24 @@ impl Span {
     }
 }
 
+/// Earlier rules that gave a transform messages which now bypass it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bypassed {
+    /// The transform's name at that time.
+    pub transform: String,
+    /// Its topic at that time.
+    pub topic: String,
+    /// The rules.
+    pub rules: Mapping,
+}
+
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     rules: Rules,
     version: u64,
-    /// Names of transforms, each with earlier rules that gave it messages which now bypass it.
-    pub bypassed: Vec<(String, Mapping)>,
+    /// What the warnings about bypassed transforms are based on.
+    pub bypassed: Vec<Bypassed>,
     topics: BTreeMap<TopicId, Vec<Span>>,
     /// Derived from `topics`, in the order of the changes.
     cuts: Vec<Cut>,

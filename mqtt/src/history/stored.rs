@@ -7,7 +7,7 @@ use kafka_lite::limits::ENTRY_OVERHEAD_BYTES;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{History, Rules, Span};
+use super::{Bypassed, History, Rules, Span};
 use crate::mapping::{Mapping, Outgoing};
 
 /// The space of the entries.
@@ -37,7 +37,7 @@ impl History {
             let name = key.split_once('.').map_or(key, |(name, _)| name);
             values.entry(name).or_default().extend_from_slice(part);
         }
-        let (incoming, outgoing, bypassed): (String, String, Vec<(String, String)>) =
+        let (incoming, outgoing, bypassed): (String, String, Vec<[String; 3]>) =
             decode_value(RULES, &values.remove(RULES).unwrap_or_default())?;
         let mapping = |text: &str| Mapping::parse(text).map_err(|error| error.to_string());
         let mut history = Self::unrecorded(Rules {
@@ -45,8 +45,13 @@ impl History {
             outgoing: Outgoing::parse(&outgoing).map_err(|error| error.to_string())?,
         });
         history.version = version;
-        for (transform, rules) in bypassed {
-            history.bypassed.push((transform, mapping(&rules)?));
+        for [transform, topic, rules] in bypassed {
+            let rules = mapping(&rules)?;
+            history.bypassed.push(Bypassed {
+                transform,
+                topic,
+                rules,
+            });
         }
         for (name, value) in values {
             for (topic_id, span) in decode_value::<Vec<(TopicId, Span)>>(name, &value)? {
@@ -62,7 +67,10 @@ impl History {
     #[must_use]
     pub fn encode(&self) -> BTreeMap<String, Vec<u8>> {
         let mut entries = self.span_entries();
-        let bypassed = self.bypassed.iter().map(|(name, old)| (name, old.text()));
+        let bypassed = self
+            .bypassed
+            .iter()
+            .map(|one| (&one.transform, &one.topic, one.rules.text()));
         let (incoming, outgoing) = (self.rules.incoming.text(), self.rules.outgoing.text());
         let value = (incoming, outgoing, Vec::from_iter(bypassed));
         encode_value(&mut entries, RULES, &value);

@@ -42,9 +42,21 @@ impl Mapping {
     /// earlier ones hide is not reported.
     #[must_use]
     pub fn diversions<'a>(&self, next: &'a Self, topic: &str) -> Vec<Diversion<'a>> {
-        let depth = |rule: &Rule| rule.filter().split('/').count();
-        let all = self.rules.iter().chain(&next.rules);
-        let levels_max = all.map(depth).max().unwrap_or(0) + 1;
+        self.diversions_of(next, topic, "#", ["", ""])
+    }
+
+    /// The same for the messages of a bridge's filter, whose prefix changes too.
+    #[must_use]
+    pub fn diversions_of<'a>(
+        &self,
+        next: &'a Self,
+        topic: &str,
+        source: &str,
+        prefixes: [&str; 2],
+    ) -> Vec<Diversion<'a>> {
+        let filters = self.rules.iter().chain(&next.rules).map(Rule::filter);
+        let depths = filters.chain([source]).map(|one| one.split('/').count());
+        let (levels_max, [old_prefix, new_prefix]) = (depths.max().unwrap_or(0) + 1, prefixes);
         let old_filters = match topic {
             CATCH_ALL_TOPIC => vec!["#"],
             _ => self.filters_of(topic).collect(),
@@ -54,12 +66,21 @@ impl Mapping {
             if rule.is_some_and(Rule::is_untransformed) {
                 continue;
             }
-            let own = rule.map_or("#", Rule::filter);
+            let own = without_prefix(rule.map_or("#", Rule::filter), new_prefix);
+            let Some(own) = own.and_then(|own| intersection(own, source)) else {
+                continue;
+            };
             // An old rule may name the catch-all topic, and be more specific than `#`.
             let old = old_filters.iter().copied().chain(self.filters_of(topic));
-            for filter in old.filter_map(|old| intersection(old, own)) {
-                let moved = examples(&filter, levels_max)
-                    .find_map(|example| self.moved_to((next, rule), topic, &example));
+            for filter in old.filter_map(|old| intersection(without_prefix(old, old_prefix)?, &own))
+            {
+                let moved = examples(&filter, levels_max).find_map(|example| {
+                    self.moved_to(
+                        (next, rule),
+                        topic,
+                        prefixes.map(|one| format!("{one}{example}")),
+                    )
+                });
                 let is_known = |to: &String| found.iter().any(|d| d.rule == rule && d.topic == *to);
                 if let Some(topic) = moved.filter(|to| !is_known(to)) {
                     found.push(Diversion {
@@ -78,7 +99,7 @@ impl Mapping {
         &self,
         (next, rule): (&Self, Option<&Rule>),
         topic: &str,
-        example: &str,
+        [before, after]: [String; 2],
     ) -> Option<String> {
         let (client_id, user) = (format!("{ANY_LEVEL}c-"), format!("{ANY_LEVEL}u-"));
         let publisher = Publisher {
@@ -86,14 +107,28 @@ impl Mapping {
             user: Some(&user),
         };
         let (old, new) = (
-            self.target(example, publisher),
-            next.target(example, publisher),
+            self.target(&before, publisher),
+            next.target(&after, publisher),
         );
         let is_moved = new.rule.and_then(|number| next.rules.get(number)) == rule
             && ![old.topic.as_str(), topic].contains(&new.topic.as_str())
             && matches_pattern(&pattern(&old.topic), topic);
         is_moved.then(|| pattern(&new.topic))
     }
+}
+
+/// The filter of the names that `filter` matches once they have a prefix.
+fn without_prefix<'a>(filter: &'a str, prefix: &str) -> Option<&'a str> {
+    let Some((level, other_levels)) = prefix.split_once('/').filter(|_| filter != "#") else {
+        let is_wildcard = filter.starts_with(['+', '#']);
+        return if is_wildcard {
+            Some(filter)
+        } else {
+            filter.strip_prefix(prefix)
+        };
+    };
+    let (first, rest) = filter.split_once('/')?;
+    without_prefix(rest, other_levels).filter(|_| first == "+" || first == level)
 }
 
 /// The filter of the names that both match. Wildcards match `$` too, as the catch-all does.

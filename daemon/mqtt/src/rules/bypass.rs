@@ -6,18 +6,22 @@
 use std::rc::Rc;
 
 use config::Config;
-use mqtt::history::History;
-use mqtt::mapping::{CATCH_ALL_TOPIC, Mapping};
+use mqtt::history::{Bypassed, History};
+use mqtt::mapping::{CATCH_ALL_TOPIC, Diversion, Mapping};
 use node::ingest::{TopicTransform, is_name_transformed, topic_transforms};
 use node::shard::Shard;
 use tracing::warn;
 
-use super::history;
+use super::{history, state};
 
 /// One sentence for each rule of `settings` that bypasses a transform on ingest or on a mirror.
 pub fn bypasses(shard: &Rc<Shard>, settings: &Config) -> Vec<String> {
-    let transforms = topic_transforms(shard, settings);
-    examine(&history(shard), &settings.mqtt_rules, &transforms).0
+    let present = shard.settings();
+    let mut sentences = examine(shard, &history(shard), [&present, settings]).0;
+    for transform in topic_transforms(shard, settings) {
+        sentences.extend(of_prefixes([&present, settings], &transform));
+    }
+    sentences
 }
 
 /// Whether a message for this topic may go to the catch-all instead, without missing a transform.
@@ -35,9 +39,9 @@ pub(crate) fn may_fall_back(shard: &Rc<Shard>, topic: &str) -> bool {
     !leaks && !is_name_transformed(shard, topic)
 }
 
-/// What [`History::bypassed`] is after a change to `next`.
-pub(super) fn remaining(shard: &Shard, old: &History, next: &Mapping) -> Vec<(String, Mapping)> {
-    examine(old, next, &topic_transforms(shard, &shard.settings())).1
+/// What [`History::bypassed`] is with the settings in force, which followed `previous`.
+pub(super) fn remaining(shard: &Shard, old: &History, previous: &Config) -> Vec<Bypassed> {
+    examine(shard, old, [previous, &shard.settings()]).1
 }
 
 pub(super) fn log(shard: &Rc<Shard>) {
@@ -47,38 +51,76 @@ pub(super) fn log(shard: &Rc<Shard>) {
 }
 
 fn examine(
+    shard: &Shard,
     history: &History,
-    next: &Mapping,
-    transforms: &[TopicTransform],
-) -> (Vec<String>, Vec<(String, Mapping)>) {
+    [before, next]: [&Config; 2],
+) -> (Vec<String>, Vec<Bypassed>) {
+    let mut earlier = [&history.bypassed[..], &state(shard).bypassed.borrow()].concat();
     // The default rules are never recorded.
     let default = (history.version() == 0).then(Mapping::default);
-    let (mut sentences, mut kept) = (Vec::new(), Vec::new());
-    for transform in transforms {
-        let stored = history
-            .bypassed
-            .iter()
-            .filter(|one| one.0 == transform.name);
-        let earlier = stored.map(|(_, rules)| rules).chain(&default);
-        for old in earlier
-            .chain([&history.rules().incoming])
-            .filter(|old| *old != next)
-        {
-            let mut new = describe(old, next, transform);
-            new.retain(|sentence| !sentences.contains(sentence));
-            if !new.is_empty() {
-                kept.push((transform.name.clone(), old.clone()));
-            }
-            sentences.extend(new);
-        }
+    for one in topic_transforms(shard, before) {
+        let all = default.iter().chain([&history.rules().incoming]);
+        earlier.extend(
+            all.filter(|rules| **rules != next.mqtt_rules)
+                .map(|rules| Bypassed {
+                    transform: one.name.clone(),
+                    topic: one.topic.clone(),
+                    rules: rules.clone(),
+                }),
+        );
     }
-    (sentences, kept)
+    let (transforms, mut sentences) = (topic_transforms(shard, next), Vec::new());
+    earlier.retain(|old| {
+        // It may have been moved or renamed since.
+        let by_name = transforms.iter().find(|one| one.name == old.transform);
+        let Some(transform) =
+            by_name.or_else(|| transforms.iter().find(|one| one.topic == old.topic))
+        else {
+            return false;
+        };
+        let mut new = describe(
+            &old.rules.diversions(&next.mqtt_rules, &old.topic),
+            transform,
+        );
+        new.retain(|sentence| !sentences.contains(sentence));
+        sentences.extend_from_slice(&new);
+        !new.is_empty()
+    });
+    (sentences, earlier)
 }
 
-fn describe(old: &Mapping, next: &Mapping, transform: &TopicTransform) -> Vec<String> {
+/// A bridge's prefix bypasses a transform when it changes, or while it makes messages miss every
+/// rule although the transform's rule would match without it.
+fn of_prefixes([before, next]: [&Config; 2], transform: &TopicTransform) -> Vec<String> {
+    let (rules, topic, mut sentences) = (&next.mqtt_rules, &transform.topic, Vec::new());
+    for bridge in &next.mqtt_bridges {
+        let (name, prefix, mut found) = (&bridge.name, bridge.topic_prefix.as_str(), Vec::new());
+        let mut known = before.mqtt_bridges.iter();
+        let changed = known.find(|one| one.name == *name && one.topic_prefix != prefix);
+        for source in bridge.filters.iter().map(|one| &one.filter) {
+            if let Some(old) = changed {
+                let prefixes = [old.topic_prefix.as_str(), prefix];
+                found.extend(
+                    before
+                        .mqtt_rules
+                        .diversions_of(rules, topic, source, prefixes),
+                );
+            } else if !prefix.is_empty() {
+                let all = rules.diversions_of(rules, topic, source, ["", prefix]);
+                found.extend(all.into_iter().filter(|one| one.rule.is_none()));
+            }
+        }
+        let explain = |rest| format!("with the topic.prefix of bridge {name}, {rest}");
+        sentences.extend(describe(&found, transform).into_iter().map(explain));
+    }
+    sentences
+}
+
+fn describe(diversions: &[Diversion<'_>], transform: &TopicTransform) -> Vec<String> {
     let TopicTransform { name, topic, .. } = transform;
-    let diversions = old.diversions(next, topic).into_iter();
-    let exposed = diversions.filter(|one| !transform.covered_topics.contains(&one.topic));
+    let exposed = diversions
+        .iter()
+        .filter(|one| !transform.covered_topics.contains(&one.topic));
     let sentences = exposed.map(|one| {
         let rule = match one.rule {
             Some(rule) => format!("the rule `{}`", rule.text()),

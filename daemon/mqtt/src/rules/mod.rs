@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use config::Config;
 use kafka_lite::catalog::Topic;
-use mqtt::history::{History, Rules, SPACE};
+use mqtt::history::{Bypassed, History, Rules, SPACE};
 use mqtt::mapping::{Publisher, Target};
 use mqtt::session::PartitionName;
 use node::ingest::deployment;
@@ -51,6 +51,8 @@ pub(crate) struct RuleState {
     postponed: RefCell<Option<String>>,
     /// Why the stored history is not used.
     unreadable: RefCell<Option<String>>,
+    /// As found at the last reload, when the previous transforms were still known.
+    bypassed: RefCell<Vec<Bypassed>>,
     appends: Rc<UnderWay>,
     /// Partitions whose end was just compared with their last cut.
     checked: RefCell<BTreeSet<PartitionName>>,
@@ -198,7 +200,12 @@ pub(crate) fn prepare(shard: &Rc<Shard>, next: &Config) -> Option<Loading> {
 }
 
 impl RuleState {
-    pub(crate) fn handle_settings_changed(&self) {
+    pub(crate) fn handle_settings_changed(&self, shard: &Shard, previous: &Config) {
+        if shard.id() == 0 && self.is_started.get() {
+            let old = Arc::clone(&self.history.borrow());
+            self.bypassed
+                .replace(bypass::remaining(shard, &old, previous));
+        }
         self.version.set(None);
         self.is_prepared.set(false);
         self.changed.notify();

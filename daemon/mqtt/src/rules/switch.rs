@@ -93,7 +93,7 @@ async fn attempt(shard: &Rc<Shard>, is_retry: bool) -> Result<(), String> {
     if !sessions::confirm(shard).await || home::term(shard) != term {
         return Err("no majority confirms this node as the MQTT home".to_owned());
     }
-    let bypassed = bypass::remaining(shard, &old, &next.incoming);
+    let bypassed = bypass::remaining(shard, &old, &shard.settings());
     let committed = commit(shard, &old, move |history, catalog| {
         history.change(next.clone(), catalog.version() + 1, &topics);
         history.bypassed.clone_from(&bypassed);
