@@ -69,12 +69,14 @@ def test_a_record_keeps_the_publish_rule_that_it_was_stored_with(tmp_path, how):
         cloud.is_up = False
         broker.cli("topic", "create", "orders")
         session(broker, "panel", "plant/#").disconnect()
+        session(broker, "away", "plant/#").disconnect()
         produce(broker, "orders", ["before"])
         for name in ("a", "b"):
             change(broker, {"mqtt.publish.rules": f"orders -> plant/{name}"}, how)
             produce(broker, "orders", [name])
         change(broker, {"mqtt.publish.rules": "oders -> plant/b"}, how)
         produce(broker, "orders", ["mistyped"])
+        wait_until(lambda: "mqtt forget" not in broker.status_text(), "no orphan", seconds=10)
         broker.stop()
         cloud.is_up = True
         broker.start()
@@ -85,6 +87,8 @@ def test_a_record_keeps_the_publish_rule_that_it_was_stored_with(tmp_path, how):
         wait_until(lambda: "mqtt forget cloud" in broker.status_text(), "the orphan's warning")
         change(broker, {"mqtt.publish.rules": "orders -> plant/c"}, how)
         assert forwarded(cloud, 4)[3:] == [("plant/c", b"mistyped")]
+        produce(broker, "orders", ["c"])
+        assert receive(session(broker, "away"), 3) == [*backlog, ("plant/c", b"c")]
 
 
 def test_a_bridge_can_forget_a_topic_that_lost_its_publish_rule(tmp_path):

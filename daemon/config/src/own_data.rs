@@ -19,6 +19,8 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
             Some(Ok(Command::RegisterNode(_))) => true,
             // Clients cannot create these. Their records are judged one by one.
             Some(Ok(Command::CreateTopic { name, .. })) => is_internal(&name),
+            // Without topics it only repeats the configuration.
+            Some(Ok(Command::SetEntry { space, .. })) => space == mqtt::history::SPACE,
             _ => false,
         },
         // A mirror that has had nothing to forward. A pause is a client's change.

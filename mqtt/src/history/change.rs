@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kafka_lite::catalog::TopicId;
 
-use super::{History, Rules, Span};
+use super::{Basis, History, Rules, Span};
 use crate::mapping::CATCH_ALL_TOPIC;
 use crate::session::PartitionName;
 
@@ -38,12 +38,16 @@ impl History {
         assert!(version > self.version, "changes are ordered by version");
         for topic in topics {
             let (old, new) = (self.rules.meaning(&topic.name), next.meaning(&topic.name));
-            let is_assumed = self.version == 0 || old.filters.is_empty();
+            let basis = match (old.filters.is_empty(), self.version) {
+                (true, _) => Basis::Unnamed,
+                (false, 0) => Basis::Assumed,
+                (false, _) => Basis::Recorded,
+            };
             let known = [old, new].into_iter().find(|one| !one.filters.is_empty());
             let span = Span {
                 closed_at: version,
                 meaning: known.unwrap_or_else(|| Rules::default().meaning(CATCH_ALL_TOPIC)),
-                is_assumed,
+                basis,
                 ends: topic.ends.clone(),
             };
             let mut has_grown = false;
@@ -109,7 +113,7 @@ fn join(spans: &mut Vec<Span>, last: u64) {
         return;
     };
     for span in old.into_iter().rev() {
-        next.is_assumed &= span.is_assumed;
+        next.basis = next.basis.min(span.basis);
         let meaning = &mut next.meaning;
         meaning.filters.extend(span.meaning.filters);
         meaning.filters.sort_unstable();

@@ -84,14 +84,24 @@ impl Meaning {
     }
 }
 
+/// Where the meaning of a span comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Basis {
+    /// From the rules that it was stored under.
+    Recorded,
+    /// It is older than the history, and is taken to have the first known rules.
+    Assumed,
+    /// No rule named the topic. It has the next rules, whose publish rule only bridges apply.
+    Unnamed,
+}
+
 /// The records of a topic between two cuts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Span {
     /// The catalog's version at the change that ended it.
     closed_at: u64,
     meaning: Meaning,
-    /// No known rule named the topic, so the meaning is that of the rules which came next.
-    is_assumed: bool,
+    basis: Basis,
     /// By partition number.
     ends: Vec<i64>,
 }
@@ -191,7 +201,10 @@ impl History {
     ) -> Option<i64> {
         let mut start = 0;
         for span in self.spans(&name.topic_id) {
-            if span.closed_at > since && (is_new || !span.is_assumed) && span.may_feed(filters) {
+            if span.closed_at > since
+                && (is_new || span.basis == Basis::Recorded)
+                && span.may_feed(filters)
+            {
                 return Some(start);
             }
             start = span.end(name.partition);

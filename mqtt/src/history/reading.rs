@@ -8,7 +8,7 @@ use kafka_lite::catalog::is_internal;
 use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{BatchHeader, Record};
 
-use super::{History, Span, span_at};
+use super::{Basis, History, Span, span_at};
 use crate::mapping::OutgoingRule;
 use crate::record::StoredMessage;
 use crate::session::PartitionName;
@@ -23,6 +23,7 @@ pub struct Decoder<'a> {
     /// Under any rules, because a home of an older release stores messages without a cut. Retained
     /// messages are read from an internal topic.
     has_publishers: bool,
+    is_for_bridge: bool,
 }
 
 /// A publish rule applies to a record, but cannot name its message.
@@ -46,6 +47,7 @@ impl History {
             topic,
             partition: name.partition,
             spans,
+            is_for_bridge: false,
             present_rule: self.rules.outgoing.rule(topic),
             has_publishers: is_internal(topic)
                 || self.rules.incoming.may_make(topic)
@@ -55,6 +57,16 @@ impl History {
 }
 
 impl Decoder<'_> {
+    /// A bridge also forwards the records from before their topic got its publish rule, as a new
+    /// bridge forwards history. For a subscriber they might be commands that nobody has published.
+    #[must_use]
+    pub fn for_bridge(self) -> Self {
+        Self {
+            is_for_bridge: true,
+            ..self
+        }
+    }
+
     /// `None` if the record is no message.
     ///
     /// # Errors
@@ -66,6 +78,8 @@ impl Decoder<'_> {
     ) -> Result<Option<StoredMessage>, UnnamedRecord> {
         let span = span_at(self.spans, self.partition, record.offset);
         let rule = span.map_or(self.present_rule, |one| one.meaning.publish_rule.as_ref());
+        let is_unnamed = span.is_some_and(|one| one.basis == Basis::Unnamed);
+        let rule = rule.filter(|_| self.is_for_bridge || !is_unnamed);
         let is_derived =
             Watermark::is_transform(batch.producer_id) || is_dead_letter(self.topic, record);
         if !is_derived

@@ -232,7 +232,8 @@ impl Positions {
         self.stored.retain(|(one, _)| one != reader);
     }
 
-    fn get(&self, reader: &Reader) -> Option<Position> {
+    /// A reader's last known position.
+    pub fn get(&self, reader: &Reader) -> Option<Position> {
         let found = self.stored.iter().find(|(one, _)| one == reader);
         found.map(|(_, position)| *position)
     }

@@ -228,7 +228,7 @@ pub(super) async fn read(
     let topic = catalog.topic_by_id(&key.topic_id.0);
     let topic: &str = &topic.ok_or("it was deleted")?.name;
     let (history, clock) = (rules::history(&shard), shard.expiry_clock());
-    let decoder = history.decoder(topic, name_of(key));
+    let decoder = history.decoder(topic, name_of(key)).for_bridge();
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     let mut unnamed = Vec::new();

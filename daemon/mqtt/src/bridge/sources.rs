@@ -13,6 +13,7 @@ use mirror::SourceKey;
 use mirror::bridge::Forwarder;
 use mqtt::history::{History, Order};
 use mqtt::session::PartitionName;
+use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 
 use crate::MqttService;
@@ -111,6 +112,26 @@ pub(super) fn is_selected(shard: &Shard, filters: &[String], name: &str) -> bool
     };
     let topic = sources.catalog.topic(name).filter(|one| !one.is_internal());
     topic.is_some_and(|one| filters.iter().any(is_wanted) || sources.end(filters, one, 0) == NO_END)
+}
+
+/// Whether a bridge has not yet finished a retired topic's partitions that this shard leads.
+pub(super) fn is_draining(shard: &Shard, (bridge, filters): (&str, &[String]), name: &str) -> bool {
+    let sources = Sources::new(shard);
+    let Some(topic) = sources
+        .catalog
+        .topic(name)
+        .filter(|one| sources.history.has_spans(&one.topic_id))
+    else {
+        return false;
+    };
+    let reader = Reader::new(ReaderKind::Bridge, bridge);
+    (0..).take(topic.partitions.len()).any(|index| {
+        let partition = shard.state().partitions().get(Uuid(topic.topic_id), index);
+        let position = partition
+            .filter(|one| one.is_ready())
+            .and_then(|one| one.position(&reader));
+        position.is_some_and(|at| at.next_offset < sources.end(filters, topic, index))
+    })
 }
 
 /// The partitions that a bridge has decided to read.

@@ -73,7 +73,9 @@ pub(super) fn log_key(key: SourceKey) -> LogKey {
 
 /// Whether a topic may hold messages that a bridge forwards.
 fn is_source(shard: &Shard, bridge: &BridgeConfig, topic: &str) -> bool {
-    super::sources::is_selected(shard, &bridge.forward.selection.filters, topic)
+    let filters = &bridge.forward.selection.filters;
+    super::sources::is_selected(shard, filters, topic)
+        || super::sources::is_draining(shard, (&bridge.name, filters), topic)
 }
 
 /// A bridge's records rank with the first pattern of a mirror.

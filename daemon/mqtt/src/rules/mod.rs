@@ -22,7 +22,7 @@ use kafka_lite::catalog::Topic;
 use mqtt::history::{Bypassed, History, Rules, SPACE};
 use mqtt::mapping::{Publisher, Target};
 use mqtt::session::PartitionName;
-use node::ingest::deployment;
+use node::ingest::{deployment, topic_transforms};
 use node::shard::Shard;
 use node::shard::service::Loading;
 use runtime::notify::Notify;
@@ -100,8 +100,10 @@ fn refreshed(shard: &Shard) -> &RuleState {
     }
     let (settings, stored_at) = (shard.settings(), catalog.entries_changed_at(SPACE));
     let (wanted, mut history) = (wanted(&settings), state.history.borrow_mut());
-    // Nothing is stored before there is a topic, so the directory still counts as unused.
-    let is_used = stored_at > 0 || catalog.user_topics_count() > 0;
+    // Nothing is stored before there is a topic, or a transform that later rules could bypass.
+    let is_used = stored_at > 0
+        || catalog.user_topics_count() > 0
+        || !topic_transforms(shard, &settings).is_empty();
     if stored_at == 0 && !(is_used && state.is_started.get()) {
         *history = Arc::new(History::unrecorded(wanted.clone()));
     } else if stored_at != history.version() {

@@ -133,6 +133,11 @@ impl Partition {
         readers
     }
 
+    /// The position that a reader has last stored or reported.
+    pub fn position(&self, reader: &Reader) -> Option<Position> {
+        self.registered.positions.borrow().get(reader)
+    }
+
     /// Takes the position that a reader has reached.
     pub fn set_position(&self, reader: &Reader, position: Position) {
         self.registered.positions.borrow_mut().set(reader, position);
