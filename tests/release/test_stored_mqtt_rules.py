@@ -20,7 +20,7 @@ LAST_RULES = {"mqtt.rules": "plant/# -> last", "mqtt.publish.rules": "off"}
 
 
 def gateway_of(directory, settings):
-    mirror = {"name": "hq", "bootstrap": f"127.0.0.1:{free_port()}", "topics": ["thin"]}
+    mirror = {"name": "hq", "bootstrap": f"127.0.0.1:{free_port()}"}
     return Broker(directory, stored.KEEP_FOREVER | settings, table("mirror", mirror))
 
 

@@ -109,6 +109,10 @@ pub(crate) const MQTT_RULE_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Partitions whose end offsets a change of rules asks for at once.
 pub(crate) const MQTT_RULE_ENDS_AT_ONCE: usize = 128;
 
+/// Changes that bypass a transform which are remembered, and warnings about them which are shown.
+/// The oldest make way.
+pub(crate) const MQTT_BYPASSES_MAX: usize = 8;
+
 /// What earlier rules may take of the catalog's entries; beyond it the oldest changes are joined.
 pub(crate) const MQTT_RULE_HISTORY_BYTES: usize = 384 << 10;
 

@@ -13,6 +13,7 @@ use node::shard::Shard;
 use tracing::warn;
 
 use super::{history, state};
+use crate::limits::MQTT_BYPASSES_MAX;
 
 /// One sentence for each rule of `settings` that bypasses a transform on ingest or on a mirror.
 pub fn bypasses(shard: &Rc<Shard>, settings: &Config) -> Vec<String> {
@@ -20,6 +21,12 @@ pub fn bypasses(shard: &Rc<Shard>, settings: &Config) -> Vec<String> {
     let mut sentences = examine(shard, &history(shard), [&present, settings]).0;
     for transform in topic_transforms(shard, settings) {
         sentences.extend(of_prefixes([&present, settings], &transform));
+    }
+    if let more @ 1.. = sentences.len().saturating_sub(MQTT_BYPASSES_MAX) {
+        sentences.drain(..more);
+        sentences.push(format!(
+            "mqtt.rules bypasses transforms in further ways ({more} not shown)"
+        ));
     }
     sentences
 }
@@ -86,6 +93,7 @@ fn examine(
         sentences.extend_from_slice(&new);
         !new.is_empty()
     });
+    earlier.drain(..earlier.len().saturating_sub(MQTT_BYPASSES_MAX));
     (sentences, earlier)
 }
 
