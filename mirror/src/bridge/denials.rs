@@ -73,6 +73,9 @@ struct Denial {
     longest_trial: usize,
     /// Trials that a new message has brought forward.
     early_trials: u32,
+    /// It began with a large message while others of those were denied. Only the budget pays for
+    /// its trials, and it is due when another denial ends.
+    is_secondary: bool,
     /// Offset of the last message that was tried as the newest.
     newest_offset: Option<i64>,
     trial: Trial,
@@ -206,6 +209,9 @@ impl Denials {
     ) -> TopicKey {
         let fits = self.topics.len() < BRIDGE_DENIED_TOPICS_MAX || self.topics.contains_key(&topic);
         let key = if fits { topic } else { ANY_TOPIC };
+        let is_large = |one: &&Denial| one.trial.bytes > LARGE_BATCH_BYTES;
+        let is_secondary = message.content_bytes() > LARGE_BATCH_BYTES
+            && self.topics.values().filter(is_large).count() >= 2;
         let denial = self.topics.entry(key).or_insert_with(|| Denial {
             name: String::from_iter(message.topic.chars().take(NAME_CHARACTERS)).into(),
             refusal,
@@ -215,6 +221,7 @@ impl Denials {
             failures: 0,
             longest_trial: 0,
             early_trials: 0,
+            is_secondary,
             newest_offset: None,
             trial: Trial::default(),
         });
@@ -272,7 +279,10 @@ impl Denials {
         let round_bytes = bytes
             .div_ceil(denial.trial.messages.max(1))
             .saturating_mul(count);
-        let early = now.monotonic + pause * factor(round_bytes.div_ceil(CHEAP_TRIAL_BYTES));
+        let early = match denial.is_secondary {
+            true => now.monotonic + BRIDGE_DENIAL_TIME.1,
+            false => now.monotonic + pause * factor(round_bytes.div_ceil(CHEAP_TRIAL_BYTES)),
+        };
         let until = if topic == ANY_TOPIC {
             // Its trial repeats everything, so it follows that of another topic.
             now.monotonic + BRIDGE_DENIAL_TIME.1

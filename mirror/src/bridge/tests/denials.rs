@@ -226,6 +226,19 @@ fn a_standing_denial_is_cheap() {
 }
 
 #[test]
+fn large_messages_of_many_denied_topics_are_rarely_repeated() {
+    let mut world = world(1, Some(0x87), |_| false);
+    for number in 0..60 {
+        world.append(0, &format!("camera/{number}"), 200_000);
+        world.pass(60);
+    }
+    assert!(world.refused_bytes < 66 * 200_000);
+    world.accepts = |_| true;
+    (0..8).for_each(|_| world.pass(4 * 3600));
+    assert_eq!(world.arrived(0).len(), 60);
+}
+
+#[test]
 fn a_topic_that_is_denied_for_days_becomes_dead_letters_unless_all_are() {
     for (other, letters) in [("a", 30), ("b", 0)] {
         let mut world = world(1, Some(0x87), |message| &*message.topic == "a");
