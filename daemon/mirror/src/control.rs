@@ -70,7 +70,7 @@ pub fn serve(shard: &Shard) {
 pub async fn status(shard: &Rc<Shard>) -> Value {
     let own = report::of_node(shard).await;
     if !shard.is_clustered() {
-        return json!({ "mirrors": own });
+        return report::with_list(json!({}), "mirrors", own);
     }
     let (mut nodes, mut missing) = (vec![(shard.node_id(), own)], Vec::new());
     for (node, response) in call_data_nodes(shard, Status).await {
@@ -80,7 +80,8 @@ pub async fn status(shard: &Rc<Shard>) -> Value {
             None => missing.push(node),
         }
     }
-    json!({ "mirrors": report::of_cluster(shard, nodes), "nodes_missing": missing })
+    let mirrors = report::of_cluster(shard, nodes);
+    report::with_list(json!({ "nodes_missing": missing }), "mirrors", mirrors)
 }
 
 /// Pauses or resumes a mirror; returns whether that is durable.

@@ -96,7 +96,10 @@ impl Facts {
             samples.extend(shard.call(target, |there| there.samples()).await);
         }
         let is_own = |one: &Value| one.get("name") == Some(&json!(config.name));
-        let mirror = report::of_node(shard).await.into_iter().find(is_own);
+        let mirror = report::of_node_within(shard, 0)
+            .await
+            .into_iter()
+            .find(is_own);
         Self {
             mirror: mirror.unwrap_or_default(),
             samples,

@@ -61,7 +61,7 @@ pub(crate) const MIRROR_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const MIRROR_STOP_PAUSE: Duration = Duration::from_millis(2);
 
 /// Claims and writes of state that a shard has under way. Further ones wait, with little memory.
-pub(crate) const MIRROR_STATE_REQUESTS_MAX: u64 = 256;
+pub(crate) const MIRROR_STATE_REQUESTS_MAX: u64 = 64;
 
 /// Pause before a partition is claimed again; short, because nothing is mirrored until then.
 pub(crate) const MIRROR_CLAIM_RETRY: Duration = Duration::from_millis(200);

@@ -53,7 +53,7 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     let all = by_name.iter().map(|(name, parts)| {
         let mut mirror = mirror_json(name, parts, lanes_max);
         if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
-            fields.insert("downlink".to_owned(), downlink_json(parts));
+            fields.insert("downlink".to_owned(), downlink_json(parts, lanes_max));
         }
         if let Some(fields) = mirror.as_object_mut().filter(|_| shard.is_clustered()) {
             let statuses = parts.iter().map(|report| &report.status);
@@ -187,7 +187,7 @@ fn mirror_json(name: &str, parts: &[MirrorReport], lanes_max: usize) -> Value {
         });
         listed.truncate(lanes_max);
     }
-    json!({
+    let totals = json!({
         "name": name,
         "link": link,
         "link_fault": fault,
@@ -211,16 +211,36 @@ fn mirror_json(name: &str, parts: &[MirrorReport], lanes_max: usize) -> Value {
         "kept_bytes": kept,
         "held_back_records": held_back().map(|held| held.records).sum::<u64>(),
         "open_transactions": Vec::from_iter(held_back().filter_map(HeldBack::oldest_json)),
-        "lanes": listed.into_iter().map(|lane| lane_json(name, lane)).collect::<Vec<_>>(),
-    })
+    });
+    with_list(
+        totals,
+        "lanes",
+        listed
+            .into_iter()
+            .map(|lane| lane_json(name, lane))
+            .collect(),
+    )
 }
 
-fn downlink_json(parts: &[DownlinkStatus]) -> Value {
+/// Adds a list to an object. `json!` would copy it, and thousands of lanes take megabytes.
+pub(super) fn with_list(mut object: Value, field: &str, list: Vec<Value>) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert(field.to_owned(), Value::Array(list));
+    }
+    object
+}
+
+fn downlink_json(parts: &[DownlinkStatus], lanes_max: usize) -> Value {
     let sum = |of: fn(&DownlinkStatus) -> u64| -> u64 { parts.iter().map(of).sum() };
     let lanes = parts.iter().flat_map(|status| &status.lanes);
     let of_lanes = |of: fn(&InletStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
     let last_ms = lanes.clone().filter_map(|lane| lane.last_success_ms).max();
-    json!({
+    let mut listed = Vec::from_iter(lanes.clone());
+    if listed.len() > lanes_max {
+        listed.sort_by_key(|lane| (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records())));
+        listed.truncate(lanes_max);
+    }
+    let totals = json!({
         "link": worst(parts.iter().map(|status| status.link)),
         "link_fault": parts.iter().find_map(|status| status.link_fault.clone()),
         "lag_records": of_lanes(InletStatus::lag_records),
@@ -233,8 +253,12 @@ fn downlink_json(parts: &[DownlinkStatus]) -> Value {
         "gaps": of_lanes(|lane| lane.gaps),
         "dead_letters": of_lanes(|lane| lane.dead_letters),
         "recreations": of_lanes(|lane| lane.recreations),
-        "lanes": lanes.clone().map(inlet_json).collect::<Vec<_>>(),
-    })
+    });
+    with_list(
+        totals,
+        "lanes",
+        listed.into_iter().map(inlet_json).collect(),
+    )
 }
 
 fn inlet_json(lane: &InletStatus) -> Value {
