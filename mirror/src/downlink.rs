@@ -340,7 +340,8 @@ impl Downlink {
         let answer = self
             .link
             .handle_frame(now, &mut self.random, connection, frame);
-        let is_offset = matches!(&answer, Ok(Some(one)) if matches!(one.purpose, Purpose::Downlink(Question::Offset(_))));
+        let is_offset = matches!(&answer, Ok(Some(one))
+            if matches!(one.purpose, Purpose::Downlink(Question::Offset(_))));
         let handled = match answer {
             Ok(Some(answer)) => self.handle_answer(now, connection, &answer),
             Ok(None) => Ok(()),
