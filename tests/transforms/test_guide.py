@@ -18,7 +18,7 @@ BUILD_SECONDS = 900
 
 @pytest.mark.default
 def test_the_commands_and_the_table_for_built_ins(tmp_path):
-    [table] = blocks(PAGE, "toml")
+    [table] = (one for one in blocks(PAGE, "toml") if "[[transform]]" in one.text)
     with Broker(tmp_path / "gateway", tables=table.text) as broker:
         shell = Shell(tmp_path / "shell", broker.client_variables())
         commands = [one.text for one in blocks(PAGE, "sh") if one.heading != MODULES]
