@@ -70,11 +70,15 @@ impl Coordinator {
             return;
         }
         self.eviction_at_ms = now.monotonic_ms + REMOVAL_PAUSE_MS;
+        // Random ids have only their length in common. That counts when nothing else has helped.
+        let bytes_max = self.context.options.memory_bytes_max;
+        let last_bytes = (bytes_max - (bytes_max >> 4)).saturating_mul(IDLE_MEMORY_FACTOR);
+        let is_by_length = self.idle.memory_bytes > last_bytes;
         let is_evictable = |id: &str, idle: &Idle| {
             let age_ms = now.timestamp_ms.saturating_sub(idle.update_timestamp_ms);
             let idle_ms = now.monotonic_ms - idle.changed_ms;
             idle_ms.max(u64::try_from(age_ms).unwrap_or(0)) >= EVICTION_IDLE_MS
-                && series(id).eq(series(new_id))
+                && (series(id).eq(series(new_id)) || is_by_length && id.len() == new_id.len())
         };
         let evictable = self.idle.rows().filter(|(id, idle)| is_evictable(id, idle));
         let mut offsets: Vec<i64> = evictable.map(|(_, idle)| idle.offset).collect();

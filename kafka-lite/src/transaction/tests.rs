@@ -433,11 +433,17 @@ fn a_lost_registration_is_adopted_while_its_epoch_lasts_and_an_orphan_afterwards
 
 #[test]
 fn a_program_that_fills_the_table_loses_only_its_own_oldest_ids() {
+    fill_the_table(|number| format!("zähler-{number}"));
+    let letters = |digits: String| digits.bytes().map(|one| char::from(one + 60)).collect();
+    fill_the_table(|number| letters(format!("{number:08}")));
+}
+
+fn fill_the_table(name: impl Fn(u32) -> String) {
     let (mut site, quiet) = Site::with_v2_producer();
     site.core.context.options.memory_bytes_max = 4 << 10;
     let mut states = Vec::new();
     for number in 0..1_500 {
-        let id = format!("zähler-{number}");
+        let id = name(number);
         let token = site.send_for(&id, init(None));
         site.now.timestamp_ms += 10_000;
         site.wait(10_000);
