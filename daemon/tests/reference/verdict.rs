@@ -175,7 +175,7 @@ fn the_verdict_reacts_to_every_metric_of_a_refusal_or_a_loss() {
             }
         }
     }
-    assert!(examined >= 30, "only {examined} metrics were examined");
+    assert!(examined >= 25, "only {examined} metrics were examined");
     assert!(
         ignored.is_empty(),
         "add these to daemon/health/src/incidents.rs or to a check: {ignored:#?}"

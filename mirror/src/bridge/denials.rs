@@ -181,8 +181,8 @@ impl Denials {
         }
     }
 
-    /// Whether a trial ends with this message, the newest that is read. It finds the end of a run of
-    /// bad messages.
+    /// Whether a trial ends with this message, the newest that is read. It finds the end of a run
+    /// of bad messages.
     pub(super) fn choose_newest(&mut self, topic: TopicKey, message: &Message) -> bool {
         let is_open = |one: &&mut Denial| one.wants_newest() && one.trial.has_untried;
         let Some(denial) = self.topics.get_mut(&topic).filter(is_open) else {

@@ -1,3 +1,5 @@
+//! Tests of the history of rules.
+
 use std::collections::BTreeMap;
 
 use super::{History, Order, Rules, TopicEnds};

@@ -1,3 +1,5 @@
+//! Tests of applied site settings.
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -216,6 +216,7 @@ impl World {
             let retriable = [
                 GroupError::NotCoordinator,
                 GroupError::CoordinatorNotAvailable,
+                GroupError::CoordinatorLoadInProgress,
             ];
             assert!(retriable.contains(&error), "{error:?}: {:?}", reply.message);
         }
