@@ -194,7 +194,7 @@ def test_a_fleet_returns_together_after_an_outage_of_the_centre(make_cluster, tl
             time.sleep(max(0, began + number - time.monotonic()))
             produce(fleet[site], "t", readings(site, [number]))
         wait_for_all(STEADY_SECONDS + 1, 60)
-        report(f"{STEADY_SECONDS} readings, one a second", connected, usage(centre))
+        report(f"{STEADY_SECONDS} single readings", connected, usage(centre))
 
         for node in centre.nodes:
             node.kill()
