@@ -1,4 +1,4 @@
-//! The deletion of expired objects. One that the store keeps is passed over, and tried again later.
+//! The deletion of expired objects. One that the store keeps is skipped, and tried again later.
 
 use std::time::Duration;
 

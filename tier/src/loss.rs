@@ -140,7 +140,7 @@ async fn read_sample<S: Store>(
 }
 
 impl Unreadable {
-    /// What a reader is told. It is a loss of data only if no request has failed in another way.
+    /// What a reader gets. It is a loss of data only if no request has failed in another way.
     pub fn error(&self) -> TierError {
         let errors = self.failures.iter().map(|failure| &failure.error);
         let passing = errors.clone().find(|error| !error.is_data_loss());
@@ -177,7 +177,7 @@ impl Suspects {
     /// Succeeds if the records are lost, so that readers may skip them.
     ///
     /// # Errors
-    /// What the reader is told until then.
+    /// What the reader gets until then.
     pub async fn confirm<S: Store>(
         &self,
         now: Duration,

@@ -224,7 +224,7 @@ impl<S: Store> Reader<'_, S> {
     }
 
     /// The first record from `offsets.start` on with at least this timestamp, and its leader epoch.
-    /// One at or above `offsets.end` need not be found. Unreadable offsets are passed over if
+    /// One at or above `offsets.end` need not be found. Unreadable offsets are skipped if
     /// `skip` succeeds for them.
     pub async fn offset_for_timestamp(
         &self,

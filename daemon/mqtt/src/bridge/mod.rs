@@ -61,7 +61,7 @@ use crate::{bridged, home};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Running,
-    /// With `is_returning` the broker is told to discard the will.
+    /// With `is_returning` it asks the broker to discard the will.
     Stopping {
         is_returning: bool,
     },
