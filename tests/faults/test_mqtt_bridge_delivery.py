@@ -49,7 +49,8 @@ def change(gateway, tables):
 def test_a_topic_that_mosquittos_acl_denies_waits_and_then_arrives(tmp_path, make_mosquitto):
     acl = tmp_path / "acl"
     acl.write_text("topic read #\ntopic write plant/a\n")
-    mosquitto = make_mosquitto(f"acl_file {acl}")
+    # With an unlimited queue, Debian's Mosquitto closes the connection after each refusal.
+    mosquitto = make_mosquitto(f"acl_file {acl}", "max_queued_messages 1000")
     reader = subscriber(mosquitto.port, "#")
     with Broker(tmp_path, tables=bridge_table(mosquitto.port)) as gateway:
         publish(gateway.mqtt_port, [*numbered(0, 200, "plant/b"), *numbered(0, 20)])

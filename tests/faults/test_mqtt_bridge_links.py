@@ -221,6 +221,5 @@ def test_a_version_1_certificate_of_the_gateway_is_explained_at_the_start(tmp_pa
     sign(tmp_path, "gateway", "")
     files = {"ca": "ca.pem", "certificate": "gateway.pem", "key": "gateway.key"}
     lines = [f'ssl.{key}.location = "{tmp_path / name}"' for key, name in files.items()]
-    broker = Broker(tmp_path, tables=table("mqtts://localhost:1", *lines))
-    assert broker.try_start() is not None
-    assert "gateway.pem: the certificate is X.509 version 1" in broker.log()
+    with Broker(tmp_path, tables=table("mqtts://localhost:1", *lines)) as broker:
+        assert "gateway.pem: the certificate is X.509 version 1" in broker.log()
