@@ -19,6 +19,8 @@ from wire import Wire, batch  # noqa: E402
 TOPICS = 100
 PARTITIONS = 100
 MEMORY_BYTES = 130_000_000
+# About the whole file of a release, of which it maps less than half.
+RELEASE_FILE_BYTES = 36_000_000
 # The budget of MQTT, which has no client here.
 RESERVED_FOR_OTHERS_BYTES = 17_000_000
 # The batches are dated 2023: retention would delete them 30 s after the restart.
@@ -26,9 +28,11 @@ FLAGS = ("--memory", "130M", "--shards", "1", "--log-retention-ms", "-1")
 
 
 def high_water_bytes(broker):
+    """The default suite's build maps about 60 MB of its code. That counts as a release's."""
     status = pathlib.Path(f"/proc/{broker.process.pid}/status").read_text()
-    line = next(line for line in status.splitlines() if line.startswith("VmHWM:"))
-    return int(line.split()[1]) * 1024
+    peak, code = (int(status.split(name)[1].split()[0]) * 1024 for name in ("VmHWM:", "RssFile:"))
+    print(f"VmHWM {peak}, RssFile {code}")
+    return peak - max(0, code - RELEASE_FILE_BYTES)
 
 
 def names():
