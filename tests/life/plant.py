@@ -8,7 +8,7 @@ import subprocess
 from life.books import Violation
 from life.timeline import DAY, Timeline
 from relay import Relay
-from support import Broker, run_sluice, wait_until
+from support import Broker, binary, run_sluice, wait_until
 from support.cluster import Cluster
 from support.forwarding import LimitedBroker
 from support.punisher import PunishedNode
@@ -90,7 +90,9 @@ class Plant(Cluster):
         self.cloud = self.stack.enter_context(LimitedBroker(speaks_5=True))
         self.bucket = self.make_bucket()
         self.settings = self.bucket.settings | SETTINGS
-        self.settings["site.files.dir"] = str(directory / "site-files")
+        # Release 0.2.0 refuses this key.
+        if b"--site-files-dir" in subprocess.check_output([binary(), "start", "--help"]):
+            self.settings["site.files.dir"] = str(directory / "site-files")
         self.tables = self._tables()
 
     def make_node(self, directory, index, settings, host):
