@@ -132,6 +132,13 @@ pub fn captures<'a>(filter: &str, name: &'a str) -> Option<Vec<&'a str>> {
     rest.is_none().then_some(found)
 }
 
+/// Returns whether `wide` matches every name that `narrow` does.
+#[must_use]
+pub fn covers(wide: &str, narrow: &str) -> bool {
+    let mut levels = wide.split('/').zip(narrow.split('/'));
+    matches(wide, narrow) && !levels.any(|pair| pair == ("+", "#"))
+}
+
 /// Returns whether some name is matched by both filters.
 #[must_use]
 pub fn overlap(left: &str, right: &str) -> bool {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::filter::matches;
+use crate::filter::{covers, matches};
 use crate::limits::{BRIDGE_FORMER_CLIENTS_MAX, BRIDGE_FORMER_ROUTES_MAX};
 
 const VERSION: u8 = 1;
@@ -172,6 +172,24 @@ impl Routes {
             }
         }
         change
+    }
+
+    /// The filters whose messages are held after a change to `filters`, given those `held` so far.
+    /// A change that brings a held filter back undoes a mistake, so what it removes is not held.
+    #[must_use]
+    pub fn removed_filters(&self, held: &[String], filters: &[String]) -> Vec<String> {
+        let mut removed = held.to_vec();
+        removed.retain(|one| !filters.contains(one));
+        if removed.len() == held.len() {
+            let is_kept = |old: &String| filters.iter().any(|new| covers(new, old));
+            let current = self.current.iter().flat_map(|route| &route.filters);
+            removed.extend(
+                current
+                    .filter(|old| !is_kept(old) && !held.contains(old))
+                    .cloned(),
+            );
+        }
+        removed
     }
 
     /// Whether a message with this local topic was sent before the cursors went back.

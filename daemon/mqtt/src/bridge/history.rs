@@ -18,6 +18,7 @@ pub(super) const ROUTES: SourceKey = own_key(-1);
 pub(super) const SESSIONS: SourceKey = own_key(-2);
 pub(super) const ECHOES: SourceKey = own_key(-3);
 pub(super) const LETTERS: SourceKey = own_key(-4);
+pub(super) const REMOVED: SourceKey = own_key(-5);
 
 /// By dead-letter topic: the letters of the bridge since its last retry.
 pub(super) type LetterCounts = std::collections::BTreeMap<String, u64>;
@@ -103,8 +104,10 @@ pub(super) async fn adopt(
             records.extend(cursor.records(&now, key));
         }
     }
+    state::save(Rc::clone(shard), config.name.clone(), records).await?;
+    super::removed::update(shard, config, &before, now).await?;
     // Last, so that a crash before it only repeats messages.
-    records.push((ROUTES, history::encode(&routes)));
+    let records = vec![(ROUTES, history::encode(&routes))];
     state::save(Rc::clone(shard), config.name.clone(), records).await?;
     Ok((load().await?, notice(config, &change, count)))
 }

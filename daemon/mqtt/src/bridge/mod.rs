@@ -21,6 +21,7 @@ mod link;
 mod losses;
 mod metrics;
 mod reads;
+mod removed;
 mod session;
 mod set;
 mod sources;

@@ -48,7 +48,7 @@ pub(crate) struct Forwarding {
     pub(super) bridges: RefCell<Vec<Arc<BridgeTask>>>,
 }
 
-/// Holds of one bridge. Others that a shard has stay.
+/// Holds of one bridge. Others that a shard has stay. An empty list reloads the stored positions.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Holds {
     pub(super) bridge: String,
@@ -310,6 +310,9 @@ fn apply(shard: &Rc<Shard>, holds: &Holds) {
     for id in 0..shard.shard_count() {
         let Holds { bridge, holds } = holds.clone();
         shard.send(id, move |there| {
+            if holds.is_empty() {
+                node::readers::reload(there);
+            }
             let partitions = there.state().partitions();
             let reader = Reader::new(ReaderKind::Bridge, &bridge);
             for (
