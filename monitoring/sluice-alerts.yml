@@ -1,4 +1,4 @@
-# Prometheus alert rules for Sluice. Add this file to `rule_files`; see docs/fleet.md.
+# Prometheus alert rules for Sluice. Add this file to `rule_files`; see docs/reference/fleet.md.
 groups:
   # From `sluice fleet status --serve`.
   - name: sluice-fleet

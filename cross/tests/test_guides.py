@@ -32,7 +32,7 @@ def guide(page, heading=None):
     return [block.text for block in blocks(f"docs/{page}", "sh", heading)]
 
 
-INSTALL, INIT, JOIN, LET_IN, PUBLISH = guide("site.md", "Three gateways in ten commands")
+INSTALL, INIT, JOIN, LET_IN, PUBLISH = guide("start/site.md", "Three gateways in ten commands")
 
 
 class Machine(Container):
@@ -186,7 +186,7 @@ def test_three_gateways_in_ten_commands_then_a_replacement_and_a_fourth(gateway,
     gw1.type(PUBLISH.replace("21.5", "22.5"))
     expect_at_centre(centre, "plant-7", "22.5")
 
-    gw1.type(*guide("site.md", "Adding a node"))
+    gw1.type(*guide("start/site.md", "Adding a node"))
     gw4 = gateway("gw4")
     assert "The node is running" in gw4.join(gw1, "plant-7")
     expect_members(gw1, 4)
@@ -199,7 +199,7 @@ def test_three_gateways_in_ten_commands_then_a_replacement_and_a_fourth(gateway,
 
 def test_two_gateways_and_a_witness_survive_the_loss_of_a_gateway(gateway, centre):
     gw1, gw2, panel = (gateway(name) for name in ("gw1", "gw2", "panel"))
-    gw1.type(*guide("site.md", "Two gateways and a witness"))
+    gw1.type(*guide("start/site.md", "Two gateways and a witness"))
     for one in (panel, gw2, gw1):
         one.join(gw1, "plant-8")
     expect_members(gw1, 3)
@@ -221,7 +221,7 @@ def test_two_gateways_and_a_witness_survive_the_loss_of_a_gateway(gateway, centr
 
 def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre):
     gw1 = gateway("gw1")
-    gw1.type(*guide("site.md", "A single gateway"))
+    gw1.type(*guide("start/site.md", "A single gateway"))
     assert "The node is running" in gw1.join(gw1, "pump-2")
     publish = PUBLISH.replace("plant-7", "pump-2")
     gw1.type(LET_IN + publish.replace("gw2", "gw1"))
@@ -244,7 +244,7 @@ def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre)
 
 
 def test_the_cluster_guide(machine):
-    secret, service, flags, *others = guide("cluster.md")
+    secret, service, flags, *others = guide("reference/cluster.md")
     gateways = [machine(name) for name in ("gw1", "gw2", "gw3")]
     gateways[0].type(secret)
     text = (gateways[0].root / "etc/sluice/cluster.secret").read_text().strip()
@@ -269,7 +269,7 @@ def test_the_security_guide(machine):
     one = machine("gateway-7")
     # "Give clients ca.pem"
     one.type("ln -s /etc/sluice/tls/ca.pem")
-    for block in guide("security.md"):
+    for block in guide("reference/security.md"):
         if block.startswith("kafka-"):
             # Kafka's tools run on this machine, in the container's network.
             run(*one.network, "bash", "-ec", KAFKA_TOOLS + block, cwd=ROOT)

@@ -3,7 +3,7 @@
 //! What it is        the one rule for gateways without a battery-backed clock, which begin in 1970
 //!                   and jump to the present when somebody tells them the time.
 //! What it is not    a clock.
-//! Source            docs/decisions/2026-11-30-a-clock-that-was-set.md.
+//! Source            docs/internals/decisions/clocks.md.
 
 /// Times before 2001-09-09, ms since 1970, are those of a clock that was never set.
 pub const CLOCK_SET_MS: i64 = 1_000_000_000_000;

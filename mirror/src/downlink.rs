@@ -10,7 +10,7 @@
 //!                   comes from offsets that rise. 3. nothing that came from this gateway is
 //!                   brought back. 4. what is kept is bounded: one fetch for each broker, and
 //!                   [`crate::limits::DOWNLINK_APPENDS_MAX`] batches.
-//! Source            `docs/decisions/2026-11-30-downlink.md`; KIP-74, KIP-98, KIP-516.
+//! Source            `docs/internals/decisions/downlink.md`; KIP-74, KIP-98, KIP-516.
 //! Reading order     `options`, `inlet`, `records`, then the inputs here, `drive`, `answers`,
 //!                   `divergence`.
 

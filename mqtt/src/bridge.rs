@@ -9,7 +9,7 @@
 //!                   2. acknowledgements leave in the order of arrival [MQTT-4.6.0-2].
 //!                   3. one batch is on its way to the log at a time, and what was refused is first
 //!                      in the next one: messages keep their order.
-//! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
+//! Source            docs/internals/decisions/mqtt.md#the-bridge.
 
 pub mod echo;
 pub mod history;

@@ -4,7 +4,7 @@
 //!                   headers whose names begin with `mqtt.`; user properties are headers under
 //!                   their own names.
 //! What it is not    the choice of topic and key: that is the mapping's.
-//! Layout            `docs/mqtt.md`, "A message as a record".
+//! Layout            docs/reference/mqtt.md#a-message-as-a-record.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@
 //!                   catalog, which replicates them.
 //! Invariants        1. whatever is not allowed is denied.
 //!                   2. no password, key or salt is in a `Debug` output, an error or a record.
-//! Source            docs/security.md, docs/formats/security.md.
+//! Source            docs/reference/security.md, docs/formats/security.md.
 
 #![forbid(unsafe_code)]
 

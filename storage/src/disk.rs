@@ -7,7 +7,7 @@
 //! Invariants        1. a finished write to a file opened `durable` is on stable storage.
 //!                   2. creation, `rename` and `remove` are on stable storage when they complete.
 //!                   3. an operation that fails with [`DiskError`] may have happened in part.
-//! Source            docs/decisions/2026-11-23-one-gateway.md.
+//! Source            docs/internals/decisions/crate-interfaces.md.
 
 use std::fmt;
 use std::future::Future;

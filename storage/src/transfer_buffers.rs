@@ -3,7 +3,7 @@
 //!
 //! What it is not    for small reads: their buffers are cheap to make.
 //! Invariant         a thread makes a bounded number of pairs: one half keeps the memory of both.
-//! Source            docs/storage.md "Appending": a device takes a MiB of scattered
+//! Source            docs/internals/storage.md#appending: a device takes a MiB of scattered
 //!                   pages in many requests, which halves what it writes and quarters what it
 //!                   reads in a second.
 

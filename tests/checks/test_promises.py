@@ -1,4 +1,4 @@
-"""Every promise of the README has a case in the default suite; docs/testing.md says which."""
+"""Every promise of the README has a case in the default suite (docs/internals/testing.md)."""
 
 import functools
 import re
@@ -26,7 +26,8 @@ def promises():
 
 
 def cases_by_promise():
-    rows = re.findall(r"^\| (.+?) \| (.*) \|$", section("docs/testing.md", "Promises"), re.M)
+    table = section("docs/internals/testing.md", "Promises")
+    rows = re.findall(r"^\| (.+?) \| (.*) \|$", table, re.M)
     return {label: re.findall(r"`(.+?)`", cases) for label, cases in rows[1:] if "--" not in label}
 
 
@@ -67,7 +68,7 @@ def test_the_table_lists_the_promises_of_the_readme():
 @pytest.mark.parametrize("promise", promises())
 def test_the_cases_of_a_promise_are_in_the_default_suite(promise):
     cases = cases_by_promise().get(promise)
-    assert cases, f"docs/testing.md names no case for `{promise}`"
+    assert cases, f"docs/internals/testing.md names no case for `{promise}`"
     assert [name for name in cases if not is_default_case(name)] == []
 
 

@@ -14,8 +14,8 @@ FUNCTIONS = {
 
 
 def declared():
-    """The series of docs/metrics.md, which a Rust test keeps equal to the source, by type."""
-    page = (ROOT / "docs/metrics.md").read_text()
+    """The series of docs/reference/metrics.md, which is generated from the source, by type."""
+    page = (ROOT / "docs/reference/metrics.md").read_text()
     series = {}
     for name, kind in re.findall(r"^\| `(\w+)` \| (counter|gauge|histogram) \|", page, re.M):
         if kind == "histogram":

@@ -1,4 +1,4 @@
-"""docs/tutorial.md works as it is written, and prints what the page shows."""
+"""docs/start/tutorial.md works as it is written, and prints what the page shows."""
 
 import contextlib
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 from support import free_port
 from support.guide import ROOT, Shell, blocks
 
-PAGE = "docs/tutorial.md"
+PAGE = "docs/start/tutorial.md"
 PORTS = ("1883", "9092", "9644", "19092", "19644")
 # tests/install has put the page's two packages here.
 PACKAGES = ROOT / "tests/.cache/venv-mqtt"

@@ -23,7 +23,7 @@ DEAD_NODE_WARNING = r"^(cluster|node \d+):"
 
 
 def is_alarming(loss):
-    """As docs/losses.md says: not what the owner gave up, nor what a session may have missed."""
+    """Not what the owner gave up, nor what a session may have missed."""
     is_doubtful = (loss["reader_kind"], loss["certainty"]) == ("mqtt_session", "possible")
     return loss["cause"] != "forgotten" and not is_doubtful
 

@@ -23,7 +23,7 @@ class Block:
 
 
 def blocks(page: str, language: str | None = None, heading: str | None = None) -> list[Block]:
-    """The blocks of a page such as `docs/cluster.md`, in order. Finding none fails the test."""
+    """The blocks of a page such as `docs/start/site.md`, in order. Finding none fails the test."""
     found, current = [], ""
     for match in _HEADING_OR_BLOCK.finditer((ROOT / page).read_text(encoding="utf-8")):
         if match[1]:

@@ -13,8 +13,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Pages whose tables have a last column "Tests", with how many such rows each has at least.
-const PAGES_THAT_NAME_TESTS: [(&str, usize); 2] =
-    [("docs/conformance.md", 48), ("docs/testing.md", 19)];
+const PAGES_THAT_NAME_TESTS: [(&str, usize); 2] = [
+    ("docs/internals/conformance.md", 48),
+    ("docs/internals/testing.md", 19),
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -96,19 +98,51 @@ fn anchors(page: &str) -> Vec<String> {
         .collect()
 }
 
+fn link_fault(source: &str, path: &str, anchor: &str) -> Option<String> {
+    if !root().join(path).exists() {
+        Some(format!("{source}: {path} does not exist"))
+    } else if !anchor.is_empty() && !anchors(path).iter().any(|one| one == anchor) {
+        Some(format!("{source}: {path} has no heading #{anchor}"))
+    } else {
+        None
+    }
+}
+
 #[test]
 fn relative_links_lead_to_a_file_and_heading() {
     let mut faults = Vec::new();
     for page in files(".md") {
         for (path, anchor) in links(&page) {
-            if !root().join(&path).exists() {
-                faults.push(format!("{page}: {path} does not exist"));
-            } else if !anchor.is_empty() && !anchors(&path).contains(&anchor) {
-                faults.push(format!("{page}: {path} has no heading #{anchor}"));
-            }
+            faults.extend(link_fault(&page, &path, &anchor));
         }
     }
     check("broken links", &faults);
+}
+
+/// The pages that a text names by their path from the root, each with its anchor.
+fn named_pages(text: &str) -> Vec<(&str, &str)> {
+    let is_in_path = |sign: char| sign.is_ascii_alphanumeric() || "/-_.#".contains(sign);
+    text.split(|sign| !is_in_path(sign))
+        .map(|word| word.trim_start_matches("../").trim_end_matches('.'))
+        .map(|word| word.split_once('#').unwrap_or((word, "")))
+        .filter(|(path, _)| path.starts_with("docs/"))
+        .filter(|(path, _)| Path::new(path).extension().is_some_and(|one| one == "md"))
+        .collect()
+}
+
+#[test]
+fn pages_named_in_messages_comments_and_scripts_exist() {
+    let mut faults = Vec::new();
+    for file in files("") {
+        // Archives and pictures are not text.
+        let text = fs::read_to_string(root().join(&file)).unwrap_or_default();
+        for line in text.lines().filter(|line| line.contains("docs/")) {
+            for (path, anchor) in named_pages(line) {
+                faults.extend(link_fault(&file, path, anchor));
+            }
+        }
+    }
+    check("broken references to the manual", &faults);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-"""The commands of docs/transforms.md work as they are written, and keep no secret."""
+"""The commands of docs/reference/transforms.md work as they are written, and keep no secret."""
 
 import os
 import shutil
@@ -10,7 +10,7 @@ from support import Broker
 from support.guide import ROOT, Shell, blocks
 from support.transforms import is_stored, produce, read_until
 
-PAGE, MODULES = "docs/transforms.md", "Writing a module"
+PAGE, MODULES = "docs/reference/transforms.md", "Writing a module"
 SSN = "078-05-1120"
 PERSON = f'{{"celsius":81,"ssn":"{SSN}","who":{{"email":"ada@example.com"}}}}'
 BUILD_SECONDS = 900

@@ -144,7 +144,7 @@ impl Authentication {
 impl Table for ListenerConfig {
     const TABLE: &'static str = "listener";
     const NOUN: &'static str = "listener";
-    const GUIDE: &'static str = "docs/security.md";
+    const GUIDE: &'static str = "docs/reference/security.md";
     const COUNT_MAX: usize = LISTENERS_MAX;
 
     fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_key() {
-        let guide = include_str!("../../../docs/security.md");
+        let guide = include_str!("../../../docs/reference/security.md");
         assert!(
             KEYS.iter()
                 .all(|key| guide.contains(&format!("| `{key}` |")))

@@ -585,8 +585,8 @@ mod tests {
         );
         check(
             "[[mirror]]\nname = \"hq\"\nproducer.retries = \"3\"\n",
-            "unknown key `mirror.producer.retries` in file F line 3; docs/mirror.md lists all keys \
-             of a mirror",
+            "unknown key `mirror.producer.retries` in file F line 3; docs/reference/mirror.md \
+             lists all keys of a mirror",
         );
         check(
             "[[mirror]]\nname = \"hq\"\n",

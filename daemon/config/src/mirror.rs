@@ -261,7 +261,7 @@ impl Default for MirrorConfig {
 impl Table for MirrorConfig {
     const TABLE: &'static str = "mirror";
     const NOUN: &'static str = "mirror";
-    const GUIDE: &'static str = "docs/mirror.md";
+    const GUIDE: &'static str = "docs/reference/mirror.md";
     const COUNT_MAX: usize = usize::MAX;
 
     fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
@@ -708,7 +708,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_key_once_and_every_key_is_taken() {
-        let guide = include_str!("../../../docs/mirror.md");
+        let guide = include_str!("../../../docs/reference/mirror.md");
         let tables = guide.split("\n\n").filter(|text| text.starts_with("| Key"));
         let rows = tables
             .flat_map(str::lines)

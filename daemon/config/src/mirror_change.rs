@@ -1,6 +1,6 @@
 //! What a change of the mirrors does to stored and waiting records, in words for the operator.
 //!
-//! The table in `docs/mirror.md` says the same.
+//! The table in `docs/reference/mirror.md` says the same.
 
 use mirror::downlink::Start;
 use mirror::{SiteSpelling, TargetName};

@@ -169,7 +169,7 @@ impl Default for BridgeConfig {
 impl Table for BridgeConfig {
     const TABLE: &'static str = "mqtt.bridge";
     const NOUN: &'static str = "bridge";
-    const GUIDE: &'static str = "docs/mqtt.md";
+    const GUIDE: &'static str = "docs/reference/mqtt.md";
     const COUNT_MAX: usize = BRIDGES_MAX;
 
     fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
@@ -607,7 +607,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_key_once_and_every_key_is_taken() {
-        let guide = include_str!("../../../docs/mqtt.md");
+        let guide = include_str!("../../../docs/reference/mqtt.md");
         let part = guide.split("## Bridge").nth(1).unwrap();
         let part = part.split("\n## ").next().unwrap();
         let rows = part.lines().filter(|line| line.starts_with("| `"));

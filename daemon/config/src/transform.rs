@@ -58,7 +58,7 @@ pub struct TransformConfig {
 impl Table for TransformConfig {
     const TABLE: &'static str = "transform";
     const NOUN: &'static str = "transform";
-    const GUIDE: &'static str = "docs/transforms.md";
+    const GUIDE: &'static str = "docs/reference/transforms.md";
     const COUNT_MAX: usize = TRANSFORMS_MAX;
 
     fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_key() {
-        let guide = include_str!("../../../docs/transforms.md");
+        let guide = include_str!("../../../docs/reference/transforms.md");
         for key in KEYS.into_iter().chain(["var.NAME"]) {
             assert!(guide.contains(&format!("| `{key}` |")), "{key}");
         }

@@ -1,7 +1,7 @@
 //! Publishes with QoS 2 of sessions that outlive their connection.
 //!
 //! What it is        the order of an intent, its record and its release; see
-//!                   docs/decisions/2026-11-24-mqtt.md "Sessions and exactly once".
+//!                   docs/internals/decisions/mqtt.md#sessions-and-exactly-once.
 //! Invariants        1. a message is appended only when its intent is committed. 2. an intent whose
 //!                      message was refused is removed before the client hears of it; after an
 //!                      unknown outcome it is kept, and the connection closes. 3. the

@@ -8,7 +8,7 @@
 //!                      `node::append` as a produced batch.
 //!                   2. a client identifier has at most one connection: the next one waits until
 //!                      the one before is closed.
-//! Source            docs/decisions/2026-11-24-mqtt.md, docs/mqtt.md.
+//! Source            docs/internals/decisions/mqtt.md, docs/reference/mqtt.md.
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
 //!                   [`wills`], [`subscribe`], [`router`], [`deliver`], [`shares`], [`bridged`];
 //!                   for a cluster [`home`], [`relay`], [`leader_reads`].

@@ -107,7 +107,7 @@ fn the_table_of_kafka_apis_is_current() {
         };
         lines.push(row(&[&key.code().to_string(), key.name(), &versions]));
     }
-    keep_current("docs/compatibility.md", "apis", &lines);
+    keep_current("docs/reference/compatibility.md", "apis", &lines);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn the_operators_guide_lists_every_key() {
             &format!("{}.{flag}", key.help),
         ]));
     }
-    keep_current("docs/configuration.md", "keys", &lines);
+    keep_current("docs/reference/configuration.md", "keys", &lines);
 }
 
 fn section_of(metric: &str) -> Option<&'static str> {
@@ -152,7 +152,7 @@ fn the_list_of_metrics_is_current() {
             }
         }
     }
-    keep_current("docs/metrics.md", "metrics", &lines);
+    keep_current("docs/reference/metrics.md", "metrics", &lines);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //!                   the first, second ... wildcard of the filter stands for.
 //! What it is not    the creation of topics, and the cap on it: those need the catalog.
 //! Invariants        1. what comes out is a valid Kafka topic name.
-//! Source            `docs/mqtt.md`, "Rules".
+//! Source            docs/reference/mqtt.md#rules.
 
 mod compare;
 mod outgoing;

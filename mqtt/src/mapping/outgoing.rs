@@ -5,7 +5,7 @@
 //!                   `{topic}` (the Kafka topic) and `{key}` (the key of the record).
 //! What it is not    needed for what MQTT clients published: that carries its MQTT topic.
 //! Invariants        1. what comes out is a valid MQTT topic name, or the record is passed over.
-//! Source            `docs/mqtt.md`, "Kafka records to MQTT subscribers".
+//! Source            docs/reference/mqtt.md#kafka-records-to-mqtt-subscribers.
 
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use kafka_lite::record_batch::Record;

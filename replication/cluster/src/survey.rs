@@ -3,7 +3,7 @@
 //! Whatever it has acknowledged or voted for, another voter knows of it. So once all of them have
 //! reported, no vote of it has a term above theirs, and the most recent of their logs has every
 //! committed entry. Not every majority would do: the one voter that knows may be the one that is
-//! away. [`Survey::is_sufficient`] says which does; docs/decisions/2026-12-27-cluster.md says why.
+//! away. [`Survey::is_sufficient`] says which does; docs/internals/decisions/cluster.md says why.
 //!
 //! After a power cut all replicas may be suspect. The one with the most recent log then finds that
 //! it lacks nothing, and the others vote for it.

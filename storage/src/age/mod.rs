@@ -7,7 +7,7 @@
 //!                      record older than it is.
 //!                   2. every record ages, whatever its timestamp.
 //!                   3. the state is bounded; a merge or a loss only makes things younger.
-//! Source            docs/decisions/2026-11-30-a-clock-that-was-set.md.
+//! Source            docs/internals/decisions/clocks.md.
 
 mod arrivals;
 mod downtime;

@@ -7,7 +7,7 @@
 //!                   before it, and what is flushed is always a prefix.
 //! Invariants        1. nothing here runs for a log with `flush.messages` of 1.
 //! Source            Kafka's `flush.messages` and `flush.ms`;
-//!                   docs/decisions/2026-11-24-flush-messages.md.
+//!                   docs/internals/decisions/early-acknowledgements.md.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Sluice, Kafka with flush and NATS JetStream on a disk as slow as an SD card.
 
-Called by ./tests/bench card; needs root. docs/benchmark-method.md has the method. Prints Markdown
-tables and each target as met or missed. A cell that fails is reported, the others still run, and
+Called by ./tests/bench card; needs root. docs/internals/benchmark-method.md has the method.
+Prints Markdown tables and each target as met or missed. A cell that fails is reported, the others still run, and
 the exit code is 1.
 """
 

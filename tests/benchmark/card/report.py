@@ -125,7 +125,7 @@ def target_rows(results: Results) -> Iterator[list[str]]:
         verdict = "met" if COMPARISONS[comparison](measured, bound) else "missed"
         verdict = "not measured" if math.isnan(measured) else verdict
         yield [what, f"{comparison} {bound:g}", number(measured), verdict]
-    decision = "[not implemented](decisions/2026-12-26-journal-compression.md)"
+    decision = "[not implemented](internals/decisions/journal-compression.md)"
     yield ["JSON / limit for writing twice, by compressing commits", "> 1", "", decision]
 
 

@@ -5,7 +5,7 @@
 //! Rule              a round is rejected by the control alone: its p99 (or, without one, its rate)
 //!                   is more than twice as bad as the median of all rounds. A system's own result
 //!                   never rejects a round.
-//! Source            `docs/benchmark-method.md`.
+//! Source            `docs/internals/benchmark-method.md`.
 
 mod bare_server;
 mod cells;

@@ -1,4 +1,4 @@
-"""MQTT 5 clause by clause, with raw packets: docs/conformance.md names these tests."""
+"""MQTT 5 clause by clause, with raw packets: docs/internals/conformance.md names these tests."""
 
 import struct
 import time

@@ -1,6 +1,6 @@
 """Groups, topics and configs by hand-made requests: codes and rules that no client shows.
 
-Tests named section_8_NN belong to that line of docs/conformance.md.
+Tests named section_8_NN belong to that line of docs/internals/conformance.md.
 """
 
 import threading

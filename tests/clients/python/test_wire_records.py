@@ -1,6 +1,6 @@
 """Produce, Fetch and ListOffsets by hand-made requests: the rules that no client breaks for us.
 
-Tests named section_8_NN belong to that line of docs/conformance.md.
+Tests named section_8_NN belong to that line of docs/internals/conformance.md.
 """
 
 import struct

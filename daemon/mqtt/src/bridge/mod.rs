@@ -7,7 +7,7 @@
 //! Invariants        1. every connection has a client of its own: an acknowledgement cannot reach
 //!                      another connection than the one on which its message came.
 //!                   2. in a cluster only the MQTT home keeps a connection.
-//! Source            docs/decisions/2026-11-24-mqtt.md, "The bridge".
+//! Source            docs/internals/decisions/mqtt.md#the-bridge.
 //! Reading order     [`Bridges`], [`BridgeTask::run`], [`link`], [`session`], [`forward`].
 
 mod client;

@@ -5,7 +5,7 @@
 //!                   heap: all of them full at once are more than the limit. So near the limit
 //!                   fewer requests and answers are let in, and what is free goes back.
 //! What it is not    a refusal: clients wait longer, and their fetches get less.
-//! Source            docs/decisions/2026-12-25-memory-pressure.md.
+//! Source            docs/internals/decisions/memory-pressure.md.
 
 use std::cell::Cell;
 use std::time::Duration;

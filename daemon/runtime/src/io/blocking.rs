@@ -6,7 +6,7 @@
 //!                      before it does: the caller syncs them, after a failure too.
 //!                   2. a failed sync is never tried again on the same file; callers poison the
 //!                      file.
-//! Source            docs/decisions/2026-11-23-one-gateway.md; fsync(2) on directories.
+//! Source            docs/internals/decisions/crate-interfaces.md; fsync(2) on directories.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, OpenOptions};

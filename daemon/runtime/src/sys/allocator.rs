@@ -3,7 +3,7 @@
 //! A shard's heap is one address range, which can be bound to a NUMA node. Only its shard allocates
 //! from it, without a lock. Another thread that frees a block pushes it onto a stack of that heap,
 //! so memory never moves to another shard. The C library serves all other threads, and a shard
-//! whose range is full. See docs/decisions/2026-12-27-shard-heaps.md.
+//! whose range is full. See docs/internals/decisions/shard-heaps.md.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, RefCell};

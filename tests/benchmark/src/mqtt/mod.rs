@@ -2,7 +2,7 @@
 //!
 //! What it is not    the same promise on both sides: Mosquitto's PUBACK does not wait for the disk.
 //!                   The flushes of the device show it.
-//! Source            the section "MQTT" of `docs/benchmark-method.md`.
+//! Source            the section "MQTT" of `docs/internals/benchmark-method.md`.
 
 mod broker;
 mod cells;
