@@ -18,11 +18,12 @@ use access::limits::{CATCH_UP_GRACE, NOT_CAUGHT_UP};
 use access::ticket::{self, ConnectionTicket};
 use access::{Listener, admission, entrance};
 use kafka_server::connection;
-use monoio::net::TcpStream;
 use mqtt_server::Framing;
 use node::controller::secured_listeners_wait;
 use node::shard::{Protocol, Shard};
+use runtime::net::TcpStream;
 use runtime::sys::socket;
+use runtime::task;
 use tracing::warn;
 
 use crate::limits::ACCEPT_PAUSE;
@@ -37,12 +38,12 @@ pub(crate) fn start(
     protocol: Protocol,
     listener: Arc<Listener>,
 ) -> io::Result<()> {
-    socket.set_nonblocking(monoio::utils::is_legacy())?;
+    socket.set_nonblocking(runtime::net::uses_epoll())?;
     let descriptor = socket.as_raw_fd();
-    let socket = monoio::net::TcpListener::from_std(socket)?;
+    let socket = runtime::net::TcpListener::from_std(socket)?;
     shard.add_listener(descriptor);
     ticket::register_limits(shard.process(), protocol);
-    monoio::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
+    task::spawn(accept_all(Rc::clone(shard), socket, protocol, listener));
     Ok(())
 }
 
@@ -52,7 +53,7 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
     let shard = Rc::clone(shard);
     // A task for the entrance, then one for the protocol: in one task the smaller kinds would take
     // the memory of the largest.
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         let admitted = entrance::admit(&shard, socket, listener, ticket.protocol);
         let Some((stream, session)) = admitted.await else {
             return;
@@ -66,25 +67,25 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
             }
         };
         match framing {
-            None => drop(monoio::spawn(async move {
+            None => task::spawn(async move {
                 connection::serve(shard, stream, session, id).await;
                 drop(ticket);
-            })),
-            Some(framing) if shard.is_clustered() => drop(monoio::spawn(async move {
+            }),
+            Some(framing) if shard.is_clustered() => task::spawn(async move {
                 mqtt_server::relay::serve(shard, stream, session, id, framing).await;
                 drop(ticket);
-            })),
-            Some(framing) => drop(monoio::spawn(async move {
+            }),
+            Some(framing) => task::spawn(async move {
                 mqtt_server::serve(shard, stream, session, id, framing).await;
                 drop(ticket);
-            })),
+            }),
         }
-    }));
+    });
 }
 
 async fn accept_all(
     shard: Rc<Shard>,
-    socket: monoio::net::TcpListener,
+    socket: runtime::net::TcpListener,
     protocol: Protocol,
     listener: Arc<Listener>,
 ) {
@@ -93,7 +94,7 @@ async fn accept_all(
     let waits = || secured_listeners_wait(&shard).filter(|_| listener.config.authenticates());
     let start = Instant::now();
     while waits().is_some() && start.elapsed() < CATCH_UP_GRACE && !shard.is_stopping() {
-        monoio::time::sleep(ACCEPT_PAUSE).await;
+        task::sleep(ACCEPT_PAUSE).await;
     }
     while !shard.is_stopping() {
         match socket.accept().await {
@@ -112,7 +113,7 @@ async fn accept_all(
                     warn!(%error, "failed to accept a connection");
                 }
                 is_told = true;
-                monoio::time::sleep(ACCEPT_PAUSE).await;
+                task::sleep(ACCEPT_PAUSE).await;
             }
         }
     }

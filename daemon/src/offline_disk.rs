@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use monoio::io::AsyncReadRent;
 use runtime::io::disk::{FileDisk, FileDriver};
 use runtime::io::helper_thread::{Completion, Helper};
 use runtime::io::probe::probe;
 use runtime::mail::mailbox;
+use runtime::net::AsyncReadRent;
+use runtime::task;
 
 use crate::limits::HELPER_THREADS_EPOLL;
 
@@ -41,14 +42,14 @@ fn helper() -> Result<Helper, Failure> {
         |job| job,
     )?;
     wakeup.set_nonblocking(true)?;
-    let mut wakeup = monoio::net::UnixStream::from_std(wakeup)?;
-    drop(monoio::spawn(async move {
+    let mut wakeup = runtime::net::UnixStream::from_std(wakeup)?;
+    task::spawn(async move {
         loop {
             receiver.drain(|completion| completion());
             receiver.prepare_sleep();
             // After an error it polls.
             let (_woken, _) = wakeup.read(vec![0; 64]).await;
         }
-    }));
+    });
     Ok(helper)
 }

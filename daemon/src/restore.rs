@@ -18,6 +18,7 @@ use runtime::data_directory::{
 };
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
+use runtime::task;
 use storage::{AppendError, Engine, Entry, LogConfig, LogEvents, Options, PartitionLog, SideKind};
 use tier::restore::{Restored, RestoredLog};
 
@@ -69,7 +70,7 @@ async fn write_logs(disk: FileDisk, restored: &Restored) -> Result<(), Failure> 
     storage::prepare_shards(&disk, &clock, &options, 1).await?;
     let opened = Engine::open(disk, clock, options, Rc::new(NoEvents)).await?;
     for worker in opened.workers {
-        drop(monoio::spawn(worker));
+        task::spawn(worker);
     }
     let changes = restored.commands.chunks(COMMANDS_PER_BATCH);
     let batches: Result<_, _> = changes.map(|commands| encode_change(0, commands)).collect();

@@ -25,7 +25,6 @@ use kafka_server::group_service::GroupService;
 use kafka_server::refusals::IDLE_CONNECTION;
 use kafka_server::transaction_service::TransactionService;
 use mirror_service::MirrorService;
-use monoio::io::AsyncReadRent;
 use mqtt_server::MqttService;
 use node::limits::IDLE_SWEEP_INTERVAL;
 use node::shard::budgets::ShardBudgets;
@@ -39,8 +38,10 @@ use runtime::io::helper_thread::{Completion, Helper};
 use runtime::io::probe::Abilities;
 use runtime::limits::SHARD_STACK_BYTES;
 use runtime::mail::MailReceiver;
+use runtime::net::AsyncReadRent;
 use runtime::numa::Place;
 use runtime::sys::{allocator, memory, process};
+use runtime::task;
 use storage::disk::Clock;
 use tier_service::TierService;
 use tracing::{debug, warn};
@@ -126,7 +127,7 @@ async fn run_shard(start: ShardStart) {
     let opened = start.opened.clone();
     match open(start).await {
         Ok(shard) => {
-            monoio::spawn(sweep_idle_connections(Rc::clone(&shard)));
+            task::spawn(sweep_idle_connections(Rc::clone(&shard)));
             report(&opened, Ok(shard.disk().driver()));
         }
         Err(error) => report(&opened, Err(error)),
@@ -136,7 +137,7 @@ async fn run_shard(start: ShardStart) {
 }
 
 async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
-    let legacy = monoio::utils::is_legacy();
+    let legacy = runtime::net::uses_epoll();
     let (driver, helper_threads) = if legacy {
         (FileDriver::Thread, HELPER_THREADS_EPOLL)
     } else {
@@ -145,7 +146,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     let bell = start
         .bell
         .set_nonblocking(legacy)
-        .and_then(|()| monoio::net::UnixStream::from_std(start.bell))
+        .and_then(|()| runtime::net::UnixStream::from_std(start.bell))
         .map_err(|error| {
             format!(
                 "failed to set up the wake-up socket of shard {}: {error}",
@@ -181,7 +182,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     });
     node::refusals::register();
     shard.install(services(&shard));
-    monoio::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
+    task::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
     ShardState::open(&shard).await?;
     Ok(shard)
 }
@@ -205,7 +206,7 @@ fn services(shard: &Shard) -> Services {
 async fn run_inbox(
     shard: Rc<Shard>,
     mut receiver: MailReceiver<Message>,
-    mut bell: monoio::net::UnixStream,
+    mut bell: runtime::net::UnixStream,
 ) {
     let mut rung = vec![0; 64];
     loop {
@@ -233,7 +234,7 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
     let idle_max = Duration::from_millis(shard.config().connections_max_idle_ms);
     let interval = IDLE_SWEEP_INTERVAL / shard.config().timeout_divisor();
     loop {
-        monoio::time::sleep(interval).await;
+        task::sleep(interval).await;
         node::limit_events::log_suppressed();
         let mut busy = false;
         for connection in shard.service::<KafkaService>().connections() {
@@ -268,7 +269,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
         || !http.is_empty())
         && Instant::now() < deadline
     {
-        monoio::time::sleep(Duration::from_millis(5)).await;
+        task::sleep(Duration::from_millis(5)).await;
     }
     mqtt.close_all(&shard);
     http.close_all();

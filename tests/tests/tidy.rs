@@ -494,6 +494,26 @@ fn only_the_daemon_knows_the_runtime() {
 }
 
 #[test]
+fn tasks_and_timers_go_through_one_module() {
+    let is_fault = |path: &String| {
+        let names: &[&str] = match path.strip_prefix("daemon/runtime/") {
+            Some(rest) if rest.starts_with("src/task") || rest.ends_with("tests.rs") => &[],
+            Some(_) => &["monoio::spawn", "monoio::time", "monoio::{"],
+            None if path == "daemon/Cargo.toml" || path.starts_with("daemon/src/") => {
+                &["monoio::spawn", "monoio::time", "monoio::{"]
+            }
+            None => &["monoio"],
+        };
+        let has_name = |line: &str| names.iter().any(|name| code_of(line).contains(name));
+        read(path).lines().any(has_name)
+    };
+    let mut faults = files();
+    faults.retain(|path| path.ends_with(".rs") || path.ends_with("Cargo.toml"));
+    faults.retain(|path| path.starts_with("daemon/") && is_fault(path));
+    check("use `runtime::task` and `runtime::net`", &faults);
+}
+
+#[test]
 fn unsafe_code_is_in_one_room() {
     let mut faults = Vec::new();
     for path in rust_files() {

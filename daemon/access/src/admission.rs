@@ -12,6 +12,7 @@ use std::sync::{Arc, LazyLock};
 use node::admission::{Admission, Evicted, SharedPlaces};
 use node::limit_events::Limit;
 use node::shard::{Protocol, Shard, ShardId};
+use runtime::task;
 
 use super::limits::{
     EVICTION_WAIT, EVICTION_WAIT_STEPS, LOGIN_QUEUE, LOGINS_MAX, LOGINS_PER_ORIGIN_MAX,
@@ -98,7 +99,7 @@ pub async fn issue_ticket(
         if issued.is_ok() {
             break;
         }
-        monoio::time::sleep(EVICTION_WAIT).await;
+        task::sleep(EVICTION_WAIT).await;
     }
     issued
 }
@@ -128,7 +129,7 @@ impl Session {
         let Some(applicant) = applicant else {
             return Some(wait.await);
         };
-        monoio::select! {
+        task::select! {
             biased;
             () = applicant.evicted() => None,
             value = wait => Some(value),
@@ -139,7 +140,7 @@ impl Session {
     pub async fn delay_refusal(&self) {
         let applicant = self.applicant.borrow().clone();
         if let Some(applicant) = applicant {
-            let delay = monoio::time::sleep(applicant.penalize());
+            let delay = task::sleep(applicant.penalize());
             self.unless_evicted(delay).await;
         }
     }

@@ -16,6 +16,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use node::partition::Author;
 use node::shard::Shard;
 use node::{controller, peers};
+use runtime::task;
 use security::audit::{AuditLog, Event, Kind};
 use storage::disk::Clock;
 use tracing::warn;
@@ -91,11 +92,11 @@ pub(super) async fn write_records(shard: Rc<Shard>) {
             Ok(()) => with_log(&shard, |log| log.handle_stored(count)),
             Err(code) => {
                 AUDIT_APPEND.reached(code.name());
-                monoio::time::sleep(RETRY_PAUSE).await;
+                task::sleep(RETRY_PAUSE).await;
             }
         }
         if !shard.is_stopping() {
-            monoio::time::sleep(AUDIT_BATCH_PAUSE).await;
+            task::sleep(AUDIT_BATCH_PAUSE).await;
         }
     }
 }
@@ -133,6 +134,6 @@ pub async fn flush(shard: &Rc<Shard>) {
         if Instant::now() >= deadline {
             return warn!(records = waiting, "failed to store the last audit records");
         }
-        monoio::time::sleep(Duration::from_millis(5)).await;
+        task::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -9,10 +9,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use config::listener::Authentication;
-use monoio::net::TcpStream;
 use node::shard::{Protocol, Shard};
+use runtime::net::TcpStream;
 use runtime::stream::Stream;
 use runtime::sys::socket;
+use runtime::task;
 use security::certificate::common_name;
 
 use super::limits::LOGIN_TIMEOUT;
@@ -45,9 +46,7 @@ pub async fn admit(
 
 async fn secure(shard: &Rc<Shard>, socket: TcpStream, session: &Session) -> Option<Stream> {
     let timeout = LOGIN_TIMEOUT / shard.config().timeout_divisor();
-    let has_spoken = monoio::time::timeout(timeout, socket.readable(false))
-        .await
-        .is_ok();
+    let has_spoken = task::timeout(timeout, socket.readable(false)).await.is_ok();
     let mut stream = Stream::new(socket);
     if has_spoken && !session.listener.is_table() {
         // Without TLS, a client of the password file needs its slot only for the check.

@@ -28,6 +28,7 @@ use node::shard::Shard;
 use node::shard::service::Service;
 use runtime::lock::lock;
 use runtime::notify::Notify;
+use runtime::task;
 use security::access::AclIndex;
 use security::{acl, revocation, user};
 use tokio::sync::watch;
@@ -113,7 +114,7 @@ impl Service for AccessService {
         limits::register();
         self.hashers.start(shard);
         if shard.id() == 0 && (shard.config().has_authentication() || shard.is_clustered()) {
-            drop(monoio::spawn(audit::write_records(Rc::clone(shard))));
+            task::spawn(audit::write_records(Rc::clone(shard)));
         }
     }
 }

@@ -14,6 +14,7 @@ use config::tls::server::ServerTls;
 use config::{HostPort, machine_name};
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use rustls::ServerConfig;
 use security::crl::{CertificateId, Revocations};
 use tracing::debug;
@@ -202,6 +203,6 @@ pub async fn publish_addresses(shard: Rc<Shard>, listeners: Vec<Arc<Listener>>) 
                 "failed to publish the listeners; retrying"
             ),
         }
-        monoio::time::sleep(RETRY_PAUSE).await;
+        task::sleep(RETRY_PAUSE).await;
     }
 }

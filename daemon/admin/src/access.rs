@@ -26,6 +26,7 @@ use futures_util::{StreamExt, stream};
 use node::controller;
 use node::shard::Shard;
 use node::shard::control::Control;
+use runtime::task;
 use security::access::{Access, Resource};
 use security::acl::Operation;
 use security::kafka::changes::UNKNOWN;
@@ -84,10 +85,10 @@ impl Guard {
             let _standing = standing;
             let checked = control.call(0, move |shard, answer| {
                 let shard = Rc::clone(shard);
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     // The asker may have given up.
                     drop(answer.send(check(&shard, Session::new(client), proof).await));
-                }));
+                });
             });
             checked.await.ok()?
         });
@@ -114,14 +115,14 @@ impl Guard {
     async fn confirm_rights(&self, client: Client) -> Option<Access> {
         let confirmed = self.control.call(0, move |shard, answer| {
             let shard = Rc::clone(shard);
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 let caught_up = controller::catch_up(&shard).await;
                 if caught_up.is_err() {
                     CHANGE_WITHOUT_QUORUM.reached(format_args!("client {}", client.peer));
                 }
                 // The asker may have given up.
                 drop(answer.send(caught_up.ok().map(|()| client.access(&shard))));
-            }));
+            });
         });
         confirmed.await.ok()?
     }

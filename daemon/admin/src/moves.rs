@@ -15,6 +15,7 @@ use kafka_lite::catalog::{Availability, Topic};
 use node::controller::{self, OperationError};
 use node::shard::Shard;
 use node::{peers, route};
+use runtime::task;
 use serde_json::{Value, json};
 
 use super::Admin;
@@ -168,10 +169,10 @@ async fn on_first_shard(
 ) -> Response {
     let result = admin.control.call(0, |shard, answer| {
         let shard = Rc::clone(shard);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             // The client may have left.
             drop(answer.send(task(shard).await));
-        }));
+        });
     });
     result.await.map_or_else(|error| failed(&error), respond)
 }

@@ -8,6 +8,7 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use node::controller::{describe_recovery, recover};
+use runtime::task;
 
 use super::Admin;
 
@@ -37,14 +38,14 @@ pub(super) async fn abandon(
 async fn respond(admin: &Admin, is_carried_out: bool) -> Response {
     let report = admin.control.call(0, move |shard, answer| {
         let shard = Rc::clone(shard);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let report = match is_carried_out {
                 true => recover(&shard).await,
                 false => describe_recovery(&shard).await,
             };
             // A recovery goes on when its client has left.
             drop(answer.send(report));
-        }));
+        });
     });
     match report.await {
         Ok(Ok(report)) => {

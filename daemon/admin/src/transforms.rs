@@ -10,6 +10,7 @@ use axum::extract::{Extension, Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use node::shard::Shard;
+use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 use serde_json::{Value, json};
@@ -163,10 +164,10 @@ async fn on_home_shard(
 ) -> Response {
     let result = admin.control.call(HOME_SHARD, |shard, answer| {
         let shard = Rc::clone(shard);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             // The client may have left.
             drop(answer.send(task(shard).await));
-        }));
+        });
     });
     result.await.map_or_else(|error| failed(&error), respond)
 }

@@ -17,6 +17,7 @@ use hyper::service::service_fn;
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::Stream;
 use runtime::sys::socket;
+use runtime::task;
 
 use crate::limits::{
     HEAD_BYTES_MAX, HEAD_TIMEOUT, IDLE_TIMEOUT, REQUEST, UNREAD_RESPONSE, WRITE_TIMEOUT,
@@ -58,13 +59,13 @@ pub fn spawn(
         progress: Progress::new(),
         descriptor: Cell::new(Some(stream.descriptor())),
     });
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         let connections = &connection.service().connections;
         connections.borrow_mut().insert(id, Rc::clone(&connection));
         serve(&connection, stream).await;
         connections.borrow_mut().remove(&id);
         drop(ticket);
-    }));
+    });
 }
 
 async fn serve(connection: &Rc<Connection>, stream: Stream) {
@@ -179,7 +180,7 @@ impl Connection {
 }
 
 /// A timer for a deadline that mostly moves later. It is only set again when it has fired.
-struct Timer(Option<(Instant, Pin<Box<monoio::time::Sleep>>)>);
+struct Timer(Option<(Instant, Pin<Box<task::Sleep>>)>);
 
 impl Timer {
     fn poll_until(
@@ -192,12 +193,7 @@ impl Timer {
         };
         loop {
             self.0.take_if(|(set_to, _)| *set_to > deadline);
-            let new = || {
-                (
-                    deadline,
-                    Box::pin(monoio::time::sleep_until(deadline.into())),
-                )
-            };
+            let new = || (deadline, Box::pin(task::sleep_until(deadline)));
             let (set_to, sleep) = self.0.get_or_insert_with(new);
             std::task::ready!(sleep.as_mut().poll(context));
             if *set_to == deadline {

@@ -12,6 +12,7 @@ use hyper::header::{ACCEPT, ALLOW, AsHeaderName, CONNECTION, CONTENT_TYPE, Heade
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response};
 use node::shard::Protocol;
+use runtime::task;
 use security::quota::Direction;
 
 use crate::connection::Connection;
@@ -127,7 +128,7 @@ async fn serve_registry(
     memory.hold(connection, body.len()).await?;
     let request = Request::from_parts(head.clone(), Bytes::from(body));
     let shard = Rc::clone(&connection.shard);
-    let handled = monoio::spawn(async move {
+    let handled = task::spawn_joinable(async move {
         let _memory = memory;
         registry::handle(&shard, &session, request).await
     });

@@ -19,6 +19,7 @@ use node::partition::{AppendFault, AppendRequest, Author, Partition};
 use node::peers::Call;
 use node::shard::Shard;
 use runtime::promise::promise;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -93,7 +94,7 @@ impl AppendOnce {
                     let cause = "an earlier request of this device is not committed yet";
                     return Outcome::Unknown(cause.to_owned());
                 }
-                Admission::Append | Admission::Pending => monoio::time::sleep(RETRY_PAUSE).await,
+                Admission::Append | Admission::Pending => task::sleep(RETRY_PAUSE).await,
             }
         };
         let request = AppendRequest {

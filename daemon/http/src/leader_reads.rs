@@ -12,6 +12,7 @@ use node::leader_call::{Answered, LeaderCall};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::Call;
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::{LogKey, ReadError};
 
@@ -180,7 +181,7 @@ impl LeaderCall for AwaitRecords {
         if !has_more() {
             let signal = ReadSignal::new();
             partition.watch(&signal);
-            let _idle: Result<(), _> = monoio::time::timeout(self.time, signal.raised()).await;
+            let _idle: Result<(), _> = task::timeout(self.time, signal.raised()).await;
         }
         (has_more(), Vec::new())
     }

@@ -16,6 +16,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use node::leader_call::LeaderError;
 use node::partition::DownloadPause;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 use security::acl::Operation;
 use security::quota::Direction;
 use storage::LogKey;
@@ -120,7 +121,7 @@ impl Reader {
         let shard = &self.connection.shard;
         topics::authorize(shard, &self.session, Operation::Read, &self.topic)?;
         if !self.pause.is_zero() {
-            monoio::time::sleep(time.min(self.pause)).await;
+            task::sleep(time.min(self.pause)).await;
             self.pause = self.pause.saturating_sub(time);
             return Ok(());
         }
@@ -139,7 +140,7 @@ impl Reader {
         let mut pause = DownloadPause::default();
         loop {
             let reserving = shard.budgets().responses.reserve(wanted_bytes);
-            let reserved = monoio::time::timeout(MEMORY_TIMEOUT, reserving).await;
+            let reserved = task::timeout(MEMORY_TIMEOUT, reserving).await;
             let mut memory =
                 reserved.map_err(|_| Refusal::new(503, "the memory for responses is used up"))?;
             let called = node::call_leader(shard, self.call.clone(), Bytes::new()).await;

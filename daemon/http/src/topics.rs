@@ -9,6 +9,7 @@ use kafka_lite::catalog::{Topic, is_internal};
 use kafka_lite::error_code::ErrorCode;
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 
@@ -50,12 +51,7 @@ pub(crate) async fn find(shard: &Rc<Shard>, name: &str) -> Result<Option<Arc<Top
     if let Some(topic) = known() {
         return Ok(Some(topic));
     }
-    match Box::pin(monoio::time::timeout(
-        CATALOG_TIMEOUT,
-        controller::catch_up(shard),
-    ))
-    .await
-    {
+    match Box::pin(task::timeout(CATALOG_TIMEOUT, controller::catch_up(shard))).await {
         Ok(Ok(())) => Ok(known()),
         Ok(Err(_)) | Err(_) => Err(Refusal::new(
             503,

@@ -17,6 +17,7 @@ use hyper::rt::ReadBufCursor;
 use node::shard::Shard;
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
+use runtime::task;
 
 use crate::limits::{FULL_READS_PER_TURN, LINGER_TIMEOUT, READ_BUFFER_BYTES, WRITE_COPY_BYTES};
 
@@ -143,7 +144,7 @@ impl Transport {
             let discarding = async {
                 while let Ok(1..) = poll_fn(|context| self.poll_receive(context)).await {}
             };
-            let _late: Result<(), _> = monoio::time::timeout(LINGER_TIMEOUT, discarding).await;
+            let _late: Result<(), _> = task::timeout(LINGER_TIMEOUT, discarding).await;
         }
         if self.reading.operation.is_some() || self.writing.operation.is_some() {
             socket::shut_down(self.descriptor);

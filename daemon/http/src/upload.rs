@@ -13,8 +13,8 @@ use http_body_util::BodyExt;
 use hyper::HeaderMap;
 use hyper::body::{Body, Incoming};
 use hyper::header::CONTENT_ENCODING;
-use monoio::time::timeout;
 use runtime::memory_budget::Reservation;
+use runtime::task::timeout;
 
 use crate::connection::Connection;
 use crate::dispatch::header;

@@ -22,6 +22,7 @@ use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use node::partition::{AppendResult, Author};
 use node::peers::append_to_leader;
 use node::shard::Shard;
+use runtime::task;
 use security::access::Access;
 use security::acl::Operation;
 use security::quota::Direction;
@@ -245,7 +246,7 @@ async fn store(
     memory: Memory,
 ) -> Result<(Outcomes, Memory), Refusal> {
     let (shard, timeout) = (Rc::clone(shard), COMMIT_TIMEOUT);
-    let storing = monoio::spawn(async move {
+    let storing = task::spawn_joinable(async move {
         let (shard, topic) = (&shard, &*topic);
         let appends = batches.into_iter().map(|(partition, batch)| async move {
             let outcome = match mark {
@@ -264,7 +265,7 @@ async fn store(
         });
         (join_all(appends).await.into_iter().collect(), memory)
     });
-    monoio::time::timeout(timeout, storing).await.map_err(|_| {
+    task::timeout(timeout, storing).await.map_err(|_| {
         Refusal::new(
             504,
             format!("the outcome is unknown: no commit within {timeout:?}"),
@@ -281,7 +282,7 @@ async fn append(shard: &Rc<Shard>, topic: &Topic, partition: i32, batch: Bytes) 
         if !is_not_leader(&outcome) || shard.is_stopping() || shard.clock().now() >= deadline {
             return outcome;
         }
-        Box::pin(monoio::time::sleep(RETRY_PAUSE)).await;
+        Box::pin(task::sleep(RETRY_PAUSE)).await;
     }
 }
 

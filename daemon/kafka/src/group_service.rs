@@ -14,6 +14,7 @@ use node::shard::Shard;
 use node::shard::service::{Loading, Service};
 use node::state::{self, Acks, StateLog};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 
 use crate::limits::CATCH_UP_PAUSE;
@@ -67,7 +68,7 @@ impl GroupHost for Host {
 /// replays.
 async fn load(shard: Rc<Shard>, log: Rc<StateLog>) {
     while shard.is_clustered() && controller::catch_up(&shard).await.is_err() {
-        monoio::time::sleep(CATCH_UP_PAUSE).await;
+        task::sleep(CATCH_UP_PAUSE).await;
         if log.check() == Err(StateError::NotLeader) {
             return;
         }
@@ -122,7 +123,7 @@ fn group_options(shard: &Shard) -> Options {
 
 impl Service for GroupService {
     fn start(&self, shard: &Rc<Shard>) {
-        drop(monoio::spawn(run_timers(Rc::clone(shard))));
+        task::spawn(run_timers(Rc::clone(shard)));
     }
 
     fn handle_leadership_gained(
@@ -134,7 +135,7 @@ impl Service for GroupService {
         if &**partition.topic() == OFFSETS_TOPIC {
             let log = state::open(shard, partition, leadership, Acks::All);
             coordinator(shard).follow_markers(&log);
-            drop(monoio::spawn(load(Rc::clone(shard), log)));
+            task::spawn(load(Rc::clone(shard), log));
         }
         None
     }

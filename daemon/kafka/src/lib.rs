@@ -22,6 +22,7 @@ use std::time::Duration;
 use kafka_lite::fetch_session::{FetchSessionOptions, FetchSessions};
 use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
+use runtime::task;
 
 use self::connection::{Connection, end_stalled_connections};
 use self::handlers::{PartialView, PendingProduces, ReadAhead, expire_produces, serve_transfers};
@@ -109,8 +110,8 @@ impl Service for KafkaService {
         serve_transfers(shard);
         self.relay.start(shard);
         self.read_ahead.register(shard);
-        drop(monoio::spawn(end_stalled_connections(Rc::clone(shard))));
-        drop(monoio::spawn(expire_produces(Rc::clone(shard))));
+        task::spawn(end_stalled_connections(Rc::clone(shard)));
+        task::spawn(expire_produces(Rc::clone(shard)));
     }
 
     fn handle_rights_changed(&self, shard: &Rc<Shard>) {

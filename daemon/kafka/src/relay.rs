@@ -22,12 +22,13 @@ use access::ticket::ConnectionTicket;
 use access::{Client, Listener, Session};
 use bytes::Bytes;
 use config::HostPort;
-use monoio::net::{TcpListener, TcpStream};
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::lock::lock;
+use runtime::net::{TcpListener, TcpStream};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
@@ -130,9 +131,9 @@ fn port_for(shard: &Shard, node_id: i32) -> io::Result<u16> {
     let shard = shard.ok_or(io::ErrorKind::NotConnected)?;
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
-    listener.set_nonblocking(monoio::utils::is_legacy())?;
+    listener.set_nonblocking(runtime::net::uses_epoll())?;
     let listener = TcpListener::from_std(listener)?;
-    drop(monoio::spawn(accept_all(shard, listener, node_id)));
+    task::spawn(accept_all(shard, listener, node_id));
     ports.insert(node_id, port);
     Ok(port)
 }
@@ -142,14 +143,9 @@ async fn accept_all(shard: Rc<Shard>, listener: TcpListener, node_id: i32) {
     while !shard.is_stopping() {
         match listener.accept().await {
             Ok((socket, peer)) => {
-                drop(monoio::spawn(relay(
-                    Rc::clone(&shard),
-                    socket,
-                    peer,
-                    node_id,
-                )));
+                task::spawn(relay(Rc::clone(&shard), socket, peer, node_id));
             }
-            Err(_) => monoio::time::sleep(ACCEPT_PAUSE).await,
+            Err(_) => task::sleep(ACCEPT_PAUSE).await,
         }
     }
     shard.remove_listener(listener.as_raw_fd());
@@ -181,7 +177,7 @@ async fn relay(shard: Rc<Shard>, socket: TcpStream, peer: SocketAddr, node_id: i
         copy(&mut node_reader, &mut client_writer).await;
         descriptors.into_iter().for_each(socket::shut_down);
     };
-    monoio::join!(requests, responses);
+    task::join!(requests, responses);
     drop(tunnel.guard);
 }
 

@@ -6,6 +6,7 @@ use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
 use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::shard::Shard;
+use runtime::task;
 use storage::LogKey;
 
 use super::connection::Host;
@@ -24,14 +25,14 @@ impl Runner {
             return;
         }
         let runner = Rc::clone(self);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             while let Some((source, offsets)) = next(&runner) {
                 runner.list_centre_loss(&source, offsets.clone());
                 losses::flush(runner.shard()).await;
                 runner.input(|mirror, now| mirror.handle_loss_listed(now, source.key, &offsets));
             }
             runner.is_listing_losses.set(false);
-        }));
+        });
     }
 
     /// The topic of a source was deleted, so nothing of it can be replayed.

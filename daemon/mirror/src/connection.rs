@@ -28,6 +28,7 @@ use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
+use runtime::task;
 use storage::disk::Clock;
 
 use super::MirrorService;
@@ -83,7 +84,7 @@ impl Links {
     pub(super) fn connect<H: Host>(host: &Rc<H>, id: ConnectionId, address: Address) {
         let link = Rc::new(Link::default());
         host.links().0.borrow_mut().insert(id, Rc::clone(&link));
-        drop(monoio::spawn(run(Rc::clone(host), link, id, address)));
+        task::spawn(run(Rc::clone(host), link, id, address));
     }
 
     /// Sends a frame on a connection, if it is still there.
@@ -265,7 +266,7 @@ async fn serve<H: Host>(
     link.descriptor.set(Some(stream.descriptor()));
     let (mut reader, writer) = stream.split();
     let token = host.transport().and_then(|transport| transport.token);
-    let writing = monoio::spawn(write(Rc::clone(link), writer));
+    let writing = task::spawn_joinable(write(Rc::clone(link), writer));
     host.handle_connected(id);
     let splitter = FrameSplitter::for_responses(mirror::limits::RESPONSE_BYTES_MAX);
     let budget = &host.shard().budgets().mirror_responses;

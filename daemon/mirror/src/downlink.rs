@@ -24,6 +24,7 @@ use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::promise::promise;
+use runtime::task;
 use storage::disk::Clock;
 use tracing::{debug, info, warn};
 
@@ -142,7 +143,7 @@ impl DownlinkRunner {
         match output {
             DownlinkOutput::Link(output) => self.carry_out_link(output),
             DownlinkOutput::CreateTopic { topic, partitions } => {
-                drop(monoio::spawn(Rc::clone(self).create(topic, partitions)));
+                task::spawn(Rc::clone(self).create(topic, partitions));
             }
             DownlinkOutput::Read { lane, first_offset } => {
                 self.spawn_for(lane, Rc::clone(self).read(lane, first_offset));
@@ -180,7 +181,7 @@ impl DownlinkRunner {
                 }
             }
             DownlinkOutput::Find { topic, key, found } => {
-                drop(monoio::spawn(Rc::clone(self).find(topic, key, found)));
+                task::spawn(Rc::clone(self).find(topic, key, found));
             }
             DownlinkOutput::Write { lane, key, value } => {
                 self.spawn_for(lane, Rc::clone(self).write(lane, key, value));
@@ -210,10 +211,10 @@ impl DownlinkRunner {
     /// Runs a task whose result belongs to the current leadership of a partition.
     fn spawn_for(&self, lane: SourceKey, task: impl Future<Output = ()> + 'static) {
         let source = self.sources.active(lane);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             task.await;
             drop(source);
-        }));
+        });
     }
 
     async fn create(self: Rc<Self>, topic: String, partitions: i32) {
@@ -302,12 +303,12 @@ impl DownlinkRunner {
             return;
         };
         let runner = Rc::clone(self);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             if runner.has_room() {
                 runner.fill_until_deposed(&source, topic).await;
             }
             runner.sources.release(runner.shard(), source).await;
-        }));
+        });
     }
 
     async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use mirror::downlink::Start;
 use mirror::{Claimed, Cursor, SourceKey, StateKey, StateRequest, StateResponse};
+use runtime::task;
 
 use super::connection::Host;
 use super::limits::MIRROR_CLAIM_RETRY;
@@ -77,7 +78,7 @@ impl Runner {
             if response.is_some() || source.is_deposed() {
                 return response.filter(|_| !source.is_deposed());
             }
-            monoio::time::sleep(MIRROR_CLAIM_RETRY).await;
+            task::sleep(MIRROR_CLAIM_RETRY).await;
         }
     }
 }

@@ -14,6 +14,7 @@ use mirror::StatusRecord;
 use node::shard::Shard;
 use node::verdict::{self, Scope};
 use runtime::metrics::{Sample, Value as Measured};
+use runtime::task;
 use serde_json::{Value, json};
 use storage::disk::Clock;
 
@@ -51,7 +52,7 @@ pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
         lifecycle.started_at.get().unwrap_or_default(),
     );
     let (mut due_at, mut sent_health) = (started_at, None);
-    monoio::time::sleep(START_DELAY).await;
+    task::sleep(START_DELAY).await;
     loop {
         let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
         if now <= started_at + STARTUP_TIME {
@@ -69,7 +70,7 @@ pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             };
             runner.input(|mirror, now| mirror.send_status(now, record));
         }
-        monoio::time::sleep(due_at.saturating_sub(now).min(CHECK_INTERVAL)).await;
+        task::sleep(due_at.saturating_sub(now).min(CHECK_INTERVAL)).await;
     }
 }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use mirror::{Claimed, DEAD_LETTER_SUFFIX, SourceKind, SourceStart};
 use node::partition::{Partition, ReadSignal};
 use node::readers::{Reader, ReaderKind};
+use runtime::task;
 use storage::notify::unless;
 use tracing::info;
 
@@ -21,7 +22,7 @@ impl Runner {
             return;
         };
         let runner = Rc::clone(self);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             // Boxed, so that the task of an idle partition stays small.
             if Box::pin(runner.take_over(&source, priority))
                 .await
@@ -31,7 +32,7 @@ impl Runner {
                 runner.remove_source(&source);
             }
             runner.sources.release(runner.shard(), source).await;
-        }));
+        });
     }
 
     async fn take_over(self: &Rc<Self>, source: &Source, priority: u8) -> Option<()> {
@@ -136,7 +137,7 @@ impl Runner {
                 return;
             }
             // Many commits are one input.
-            Box::pin(monoio::time::sleep(MIRROR_WATCH_PAUSE)).await;
+            Box::pin(task::sleep(MIRROR_WATCH_PAUSE)).await;
         }
     }
 }

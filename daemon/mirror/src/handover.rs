@@ -10,6 +10,7 @@ use mirror::limits::LINK_CHECK_TIME;
 use node::partition::Partition;
 use node::peers::{self, Call, CallError};
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use tracing::warn;
@@ -50,7 +51,7 @@ async fn check_uplink(runner: &Rc<Runner>) -> bool {
         if runner.inspect(Mirror::has_uplink) {
             return true;
         }
-        monoio::time::sleep(MIRROR_LINK_CHECK_PAUSE).await;
+        task::sleep(MIRROR_LINK_CHECK_PAUSE).await;
     }
     false
 }
@@ -60,7 +61,7 @@ pub(super) async fn run(runner: Rc<Runner>) {
     let shard = Rc::clone(runner.shard());
     let downlink = shard.service::<MirrorService>().downlink(&runner);
     loop {
-        monoio::time::sleep(MIRROR_POLL_INTERVAL).await;
+        task::sleep(MIRROR_POLL_INTERVAL).await;
         let is_cut_off = is_cut_off(&runner, downlink.as_deref());
         let step = (runner.handover.borrow_mut()).poll(shard.clock().now(), is_cut_off);
         let mut nodes = runner.handover.borrow_mut().take_preferred();
@@ -76,7 +77,7 @@ pub(super) async fn run(runner: Rc<Runner>) {
         }
         for node in nodes {
             if (runner.handover.borrow_mut()).poll_ask(shard.clock().now(), node) {
-                drop(monoio::spawn(ask(Rc::clone(&runner), node)));
+                task::spawn(ask(Rc::clone(&runner), node));
             }
         }
     }

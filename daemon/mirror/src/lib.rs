@@ -54,6 +54,7 @@ use node::readers::{self, Lag, PositionStore};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service, SharedLink};
 use runtime::notify::Notify;
+use runtime::task;
 
 use self::connection::Host;
 use self::downlink::DownlinkRunner;
@@ -101,7 +102,7 @@ impl Service for MirrorService {
         verify::serve(shard);
         handover::serve(shard);
         self.start_mirrors(shard);
-        drop(monoio::spawn(Self::run(Rc::clone(shard))));
+        task::spawn(Self::run(Rc::clone(shard)));
     }
 
     fn prepare_settings(&self, shard: &Rc<Shard>, next: &Arc<Config>) -> Option<Loading> {

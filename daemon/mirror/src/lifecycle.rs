@@ -25,6 +25,7 @@ use node::partition::Partition;
 use node::shard::Shard;
 use node::{controller, readers};
 use runtime::notify::Step;
+use runtime::task;
 use storage::disk::Clock;
 use storage::notify::unless;
 use tracing::{error, warn};
@@ -129,7 +130,7 @@ impl MirrorService {
                 && downlinks.iter().all(|one| one.is_settled())
         };
         while !is_settled() && shard.clock().now() < deadline {
-            monoio::time::sleep(MIRROR_STOP_PAUSE).await;
+            task::sleep(MIRROR_STOP_PAUSE).await;
         }
     }
 
@@ -164,7 +165,7 @@ impl MirrorService {
             let (shard, config, stop) =
                 (Rc::clone(shard), config.clone(), Rc::new(Step::default()));
             mirrors.push((config.clone(), Rc::clone(&stop)));
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 let starting = Box::pin(shard.service::<Self>().start_mirror(
                     &shard,
                     &config,
@@ -173,7 +174,7 @@ impl MirrorService {
                 if let Some(Err(reason)) = unless(stop.taken(), starting).await {
                     error!(mirror = %config.name, reason, "failed to start a mirror");
                 }
-            }));
+            });
         }
     }
 
@@ -364,7 +365,7 @@ async fn open(shard: &Rc<Shard>, config: &MirrorConfig) -> (SiteSpelling, bool, 
             };
             return (spelling, is_paused, usage);
         }
-        monoio::time::sleep(MIRROR_STATE_RETRY).await;
+        task::sleep(MIRROR_STATE_RETRY).await;
     }
 }
 
@@ -387,6 +388,6 @@ async fn poll(shard: Rc<Shard>, runner: Rc<Runner>) {
             }
             runner.input(|mirror, now| mirror.handle_share(now, limits, share));
         }
-        monoio::time::sleep(MIRROR_POLL_INTERVAL).await;
+        task::sleep(MIRROR_POLL_INTERVAL).await;
     }
 }

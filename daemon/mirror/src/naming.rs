@@ -8,6 +8,7 @@ use kafka_lite::catalog::is_internal;
 use mirror::{SiteSpelling, TargetName, near_miss};
 use node::readers::ReaderKind;
 use node::shard::Shard;
+use runtime::task;
 use tracing::{info, warn};
 
 use super::connection::Host;
@@ -62,7 +63,7 @@ pub(super) fn check_patterns(shard: &Shard, runner: &Rc<Runner>) {
 pub(super) async fn report_predecessors(runner: Rc<Runner>) {
     // The stored positions load in the background.
     for pause in [MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT] {
-        monoio::time::sleep(pause).await;
+        task::sleep(pause).await;
         for partition in runner.shard().state().partitions().all() {
             if runner.config().priority_of(partition.topic()).is_none() {
                 continue;

@@ -8,6 +8,7 @@ use config::mirror::MirrorConfig;
 use mirror::{LinkPool, StateRequest, StateResponse, Usage};
 use node::shard::Shard;
 use runtime::lock::lock;
+use runtime::task;
 
 use crate::limits::MIRROR_STATE_RETRY;
 use crate::state;
@@ -33,7 +34,7 @@ pub(super) async fn open(
     let others = loop {
         match state::request(shard, request.clone()).await {
             Some(StateResponse::Polled { share, .. }) => break share.others,
-            Some(_) | None => monoio::time::sleep(MIRROR_STATE_RETRY).await,
+            Some(_) | None => task::sleep(MIRROR_STATE_RETRY).await,
         }
     };
     let create = || Arc::new(LinkPool::new(limits, &[own, others], shard.shard_count()));

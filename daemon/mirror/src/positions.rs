@@ -11,6 +11,7 @@ use node::readers::{
     LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
+use runtime::task;
 use storage::LogKey;
 use storage::room::Unmirrored;
 
@@ -143,7 +144,7 @@ impl Runner {
             while shard.catalog().topic_by_id(&topic_id.0).is_some()
                 && !state::write_state(&shard, key.clone(), value.clone()).await
             {
-                monoio::time::sleep(MIRROR_STATE_RETRY).await;
+                task::sleep(MIRROR_STATE_RETRY).await;
             }
             if shard.id() == 0 {
                 node::readers::announce(&shard, reader, topic_id.0).await;

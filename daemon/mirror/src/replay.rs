@@ -11,6 +11,7 @@ use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::info;
@@ -149,9 +150,9 @@ pub(super) fn serve(shard: &Shard) {
 pub async fn queue(shard: &Rc<Shard>, requests: Vec<Replay>) -> Vec<(i32, Result<Queued, String>)> {
     let start = |request: Replay| {
         let (shard, partition) = (Rc::clone(shard), request.partition);
-        monoio::spawn(async move {
+        task::spawn_joinable(async move {
             let called = node::call_leader(&shard, request, Bytes::new());
-            let outcome = match monoio::time::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
+            let outcome = match task::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
                 Ok(Ok((queued, _))) => queued,
                 Ok(Err(LeaderError::Unknown(_))) | Err(_) => Err(UNKNOWN_OUTCOME.to_owned()),
                 Ok(Err(error)) => Err(error.to_string()),

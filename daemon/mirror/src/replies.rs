@@ -14,6 +14,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use tracing::warn;
@@ -176,7 +177,7 @@ async fn read_originals(
             }
             Err(error) => warn!(?partition, %error, "failed to read a record for the downlink"),
         }
-        monoio::time::sleep(MIRROR_STATE_RETRY).await;
+        task::sleep(MIRROR_STATE_RETRY).await;
     }
     None
 }

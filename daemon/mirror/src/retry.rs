@@ -14,6 +14,7 @@ use mirror::{DEAD_LETTER_SUFFIX, SourceKey, SourceStart, StateKey};
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::MirrorService;
@@ -133,15 +134,15 @@ impl Runner {
             source_of(self.config(), partition).and_then(|_| self.sources.reserve(key, partition));
         let Some(source) = source else { return };
         let runner = Rc::clone(self);
-        drop(monoio::spawn(async move {
-            monoio::select! {
+        task::spawn(async move {
+            task::select! {
                 _ = runner.follow_retries(&source) => {}
                 () = source.wait_until_deposed() => {}
             }
             runner.retries.borrow_mut().remove(&key.topic_id);
             runner.remove_source(&source);
             runner.sources.release(runner.shard(), source).await;
-        }));
+        });
     }
 
     async fn follow_retries(self: &Rc<Self>, source: &Source) -> Option<()> {
@@ -184,13 +185,11 @@ pub(super) async fn wait_for_loading<T>(loaded: impl Fn() -> Option<T>) -> Optio
         loop {
             match loaded() {
                 Some(state) => return state,
-                None => monoio::time::sleep(MIRROR_WATCH_PAUSE).await,
+                None => task::sleep(MIRROR_WATCH_PAUSE).await,
             }
         }
     };
-    monoio::time::timeout(MIRROR_LOADING_TIMEOUT, polling)
-        .await
-        .ok()
+    task::timeout(MIRROR_LOADING_TIMEOUT, polling).await.ok()
 }
 
 /// The forwarded topic whose dead letters a partition holds, and its priority.

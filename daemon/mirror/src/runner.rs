@@ -27,6 +27,7 @@ use node::shard::Shard;
 use node::shard::service::{MirrorRead, SharedLink};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
+use runtime::task;
 use storage::disk::Clock;
 use storage::notify::unless;
 use tracing::{debug, info, warn};
@@ -161,7 +162,7 @@ impl Runner {
                 let claimed = Claimed::decode(&records, false);
                 return self.mirror.borrow_mut().handle_deleted_loaded(&claimed);
             }
-            monoio::time::sleep(MIRROR_STATE_RETRY).await;
+            task::sleep(MIRROR_STATE_RETRY).await;
         }
     }
 
@@ -200,9 +201,9 @@ impl Runner {
     /// Runs a task that is dropped when the mirror stops.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         let (stop, task) = (Rc::clone(&self.stop), Box::pin(task));
-        drop(monoio::spawn(
-            async move { unless(stop.taken(), task).await },
-        ));
+        task::spawn(async move {
+            unless(stop.taken(), task).await;
+        });
     }
 
     pub(super) fn clocks(&self) -> Clocks {
@@ -276,7 +277,7 @@ impl Runner {
             self.carry_out(output);
         }
         while let Some(output) = self.mirror.borrow_mut().poll_schema_output() {
-            drop(monoio::spawn(Rc::clone(self).carry_out_schema(output)));
+            task::spawn(Rc::clone(self).carry_out_schema(output));
         }
         while let Some(warning) = self.mirror.borrow_mut().poll_warning() {
             warn!(mirror = %self.config.name, "{warning}");
@@ -329,16 +330,16 @@ impl Runner {
             } => self.write(lane, key, value),
             Output::Note { key, value } => {
                 let shard = Rc::clone(&self.shard);
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     write_state(&shard, key, value).await;
-                }));
+                });
             }
             Output::DeadLetter { lane, topic, batch } => {
                 let (runner, source) = (Rc::clone(self), self.sources.active(lane.source));
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     runner.dead_letter(lane, topic, batch).await;
                     drop(source);
-                }));
+                });
             }
         }
     }
@@ -348,7 +349,7 @@ impl Runner {
         let source = self.sources.active(lane.source);
         // What is read, and what is built of it.
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let needed = first..if bytes_max == usize::MAX {
                 end
             } else {
@@ -377,7 +378,7 @@ impl Runner {
             let result = runner.examine_ids(source.as_deref(), result).await;
             runner.input(|mirror, now| mirror.handle_examined_read(now, lane, result));
             drop(reserved);
-        }));
+        });
     }
 
     /// Waits for the bucket without a read slot or memory. False if that has ended the read.
@@ -439,12 +440,12 @@ impl Runner {
         let runner = Rc::clone(self);
         let source = lane.and_then(|lane| self.sources.active(lane.source));
         self.writes.update(|count| count + 1);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let is_durable = write_state(&runner.shard, key, value).await;
             runner.writes.update(|count| count - 1);
             runner.input(|mirror, now| mirror.handle_written(now, lane, is_durable));
             drop(source);
-        }));
+        });
     }
 
     async fn dead_letter(self: Rc<Self>, lane: LaneKey, topic: String, batch: Bytes) {

@@ -15,6 +15,7 @@ use mirror::schema_fetches::{Candidate, Missing, candidates};
 use mirror::schemas::Part;
 use node::limit_events::WARNING_INTERVAL;
 use node::partition::{Leadership, Partition};
+use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 use tracing::warn;
@@ -67,7 +68,7 @@ impl Runner {
             {
                 Some(missing) if missing.first().is_none() => return,
                 Some(missing) => return drop(self.missing_list(source, &key).replace(missing)),
-                None => monoio::time::sleep(MIRROR_STATE_RETRY).await,
+                None => task::sleep(MIRROR_STATE_RETRY).await,
             }
         }
     }
@@ -79,11 +80,7 @@ impl Runner {
                 Rc::default(),
                 (Rc::clone(&source.partition), source.leadership),
             );
-            drop(monoio::spawn(Rc::clone(self).retry_missing(
-                led,
-                key.to_vec(),
-                Rc::clone(&list),
-            )));
+            task::spawn(Rc::clone(self).retry_missing(led, key.to_vec(), Rc::clone(&list)));
             list
         }))
     }
@@ -185,7 +182,7 @@ impl Runner {
         let mut due = clock.now() + pause;
         loop {
             let left = due.saturating_sub(clock.now());
-            monoio::time::sleep(left.clamp(MIRROR_STATE_RETRY, WARNING_INTERVAL / 2)).await;
+            task::sleep(left.clamp(MIRROR_STATE_RETRY, WARNING_INTERVAL / 2)).await;
             list.borrow_mut().trim(partition.first_offset());
             let is_leader = partition.leadership() == Some(leadership) && !self.is_stopped();
             let Some(id) = list.borrow().first().filter(|_| is_leader) else {
@@ -238,7 +235,7 @@ impl Runner {
                 }
                 (due, pause) = (clock.now() + pause, (pause * 2).min(longest));
             }
-            monoio::time::sleep(MIRROR_STATE_RETRY).await;
+            task::sleep(MIRROR_STATE_RETRY).await;
         }
         None
     }

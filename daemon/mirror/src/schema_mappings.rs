@@ -13,6 +13,7 @@ use mirror::StateRequest;
 use mirror::schemas::{Mapping, Part, Wanted, generation_key};
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 
@@ -202,8 +203,8 @@ impl Runner {
         };
         let runner = Rc::clone(self);
         // As a task, its bytes are counted even if it ends late.
-        let download = monoio::spawn(async move { runner.download(remote_id).await });
-        match monoio::time::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, download).await {
+        let download = task::spawn_joinable(async move { runner.download(remote_id).await });
+        match task::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, download).await {
             Ok(Ok(Ok(remote))) if remote.definition.text == local.bundle.definition.text => false,
             Ok(Ok(Ok(remote))) => {
                 let compared = schema_service::with_parser(self.shard(), move |parser| {

@@ -12,6 +12,7 @@ use mirror::{Claimed, SourceKey, StateRequest, StateResponse};
 use node::partition::{Leadership, Partition};
 use node::shard::Shard;
 use runtime::notify::Step;
+use runtime::task;
 use storage::notify::unless;
 use tracing::warn;
 
@@ -91,7 +92,7 @@ impl Source {
                 }
                 return Some(claimed);
             }
-            monoio::time::sleep(MIRROR_CLAIM_RETRY).await;
+            task::sleep(MIRROR_CLAIM_RETRY).await;
         }
     }
 }
@@ -118,7 +119,7 @@ impl Sources {
         // This reference and the map's.
         while Rc::strong_count(&source) > 2 {
             // Boxed, because a timer would double the task of each partition.
-            Box::pin(monoio::time::sleep(MIRROR_WATCH_PAUSE)).await;
+            Box::pin(task::sleep(MIRROR_WATCH_PAUSE)).await;
         }
         self.0.borrow_mut().remove(&source.key);
         if source.is_deposed() {

@@ -15,6 +15,7 @@ use node::peers::Call;
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -92,7 +93,7 @@ impl MirrorState {
         });
         state::keep_copies(shard, &led.log, StateKeeper::is_irreplaceable);
         self.led.replace(Some(Rc::clone(&led)));
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let mut last_loss = None;
             let mut follow_losses = |loss: Option<i64>| {
                 if std::mem::replace(&mut last_loss, loss) != loss {
@@ -110,7 +111,7 @@ impl MirrorState {
                 Ok(()) => follow_losses(led.log.last_loss()),
                 Err(_) => drop(led.keeper.take()),
             }
-        }));
+        });
     }
 
     pub(super) fn resign(&self) {

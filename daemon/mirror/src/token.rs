@@ -15,6 +15,7 @@ use node::shard::Shard;
 use outbound::Meter;
 use runtime::io::helper_thread::Helper;
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 
@@ -82,10 +83,10 @@ impl Token {
             return;
         };
         let (this, shard) = (Rc::clone(self), Rc::clone(shard));
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             this.fetch(&shard).await;
             drop(turn);
-        }));
+        });
     }
 
     async fn fetch(&self, shard: &Shard) {

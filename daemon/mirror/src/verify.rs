@@ -13,6 +13,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
@@ -63,7 +64,7 @@ impl LeaderCall for Verify {
         let response = match (runner, serde_json::from_slice(&payload)) {
             (Some(runner), Ok(request)) => {
                 let step = Box::pin(runner.verify(led, request));
-                let done = monoio::time::timeout(MIRROR_CONTROL_TIMEOUT, step).await;
+                let done = task::timeout(MIRROR_CONTROL_TIMEOUT, step).await;
                 done.unwrap_or(Ok(Response::Pending))
                     .unwrap_or_else(Response::Unavailable)
             }
@@ -149,7 +150,7 @@ impl Runner {
             if response != Response::Pending {
                 return response;
             }
-            monoio::time::sleep(MIRROR_WATCH_PAUSE).await;
+            task::sleep(MIRROR_WATCH_PAUSE).await;
         }
     }
 
@@ -188,7 +189,7 @@ pub(super) fn serve(shard: &Shard) {
 /// Takes a [`Request`] to the leader; returns its [`Response`]. Both are JSON.
 pub async fn step(shard: &Rc<Shard>, call: Verify, request: Bytes) -> Vec<u8> {
     let called = node::call_leader(shard, call, request);
-    let reason = match monoio::time::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
+    let reason = match task::timeout(MIRROR_REPLAY_TIMEOUT, called).await {
         Ok(Ok(((), response))) => return response.concat(),
         Ok(Err(error)) => error.to_string(),
         Err(_elapsed) => "its leader did not respond".to_owned(),

@@ -11,6 +11,7 @@ use mqtt::filter::is_shared;
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
+use runtime::task;
 use security::acl::Operation;
 use security::quota::Direction;
 
@@ -104,7 +105,7 @@ impl MqttConnection {
         let mut pause = self.session.charge(shard, Direction::Produce, bytes);
         while !pause.is_zero() && !self.is_closed() {
             let step = pause.min(MQTT_THROTTLE_STEP);
-            Box::pin(monoio::time::sleep(step)).await;
+            Box::pin(task::sleep(step)).await;
             pause -= step;
             // The silence is ours, so it does not count against the keep alive.
             self.core.borrow_mut().handle_progress(now_ms(shard));

@@ -17,6 +17,7 @@ use mqtt::record::DELIVERY;
 use mqtt::session::Intent;
 use mqtt::store::Outcome;
 use node::shard::Shard;
+use runtime::task;
 
 use super::connection::MqttConnection;
 use super::fetch::end_offset;
@@ -38,12 +39,12 @@ pub(super) fn start(
     let appending = Appending::new(shard);
     let turn = Turn::behind(&connection.last_exact);
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    drop(monoio::spawn(async move {
+    task::spawn_unboxed(async move {
         let outcome = run(&shard, &connection, packet_id, ready, turn).await;
         drop(appending);
         connection.exact.end();
         connection.handle_published(&shard, &[token], outcome);
-    }));
+    });
 }
 
 /// Whether the order at hand has to wait because a message with QoS 2 that came before it is not
@@ -55,10 +56,10 @@ pub(super) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> b
     };
     connection.wait();
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    drop(monoio::spawn(async move {
+    task::spawn_unboxed(async move {
         last.await;
         connection.go_on(&shard);
-    }));
+    });
     true
 }
 

@@ -15,6 +15,7 @@ use node::housekeeping;
 use node::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
+use runtime::task;
 use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
 
@@ -70,10 +71,10 @@ async fn fetch_with(
     }
     let fetched = shard.call_with(place.shard, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             let fetched = fetch_here(&there, place, isolation, offset, bytes_max).await;
             answer.send(&there, fetched);
-        }));
+        });
     });
     fetched.await
 }
@@ -116,9 +117,9 @@ pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i
     }
     let start = shard.call_with(place.shard, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             answer.send(&there, start_offset_here(&there, place).await);
-        }));
+        });
     });
     start.await
 }
@@ -145,7 +146,7 @@ pub(super) async fn wait_for_commit(partition: &Partition) {
         }
     };
     if partition.high_watermark() < end {
-        let _late: Result<(), _> = monoio::time::timeout(MQTT_COMMIT_WAIT, committed).await;
+        let _late: Result<(), _> = task::timeout(MQTT_COMMIT_WAIT, committed).await;
     }
 }
 
@@ -158,7 +159,7 @@ pub(super) async fn wait_for_more(
     end: impl Future<Output = ()>,
 ) -> bool {
     if shard.is_clustered() {
-        return monoio::select! {
+        return task::select! {
             () = leader_reads::wait_for_more(shard, place, offset) => true,
             () = end => false,
         };
@@ -166,9 +167,9 @@ pub(super) async fn wait_for_more(
     if place.shard == shard.id() {
         let signal = ReadSignal::new();
         watch(shard, place, offset, &signal);
-        return monoio::select! {
+        return task::select! {
             () = signal.raised() => true,
-            () = monoio::time::sleep(MQTT_FETCH_WAIT) => true,
+            () = task::sleep(MQTT_FETCH_WAIT) => true,
             () = end => false,
         };
     }
@@ -178,14 +179,14 @@ pub(super) async fn wait_for_more(
         let signal = there.service::<MqttService>().remote_waits.begin(waiter);
         watch(there, place, offset, &signal);
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             let waits = &there.service::<MqttService>().remote_waits;
             answer.send(&there, waits.finish(waiter, signal, MQTT_FETCH_WAIT).await);
-        }));
+        });
     });
     let cancel =
         move |there: &Rc<Shard>| there.service::<MqttService>().remote_waits.cancel(waiter);
-    monoio::select! {
+    task::select! {
         _is_raised = waited => return true,
         () = end => shard.send(place.shard, cancel),
     }
@@ -206,7 +207,7 @@ pub(super) async fn wait_until_retry(shard: &Rc<Shard>, place: Location) -> bool
     if shard.catalog().topic_by_id(&place.topic_id.0).is_none() {
         return false;
     }
-    monoio::time::sleep(MQTT_UNREADABLE_PAUSE).await;
+    task::sleep(MQTT_UNREADABLE_PAUSE).await;
     true
 }
 

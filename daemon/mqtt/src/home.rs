@@ -24,6 +24,7 @@ use node::route::{Route, route};
 use node::shard::Shard;
 use node::state::{self, Acks};
 use runtime::promise::Promise;
+use runtime::task;
 use tracing::info;
 
 use super::limits::{MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
@@ -170,7 +171,7 @@ fn as_unknown_if_retriable(fault: AppendFault) -> AppendFault {
 pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership: Leadership) {
     let mut turn = Turn::behind(&home(shard).last_change);
     let (shard, partition) = (Rc::clone(shard), Rc::clone(partition));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         turn.come().await;
         let (term, leads) = (leadership.term, || {
             partition.leadership() == Some(leadership)
@@ -181,7 +182,7 @@ pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
             if leads() {
                 refusals::NO_HOME.reached(cause);
             }
-            monoio::time::sleep(MQTT_HOME_RETRY_PAUSE).await;
+            task::sleep(MQTT_HOME_RETRY_PAUSE).await;
         }
         for admits_clients in [false, true] {
             for id in 0..shard.shard_count() {
@@ -200,7 +201,7 @@ pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership
             }
         }
         info!(term, "this node is the MQTT home");
-    }));
+    });
 }
 
 async fn load(
@@ -244,17 +245,17 @@ pub(super) fn resign(shard: &Rc<Shard>) {
     }
     let mut turn = Turn::behind(&home(shard).last_change);
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         turn.come().await;
         unload(&shard).await;
-    }));
+    });
 }
 
 async fn unload(shard: &Rc<Shard>) {
     for id in 0..shard.shard_count() {
         let drained = shard.call_async(id, |there| async move {
             while !there.service::<MqttService>().is_empty() {
-                monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+                task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
             }
         });
         drained.await;

@@ -15,6 +15,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::{self, Call};
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
@@ -185,8 +186,7 @@ async fn answer(
         Query::Above(_) => {
             let signal = ReadSignal::new();
             partition.watch(&signal);
-            let _idle: Result<(), _> =
-                monoio::time::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
+            let _idle: Result<(), _> = task::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
         }
         Query::Fence(fence) => {
             let raised = partition.raise_fence(fence).await;
@@ -215,7 +215,7 @@ fn watch_of(shard: &Rc<Shard>, place: Location) -> Rc<Watch> {
     let watch = watches.entry(key_of(place)).or_insert_with(|| {
         let watch = Rc::new(Watch::default());
         let following = follow(Rc::clone(shard), place, Rc::clone(&watch));
-        drop(monoio::spawn(following));
+        task::spawn(following);
         watch
     });
     Rc::clone(watch)
@@ -231,9 +231,9 @@ async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
                 watch.is_deleted.set(true);
             }
             Err(Unreadable) if shard.is_stopping() => {
-                monoio::time::sleep(MQTT_UNREADABLE_PAUSE).await;
+                task::sleep(MQTT_UNREADABLE_PAUSE).await;
             }
-            Err(Unreadable) => monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await,
+            Err(Unreadable) => task::sleep(MQTT_LEADER_POLL_INTERVAL).await,
         }
         let readers: Vec<_> = watch.readers.take();
         let readers: Vec<_> = readers.iter().filter_map(Weak::upgrade).collect();

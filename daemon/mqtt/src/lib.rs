@@ -68,6 +68,7 @@ use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
 use node::state::{self, Acks};
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use security::kafka::publish::SubscribedTopic;
 use storage::disk::Clock as _;
 
@@ -274,9 +275,9 @@ impl Service for MqttService {
         rules::start(shard);
         refusals::register();
         self.login.start(shard);
-        drop(monoio::spawn(timers::run(Rc::clone(shard))));
-        drop(monoio::spawn(wills::run(Rc::clone(shard))));
-        drop(monoio::spawn(expire_sessions(Rc::clone(shard))));
+        task::spawn(timers::run(Rc::clone(shard)));
+        task::spawn(wills::run(Rc::clone(shard)));
+        task::spawn(expire_sessions(Rc::clone(shard)));
         let service = Rc::clone(shard.service::<Self>());
         shard.register_collector(move |collector| service.metrics.collect(collector, &service));
     }
@@ -294,15 +295,15 @@ impl Service for MqttService {
                 None
             }
             MQTT_SESSIONS_TOPIC => {
-                drop(monoio::spawn(sessions::load(Rc::clone(shard), open())));
+                drop(task::spawn_joinable(sessions::load(
+                    Rc::clone(shard),
+                    open(),
+                )));
                 None
             }
             MQTT_RETAINED_TOPIC if !shard.is_clustered() => {
                 let log = open();
-                drop(monoio::spawn(retained::load(
-                    Rc::clone(shard),
-                    Rc::clone(&log),
-                )));
+                task::spawn(retained::load(Rc::clone(shard), Rc::clone(&log)));
                 // The start does not wait for retries.
                 Some(Box::pin(async move { drop(log.ready().await) }))
             }
@@ -361,7 +362,7 @@ impl Service for MqttService {
 /// Deletes expired sessions and retained messages, periodically.
 async fn expire_sessions(shard: Rc<Shard>) {
     loop {
-        monoio::time::sleep(MQTT_EXPIRY_INTERVAL).await;
+        task::sleep(MQTT_EXPIRY_INTERVAL).await;
         retained::expire(&shard);
         sessions::expire(&shard).await;
         users::sweep(&shard).await;

@@ -23,6 +23,7 @@ use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::lock::lock;
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use security::audit::Kind;
 use tracing::{info, warn};
 
@@ -78,7 +79,7 @@ impl Login {
         }
         // A file that breaks before the first login must not lock everybody out.
         self.reload();
-        drop(monoio::spawn(watch_file(Rc::clone(shard))));
+        task::spawn(watch_file(Rc::clone(shard)));
     }
 
     /// Reads the file on the hashing thread, ahead of all later logins.
@@ -92,7 +93,7 @@ impl Login {
             loaded.stamp = None;
             loaded.refresh(&file);
         };
-        drop(monoio::spawn(async move { helper.run(read).await }));
+        task::spawn(async move { helper.run(read).await });
     }
 
     /// Whether a client may connect.
@@ -200,7 +201,7 @@ async fn watch_file(shard: Rc<Shard>) {
         return;
     };
     loop {
-        monoio::time::sleep(MQTT_PASSWORD_FILE_INTERVAL / shard.config().timeout_divisor()).await;
+        task::sleep(MQTT_PASSWORD_FILE_INTERVAL / shard.config().timeout_divisor()).await;
         if service.is_empty() {
             continue;
         }

@@ -20,6 +20,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::PartitionName;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 
 use super::connection::MqttConnection;
 use super::deliver::{Deliveries, send, wait_for_room};
@@ -128,10 +129,10 @@ pub(super) async fn join(
         .insert(Arc::clone(group), Rc::clone(&membership));
     let joined = shard.call_with(owner_of(shard, group), move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let joined = shares::join(&there, joining).await;
             answer.send(&there, joined);
-        }));
+        });
     });
     let joined = joined.await;
     if joined == Err(ReasonCode::ServerUnavailable) {
@@ -170,9 +171,9 @@ pub(super) fn start(
         }
         let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
         let deliveries = Rc::clone(deliveries);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             run(&shard, &connection, &deliveries, &membership).await;
-        }));
+        });
     }
 }
 
@@ -206,10 +207,10 @@ async fn leave(shard: &Rc<Shard>, membership: &Membership, is_lost: bool) {
     let owner = owner_of(shard, &leaving.group);
     let left = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             shares::leave(&there, &leaving, is_lost).await;
             answer.send(&there, ());
-        }));
+        });
     });
     left.await;
 }

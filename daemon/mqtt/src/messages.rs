@@ -26,6 +26,7 @@ use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
+use runtime::task;
 
 use super::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record_of};
 use super::sessions::name_of;
@@ -210,7 +211,7 @@ async fn read_wanted(
     }
     drop(all);
     if wanted.end <= from {
-        monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await;
+        task::sleep(MQTT_EMPTY_READ_PAUSE).await;
     }
     shard.budgets().deliveries.admit(shard, examined).await;
     Ok(Some(wanted))

@@ -14,6 +14,7 @@ use mqtt::session::Session;
 use mqtt::store::Resumed;
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use security::acl::Operation;
 use tracing::debug;
 
@@ -34,14 +35,14 @@ pub(super) struct Opened {
 /// Opens the session of a CONNECT; the connection hears of it.
 pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect: Box<Connect>) {
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         let opened = open(&shard, &connection, &connect).await;
         if !connection.is_closed() {
             connection.handle_opened(&shard, &connect, opened);
         } else if let Ok(opened) = opened {
             abandon(&shard, &connection, &connect, opened).await;
         }
-    }));
+    });
 }
 
 /// The client is gone before its session was open.
@@ -146,7 +147,7 @@ async fn acquire(
 ) -> Result<(), ReasonCode> {
     if registry::is_in_use(shard, client_id).await {
         if shard.is_clustered() {
-            monoio::time::sleep(MQTT_TAKEOVER_PAUSE).await;
+            task::sleep(MQTT_TAKEOVER_PAUSE).await;
         }
         // An attempt that was held up must not evict the connection that has replaced it.
         if !connection.is_alive() {
@@ -188,11 +189,11 @@ async fn resume(
     let (client_id, user) = (Arc::clone(client_id), connection.session.user().cloned());
     let resumed = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let client = (&client_id, user.as_deref());
             let resumed = sessions::open(&there, client, is_clean, expiry).await;
             answer.send(&there, resumed);
-        }));
+        });
     });
     resumed.await.map_err(|code| {
         debug!(?code, "failed to open an MQTT session");

@@ -14,6 +14,7 @@ use mqtt::retained::{Backlog, Missing};
 use mqtt::session::{PartitionName, Subscription};
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 
 use super::connection::MqttConnection;
 use super::deliver::{Deliveries, schedule_save, send, wait_for_room};
@@ -90,13 +91,13 @@ pub(super) fn start(
     }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let deliveries = Rc::clone(deliveries);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         send_all(&shard, &connection, &deliveries).await;
         deliveries.owed.is_sending.set(false);
         schedule_save(&shard, &deliveries);
         // Later messages of the same topics may wait for it.
         deliveries.give_room();
-    }));
+    });
 }
 
 /// Returns when all is sent, or the connection has ended.
@@ -105,7 +106,7 @@ async fn send_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries
     for count in 1_usize.. {
         if count.is_multiple_of(MQTT_RETAINED_AT_ONCE) {
             // One that takes everything at once keeps nobody waiting.
-            monoio::time::sleep(Duration::from_millis(1)).await;
+            task::sleep(Duration::from_millis(1)).await;
         }
         if deliveries.has_ended() {
             return;

@@ -20,6 +20,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
 use mqtt::connection::Output;
 use mqtt::inbound::PublishToken;
 use mqtt::mapping::{Publisher, Target};
+use runtime::task;
 
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
@@ -185,13 +186,13 @@ impl PublishBatch {
         if memory.is_none() && may_wait {
             connection.wait();
             let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 let memory = budget.reserve(bytes).await;
                 if !connection.is_closed() {
                     *connection.granted.borrow_mut() = Some(memory);
                     connection.go_on(&shard);
                 }
-            }));
+            });
         }
         memory
     }
@@ -406,9 +407,9 @@ fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) 
                 result.map_or_else(|fault| report(&own, place, &fault), |_| ReasonCode::Success),
             );
         }
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             finish(retain_all(&own, place, result, retained).await);
-        }));
+        });
     });
 }
 
@@ -573,7 +574,7 @@ pub(super) fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
 fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
     connection.wait();
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         if let Err(code) = topics::make(&shard, name.clone()).await {
             refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
             if is_without_controller(&shard, code) {
@@ -586,7 +587,7 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
             }
         }
         connection.go_on(&shard);
-    }));
+    });
 }
 
 /// A message in the form of a record.

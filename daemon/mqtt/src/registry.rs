@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use mqtt::reason::ReasonCode;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
+use runtime::task;
 use storage::disk::Clock;
 
 use super::sessions;
@@ -36,7 +37,7 @@ pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
     let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
     let checked = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let stored = match has_sessions {
                 true => sessions::user_of(&there, &client_id).await,
                 false => None,
@@ -49,7 +50,7 @@ pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
             let is_foreign = stored.is_some_and(|stored| *stored != *user)
                 || holder.is_some_and(|holder| holder.user != Some(user_key(&user)));
             answer.send(&there, is_foreign);
-        }));
+        });
     });
     checked.await
 }

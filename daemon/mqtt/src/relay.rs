@@ -24,6 +24,7 @@ use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
+use runtime::task;
 use serde::{Deserialize, Deserializer, Serialize};
 use storage::disk::Clock as _;
 use tracing::debug;
@@ -124,7 +125,7 @@ async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) 
             return None;
         }
         home::establish(shard).await;
-        monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+        task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
     }
 }
 
@@ -203,7 +204,7 @@ async fn write(
         return writing.await;
     };
     loop {
-        match monoio::time::timeout(MQTT_RELAY_CHECK_INTERVAL, &mut writing).await {
+        match task::timeout(MQTT_RELAY_CHECK_INTERVAL, &mut writing).await {
             Ok(written) => return written,
             Err(_elapsed) if socket::peer_end(source).is_some() => socket::shut_down(target),
             Err(_elapsed) => {}
@@ -241,7 +242,7 @@ async fn admit(
     }
     let deadline = shard.clock().now() + MQTT_LOADING_WAIT;
     while !home::is_here(shard) && shard.clock().now() < deadline {
-        monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+        task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
     }
     if !home::is_here(shard) || shard.is_stopping() {
         return None;

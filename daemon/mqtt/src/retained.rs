@@ -28,6 +28,7 @@ use node::shard::Shard;
 use node::state::StateLog;
 use runtime::notify::{Notify, Step};
 use runtime::promise::{Promise, promise};
+use runtime::task;
 
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
@@ -186,7 +187,7 @@ pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
     let loaded = shard.call_async(place.shard, |there| async move {
         // The catalog lists a new topic before its partition is open.
         let index = index(&there);
-        let loaded = monoio::time::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
+        let loaded = task::timeout(MQTT_RETAINED_LOAD_WAIT, index.loaded.taken());
         loaded.await.ok().map(|()| index.core().tickets())
     });
     loaded
@@ -307,13 +308,13 @@ pub(super) async fn retain(
         }
         let writes = write_all(there, place, name_of(partition), committed);
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             let mut result = Ok(());
             for write in writes {
                 result = result.and(write.await);
             }
             answer.send(&there, result);
-        }));
+        });
     });
     written.await.inspect_err(|code| {
         refusals::APPEND.reached(format_args!("topic {MQTT_RETAINED_TOPIC}: {}", code.name()));
@@ -464,7 +465,7 @@ pub(super) async fn restore(
 pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> {
     let end = shard.call_with(place(shard)?.shard, move |there, answer| {
         let (there, barrier) = (Rc::clone(there), index(there).core().barrier());
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let index = index(&there);
             let term = home::term(&there);
             let is_over = || !home::is_loaded(&there) || home::term(&there) != term;
@@ -472,7 +473,7 @@ pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> 
             index.finished.until(is_settled).await;
             let end = index.core().end_for(&filter);
             answer.send(&there, end);
-        }));
+        });
     });
     end.await
 }

@@ -16,6 +16,7 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::stream::Writer;
 use runtime::sys::socket;
+use runtime::task;
 
 use super::limits::{MQTT_SEND_BYTES_MAX, MQTT_STREAMED_CHUNK_BYTES};
 use super::messages::{Tail, read_tail};
@@ -82,7 +83,7 @@ impl Sender {
             return;
         };
         let (shard, shared) = (Rc::clone(shard), Rc::clone(&self.shared));
-        drop(monoio::spawn(write_rest(shard, shared, half, rest, tail)));
+        task::spawn_unboxed(write_rest(shard, shared, half, rest, tail));
     }
 
     /// Whether the client has closed its side, however much of what it sent is unread.

@@ -26,6 +26,7 @@ use node::shard::{Shard, ShardId};
 use node::state::StateLog;
 use runtime::notify::Step;
 use runtime::promise::{Promise, promise};
+use runtime::task;
 use security::revocation::is_disconnected;
 use tracing::{info, warn};
 
@@ -195,9 +196,7 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
     shares::settle_loaded(shard, &members);
     sessions.is_loaded.set(true);
     sessions.loaded.take();
-    drop(monoio::spawn(crate::router::offline::add_loaded(
-        Rc::clone(shard),
-    )));
+    task::spawn(crate::router::offline::add_loaded(Rc::clone(shard)));
 }
 
 /// Returns when this shard knows the stored sessions and groups.
@@ -307,9 +306,9 @@ pub(super) fn change(
         }
         let change = make(&mut sessions(there).store.borrow_mut(), &client_id);
         let (committed, there) = (commit(there, change), Rc::clone(there));
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             answer.send(&there, committed.await.is_ok());
-        }));
+        });
     })
 }
 
@@ -356,10 +355,10 @@ pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), Err
     }
     if pairs.is_empty() {
         let confirmed = confirm(shard);
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             let confirmed = confirmed.await.then_some(());
             fulfil.fulfil(confirmed.ok_or(ErrorCode::NotLeaderOrFollower));
-        }));
+        });
         return result;
     }
     let (mut builder, now_ms) = (

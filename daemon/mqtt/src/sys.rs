@@ -14,6 +14,7 @@ use mqtt::session::PartitionName;
 use mqtt::sys::{Statistics, is_in_tree};
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 
 use super::connection::MqttConnection;
 use super::deliver::{Deliveries, send, wait_for_room};
@@ -55,10 +56,10 @@ pub(super) fn start(
     }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let deliveries = Rc::clone(deliveries);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         run(&shard, &connection, &deliveries, &feed).await;
         feed.is_running.set(false);
-    }));
+    });
 }
 
 fn has_filter(deliveries: &Deliveries) -> bool {

@@ -21,6 +21,7 @@ use mqtt::session::Session;
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::lock::lock;
 use runtime::sys::socket;
+use runtime::task;
 use security::acl::Operation;
 use security::revocation::is_disconnected;
 use security::user::default_share;
@@ -120,9 +121,9 @@ pub(super) fn handle_rights_changed(shard: &Rc<Shard>) {
         }
     }
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         delete_sessions(&shard, &BTreeSet::new()).await;
-    }));
+    });
 }
 
 /// Runs periodically. A user loses its sessions when two sweeps in a row find it without any right,

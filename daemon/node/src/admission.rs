@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use runtime::lock::lock;
 use runtime::sys::socket;
+use runtime::task;
 use security::admission::{Decision, Places, Slots};
 use security::penalty::Penalties;
 
@@ -215,7 +216,7 @@ impl Applicant {
         let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             let slot = poll_fn(|context| self.poll_slot(context));
-            if let Ok(has_slot) = monoio::time::timeout(SLOT_CHECK_INTERVAL, slot).await {
+            if let Ok(has_slot) = task::timeout(SLOT_CHECK_INTERVAL, slot).await {
                 return has_slot;
             }
         }
@@ -240,10 +241,10 @@ impl Applicant {
     /// long, so a client gains nothing by hanging up or by having its own connection evicted.
     pub fn penalize(self: Arc<Self>) -> Duration {
         let delay = lock(&PENALTIES).handle_failure(EPOCH.elapsed(), self.address);
-        drop(monoio::spawn(async move {
-            monoio::time::sleep(delay).await;
+        task::spawn(async move {
+            task::sleep(delay).await;
             drop(self);
-        }));
+        });
         delay
     }
 }

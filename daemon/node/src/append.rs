@@ -17,6 +17,7 @@ use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use runtime::promise::{Promise, promise};
+use runtime::task;
 
 use crate::controller;
 use crate::ingest::Incoming;
@@ -115,11 +116,11 @@ impl<'a> Appends<'a> {
                 }
             });
             let observer = Rc::clone(&self.observer);
-            drop(monoio::spawn(async move {
+            task::spawn_unboxed(async move {
                 for (number, result) in results.await {
                     observer.handle_append(number, result);
                 }
-            }));
+            });
         }
     }
 }

@@ -13,6 +13,7 @@ use cluster::time::{LocalTime, in_words};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use runtime::clock_files;
 use runtime::lock::lock;
+use runtime::task;
 use storage::RecoveredLog;
 use storage::age::{Ages, ClockHistory, Sample};
 use tracing::{info, warn};
@@ -208,7 +209,7 @@ pub(crate) async fn save_if_due(shard: &Shard) {
 
 fn spawn_save(shard: &Rc<Shard>) {
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move { save(&shard).await }));
+    task::spawn(async move { save(&shard).await });
 }
 
 async fn save(shard: &Shard) {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::primitive::Uuid;
+use runtime::task;
 use storage::LogKey;
 use storage::disk::Clock;
 
@@ -109,7 +110,7 @@ pub async fn call_leader<C: LeaderCall>(
         if shard.clock().now() >= deadline || shard.is_stopping() {
             return Err(error);
         }
-        monoio::time::sleep(RETRY_PAUSE).await;
+        task::sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use replication::NodeId;
 use runtime::lock::lock;
+use runtime::task;
 use serde::Serialize;
 use storage::LogKey;
 use tracing::{info, warn};
@@ -110,10 +111,10 @@ pub(crate) fn confirm_logs(shard: &Rc<Shard>) {
     for target in 0..shard.shard_count() {
         shard.send(target, |there| {
             let there = Rc::clone(there);
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 there.state().wait_until_open().await;
                 there.state().engine().confirm_logs();
-            }));
+            });
         });
     }
 }

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use health::Report;
+use runtime::task;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -50,7 +51,7 @@ pub async fn ask(scope: Scope, timeout: Duration) -> Option<Report> {
                 .err()
                 .map(mpsc::error::TrySendError::into_inner);
         }
-        monoio::time::sleep(POLL_INTERVAL).await;
+        task::sleep(POLL_INTERVAL).await;
         match receiver.try_recv() {
             Err(TryRecvError::Empty) => {}
             response => return response.ok(),

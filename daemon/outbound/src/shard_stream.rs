@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use config::HostPort;
 use config::route::Route;
-use monoio::io::AsyncReadRent;
-use monoio::net::{TcpStream, UnixStream};
+use runtime::net::{AsyncReadRent, TcpStream, UnixStream};
 use runtime::stream::Stream;
 
 use crate::tls::{explain_handshake, server_name};
@@ -34,8 +33,8 @@ impl Attempt<'_> {
     /// # Errors
     /// A sentence for the operator.
     pub async fn connect(&self, timeout: Duration) -> io::Result<(Stream, Unconfirmed)> {
-        // With io_uring, monoio expects blocking sockets.
-        let uses_epoll = monoio::utils::is_legacy();
+        // With io_uring, the runtime expects blocking sockets.
+        let uses_epoll = runtime::net::uses_epoll();
         let (signal, outcome) = dial::spawn(self.target, self.route, self.meter, timeout)?;
         signal.set_nonblocking(uses_epoll)?;
         let mut signal = UnixStream::from_std(signal)?;

@@ -16,12 +16,14 @@ pub mod machine;
 pub mod mail;
 pub mod memory_budget;
 pub mod metrics;
+pub mod net;
 pub mod notify;
 pub mod numa;
 pub mod promise;
 pub mod sandbox;
 pub mod stream;
 pub mod sys;
+pub mod task;
 
 #[cfg(test)]
 mod test_directory;

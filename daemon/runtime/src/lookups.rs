@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::limits::{LOOKUP_NAMES_MAX, RESOLVER_STACK_BYTES};
 use crate::lock::lock;
+use crate::task;
 
 /// Addresses with port 0, or the system's error.
 type Answer = Result<Vec<SocketAddr>, String>;
@@ -85,7 +86,7 @@ impl Lookup {
     /// Waits until the lookup is complete, or has run for `timeout`.
     pub async fn wait(&self, timeout: Duration) {
         while !self.is_complete() && self.started.elapsed() < timeout {
-            monoio::time::sleep(self.poll_interval()).await;
+            task::sleep(self.poll_interval()).await;
         }
     }
 

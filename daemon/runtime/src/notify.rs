@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use storage::notify::Changes;
 
+use crate::task;
+
 /// Wakes tasks of the same thread.
 #[derive(Debug, Default)]
 pub struct Notify(Changes);
@@ -23,8 +25,8 @@ impl Notify {
     pub async fn wait_at_most(&self, left: Option<Duration>) {
         match left {
             None => self.wait().await,
-            Some(left) => monoio::select! {
-                () = monoio::time::sleep(left) => {}
+            Some(left) => task::select! {
+                () = task::sleep(left) => {}
                 () = self.wait() => {}
             },
         }

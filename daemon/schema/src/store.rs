@@ -16,6 +16,7 @@ use node::state::{self, Acks, StateLog};
 use runtime::memory_budget::MemoryBudget;
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::promise::promise;
+use runtime::task;
 use schema::parser::Parser;
 use schema::{Context, Error, Index, Outcome, Record};
 use security::access::Access;
@@ -105,7 +106,7 @@ impl Store {
             other_keys: RefCell::default(),
         });
         state::keep_copies(shard, &store.log, |_| true);
-        drop(monoio::spawn(Rc::clone(&store).load()));
+        task::spawn(Rc::clone(&store).load());
         store
     }
 
@@ -169,7 +170,7 @@ impl Store {
         access: Access,
         plan: impl FnOnce(&Index, Context<'_>) -> Result<Outcome, Error> + Send + 'static,
     ) -> Result<Served, Error> {
-        let Ok(_lock) = monoio::time::timeout(PARSING_TIME_MAX, self.lock.reserve(1)).await else {
+        let Ok(_lock) = task::timeout(PARSING_TIME_MAX, self.lock.reserve(1)).await else {
             let message = "Too many requests wait for the registry. Send the request again.";
             return Err(Error::new(Error::STORE_FAILED, message));
         };
@@ -191,8 +192,8 @@ impl Store {
             return Err(Error::new(Error::STORE_FAILED, message));
         }
         self.is_committing.set(true);
-        let committing = monoio::spawn(Rc::clone(self).commit_all(records));
-        let Ok(committed) = monoio::time::timeout(COMMIT_TIMEOUT, committing).await else {
+        let committing = task::spawn_joinable(Rc::clone(self).commit_all(records));
+        let Ok(committed) = task::timeout(COMMIT_TIMEOUT, committing).await else {
             let message = "The change is not stored yet, but may still be; the disk may be full.";
             return Err(Error::new(Error::TIMEOUT, message));
         };

@@ -18,6 +18,7 @@ use node::ingest::Incoming;
 use node::partition::{AppendFault, Author};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 use schema::{Error, Requirement};
 use storage::disk::Clock;
 
@@ -67,7 +68,7 @@ impl Queues {
         }
         let topic = Arc::clone(incoming.partition.topic());
         if !self.has(&topic) {
-            drop(monoio::spawn(drain(Rc::clone(shard), Arc::clone(&topic))));
+            task::spawn_unboxed(drain(Rc::clone(shard), Arc::clone(&topic)));
         }
         let deadline = shard.clock().now() + VALIDATION_WAIT_MAX;
         let waiting = Waiting {
@@ -131,7 +132,7 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
                     if shard.clock().now() < first.deadline
                         && first.incoming.partition.is_ready() =>
                 {
-                    monoio::time::sleep(RETRY_PAUSE).await;
+                    task::sleep(RETRY_PAUSE).await;
                 }
                 verdicts => break verdicts,
             }

@@ -14,6 +14,7 @@ use node::shard::Shard;
 use runtime::io::helper_thread::Helper;
 use runtime::lock::lock;
 use runtime::sandbox::{Fault, Invocation, Sandbox};
+use runtime::task;
 use schema::parser::{Engine, Failure, Job, Parser, Reply};
 
 use crate::SchemaService;
@@ -129,7 +130,7 @@ pub(crate) async fn run<T: Send + 'static>(
         cpu_time: Cell::default(),
     };
     if !worker.is_watched.replace(true) {
-        drop(monoio::spawn(end_when_idle(Rc::clone(service), lane, slot)));
+        task::spawn(end_when_idle(Rc::clone(service), lane, slot));
     }
     Ok(helper.run(move || job(&parser)).await)
 }
@@ -142,7 +143,7 @@ async fn end_when_idle(service: Rc<SchemaService>, lane: Lane, slot: &'static Sl
         slot.is_none()
     };
     while let Some(helper) = worker.helper.get() {
-        monoio::time::sleep(PARSER_IDLE_TIME).await;
+        task::sleep(PARSER_IDLE_TIME).await;
         if helper.run(end).await && helper.in_flight() == 0 {
             break;
         }

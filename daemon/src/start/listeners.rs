@@ -12,6 +12,7 @@ use config::{Config, HostPort};
 use node::peers::Resolver;
 use node::shard::Protocol;
 use runtime::sys::process::StopSignals;
+use runtime::task;
 
 use super::not_started::{NotStarted, failure, no_answer, usage};
 use super::prepare::bind;
@@ -85,10 +86,7 @@ pub(super) async fn serve(
     if config.cluster.is_some() {
         let listeners = all.iter().map(|one| Arc::clone(&one.listener)).collect();
         let published = admin.control.ask(0, |shard| {
-            drop(monoio::spawn(listener::publish_addresses(
-                Rc::clone(shard),
-                listeners,
-            )));
+            task::spawn(listener::publish_addresses(Rc::clone(shard), listeners));
         });
         published.await.map_err(no_answer)?;
     }

@@ -11,6 +11,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::{self, Call};
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -175,7 +176,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
         )
     });
     if shard.id() == 0 && shard.config().tier.is_configured() {
-        drop(monoio::spawn(run(Rc::clone(shard))));
+        task::spawn(run(Rc::clone(shard)));
     }
 }
 
@@ -193,7 +194,7 @@ async fn run(shard: Rc<Shard>) {
     let mut saved: Option<(Duration, Versions)> = None;
     let mut check_at = Duration::ZERO;
     while !shard.is_stopping() {
-        monoio::time::sleep(TICK.min(interval)).await;
+        task::sleep(TICK.min(interval)).await;
         if !is_controller(&shard) {
             saved = None;
             service.backup.take();

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use kafka_lite::catalog::{TIER_CLAIM_KEY, TIER_NEXT_KEY};
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use tier::TierError;
 use tier::branch::{LogCopy, is_unused, suggest_name};
 use tier::claim::Ownership;
@@ -61,7 +62,7 @@ pub(crate) async fn request(
         site::catch_up(shard).await?;
     }
     while is_moving() && !shard.is_stopping() {
-        monoio::time::sleep(POLL_TICK).await;
+        task::sleep(POLL_TICK).await;
     }
     match site::stored(shard)?.0.site == name {
         true => Ok(()),

@@ -10,6 +10,7 @@ use node::leader_call::{Answered, LeaderCall, LeaderError};
 use node::partition::Partition;
 use node::peers::{self, Call};
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -230,7 +231,7 @@ pub(crate) async fn run(shard: &Rc<Shard>) -> Result<Flushed, TierError> {
     let mut partitions: Vec<_> = tiered_logs(&catalog).into_iter().filter_map(new).collect();
     flush_logs(shard, &mut partitions).await;
     if !shard.settings().mirrors.is_empty() || catalog.topic(TRANSFORMS_TOPIC).is_some() {
-        monoio::time::sleep((began + CURSOR_DELAY).saturating_sub(shard.clock().now())).await;
+        task::sleep((began + CURSOR_DELAY).saturating_sub(shard.clock().now())).await;
     }
     let state_error = save_state(shard).await.err();
     // For the records that have arrived meanwhile.
@@ -263,7 +264,7 @@ async fn flush_logs(shard: &Rc<Shard>, logs: &mut [FlushedLog]) {
         if shard.clock().now() > progress_at + patience(are_blocked) {
             break;
         }
-        monoio::time::sleep(FLUSH_TICK).await;
+        task::sleep(FLUSH_TICK).await;
     }
     for one in waiting {
         one.progress
@@ -282,7 +283,7 @@ async fn save_state(shard: &Rc<Shard>) -> Result<(), String> {
         if shard.clock().now() > began + patience(saved.is_err()) {
             return Err(saved.err().unwrap_or_else(|| NO_PROGRESS.to_owned()));
         }
-        monoio::time::sleep(FLUSH_TICK).await;
+        task::sleep(FLUSH_TICK).await;
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use node::shard::Shard;
+use runtime::task;
 use storage::disk::Clock;
 use tier::TierError;
 
@@ -36,14 +37,14 @@ impl<T: Clone + 'static> Job<T> {
     fn start(&self, task: impl Future<Output = Result<T, TierError>> + 'static) {
         self.0.replace(Rc::default());
         let (slot, mut task) = (Rc::downgrade(&self.0.borrow()), Box::pin(task));
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             while let Some(slot) = slot.upgrade() {
-                if let Ok(result) = monoio::time::timeout(JOB_WAIT, &mut task).await {
+                if let Ok(result) = task::timeout(JOB_WAIT, &mut task).await {
                     slot.replace(Some(result.map_err(|error| error.to_string())));
                     break;
                 }
             }
-        }));
+        });
     }
 
     async fn result(&self, shard: &Shard) -> JobResult<T> {
@@ -53,7 +54,7 @@ impl<T: Clone + 'static> Job<T> {
             if result.is_some() || shard.clock().now() >= deadline {
                 return result;
             }
-            monoio::time::sleep(POLL_TICK).await;
+            task::sleep(POLL_TICK).await;
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use node::shard::Shard;
+use runtime::task;
 use storage::disk::Clock;
 
 use crate::limits::{BUSY_TICK, IDLE_TICK};
@@ -18,7 +19,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
     );
     let mut deadlines = BTreeMap::new();
     while !shard.is_stopping() {
-        monoio::time::sleep(interval.clamp(BUSY_TICK, IDLE_TICK)).await;
+        task::sleep(interval.clamp(BUSY_TICK, IDLE_TICK)).await;
         let (mut before, now, mut latest) =
             (std::mem::take(&mut deadlines), shard.clock().now(), None);
         for partition in shard.state().partitions().all() {

@@ -9,6 +9,7 @@ use node::leader_call::{Answered, LeaderCall, LeaderError};
 use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -127,9 +128,7 @@ impl Candidate for Leaders<'_> {
             match node::call_leader(self.shard, ProbeLog { log, offset }, Bytes::new()).await {
                 Ok((probe, _)) => return Ok(Some(probe)),
                 Err(LeaderError::Absent) => return Ok(None),
-                Err(_) if self.shard.clock().now() < self.deadline => {
-                    monoio::time::sleep(POLL_TICK).await
-                }
+                Err(_) if self.shard.clock().now() < self.deadline => task::sleep(POLL_TICK).await,
                 Err(_) if !self.needs_all => return Ok(None),
                 Err(error) => {
                     let name = name_of(self.shard, log);

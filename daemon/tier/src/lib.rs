@@ -34,6 +34,7 @@ use node::shard::Shard;
 use node::shard::service::{Loading, RemoteLog, Searching, Service, TimeSearch};
 use runtime::io::clock::ShardClock;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 use tier::cache::ReadCache;
 use tier::extent::Batches;
@@ -209,12 +210,12 @@ impl TierService {
 
 impl Service for TierService {
     fn start(&self, shard: &Rc<Shard>) {
-        drop(monoio::spawn(uploads::run(Rc::clone(shard))));
+        task::spawn(uploads::run(Rc::clone(shard)));
         for _ in 0..tier::limits::DOWNLOADS {
-            drop(monoio::spawn(downloads::run(Rc::clone(shard))));
+            task::spawn(downloads::run(Rc::clone(shard)));
         }
         if shard.config().tier.is_configured() {
-            drop(monoio::spawn(lateness::run(Rc::clone(shard))));
+            task::spawn(lateness::run(Rc::clone(shard)));
         }
         serve_leader::<leaders::ProbeLog>(shard);
         serve_leader::<flush::FlushLog>(shard);

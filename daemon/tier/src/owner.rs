@@ -10,6 +10,7 @@ use kafka_lite::catalog::TIER_DELETED_SPACE;
 use node::controller;
 use node::peers::{self, Call, CallError};
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use tier::TierError;
@@ -61,7 +62,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     let service = shard.service::<TierService>();
     service.site.naming.replace(takeover::naming(shard));
     match site::check_writable(shard) {
-        Ok(()) => drop(monoio::spawn(Owner::new(shard).run())),
+        Ok(()) => task::spawn(Owner::new(shard).run()),
         Err(error) => drop(service.claim.replace(ClaimState::Failed(error))),
     }
 }

@@ -12,6 +12,7 @@ use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::TimeSearch;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 use tier::key::LogId;
 use tier::{State, TierError};
@@ -85,13 +86,13 @@ impl Searches {
             query.search,
         );
         let (shard, own) = (Rc::clone(shard), Rc::clone(&search));
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let (found, searches) = (searching.await, &shard.service::<TierService>().searches);
             if own.result.get_or_init(|| found).is_err() {
                 searches.remove(&own);
             }
             searches.ended.notify();
-        }));
+        });
         search
     }
 }

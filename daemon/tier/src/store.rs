@@ -10,6 +10,7 @@ use node::shard::Shard;
 use node::shard::service::SharedLink;
 use outbound::bucket::{Client, Traffic};
 use runtime::io::helper_thread::Helper;
+use runtime::task;
 use storage::disk::Clock;
 use tier::limits::OBJECT_BYTES_MIN;
 use tier::store::{Request, Response, Store, TierError};
@@ -138,7 +139,7 @@ impl ShardStore {
                     "link limits hold the request back".to_owned(),
                 ));
             }
-            monoio::time::sleep(pause.min(BUSY_TICK + LINK_COURTESY)).await;
+            task::sleep(pause.min(BUSY_TICK + LINK_COURTESY)).await;
         }
         if self.is_background {
             service.waiting_since.set(None);

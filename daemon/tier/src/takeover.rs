@@ -10,6 +10,7 @@ use config::tier::TierConfig;
 use kafka_lite::catalog::{TIER_BOUNDS_KEY, TIER_NAMES_KEY, TIER_NEXT_KEY};
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use serde::Serialize;
 use storage::disk::Clock;
 use tier::TierError;
@@ -293,7 +294,7 @@ async fn force_claim(shard: &Rc<Shard>, store: &ShardStore) -> Result<(), TierEr
             Err(TierError::Local(_) | TierError::Fenced(_)) if retries > 0 => retries -= 1,
             result => return result,
         }
-        monoio::time::sleep(pause).await;
+        task::sleep(pause).await;
         site::catch_up(shard).await?;
     }
 }

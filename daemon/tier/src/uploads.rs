@@ -13,6 +13,7 @@ use node::housekeeping::{check_interval, evictable_end, keep_from};
 use node::losses::{Cause, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
+use runtime::task;
 use storage::disk::Clock;
 use tier::TierError;
 use tier::footer::{Aborted, ObjectRef};
@@ -98,8 +99,8 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         let idle_tick = IDLE_TICK.min(uploads.settings.check_interval);
         match (has_worked, is_busy, lanes.is_empty()) {
             (true, _, _) => shard.yield_now().await,
-            (false, true, _) => drop(monoio::time::timeout(BUSY_TICK, signal.raised()).await),
-            (false, false, false) => drop(monoio::time::timeout(idle_tick, signal.raised()).await),
+            (false, true, _) => drop(task::timeout(BUSY_TICK, signal.raised()).await),
+            (false, false, false) => drop(task::timeout(idle_tick, signal.raised()).await),
             (false, false, true) => signal.raised().await,
         }
     }
@@ -522,7 +523,7 @@ impl Log for LocalLog<'_> {
         let (partition, writer) = (&self.1.partition, (self.1.leadership, self.1.log.series));
         let committed = partition.commit_tier_state(writer, log_start, |_| head);
         // A partition without a majority must not stop the uploads of the others.
-        match monoio::time::timeout(COMMIT_TIMEOUT, committed).await {
+        match task::timeout(COMMIT_TIMEOUT, committed).await {
             Ok(result) => {
                 result.map_err(|cause| format!("failed to store the tier's state: {cause}"))
             }

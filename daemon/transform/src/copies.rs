@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use kafka_lite::catalog::CatalogSnapshot;
 use node::shard::Shard;
+use runtime::task;
 use transform::redaction::Lineage;
 
 use super::limits::BACKOFF;
@@ -51,7 +52,7 @@ pub(super) async fn record(shard: Rc<Shard>) {
             Ok(removed.chain(added).collect())
         });
         if changed.await.is_err() {
-            monoio::time::sleep(BACKOFF.1).await;
+            task::sleep(BACKOFF.1).await;
         }
     }
 }

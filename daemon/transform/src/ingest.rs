@@ -19,6 +19,7 @@ use node::ingest::Incoming;
 use node::partition::{AppendFault, Author};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 use storage::disk::Clock;
 use transform::ingest::{Ingest, Verdict};
 use transform::limits::TURN;
@@ -63,7 +64,7 @@ impl IngestQueues {
             .unconfirmed_since(shard, &incoming.partition)
             .is_some();
         if !self.has(&topic) {
-            drop(monoio::spawn(drain(Rc::clone(shard), Arc::clone(&topic))));
+            task::spawn_unboxed(drain(Rc::clone(shard), Arc::clone(&topic)));
         }
         self.0
             .borrow_mut()

@@ -18,6 +18,7 @@ use node::partition::{Isolation, Partition, ReadSignal};
 use node::readers::{Position, Reader, ReaderKind};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 use storage::disk::Clock;
 use transform::delivery::{Delivery, Source, Stream};
 use transform::state::{Checkpoint, StateKey};
@@ -107,7 +108,7 @@ impl Lane {
             signal: RefCell::default(),
         });
         let own = Rc::clone(&lane);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let Err(Stopped) = own.run().await;
             if own.checkpoint_due().is_some() {
                 // Without it the next lane replays a few seconds.
@@ -117,7 +118,7 @@ impl Lane {
             let service = own.shard.service::<TransformService>();
             service.lanes.borrow_mut().remove(&key);
             service.changed.notify();
-        }));
+        });
         lane
     }
 
@@ -189,7 +190,7 @@ impl Lane {
         self.partition.watch(&signal);
         self.signal.replace(Rc::clone(&signal));
         match at_most {
-            Some(left) => drop(monoio::time::timeout(left, signal.raised()).await),
+            Some(left) => drop(task::timeout(left, signal.raised()).await),
             None => signal.raised().await,
         }
     }
@@ -216,7 +217,7 @@ impl Lane {
                 metrics::STALLED.reached(format_args!("{name} on {partition:?}: {reason}"));
             }
             self.fault.replace(Some(reason));
-            monoio::time::sleep(pause).await;
+            task::sleep(pause).await;
             self.check()?;
         }
     }

@@ -46,6 +46,7 @@ use node::readers::{self, PositionStore, Reader, ReaderKind};
 use node::shard::Shard;
 use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 use tracing::error;
 use transform::{Deployment, ModuleHash, Place};
@@ -102,10 +103,10 @@ impl Service for TransformService {
         takeover::serve(shard);
         metrics::register(shard);
         if shard.id() == 0 {
-            drop(monoio::spawn(copies::record(Rc::clone(shard))));
+            task::spawn(copies::record(Rc::clone(shard)));
         }
         let shard = Rc::clone(shard);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let service = shard.service::<Self>();
             loop {
                 service.refresh(&shard);
@@ -116,7 +117,7 @@ impl Service for TransformService {
                 }
                 service.changed.wait().await;
             }
-        }));
+        });
     }
 
     fn handle_leadership_gained(
@@ -415,9 +416,9 @@ fn run_on<T: Send + 'static>(
 ) -> runtime::promise::Promise<T> {
     shard.call_with(target, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let result = task(Rc::clone(&there)).await;
             answer.send(&there, result);
-        }));
+        });
     })
 }

@@ -12,6 +12,7 @@ use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use serde::Deserialize;
 use storage::disk::Clock;
 use tracing::info;
@@ -460,7 +461,7 @@ pub(super) async fn change(
             Err(reason) => (Vec::new(), Err(reason)),
         }
     });
-    let changed = monoio::time::timeout(DEPLOY_STEP_TIMEOUT, changed).await;
+    let changed = task::timeout(DEPLOY_STEP_TIMEOUT, changed).await;
     let failed = |cause: &str| {
         Refusal::Unavailable(format!(
             "the controller did not confirm the change ({cause}); check `sluice transform list`"

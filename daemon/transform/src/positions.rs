@@ -11,6 +11,7 @@ use node::readers::{
     self, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
+use runtime::task;
 use storage::LogKey;
 use transform::Place;
 use transform::state::{Checkpoint, StateKey};
@@ -61,7 +62,7 @@ pub(super) fn register(shard: &Rc<Shard>, running: &Rc<Running>) {
         let is_current = !running.is_retired.get() && running.registered_in.get() == input;
         is_current.then(|| Reader::new(ReaderKind::Transform, running.name()))
     };
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         while let Some(reader) = reader() {
             if super::store::write(&shard, key, Checkpoint::default().encode().into())
                 .await
@@ -69,9 +70,9 @@ pub(super) fn register(shard: &Rc<Shard>, running: &Rc<Running>) {
             {
                 return readers::announce(&shard, reader, topic_id).await;
             }
-            monoio::time::sleep(CALL_TIMEOUT).await;
+            task::sleep(CALL_TIMEOUT).await;
         }
-    }));
+    });
 }
 
 impl PositionStore for TransformService {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use node::losses::{self, Recipient, RecipientKind};
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
+use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 use transform::mirror_cache::MirrorCache;
@@ -33,7 +34,7 @@ impl Backoff {
     }
 
     pub(super) async fn wait(&mut self) {
-        monoio::time::sleep(self.next_pause()).await;
+        task::sleep(self.next_pause()).await;
     }
 }
 
@@ -90,7 +91,7 @@ impl Running {
             registered_in: Cell::new(None),
             dead_letters: Cell::new(0),
         });
-        drop(monoio::spawn(Rc::clone(&running).load(Rc::clone(shard))));
+        task::spawn(Rc::clone(&running).load(Rc::clone(shard)));
         running
     }
 
@@ -167,7 +168,7 @@ impl Running {
                 let fault = self.fault.borrow().clone();
                 return Err(fault.unwrap_or_else(|| "its module is not loaded yet".to_owned()));
             }
-            monoio::time::sleep(BACKOFF.0).await;
+            task::sleep(BACKOFF.0).await;
         }
     }
 

@@ -19,6 +19,7 @@ use node::partition::{Isolation, Leadership, Partition};
 use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::LogKey;
 use storage::disk::Clock;
 use transform::Deployment;
@@ -87,7 +88,7 @@ impl Store {
         });
         let is_chunk = |key: &[u8]| matches!(StateKey::decode(key), Some(StateKey::Chunk { .. }));
         state::keep_copies(shard, &store.log, is_chunk);
-        drop(monoio::spawn(Rc::clone(&store).run()));
+        task::spawn(Rc::clone(&store).run());
         store
     }
 

@@ -19,6 +19,7 @@ use node::partition::Partition;
 use node::peers::{self, Call};
 use node::shard::Shard;
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use transform::Place;
@@ -139,7 +140,7 @@ impl Takeovers {
                     None => "the other replicas have not reported their transforms",
                 });
             } else if wanted.is_some() || std::mem::take(&mut has_asked) {
-                monoio::time::sleep(BACKOFF.0).await;
+                task::sleep(BACKOFF.0).await;
             } else {
                 self.request_reports(shard, partition, since).await;
                 has_asked = true;

@@ -13,6 +13,7 @@ use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::route;
 use node::shard::Shard;
+use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 use serde::{Deserialize, Serialize};
@@ -155,7 +156,7 @@ impl FindRecords {
     ) -> Result<i64, String> {
         let searching = partition.offset_at_time(time_ms, end);
         let found = if partition.is_remote(partition.first_offset()) {
-            let ended = monoio::time::timeout(self.time_max, searching).await;
+            let ended = task::timeout(self.time_max, searching).await;
             ended.map_err(|_| "the search in the bucket has not ended yet; reload the page")?
         } else {
             let _memory = shard.budgets().reserve_first_batch(0, 1).await;

@@ -11,6 +11,7 @@ use kafka_lite::frame::LENGTH_PREFIX_BYTES;
 use node::shard::Shard;
 use runtime::stream::Stream;
 use runtime::sys::socket;
+use runtime::task;
 use security::kafka::login::{Login, Step};
 use security::limits::LOGIN_FRAME_BYTES_MAX;
 
@@ -20,7 +21,7 @@ pub(super) async fn log_in(shard: &Rc<Shard>, stream: &mut Stream, session: &Ses
     let nonce = uuid::Uuid::new_v4().simple().to_string();
     let mut login = Login::new(session.listener.config.has_tls(), nonce);
     let exchanged = session.unless_evicted(exchange(shard, stream, session, &mut login));
-    let outcome = monoio::time::timeout(timeout, exchanged).await;
+    let outcome = task::timeout(timeout, exchanged).await;
     let outcome = outcome.map(Option::flatten);
     let outcome = outcome.unwrap_or_else(|_| Some(Step::violation("timeout during the login")));
     let (response, is_accepted) = match outcome {
@@ -40,7 +41,7 @@ pub(super) async fn log_in(shard: &Rc<Shard>, stream: &mut Stream, session: &Ses
         }
         Some(Step::Continue(_) | Step::Verify { .. }) | None => (Vec::new(), false),
     };
-    let sent = monoio::time::timeout(timeout, stream.writer.write_all(response.into())).await;
+    let sent = task::timeout(timeout, stream.writer.write_all(response.into())).await;
     let is_open = is_accepted && matches!(sent, Ok(Ok(())));
     if !is_open {
         socket::shut_down(stream.descriptor());

@@ -38,6 +38,7 @@ use node::shard::ConnectionId;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::sys::socket;
+use runtime::task;
 use security::quota::Direction;
 use tracing::debug;
 
@@ -178,7 +179,7 @@ impl Connection {
 
     /// What `wait` gives; `None` as soon as the connection is closed.
     pub(crate) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
-        monoio::select! {
+        task::select! {
             biased;
             () = self.closed() => None,
             value = wait => Some(value),
@@ -190,7 +191,9 @@ impl Connection {
     pub(crate) fn spawn(self: &Rc<Self>, work: impl Future<Output = ()> + 'static) {
         // Boxed, or the task would have room for it three times.
         let (this, work) = (Rc::clone(self), Box::pin(work));
-        drop(monoio::spawn(async move { this.unless_closed(work).await }));
+        task::spawn_unboxed(async move {
+            this.unless_closed(work).await;
+        });
     }
 
     /// Closes the connection: pending socket operations return, answers that are not written are

@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use node::shard::Shard;
+use runtime::task;
 use security::quota::Direction;
 
 use super::Connection;
@@ -54,7 +55,7 @@ impl Connection {
     /// Waits until that time, or until the connection is closed.
     pub(super) async fn pause_until(&self, until: Instant) {
         let left = until.saturating_duration_since(Instant::now());
-        self.unless_closed(monoio::time::sleep(left)).await;
+        self.unless_closed(task::sleep(left)).await;
     }
 
     /// How much longer no request is taken.

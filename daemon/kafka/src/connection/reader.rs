@@ -20,11 +20,12 @@ use bytes::{Bytes, BytesMut};
 use kafka_lite::api::ApiKey;
 use kafka_lite::frame::{FrameError, FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::{RequestHeader, Support};
-use monoio::buf::IoBufMut;
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
+use runtime::net::IoBufMut;
 use runtime::stream::{self, Stream};
+use runtime::task;
 use security::kafka::changes::is_administrative;
 
 use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
@@ -61,7 +62,7 @@ pub async fn serve(shard: Rc<Shard>, mut stream: Stream, session: Session, id: C
         .add_connection(&shard, &connection);
     let (read_half, write_half) = stream.split();
     let writing = writer::run(Rc::clone(&shard), Rc::clone(&connection), write_half);
-    let writer = monoio::spawn(writing);
+    let writer = task::spawn_joinable(writing);
     let mut reader = Reader::new(&shard, &connection, read_half);
     let end = loop {
         if let Err(end) = reader.step().await {
@@ -74,7 +75,7 @@ pub async fn serve(shard: Rc<Shard>, mut stream: Stream, session: Session, id: C
     connection.end_reading();
     let Reader { half, .. } = reader;
     let mut writer = writer;
-    if monoio::time::timeout(EOF_GRACE, &mut writer).await.is_err() {
+    if task::timeout(EOF_GRACE, &mut writer).await.is_err() {
         connection.close("timeout completing responses after the client disconnected");
         writer.await;
     }
@@ -242,7 +243,7 @@ impl<'a> Reader<'a> {
     async fn outwait_slow_frames(&self, reserve: impl Future<Output = Reservation>) -> Reservation {
         let mut reserve = pin!(reserve);
         loop {
-            match monoio::time::timeout(SLOW_FRAME_TIME, &mut reserve).await {
+            match task::timeout(SLOW_FRAME_TIME, &mut reserve).await {
                 Ok(memory) => return memory,
                 Err(_elapsed) => {
                     for connection in self.shard.service::<KafkaService>().connections() {

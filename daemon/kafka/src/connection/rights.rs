@@ -6,6 +6,7 @@ use access::limits::CHANGE_WITHOUT_QUORUM;
 use kafka_lite::api::ApiKey;
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 
 use super::Connection;
 use crate::limits::REVOKED_RESPONSE_TIME;
@@ -26,7 +27,7 @@ impl Connection {
         }
         let this = Rc::clone(self);
         self.spawn(async move {
-            monoio::time::sleep(REVOKED_RESPONSE_TIME).await;
+            task::sleep(REVOKED_RESPONSE_TIME).await;
             this.close(REVOKED);
         });
     }

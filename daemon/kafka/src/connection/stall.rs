@@ -14,6 +14,7 @@ use access::limits::EOF_GRACE;
 use kafka_lite::api::ApiKey;
 use node::shard::Shard;
 use runtime::sys::socket::{self, PeerEnd};
+use runtime::task;
 
 use super::Connection;
 use super::crowding::{Crowding, give_way};
@@ -45,7 +46,7 @@ impl Stall {
 pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
     let mut crowding = Crowding::default();
     loop {
-        monoio::time::sleep(ANSWER_LOOK_INTERVAL).await;
+        task::sleep(ANSWER_LOOK_INTERVAL).await;
         shard.look_at_memory();
         let looks_max = match shard.budgets().are_answers_waited_for() {
             true => ANSWER_LOOKS_MAX_CROWDED,

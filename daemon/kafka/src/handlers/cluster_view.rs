@@ -14,6 +14,7 @@ use kafka_lite::primitive::Uuid;
 use node::route::{self, Leader};
 use node::shard::{Shard, ShardId};
 use node::{controller, peers};
+use runtime::task;
 use storage::disk::Clock;
 use tracing::debug;
 
@@ -222,7 +223,7 @@ pub(super) fn leader_hint(
 /// that a client reads what it wrote there. Without a controller the local catalog has to do.
 pub(super) async fn refresh_catalog(shard: &Rc<Shard>) {
     if shard.is_clustered() && route::controller(shard).is_some() {
-        let caught_up = monoio::time::timeout(CATALOG_REFRESH_TIMEOUT, controller::catch_up(shard));
+        let caught_up = task::timeout(CATALOG_REFRESH_TIMEOUT, controller::catch_up(shard));
         if !matches!(caught_up.await, Ok(Ok(()))) {
             debug!("failed to catch up with the controller; responding from the local catalog");
         }
@@ -243,7 +244,7 @@ pub(super) async fn wait_for_leaders(shard: &Shard, names: &[String]) {
                 if shard.clock().now() >= deadline {
                     return;
                 }
-                monoio::time::sleep(NEW_LEADER_INTERVAL).await;
+                task::sleep(NEW_LEADER_INTERVAL).await;
             }
         }
     }

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
+use runtime::task;
 
 use crate::limits::{ADMIN_TIMEOUT_DEFAULT, ADMIN_TIMEOUT_MAX};
 
@@ -17,7 +18,7 @@ pub(super) async fn within<T>(
     timeout_ms: i32,
     work: impl Future<Output = Result<T, ErrorCode>>,
 ) -> Result<T, ErrorCode> {
-    match monoio::time::timeout(limit(timeout_ms), work).await {
+    match task::timeout(limit(timeout_ms), work).await {
         Ok(result) => result,
         Err(_elapsed) => Err(ErrorCode::RequestTimedOut),
     }

@@ -12,6 +12,7 @@ use kafka_lite::api::describe_log_dirs::{
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use node::shard::Shard;
+use runtime::task;
 
 use super::cluster_view::{answer_bytes, make_room};
 use super::{Reply, RequestContext};
@@ -134,7 +135,7 @@ async fn volume_bytes(shard: &Rc<Shard>, directory: PathBuf) -> Option<(i64, i64
     let helper = shard.helper().clone();
     // A task of its own: the helper counts a job only while somebody waits for it.
     let asked = async move { helper.run(move || rustix::fs::statvfs(&directory)).await };
-    let found = monoio::spawn(asked).await.ok()?;
+    let found = task::spawn_joinable(asked).await.ok()?;
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(found.f_frsize)).ok();
     Some((bytes(found.f_blocks)?, bytes(found.f_bavail)?))
 }

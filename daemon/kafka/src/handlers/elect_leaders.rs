@@ -21,6 +21,7 @@ use node::peers::{self, Call};
 use node::route;
 use node::shard::Shard;
 use replication::NodeId;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use tracing::debug;
@@ -180,7 +181,7 @@ async fn move_leaders(shard: &Rc<Shard>, transfers: &Transfers, timeout: Duratio
     }
     for ((_, index), topic) in transfers {
         while state(shard, topic, *index) != State::AtPreferred && !left().is_zero() {
-            monoio::time::sleep(NEW_LEADER_INTERVAL).await;
+            task::sleep(NEW_LEADER_INTERVAL).await;
         }
     }
 }

@@ -18,6 +18,7 @@ use node::append::Location;
 use node::partition::Partition;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 
 use super::deadline::within;
 use crate::limits::PARTITION_QUESTIONS_AT_ONCE;
@@ -128,7 +129,7 @@ async fn in_turn<T: 'static>(
     work: impl Future<Output = T> + 'static,
 ) -> T {
     let turn = turns.reserve(1).await;
-    let finished = monoio::spawn(async move {
+    let finished = task::spawn_joinable(async move {
         let _turn = turn;
         work.await
     });
@@ -165,10 +166,10 @@ where
         .map(|(owner, questions)| {
             shard.call_with(owner, move |there, answer| {
                 let there = Rc::clone(there);
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     let found = ask_here(&there, questions, look).await;
                     answer.send(&there, found);
-                }));
+                });
             })
         })
         .collect();
@@ -202,7 +203,7 @@ where
             .map(|(number, place, what)| {
                 let partition = replica_at(shard, place);
                 let answer = async move { look(partition?, what).await };
-                (number, monoio::spawn(answer))
+                (number, task::spawn_joinable(answer))
             })
             .collect();
         for (number, answer) in asked {

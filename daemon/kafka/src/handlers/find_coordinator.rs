@@ -15,6 +15,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::partition_for;
 use node::shard::Shard;
 use node::{controller, route};
+use runtime::task;
 use storage::disk::Clock;
 
 use super::cluster_view::{Broker, PartitionView, broker, live_nodes};
@@ -43,7 +44,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     };
     // The topic is created for the first client that asks.
     let exists = controller::ensure_internal_topic(shard, topic);
-    let made = monoio::time::timeout(COORDINATOR_TIMEOUT, exists);
+    let made = task::timeout(COORDINATOR_TIMEOUT, exists);
     let (shard, kept) = (Rc::clone(shard), request.clone());
     request.connection.spawn(async move {
         let made = made.await.unwrap_or(Err(ErrorCode::RequestTimedOut));

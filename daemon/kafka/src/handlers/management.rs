@@ -10,6 +10,7 @@ use kafka_lite::error::EncodeError;
 use kafka_lite::error_code::ErrorCode;
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use security::kafka::management;
 
 use super::cluster_view::make_room;
@@ -67,7 +68,7 @@ pub(super) fn alter(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     });
     let (shard, kept) = (Rc::clone(shard), request.clone());
     request.connection.spawn(async move {
-        let changed = monoio::time::timeout(ADMIN_TIMEOUT_DEFAULT, changed).await;
+        let changed = task::timeout(ADMIN_TIMEOUT_DEFAULT, changed).await;
         let code = match changed.unwrap_or(Err(ErrorCode::RequestTimedOut)) {
             Ok(Some(frame)) => {
                 make_room(

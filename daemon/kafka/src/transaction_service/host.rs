@@ -16,6 +16,7 @@ use node::controller::CONTROLLER_SHARD;
 use node::leader_call::{LeaderError, call_leader};
 use node::shard::Shard;
 use node::{controller, route};
+use runtime::task;
 use storage::LogKey;
 use storage::disk::Clock;
 
@@ -125,7 +126,7 @@ impl VerifierHost for Host {
         let (shard, id) = (Rc::clone(&self.0), id.to_owned());
         Box::pin(async move {
             let called = call_leader(&shard, Verify { id, verification }, Bytes::new());
-            match monoio::time::timeout(TRANSACTION_CALL_TIMEOUT, called).await {
+            match task::timeout(TRANSACTION_CALL_TIMEOUT, called).await {
                 Ok(Ok((response, _))) => response,
                 // No producer has had a transactional id yet.
                 Ok(Err(LeaderError::Absent)) if !shard.is_clustered() => {

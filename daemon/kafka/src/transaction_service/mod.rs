@@ -24,6 +24,7 @@ use node::shard::service::{Loading, Service};
 use node::shard::{Shard, ShardId};
 use node::state::{self, Acks};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::LogKey;
 
 use self::host::Host;
@@ -153,7 +154,7 @@ async fn abort_orphans(shard: Rc<Shard>) {
     }
     let divisor = shard.config().timeout_divisor();
     loop {
-        monoio::time::sleep(ORPHAN_CHECK_INTERVAL / divisor).await;
+        task::sleep(ORPHAN_CHECK_INTERVAL / divisor).await;
         let partitions = shard.state().partitions().all().into_iter();
         let open = partitions.filter(|one| one.oldest_open_transaction().is_some());
         let open = open.map(|one| (Rc::clone(one.replica()), one.topic().to_string()));
@@ -165,7 +166,7 @@ impl Service for TransactionService {
     fn start(&self, shard: &Rc<Shard>) {
         calls::serve(shard);
         metrics::register(shard);
-        drop(monoio::spawn(abort_orphans(Rc::clone(shard))));
+        task::spawn(abort_orphans(Rc::clone(shard)));
     }
 
     fn handle_leadership_gained(
@@ -180,7 +181,7 @@ impl Service for TransactionService {
             let coordinator = Coordinator::new(log, options(shard, leadership), host);
             let mut coordinators = self.coordinators.borrow_mut();
             coordinators.insert(partition.index(), Rc::clone(&coordinator));
-            drop(monoio::spawn(coordinator.run()));
+            task::spawn(coordinator.run());
         }
         None
     }

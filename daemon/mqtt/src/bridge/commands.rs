@@ -16,6 +16,7 @@ use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Isolation, Partition};
 use node::peers::{self, Call};
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
@@ -163,9 +164,9 @@ impl Resend {
         if !bridge.request_stop(true) {
             return Err(format!("bridge {name} is being changed; try again").into());
         }
-        let changed = monoio::time::timeout(MQTT_CALL_TIMEOUT, async {
+        let changed = task::timeout(MQTT_CALL_TIMEOUT, async {
             while bridge.mode() != Mode::Stopped {
-                monoio::time::sleep(MQTT_FORWARD_WATCH_PAUSE).await;
+                task::sleep(MQTT_FORWARD_WATCH_PAUSE).await;
             }
             let (queued, records) = self.plan(shard, now).await?;
             state::save(Rc::clone(shard), name.clone(), records).await?;

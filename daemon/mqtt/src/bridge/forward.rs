@@ -16,6 +16,7 @@ use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
 use runtime::lock::lock;
+use runtime::task;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -185,7 +186,7 @@ impl Forward {
         let called = control.call(self.shard, |shard, answer| {
             let task = task(Rc::clone(shard));
             // The bridge may have ended meanwhile.
-            drop(monoio::spawn(async move { drop(answer.send(task.await)) }));
+            task::spawn(async move { drop(answer.send(task.await)) });
         });
         called.await.map_err(|error| error.to_string())?
     }
@@ -221,7 +222,7 @@ impl Forward {
             let found = self.on_shard(control, move |shard| async move {
                 // The wait must not outlive a bridge that has stopped.
                 Ok(
-                    monoio::time::timeout(MQTT_WATCH_WAIT, Sources::after(&shard, version))
+                    task::timeout(MQTT_WATCH_WAIT, Sources::after(&shard, version))
                         .await
                         .ok(),
                 )

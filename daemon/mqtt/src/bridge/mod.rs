@@ -44,6 +44,7 @@ use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
 use outbound::Meter;
 use runtime::lock::lock;
+use runtime::task;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
@@ -304,11 +305,11 @@ impl BridgeTask {
         let client_id = Arc::clone(&self.client_id);
         let answered = control.call(self.shard, move |shard, answer| {
             let shard = std::rc::Rc::clone(shard);
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 let outcomes = inbound::store(&shard, &client_id, messages, checks).await;
                 // The bridge may have ended with the process.
                 let _gone: Result<(), bridged::Outcomes> = answer.send(outcomes);
-            }));
+            });
         });
         let mut answered = pin!(answered);
         let outcomes = loop {

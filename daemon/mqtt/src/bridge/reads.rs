@@ -25,6 +25,7 @@ use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::Call;
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
@@ -78,7 +79,7 @@ impl LeaderCall for ForwardRead {
                     let signal = ReadSignal::new();
                     led.watch(&signal);
                     let _idle: Result<(), _> =
-                        monoio::time::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
+                        task::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
                 }
                 // After a change of leader the epoch would not describe this log.
                 let after = if led.is_ready() { bounds(led) } else { before };

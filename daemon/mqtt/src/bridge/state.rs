@@ -22,6 +22,7 @@ use node::readers::{
     LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::room::Unmirrored;
@@ -301,9 +302,9 @@ pub(super) fn register(shard: &Shard) {
 pub(super) fn announce(shard: &Rc<Shard>, holds: Holds) {
     apply(shard, &holds);
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         peers::call_others(&shard, holds, MQTT_STATUS_TIMEOUT).await;
-    }));
+    });
 }
 
 fn apply(shard: &Rc<Shard>, holds: &Holds) {

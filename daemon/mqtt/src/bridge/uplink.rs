@@ -16,6 +16,7 @@ use node::partition::Partition;
 use node::peers::{self, Call, CallError};
 use node::shard::Shard;
 use node::shard::control::Control;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tracing::warn;
@@ -132,11 +133,7 @@ fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step, mut nodes: 
         }
         for node in nodes {
             if lock(&bridge.uplinks.handover).poll_ask(bridge.started.elapsed(), node) {
-                drop(monoio::spawn(ask(
-                    Rc::clone(there),
-                    Arc::clone(&bridge),
-                    node,
-                )));
+                task::spawn(ask(Rc::clone(there), Arc::clone(&bridge), node));
             }
         }
     });
@@ -181,7 +178,7 @@ pub(super) fn register(shard: &Shard) {
         bridge.uplinks.check_wanted.notify_one();
         let deadline = bridge.started.elapsed() + LINK_CHECK_TIME;
         while !bridge.has_uplink() && bridge.started.elapsed() < deadline {
-            monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+            task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
         }
         (Some(bridge.has_uplink()), Bytes::new())
     });

@@ -27,6 +27,7 @@ use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::promise::Promise;
+use runtime::task;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
@@ -192,7 +193,7 @@ impl MqttConnection {
     /// What `wait` gives; `None` as soon as the connection is closed. A closed connection counts
     /// against no limit, so nothing may stay in a queue for it.
     pub(super) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
-        monoio::select! {
+        task::select! {
             biased;
             value = wait => Some(value),
             () = self.closed.taken() => None,
@@ -378,10 +379,10 @@ impl MqttConnection {
     {
         self.wait();
         let (shard, this) = (Rc::clone(shard), Rc::clone(self));
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             work(Rc::clone(&shard), Rc::clone(&this)).await;
             this.go_on(&shard);
-        }));
+        });
     }
 
     /// Frees the identifier of a publish with QoS 2.
@@ -391,7 +392,7 @@ impl MqttConnection {
         }
         let (shard, this) = (Rc::clone(shard), Rc::clone(self));
         this.exact.begin();
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             if exact::release(&shard, &this, packet_id).await {
                 this.core.borrow_mut().handle_released(packet_id);
                 this.resume(&shard);
@@ -402,7 +403,7 @@ impl MqttConnection {
                 );
             }
             this.exact.end();
-        }));
+        });
     }
 
     /// What is sent to this subscriber; made with its first subscription.
@@ -577,8 +578,7 @@ impl MqttConnection {
             }
         };
         // Whoever waits longer is not served by this.
-        let _late: Result<(), monoio::time::error::Elapsed> =
-            monoio::time::timeout(EOF_GRACE, finished).await;
+        let _late: Result<(), task::Elapsed> = task::timeout(EOF_GRACE, finished).await;
     }
 
     fn has_held(&self) -> bool {

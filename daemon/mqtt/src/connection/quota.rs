@@ -3,6 +3,7 @@
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
+use runtime::task;
 use security::quota::Direction;
 
 use super::MqttConnection;
@@ -21,7 +22,7 @@ impl MqttConnection {
             .select_quota(shard, Direction::Produce, client_id);
         let debt = self.session.charge(shard, Direction::Produce, 0);
         if !debt.is_zero() {
-            let paused = Box::pin(self.unless_closed(monoio::time::sleep(debt)));
+            let paused = Box::pin(self.unless_closed(task::sleep(debt)));
             paused.await.ok_or(ReasonCode::Unspecified)?;
         }
         let will_bytes = connect

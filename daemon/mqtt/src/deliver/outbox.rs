@@ -10,6 +10,7 @@ use mqtt::encode::Delivery;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
+use runtime::task;
 
 use super::{Deliveries, quota};
 use crate::connection::MqttConnection;
@@ -119,10 +120,10 @@ fn submit(
     }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let deliveries = Rc::clone(deliveries);
-    drop(monoio::spawn(async move {
+    task::spawn_unboxed(async move {
         drain(&shard, &connection, &deliveries).await;
         deliveries.outbox.is_draining.set(false);
-    }));
+    });
 }
 
 async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &Deliveries) {

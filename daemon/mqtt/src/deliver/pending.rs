@@ -16,6 +16,7 @@ use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
 use node::partition::DownloadPause;
 use node::shard::Shard;
+use runtime::task;
 
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
 use crate::connection::MqttConnection;
@@ -114,7 +115,7 @@ fn start_reading(
     source.is_reading.set(true);
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let (deliveries, source) = (Rc::clone(deliveries), Rc::clone(source));
-    drop(monoio::spawn(async move {
+    task::spawn_unboxed(async move {
         let context = Context {
             shard: &shard,
             connection: &connection,
@@ -123,7 +124,7 @@ fn start_reading(
         };
         context.read_all().await;
         source.is_reading.set(false);
-    }));
+    });
 }
 
 impl Context<'_> {
@@ -183,7 +184,7 @@ impl Context<'_> {
                 Ok(true) | Err(Unreadable) => pause = DownloadPause::default(),
             }
             let goes_on = served.is_ok()
-                || monoio::select! {
+                || task::select! {
                     exists = wait_until_retry(self.shard, self.source.place) => exists,
                     () = self.deliveries.wait_for_end() => false,
                 };

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use node::shard::Shard;
+use runtime::task;
 use security::quota::Direction;
 
 use super::Deliveries;
@@ -24,17 +25,17 @@ pub(super) fn charge(
     }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let deliveries = Rc::clone(deliveries);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         while !pause.is_zero() && !deliveries.has_ended() {
             let step = pause.min(MQTT_THROTTLE_STEP);
-            monoio::time::sleep(step).await;
+            task::sleep(step).await;
             // A raised quota shortens the pause. Other clients of the same user do not extend it,
             // or one of them could keep this one waiting for ever.
             pause = (pause - step).min(pause_after(&shard, &connection, 0));
         }
         deliveries.is_throttled.set(false);
         deliveries.give_room();
-    }));
+    });
 }
 
 fn pause_after(shard: &Shard, connection: &MqttConnection, bytes: usize) -> Duration {

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use node::shard::Shard;
+use runtime::task;
 
 use super::Deliveries;
 use crate::connection::MqttConnection;
@@ -29,21 +30,21 @@ pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
     let mut unsaved = shard.service::<MqttService>().unsaved.0.borrow_mut();
     unsaved.push(Rc::downgrade(&connection));
     if unsaved.len() == 1 {
-        drop(monoio::spawn(save_later(Rc::clone(shard))));
+        task::spawn(save_later(Rc::clone(shard)));
     }
 }
 
 async fn save_later(shard: Rc<Shard>) {
-    monoio::time::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+    task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
     let unsaved = shard.service::<MqttService>().unsaved.0.take();
     for connection in unsaved.iter().filter_map(Weak::upgrade) {
         let shard = Rc::clone(&shard);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             let deliveries = connection.deliveries();
             deliveries.is_unsaved.set(false);
             if !open::save_now(&shard, &connection).await {
                 schedule_save(&shard, &deliveries);
             }
-        }));
+        });
     }
 }

@@ -13,6 +13,7 @@ use node::losses::Cause;
 use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::notify::Step;
+use runtime::task;
 
 use super::misses::Observed;
 use super::{Router, router};
@@ -41,12 +42,12 @@ pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
         stopped: Step::default(),
     });
     let (shard, own) = (Rc::clone(shard), Rc::clone(&feed));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         // Boxed, so that its state takes no memory while the feed waits.
         Box::pin(find_head(&shard, &own)).await;
         follow(&shard, &own).await;
         report_idle(&shard, &own, ReadKind::Live);
-    }));
+    });
     feed
 }
 
@@ -71,7 +72,7 @@ async fn find_head(shard: &Rc<Shard>, feed: &Rc<Feed>) {
             }
             // The call itself has waited for a leader.
             Err(Unreadable) if shard.is_clustered() && !shard.is_stopping() && exists() => {
-                monoio::time::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+                task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
             }
             Err(Unreadable) => pause(shard, feed).await,
         }
@@ -111,7 +112,7 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
         return;
     }
     let (shard, feed) = (Rc::clone(shard), Rc::clone(feed));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         let core = &router(&shard).core;
         let next = |lowest| core.borrow_mut().next_catch_up(name_of(feed.place), lowest);
         let (mut lowest, mut pause) = (0, DownloadPause::default());
@@ -132,7 +133,7 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
         }
         report_idle(&shard, &feed, ReadKind::CatchUp);
         feed.is_catching_up.set(false);
-    }));
+    });
 }
 
 /// Reads once and calls the subscribers that match. Returns the high watermark, or `from` if
@@ -149,7 +150,7 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
     let Some(read) = read.ok().filter(|read| read.end > from) else {
         report_idle(shard, feed, kind);
         match is_readable {
-            true => monoio::time::sleep(MQTT_EMPTY_READ_PAUSE).await,
+            true => task::sleep(MQTT_EMPTY_READ_PAUSE).await,
             false => pause(shard, feed).await,
         }
         return Some(from);
@@ -210,7 +211,7 @@ async fn yield_turn(shard: &Shard) {
 
 /// Waits before an unreadable partition is tried again, or stops the feed if it was deleted.
 async fn pause(shard: &Rc<Shard>, feed: &Feed) {
-    let exists = monoio::select! {
+    let exists = task::select! {
         exists = wait_until_retry(shard, feed.place) => exists,
         () = feed.stopped.taken() => true,
     };

@@ -21,6 +21,7 @@ use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 
 use self::feed::Feed;
 use self::offline::OfflineSessions;
@@ -76,7 +77,7 @@ impl Router {
     /// Waits briefly until delivery has caught up.
     pub(super) async fn pause_publisher(&self) {
         let ended = self.backpressure_ended.until(|| !self.is_late());
-        let _late: Result<(), _> = monoio::time::timeout(MQTT_PUBLISHER_PAUSE_MAX, ended).await;
+        let _late: Result<(), _> = task::timeout(MQTT_PUBLISHER_PAUSE_MAX, ended).await;
     }
 
     /// Reports the progress of a read.

@@ -16,6 +16,7 @@ use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
 use node::shard::Shard;
+use runtime::task;
 
 use super::{Registration, router};
 use crate::limits::{
@@ -181,7 +182,7 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Sessi
 /// Matches the backlogs of the stored sessions while their records exist, so that a deletion is
 /// listed as their loss even if no client returns.
 pub(crate) async fn add_loaded(shard: Rc<Shard>) {
-    monoio::time::sleep(MQTT_OFFLINE_SCAN_DELAY).await;
+    task::sleep(MQTT_OFFLINE_SCAN_DELAY).await;
     if shard.is_clustered() || shard.settings().serves_mqtt() {
         router(&shard).offline.is_complete.set(false);
         add_all(&shard);

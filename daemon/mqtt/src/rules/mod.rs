@@ -26,6 +26,7 @@ use node::ingest::{deployment, topic_transforms};
 use node::shard::Shard;
 use node::shard::service::Loading;
 use runtime::notify::Notify;
+use runtime::task;
 use security::kafka::publish::SubscribedTopic;
 
 pub use self::bypass::bypasses;
@@ -181,10 +182,10 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     state(shard).version.set(None);
     let first = history(shard);
     state(shard).is_started.set(true);
-    drop(monoio::spawn(follow(Rc::clone(shard), first)));
+    task::spawn(follow(Rc::clone(shard), first));
     if shard.id() == 0 {
         bypass::log(shard);
-        drop(monoio::spawn(switch::run(Rc::clone(shard))));
+        task::spawn(switch::run(Rc::clone(shard)));
     }
 }
 
@@ -197,7 +198,7 @@ pub(crate) fn prepare(shard: &Rc<Shard>, next: &Config) -> Option<Loading> {
     state.is_prepared.set(true);
     let appends = Rc::clone(&state.appends);
     Some(Box::pin(async move {
-        let _late: Result<(), _> = monoio::time::timeout(MQTT_COMMIT_WAIT, appends.ended()).await;
+        let _late: Result<(), _> = task::timeout(MQTT_COMMIT_WAIT, appends.ended()).await;
     }))
 }
 

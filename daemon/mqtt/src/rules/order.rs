@@ -12,6 +12,7 @@ use mqtt::session::PartitionName;
 use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 use tracing::warn;
 
 use super::{history, state, switch};
@@ -143,7 +144,7 @@ impl Gate {
     pub(crate) async fn wait(&self, shard: &Rc<Shard>, first: PartitionName, pause: Duration) {
         self.awaited.borrow_mut().insert(first);
         let moved = self.moved.after(self.moved.seen());
-        if monoio::time::timeout(pause, moved).await.is_err() {
+        if task::timeout(pause, moved).await.is_err() {
             check_cut(shard, first);
         }
     }
@@ -155,7 +156,7 @@ pub(crate) fn check_cut(shard: &Rc<Shard>, name: PartitionName) {
         return;
     }
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         let (old, catalog) = (history(&shard), shard.catalog());
         if let Some(topic) = catalog.topic_by_id(&name.topic_id)
             && let Some(place) = home::locate(&shard, topic, name.partition)
@@ -174,7 +175,7 @@ pub(crate) fn check_cut(shard: &Rc<Shard>, name: PartitionName) {
             }
         }
         drop((old, catalog));
-        monoio::time::sleep(MQTT_UNREADABLE_PAUSE).await;
+        task::sleep(MQTT_UNREADABLE_PAUSE).await;
         state(&shard).checked.borrow_mut().remove(&name);
-    }));
+    });
 }

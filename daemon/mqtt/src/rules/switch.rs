@@ -10,6 +10,7 @@ use kafka_lite::catalog::{CatalogSnapshot, Command, Planner, Topic};
 use mqtt::history::{History, SPACE, TopicEnds};
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 use tracing::{info, warn};
 
 use super::{bypass, history, is_due, state, upgrade, wanted};
@@ -28,7 +29,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
         own.changed.until(|| is_postponed || is_due(&shard)).await;
         let settings = shard.settings();
         let attempt = Box::pin(attempt(&shard, is_postponed));
-        let failure = match monoio::time::timeout(MQTT_RULE_CHANGE_TIMEOUT, attempt).await {
+        let failure = match task::timeout(MQTT_RULE_CHANGE_TIMEOUT, attempt).await {
             Ok(result) => result.err().filter(|_| is_due(&shard)),
             Err(_elapsed) => Some("appends or the controller took too long".to_owned()),
         };
@@ -51,7 +52,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
         if failure.is_some() {
             let is_outdated = || !is_due(&shard) || !Arc::ptr_eq(&settings, &shard.settings());
             let outdated = own.changed.until(is_outdated);
-            let _due: Result<(), _> = monoio::time::timeout(MQTT_UNREADABLE_PAUSE, outdated).await;
+            let _due: Result<(), _> = task::timeout(MQTT_UNREADABLE_PAUSE, outdated).await;
         }
     }
 }

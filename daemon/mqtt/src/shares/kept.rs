@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use mqtt::session::{Group as KeptGroup, SessionKey};
 use node::shard::Shard;
+use runtime::task;
 use tracing::warn;
 
 use super::super::registry::owner_of;
@@ -90,10 +91,10 @@ pub(crate) async fn forget(shard: &Rc<Shard>, name: &Arc<str>, client_id: &Arc<s
     let owner = owner_of(shard, &name);
     let forgotten = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             forget_here(&there, &name, &client_id).await;
             answer.send(&there, ());
-        }));
+        });
     });
     forgotten.await;
 }
@@ -191,11 +192,11 @@ pub(super) fn schedule_save(shard: &Rc<Shard>, group: &Rc<Group>) {
         return;
     }
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
-    drop(monoio::spawn(async move {
-        monoio::time::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+    task::spawn(async move {
+        task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
         group.is_unsaved.set(false);
         if group.is_kept.get() && !save(&shard, &group).await {
             schedule_save(&shard, &group);
         }
-    }));
+    });
 }

@@ -19,6 +19,7 @@ use node::append::Location;
 use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 
 use super::super::fetch::{start_offset, wait_until_retry};
 use super::super::messages::{self, Deliverable, Messages};
@@ -130,14 +131,14 @@ impl Subscriber for Group {
         let source = self.sources.borrow().get(&name).cloned();
         if let Some(source) = source.filter(|source| !source.is_reading.replace(true)) {
             let shard = Rc::clone(shard);
-            drop(monoio::spawn(async move {
+            task::spawn_unboxed(async move {
                 run_source(&shard, &self, &source).await;
                 source.is_reading.set(false);
                 let registration = self.registration.get();
                 if registration.is_none_or(|one| one.cursor(name).is_none()) {
                     self.handle_deleted(name);
                 }
-            }));
+            });
         }
         0
     }
@@ -246,11 +247,11 @@ pub(super) fn give_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
         return;
     }
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         run_returned(&shard, &group).await;
         group.is_giving_returned.set(false);
         group.wake();
-    }));
+    });
 }
 
 async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
@@ -286,7 +287,7 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
 fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location, offset: i64) {
     group.rules.borrow_mut().set_readable(name_of(place), false);
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         let is_readable = messages::read_downloaded(&shard, place, offset)
             .await
             .is_ok();
@@ -296,13 +297,13 @@ fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location, of
         } else if !group.ended.get() {
             group.rules.borrow_mut().handle_closed(name_of(place));
         }
-    }));
+    });
 }
 
 impl Group {
     /// Waits before a partition is read again; false when its topic or the group is gone.
     async fn wait_until_retry(&self, shard: &Rc<Shard>, place: Location) -> bool {
-        monoio::select! {
+        task::select! {
             is_there = wait_until_retry(shard, place) => is_there,
             () = self.wait_for_end() => false,
         }

@@ -22,6 +22,7 @@ use mqtt::will::{LastWill, LoginKind, WillUser};
 use node::shard::Shard;
 use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
+use runtime::task;
 use security::revocation;
 
 use crate::connection::MqttConnection;
@@ -320,10 +321,10 @@ fn write(shard: &Rc<Shard>, change: &Change) {
 fn spawn(shard: &Rc<Shard>, task: impl AsyncFnOnce(&Rc<Shard>) + 'static) {
     let (running, shard) = (&wills(shard).running, Rc::clone(shard));
     running.set(running.get() + 1);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         task(&shard).await;
         let running = &wills(&shard).running;
         running.set(running.get() - 1);
         wills(&shard).changed.notify();
-    }));
+    });
 }

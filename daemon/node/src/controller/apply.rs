@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cluster::control::MembershipRefusal;
 use kafka_lite::catalog::Applied;
+use runtime::task;
 use tracing::info;
 
 use super::Controller;
@@ -91,10 +92,10 @@ where
             let step = step.clone();
             shard.call_with(target, move |there, answer| {
                 let there = Rc::clone(there);
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     step(&there).await;
                     answer.send(&there, ());
-                }));
+                });
             })
         })
         .collect();

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use cluster::controller::encode_change;
 use kafka_lite::catalog::{Catalog, Command, TopicId};
 use kafka_lite::error_code::ErrorCode;
+use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 
@@ -154,10 +155,10 @@ impl Controller {
             return (job.done)(Ok(()));
         }
         let shard = Rc::clone(shard);
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             wait_for_leaders(&shard, &created).await;
             (job.done)(Ok(()));
-        }));
+        });
     }
 }
 
@@ -189,7 +190,7 @@ async fn wait_for_leaders(shard: &Shard, created: &[(TopicId, usize)]) {
                 if Instant::now() >= deadline {
                     return;
                 }
-                monoio::time::sleep(FIRST_LEADERS_PAUSE).await;
+                task::sleep(FIRST_LEADERS_PAUSE).await;
             }
         }
     }

@@ -38,6 +38,7 @@ use kafka_lite::topic_config::{ConfigLayers, ConfigMap};
 use runtime::data_directory::Progress;
 use runtime::io::disk::FileDisk;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::LogConfig;
 
 pub use self::describe::{Quorum, QuorumMember, describe_quorum};
@@ -155,14 +156,14 @@ pub fn catch_up(shard: &Rc<Shard>) -> impl Future<Output = Result<(), ErrorCode>
     let caught_up = shard.is_clustered().then(|| {
         shard.call_with(CONTROLLER_SHARD, |zero, answer| {
             let zero = Rc::clone(zero);
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 let deadline = Instant::now() + CONTROLLER_QUORUM_TIMEOUT;
                 let result = match zero.controller() {
                     Some(controller) => controller.catch_up(&zero, deadline).await,
                     None => Err(ErrorCode::NotController),
                 };
                 answer.send(&zero, result);
-            }));
+            });
         })
     });
     async move {
@@ -337,18 +338,18 @@ impl Controller {
 
     /// Registers this node and takes changes from now on. The shards have the replayed catalog.
     pub(crate) fn start(self: &Rc<Self>, shard: &Rc<Shard>, registration: NodeRegistration) {
-        drop(monoio::spawn(Rc::clone(self).run_jobs(Rc::clone(shard))));
+        task::spawn(Rc::clone(self).run_jobs(Rc::clone(shard)));
         if !shard.is_clustered() {
             return self.register_alone(registration);
         }
-        drop(monoio::spawn(Rc::clone(self).follow(Rc::clone(shard))));
+        task::spawn(Rc::clone(self).follow(Rc::clone(shard)));
         let registered = Rc::clone(self).register_member(Rc::clone(shard), registration);
-        drop(monoio::spawn(registered));
+        task::spawn(registered);
         let following = Rc::clone(self).follow_cluster_state(Rc::clone(shard));
-        drop(monoio::spawn(following));
+        task::spawn(following);
         if self.is_recovering.get() {
             let recovering = Rc::clone(self).complete_recovery(Rc::clone(shard));
-            drop(monoio::spawn(recovering));
+            task::spawn(recovering);
         }
         peers::serve_visits(shard, membership::handle_visit);
     }

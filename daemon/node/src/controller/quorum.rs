@@ -8,6 +8,7 @@ use cluster::controller::{AppendFailure, ControllerNode, Request, Response};
 use kafka_lite::catalog::Applied;
 use kafka_lite::error_code::ErrorCode;
 use replication::NodeId;
+use runtime::task;
 
 use super::{CONTROLLER_SHARD, Controller};
 use crate::append::append_in;
@@ -25,7 +26,7 @@ pub(crate) fn serve(shard: &Shard) {
     let handler = |shard: Rc<Shard>, _from: i32, request: Request, batch: Bytes| async move {
         let response = shard.call_with(CONTROLLER_SHARD, move |zero, answer| {
             let zero = Rc::clone(zero);
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 let response = match zero.controller() {
                     Some(controller) => {
                         controller
@@ -36,7 +37,7 @@ pub(crate) fn serve(shard: &Shard) {
                     None => Response::Retry,
                 };
                 answer.send(&zero, response);
-            }));
+            });
         });
         (response.await, Bytes::new())
     };

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cluster::control::plan_recovery;
 use kafka_lite::catalog::{METADATA_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
+use runtime::task;
 use serde::Serialize;
 use storage::LogKey;
 use tracing::warn;
@@ -196,7 +197,7 @@ impl Controller {
     /// Each step may have been taken by an earlier process.
     pub(super) async fn complete_recovery(self: Rc<Self>, shard: Rc<Shard>) {
         warn!("recovering without the other nodes: what only they hold is given up");
-        let pause = || monoio::time::sleep(RETRY_PAUSE);
+        let pause = || task::sleep(RETRY_PAUSE);
         while !self.partition.replica().force_sole_voter() {
             pause().await;
         }
@@ -216,7 +217,7 @@ impl Controller {
             }
         }
         while !self.store_recovering(&shard, false).await {
-            monoio::time::sleep(Duration::from_secs(1)).await;
+            task::sleep(Duration::from_secs(1)).await;
         }
         self.is_recovering.set(false);
         warn!("recovered: this node is the only member, and the old nodes are barred");

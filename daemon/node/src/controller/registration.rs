@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use cluster::control::{NEW_ADDRESS_DELAY, REPLICATED_NODES_MIN, next_protocol_version};
 use kafka_lite::catalog::{Catalog, Command, NodeRegistration, NodeState};
 use runtime::data_directory::{Origin, Progress};
+use runtime::task;
 use tracing::{info, warn};
 
 use super::jobs::Job;
@@ -86,7 +87,7 @@ impl Controller {
                 return;
             }
             while linked_nodes() <= nodes {
-                monoio::time::sleep(REGISTER_PAUSE).await;
+                task::sleep(REGISTER_PAUSE).await;
             }
         }
     }
@@ -126,7 +127,7 @@ impl Controller {
         edit: impl FnOnce(&mut Progress),
     ) -> bool {
         while self.is_storing.replace(true) {
-            monoio::time::sleep(POLL_PAUSE).await;
+            task::sleep(POLL_PAUSE).await;
         }
         let mut is_stored = false;
         if let Some(mut progress) = self.progress.get() {
@@ -168,7 +169,7 @@ async fn record_start(shard: &Rc<Shard>, registration: &NodeRegistration, starts
         (commands, ())
     };
     while change(shard, plan.clone()).await.is_err() {
-        monoio::time::sleep(REGISTER_PAUSE).await;
+        task::sleep(REGISTER_PAUSE).await;
     }
 }
 
@@ -186,7 +187,7 @@ pub(crate) async fn wait_until_listed(shard: &Shard) -> Result<(), String> {
         if warn_at.take_if(|at| Instant::now() >= *at).is_some() {
             warn!("waiting for the cluster's metadata; check that the nodes can reach each other");
         }
-        monoio::time::sleep(POLL_PAUSE).await;
+        task::sleep(POLL_PAUSE).await;
     }
     Ok(())
 }

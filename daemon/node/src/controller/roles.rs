@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster::control::{next_protocol_version, plan_roles};
 use kafka_lite::catalog::{Catalog, CatalogSnapshot, Command, NodeRole};
+use runtime::task;
 use tracing::{info, warn};
 
 use super::{Controller, PlanContext, change};
@@ -33,7 +34,7 @@ impl Controller {
     pub(super) async fn follow_cluster_state(self: Rc<Self>, shard: Rc<Shard>) {
         let (mut was_role_due, mut reported_overflows) = (false, 0);
         while !shard.is_stopping() {
-            monoio::time::sleep(CHECK_INTERVAL).await;
+            task::sleep(CHECK_INTERVAL).await;
             if self.partition.replica().leader().is_none() || self.is_recovering.get() {
                 continue;
             }

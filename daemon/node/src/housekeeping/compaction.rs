@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use runtime::task;
 use storage::compaction::{
     CompactionFacts, CompactionFigures, CompactionPlan, CompactionRules, Pace, Reclaim,
     plan_reclaiming,
@@ -37,7 +38,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
         interrupted: BTreeSet::new(),
     };
     loop {
-        monoio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
+        task::sleep(COMPACTION_CHECK_INTERVAL).await;
         cleaner.close_segments().await;
         while let Some(partition) = cleaner.dirtiest() {
             if cleaner.shard.is_stopping() {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 use storage::{ChangeError, LogKey};
 use tracing::warn;
@@ -108,8 +109,8 @@ pub(super) async fn wait_for_start(
         }
         let signal = ReadSignal::new();
         partition.watch(&signal);
-        monoio::select! {
-            () = monoio::time::sleep(left) => {}
+        task::select! {
+            () = task::sleep(left) => {}
             () = signal.raised() => {}
         }
     }

@@ -35,6 +35,7 @@ pub(crate) use scrub::look_at_known_damage;
 use std::rc::Rc;
 
 use kafka_lite::catalog::METADATA_TOPIC;
+use runtime::task;
 use storage::SegmentFacts;
 use storage::retention::LogFacts;
 
@@ -43,18 +44,18 @@ use crate::shard::Shard;
 
 /// Starts the tasks of a shard that is open.
 pub fn start(shard: &Rc<Shard>) {
-    drop(monoio::spawn(retention::run(Rc::clone(shard))));
+    task::spawn(retention::run(Rc::clone(shard)));
     // A witness's replicas drop records by themselves.
     if !shard.config().is_witness {
-        drop(monoio::spawn(compaction::run(Rc::clone(shard))));
-        drop(monoio::spawn(pack::run(Rc::clone(shard))));
-        drop(monoio::spawn(room::run(Rc::clone(shard))));
+        task::spawn(compaction::run(Rc::clone(shard)));
+        task::spawn(pack::run(Rc::clone(shard)));
+        task::spawn(room::run(Rc::clone(shard)));
     }
     if shard.is_clustered() {
-        drop(monoio::spawn(log_start_requests::run(Rc::clone(shard))));
+        task::spawn(log_start_requests::run(Rc::clone(shard)));
     }
     if let Some(interval) = shard.config().storage_scrub_interval {
-        drop(monoio::spawn(scrub::run(Rc::clone(shard), interval)));
+        task::spawn(scrub::run(Rc::clone(shard), interval));
     }
 }
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use kafka_lite::catalog::Catalog;
 use kafka_lite::record_batch::BatchView;
+use runtime::task;
 use storage::disk::Clock;
 use storage::disk_budget::DeviceSpace;
 use storage::retention::{
@@ -123,7 +124,7 @@ impl Keeper {
             true => HOUSEKEEPING_INTERVAL_FULL,
             false => HOUSEKEEPING_INTERVAL.min(self.check_interval),
         };
-        monoio::time::sleep(interval).await;
+        task::sleep(interval).await;
     }
 
     async fn round(&mut self) {

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use runtime::notify::Notify;
+use runtime::task;
 use storage::cache::LogSlot;
 use storage::disk::Clock;
 use storage::disk_budget::RoomWanted;
@@ -64,8 +65,8 @@ pub(super) async fn run(shard: Rc<Shard>) {
     }
     let room = RoomMaker::new(&shard);
     while !shard.is_stopping() {
-        let is_wanted = monoio::select! {
-            () = monoio::time::sleep(HOUSEKEEPING_INTERVAL) => false,
+        let is_wanted = task::select! {
+            () = task::sleep(HOUSEKEEPING_INTERVAL) => false,
             () = room.wait_wanted() => true,
         };
         // What is over the budget goes whether or not somebody writes.
@@ -149,10 +150,10 @@ impl RoomMaker {
     async fn wait_wanted(&self) {
         let pause = self.retry_at.get().saturating_sub(self.now());
         if !pause.is_zero() {
-            monoio::time::sleep(pause).await;
+            task::sleep(pause).await;
         }
         let state = self.shard.state();
-        monoio::select! {
+        task::select! {
             () = state.engine().disk_budget().wait_room_wanted() => {}
             () = state.room_orders().placed.wait() => {}
         }
@@ -265,10 +266,10 @@ impl RoomMaker {
         let begin = |(owner, removals): (ShardId, Vec<Removal>)| {
             let done = self.shard.call_with(owner, move |shard, answer| {
                 let shard = Rc::clone(shard);
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     let done = remove_all(&shard, removals).await;
                     answer.send(&shard, done);
-                }));
+                });
             });
             (owner, done)
         };

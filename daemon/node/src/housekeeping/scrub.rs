@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kafka_lite::catalog::is_internal;
 use kafka_lite::primitive::Uuid;
+use runtime::task;
 use storage::disk::Clock;
 use storage::scrub::ScrubStep;
 use storage::{ChangeError, LogKey, OnCorruption};
@@ -34,7 +35,7 @@ pub(super) async fn run(shard: Rc<Shard>, interval: Duration) {
         segment_count: 0,
         silent_until: Duration::ZERO,
     };
-    monoio::time::sleep(SCRUB_FIRST_PAUSE.min(interval / 10)).await;
+    task::sleep(SCRUB_FIRST_PAUSE.min(interval / 10)).await;
     let mut journal_due = Duration::ZERO;
     while !scrub.shard.is_stopping() {
         let now = scrub.shard.clock().now();
@@ -63,7 +64,7 @@ pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
             tell(&partition, offset, &error);
         } else {
             // A start does not wait for room on the disk.
-            drop(monoio::spawn(note_damage(Rc::clone(shard), key, None)));
+            task::spawn(note_damage(Rc::clone(shard), key, None));
         }
     }
 }
@@ -158,7 +159,7 @@ impl Scrub {
         while !offsets.is_empty() && !self.shard.is_stopping() && is_sound(partition) {
             let mut step = examine(&self.shard, partition, offsets.start).await;
             if step.is_err() && !partition.is_deleted() && partition.log().steps_over_damage() {
-                monoio::time::sleep(storage::limits::LARGE_UNREADABLE_WAIT).await;
+                task::sleep(storage::limits::LARGE_UNREADABLE_WAIT).await;
                 step = examine(&self.shard, partition, offsets.start).await;
             }
             let Some(step) = step.ok()? else {
@@ -177,7 +178,7 @@ impl Scrub {
         let steps = stored.div_euclid(u64::from(SCRUB_STEP_BYTES)) + self.segment_count as u64 + 1;
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
         let pause = self.interval.checked_div(steps).unwrap_or(SCRUB_PAUSE_MAX);
-        monoio::time::sleep(pause.clamp(SCRUB_PAUSE_MIN, SCRUB_PAUSE_MAX)).await;
+        task::sleep(pause.clamp(SCRUB_PAUSE_MIN, SCRUB_PAUSE_MAX)).await;
     }
 }
 

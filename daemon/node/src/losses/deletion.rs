@@ -7,6 +7,7 @@ use kafka_lite::catalog::{Applied, MQTT_SESSIONS_TOPIC, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
+use runtime::task;
 use storage::readers::ReaderKind;
 use storage::{LogKey, OnCorruption, join_parts};
 
@@ -157,12 +158,10 @@ impl Partition {
     async fn wait_for_positions(&self) -> bool {
         let loaded = async {
             while self.awaits_positions() {
-                monoio::time::sleep(LOSS_POSITIONS_PAUSE).await;
+                task::sleep(LOSS_POSITIONS_PAUSE).await;
             }
         };
-        monoio::time::timeout(LOSS_POSITIONS_TIMEOUT, loaded)
-            .await
-            .is_ok()
+        task::timeout(LOSS_POSITIONS_TIMEOUT, loaded).await.is_ok()
     }
 
     /// What the deletion of `offsets` would cost now.
@@ -290,7 +289,7 @@ pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]
         }
     }
     if !estimates.is_empty() {
-        drop(monoio::spawn(record_estimates(Rc::clone(shard), estimates)));
+        task::spawn(record_estimates(Rc::clone(shard), estimates));
     }
     if shard.process().losses.generation() != generation {
         flush(shard).await;
@@ -299,7 +298,7 @@ pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]
 
 /// A replica without a leader may only have been cut off, while a leader has listed exact backlogs.
 async fn record_estimates(shard: Rc<Shard>, estimates: Vec<Loss>) {
-    monoio::time::sleep(LOSS_ESTIMATE_DELAY).await;
+    task::sleep(LOSS_ESTIMATE_DELAY).await;
     let by_leader = Recipient::new(RecipientKind::Nobody, BY_LEADER);
     for loss in estimates {
         let is_listed = locked(&shard).0.ledger.has_entry(loss.key(), &by_leader);

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use runtime::notify::Notify;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::losses::{CURSOR_PREFIX, Ledger, Versions};
 use tracing::warn;
@@ -44,9 +45,9 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     if shard.id() == CONTROLLER_SHARD {
         load(shard);
         metrics::register(shard);
-        drop(monoio::spawn(keep_storing(Rc::clone(shard))));
+        task::spawn(keep_storing(Rc::clone(shard)));
         if shard.is_clustered() {
-            drop(monoio::spawn(keep_copying(Rc::clone(shard))));
+            task::spawn(keep_copying(Rc::clone(shard)));
         }
     }
     peers::serve(
@@ -56,7 +57,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
             (versions.await, Bytes::new())
         },
     );
-    drop(monoio::spawn(follow_damage(Rc::clone(shard))));
+    task::spawn(follow_damage(Rc::clone(shard)));
 }
 
 fn load(shard: &Rc<Shard>) {
@@ -80,10 +81,7 @@ pub async fn flush(shard: &Rc<Shard>) {
         store(&zero).await;
         copy_to_all(&zero).await;
     });
-    if monoio::time::timeout(LOSS_FLUSH_TIMEOUT, flushed)
-        .await
-        .is_err()
-    {
+    if task::timeout(LOSS_FLUSH_TIMEOUT, flushed).await.is_err() {
         warn!("the loss list is not stored yet; continuing");
     }
 }
@@ -110,7 +108,7 @@ async fn keep_copying(zero: Rc<Shard>) {
     let uncopied = &zero.state().loss_signals().uncopied;
     uncopied.wait().await;
     while !zero.is_stopping() {
-        monoio::time::sleep(LOSS_COPY_PAUSE).await;
+        task::sleep(LOSS_COPY_PAUSE).await;
         copy_to_all(&zero).await;
         uncopied.wait_at_most(Some(LOSS_COPY_INTERVAL)).await;
     }
@@ -120,7 +118,7 @@ async fn copy_to_all(zero: &Rc<Shard>) {
     if !zero.is_clustered() {
         return;
     }
-    let copy = |node| monoio::spawn(copy_to(Rc::clone(zero), node));
+    let copy = |node| task::spawn_joinable(copy_to(Rc::clone(zero), node));
     let copies: Vec<_> = peers::nodes_up(zero).map(copy).collect();
     for copied in copies {
         copied.await;

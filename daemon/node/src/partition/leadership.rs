@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use kafka_lite::error_code::ErrorCode;
+use runtime::task;
 
 use super::{Leadership, Partition, ReadSignal};
 use crate::shard::Shard;
@@ -75,7 +76,7 @@ impl Partition {
         for loading in self.update_services(shard) {
             if shard.is_clustered() {
                 // It may need other nodes, or the catalog change that the caller is applying.
-                drop(monoio::spawn(loading));
+                task::spawn(loading);
             } else {
                 loading.await;
             }
@@ -88,11 +89,11 @@ impl Partition {
             return;
         };
         let (topic_id, index) = (self.topic_id(), self.index());
-        drop(monoio::spawn(async move {
+        task::spawn(async move {
             if let Some(partition) = shard.state().partitions().get(topic_id, index) {
                 partition.attach(&shard).await;
             }
-        }));
+        });
     }
 
     /// Reports the end of the last leadership and the start of the current one, if they differ.

@@ -10,6 +10,7 @@ use kafka_lite::record_batch::ProduceFault;
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::AppendError;
 
 use super::append::AppendedBatch;
@@ -131,7 +132,7 @@ impl Host for ShardHost {
     type Waiter = CommitWaiter;
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()>>>) {
-        drop(monoio::spawn(task));
+        task::spawn_unboxed(task);
     }
 
     fn finish(&self, waiter: CommitWaiter, outcome: Outcome) {

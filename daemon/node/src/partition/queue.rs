@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use runtime::memory_budget::Reservation;
+use runtime::task;
 
 use super::Partition;
 use super::append::{AppendRequest, Author};
@@ -55,7 +56,7 @@ impl Partition {
             _memory: memory,
         });
         if !self.is_draining.replace(true) {
-            drop(monoio::spawn(Rc::clone(self).drain_queue()));
+            task::spawn_unboxed(Rc::clone(self).drain_queue());
         }
     }
 
@@ -67,7 +68,7 @@ impl Partition {
                 }
                 continue;
             }
-            let room = monoio::select! {
+            let room = task::select! {
                 room = self.log().wait_room(size_bytes) => room,
                 () = self.refuse_messages() => continue,
             };
@@ -108,7 +109,7 @@ impl Partition {
     async fn refuse_messages(&self) {
         let is_message = |one: &WaitingAppend| one.append.request.author.gives_up_on_full_disk();
         loop {
-            monoio::time::sleep(MQTT_ROOM_PATIENCE).await;
+            task::sleep(MQTT_ROOM_PATIENCE).await;
             let full_since = self.replica.engine().full_since();
             if full_since.is_none() {
                 continue;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::producer::{AbortedTransaction, batch_headers, without_aborted};
+use runtime::task;
 use storage::lost::placeholder;
 use storage::{DiskError, LogRead, ReadError, join_parts};
 
@@ -79,7 +80,7 @@ impl DownloadPause {
 
     /// Sleeps for the next pause.
     pub async fn wait(&mut self) {
-        monoio::time::sleep(self.next_pause()).await;
+        task::sleep(self.next_pause()).await;
     }
 
     /// Whether a reader that must respond should give up.
@@ -196,12 +197,11 @@ impl Partition {
                 let signal = ReadSignal::new();
                 self.watch(&signal);
                 // No signal comes if the queue of downloads was full.
-                let _late: Result<(), _> =
-                    monoio::time::timeout(DOWNLOAD_PAUSE.1, signal.raised()).await;
+                let _late: Result<(), _> = task::timeout(DOWNLOAD_PAUSE.1, signal.raised()).await;
             }
             Ok(())
         };
-        let ended = Box::pin(monoio::time::timeout(timeout, downloading)).await;
+        let ended = Box::pin(task::timeout(timeout, downloading)).await;
         ended.map_err(|_| self.download_error(&"the bucket has not sent the records yet"))?
     }
 

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use runtime::task;
+
 use super::ReadSignal;
 use crate::shard::ShardId;
 
@@ -38,7 +40,7 @@ impl RemoteWaits {
 
     /// Waits until the signal of a wait is raised, or `left` is over; returns whether it is.
     pub async fn finish(&self, waiter: Waiter, signal: Rc<ReadSignal>, left: Duration) -> bool {
-        let is_raised = monoio::time::timeout(left, signal.raised()).await.is_ok();
+        let is_raised = task::timeout(left, signal.raised()).await.is_ok();
         self.end(waiter, &signal);
         is_raised
     }

@@ -8,6 +8,7 @@ use cluster::Refusal;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::{AbortedTransaction, Marker, OpenTransaction};
 use kafka_lite::record_batch::BatchHeader;
+use runtime::task;
 use storage::{AppendError, ReadError};
 
 use super::observe::{AppendFault, AppendResult, CommitWaiter};
@@ -43,10 +44,10 @@ impl Partition {
                 // A later leadership does not know which grants came in between.
                 let term = self.replica.leadership().map(|leadership| leadership.term);
                 let (this, marker) = (Rc::clone(self), Marker { term, ..marker });
-                return drop(monoio::spawn(async move {
-                    monoio::time::sleep(MARKER_RETRY_PAUSE).await;
+                return task::spawn(async move {
+                    task::sleep(MARKER_RETRY_PAUSE).await;
                     this.try_marker(marker, attempts - 1, done);
-                }));
+                });
             }
             Err(refusal) => return done(Err(AppendFault::of_refusal(&refusal).error)),
         };

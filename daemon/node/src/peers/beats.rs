@@ -18,6 +18,7 @@ use cluster::link::{Beat, FrameLimits, Lane, NodeCard, SURVEY_VERSION};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
 use config::HostPort;
 use runtime::notify::{Notify, Step};
+use runtime::task;
 use storage::disk::Clock;
 use tracing::{debug, info, warn};
 
@@ -158,7 +159,7 @@ pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>) {
         let due = deadline
             .unwrap_or(Duration::MAX)
             .min(clock.now() + BEAT_INTERVAL);
-        monoio::time::sleep(due.saturating_sub(clock.now())).await;
+        task::sleep(due.saturating_sub(clock.now())).await;
         let silent = watch.liveness.borrow_mut().handle_timeout(due, clock.now());
         for node in silent {
             report_down(&shard, node, DownReason::Silent);
@@ -176,7 +177,7 @@ async fn follow_seed(shard: Rc<Shard>, endpoint: Arc<Endpoint>, seed: HostPort) 
         if !needs_name_server(&seed) {
             return;
         }
-        monoio::time::sleep(SEED_SEARCH_PAUSE).await;
+        task::sleep(SEED_SEARCH_PAUSE).await;
         is_due = misses_unnamed_node(&shard);
     }
 }
@@ -202,7 +203,7 @@ async fn greet_seed(shard: &Rc<Shard>, endpoint: &Arc<Endpoint>, seed: &HostPort
             Err(error) if error.is_lasting() => pause = REFUSED_PAUSE,
             Err(_) => pause = (pause * 2).min(REFUSED_PAUSE),
         }
-        monoio::time::sleep(pause).await;
+        task::sleep(pause).await;
     }
 }
 
@@ -309,7 +310,7 @@ async fn send(shard: &Shard, mut link: Link, contact: &Contact) -> io::Error {
             contact.wake.wait_at_most(Some(BEAT_INTERVAL)).await;
         }
     };
-    monoio::select! {
+    task::select! {
         error = beating => error,
         error = reader.ended() => error,
     }

@@ -16,6 +16,7 @@ use cluster::link::{
     encode_frame,
 };
 use runtime::notify::Step;
+use runtime::task;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -149,7 +150,7 @@ async fn exchange<C: Call>(
         pending.request.set(Some(request));
         outbound.requests.push(Rc::clone(&pending));
     }
-    let _elapsed: Result<(), _> = monoio::time::timeout(timeout, pending.ended.taken()).await;
+    let _elapsed: Result<(), _> = task::timeout(timeout, pending.ended.taken()).await;
     let Some((header, payload)) = pending.response.take() else {
         return Err(match pending.request.take() {
             Some(_unsent) => CallError::NotSent,
@@ -179,7 +180,7 @@ pub async fn call_others<C: Call + Clone>(
         .filter(|_| shard.is_clustered())
         .map(|node| {
             let (shard, request) = (Rc::clone(shard), request.clone());
-            monoio::spawn(async move {
+            task::spawn_joinable(async move {
                 let outcome = call(&shard, node, request, Bytes::new(), timeout).await;
                 (node, outcome)
             })
@@ -199,13 +200,13 @@ fn call_self(shard: &Rc<Shard>, request: Encoded) {
         return;
     };
     let served = dispatch(&shard, node, header, body, request.payload);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         if let Some(Encoded { head, payload }) = served.await {
             let response = (Bytes::from(head).slice(PREFIX_BYTES..), payload);
             let calls = &shard.peers().calls;
             calls.handle_response(node, header.call.number, response);
         }
-    }));
+    });
 }
 
 /// Serves calls of one type on this shard; to be called on every shard. The handler gets the

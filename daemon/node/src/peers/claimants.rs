@@ -14,6 +14,7 @@ use cluster::control::{
 use cluster::link::Refusal;
 use config::HostPort;
 use kafka_lite::catalog::CatalogSnapshot;
+use runtime::task;
 use tracing::error;
 
 use super::{Endpoint, is_up, nodes_up, session};
@@ -78,7 +79,7 @@ pub(super) async fn judge_other(shard: &Shard, endpoint: &Endpoint, other: &Clai
     let waited = peers.first_claims.waited(other);
     for _ in 0..RIVAL_CHECKS {
         if peers.watch.is_taken(card) {
-            monoio::time::sleep(RIVAL_CHECK_PAUSE).await;
+            task::sleep(RIVAL_CHECK_PAUSE).await;
         }
     }
     let is_taken = peers.watch.is_taken(card);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cluster::control::{Claimant, Credentials, MembershipRefusal, Rejection};
 use cluster::link::{Greeting, GreetingResponse, Lane, NodeCard, Preamble, Refusal};
 use config::HostPort;
-use monoio::net::TcpStream;
+use runtime::net::TcpStream;
 use runtime::stream::Stream;
 use runtime::sys::socket;
 use thiserror::Error;

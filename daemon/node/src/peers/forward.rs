@@ -14,6 +14,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use runtime::promise::{Promise, promise};
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -158,7 +159,7 @@ pub fn append_fenced(
 fn enqueue(shard: &Rc<Shard>, key: LogKey, waiting: Waiting) {
     let mut queues = shard.peers().forwards.0.borrow_mut();
     let queue = queues.entry(key).or_insert_with(|| {
-        drop(monoio::spawn(forward_all(Rc::clone(shard), key)));
+        task::spawn_unboxed(forward_all(Rc::clone(shard), key));
         VecDeque::new()
     });
     queue.push_back(waiting);
@@ -189,7 +190,7 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey) {
     loop {
         let is_retry = !turn.is_empty();
         if is_retry {
-            monoio::time::sleep(LEADER_RETRY_PAUSE).await;
+            task::sleep(LEADER_RETRY_PAUSE).await;
         } else if let Some(queue) = queues.borrow_mut().get_mut(&key) {
             let mut bytes = 0;
             while bytes < WRITE_BYTES_MAX

@@ -23,6 +23,7 @@ use cluster::link::{
 };
 use runtime::frame_pool;
 use runtime::notify::Step;
+use runtime::task;
 use storage::LogKey;
 
 use super::limits::{FRAME_OVERHEAD_BYTES, LINK_SETUP_WAIT, POLL_INTERVAL, WRITE_BYTES_MAX};
@@ -59,7 +60,7 @@ impl ReceiveBudget {
     /// Waits until less than `limit` is used. One frame may exceed it, so that none is too large.
     async fn charge(&self, bytes: usize, limit: usize) -> Charge {
         while self.used_bytes() >= limit {
-            monoio::time::sleep(POLL_INTERVAL).await;
+            task::sleep(POLL_INTERVAL).await;
         }
         self.0.fetch_add(bytes, Ordering::Relaxed);
         let budget = self.clone();
@@ -185,13 +186,13 @@ impl Inbound<'_> {
         let (request, body) = decode_first::<RequestHeader>(&header).map_err(invalid)?;
         let served = calls::dispatch(self.shard, self.session.card.node, request, body, payload);
         let session = Rc::clone(self.session);
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             if let Some(response) = served.await
                 && !session.closed.is_taken()
             {
                 session.responses.push((response, reservation));
             }
-        }));
+        });
         Ok(())
     }
 

@@ -10,9 +10,9 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
 use cluster::link::{FrameLimits, FrameSize, PREFIX_BYTES, decode, decode_first, encode_frame};
-use monoio::buf::SliceMut;
 use runtime::frame_pool;
 use runtime::limits::TLS_CHUNK_BYTES;
+use runtime::net::SliceMut;
 use runtime::stream::{Reader, Stream, Writer};
 use runtime::sys::socket;
 use serde::Serialize;

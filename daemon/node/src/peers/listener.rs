@@ -20,11 +20,10 @@ use cluster::link::{
     WireError,
 };
 use kafka_lite::primitive::Uuid;
-use monoio::buf::SliceMut;
-use monoio::io::AsyncReadRent;
-use monoio::net::{TcpListener, TcpStream};
+use runtime::net::{AsyncReadRent, SliceMut, TcpListener, TcpStream};
 use runtime::stream::Stream;
 use runtime::sys::socket;
+use runtime::task;
 use tracing::warn;
 
 use super::limits::{
@@ -59,7 +58,7 @@ struct Handshake(Rc<Shard>, Cell<Option<Applicant>>);
 /// Registers the RPC port with this shard's runtime.
 pub(super) fn open(endpoint: &Endpoint) -> io::Result<TcpListener> {
     let listener = endpoint.listener().try_clone()?;
-    listener.set_nonblocking(monoio::utils::is_legacy())?;
+    listener.set_nonblocking(runtime::net::uses_epoll())?;
     TcpListener::from_std(listener)
 }
 
@@ -83,7 +82,7 @@ pub(super) async fn run(shard: Rc<Shard>, endpoint: Arc<Endpoint>, listener: Tcp
                 if !std::mem::replace(&mut is_logged, true) {
                     warn!(%error, "failed to accept an RPC connection");
                 }
-                monoio::time::sleep(REDIAL_PAUSE_MAX).await;
+                task::sleep(REDIAL_PAUSE_MAX).await;
             }
         }
     }
@@ -97,11 +96,11 @@ fn spawn_connection<F: Future<Output = io::Result<()>> + 'static>(
 ) {
     let applicant = (shard.peers().handshakes.0).accept(HANDSHAKES_MAX, other, descriptor);
     let served = serve(Handshake(Rc::clone(shard), Cell::new(Some(applicant))));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         if let Err(error) = served.await {
             rejections::report(other, &error);
         }
-    }));
+    });
 }
 
 async fn identify(

@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 
 use replication::NodeId;
 use runtime::notify::Step;
+use runtime::task;
 use tracing::{info, warn};
 
 use self::beats::Watch;
@@ -151,10 +152,10 @@ pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
             // During a recovery no node may be heard, and it is the controller that sees to that.
             let progress = first.disk().load_progress().await;
             while progress.is_some_and(|one| one.is_recovering) && first.controller().is_none() {
-                monoio::time::sleep(POLL_INTERVAL).await;
+                task::sleep(POLL_INTERVAL).await;
             }
             let accepting = listener::run(Rc::clone(&first), Arc::clone(&endpoint), listener);
-            drop(monoio::spawn(accepting));
+            task::spawn(accepting);
             beats::run(first, endpoint).await;
         });
     }
@@ -210,9 +211,9 @@ fn raft_id(node: i32) -> NodeId {
 /// Runs a task until the links of the shard stop.
 fn spawn(shard: &Rc<Shard>, task: impl Future<Output = ()> + 'static) {
     let (shard, task) = (Rc::clone(shard), Box::pin(task));
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         until(&shard.peers().stopped, task).await;
-    }));
+    });
 }
 
 /// Runs `work` until it ends or `end` is taken; after that it is never polled again.
@@ -229,7 +230,7 @@ async fn until<T>(end: &Step, work: impl Future<Output = T>) -> Option<T> {
 
 /// Fails with `TimedOut` if `work` takes longer than `timeout`.
 async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let result = monoio::time::timeout(timeout, work).await;
+    let result = task::timeout(timeout, work).await;
     result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
@@ -240,7 +241,7 @@ async fn poll_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
         if started.elapsed() >= timeout {
             return false;
         }
-        monoio::time::sleep(POLL_INTERVAL + started.elapsed() / 8).await;
+        task::sleep(POLL_INTERVAL + started.elapsed() / 8).await;
     }
     true
 }

@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use cluster::link::{ControlMessage, Lane, Refusal};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::LogKey;
 use tracing::debug;
 
@@ -59,7 +60,7 @@ pub(super) async fn run(shard: Rc<Shard>, session: Rc<Session>) {
                     pause = (pause * 2).min(REDIAL_PAUSE_MAX);
                 }
             }
-            monoio::time::sleep(pause).await;
+            task::sleep(pause).await;
         }
     };
     let _closed: Option<Infallible> = until(&session.closed, Box::pin(connected)).await;
@@ -101,14 +102,14 @@ async fn pump_all(
     groups.handle_peer_up(raft_id(node));
     let [control, data, requests, responses] = &mut *links;
     let ended = async {
-        monoio::select! {
+        task::select! {
             error = control.reader.ended() => error,
             error = data.reader.ended() => error,
             error = requests.reader.ended() => error,
             error = responses.reader.ended() => error,
         }
     };
-    monoio::select! {
+    task::select! {
         biased;
         result = pump_control(shard, node, &outbound, &mut control.writer) => result,
         result = pump_responses(session, &mut responses.writer) => result,
@@ -125,7 +126,7 @@ async fn pump_control(
     writer: &mut FrameWriter,
 ) -> io::Result<Infallible> {
     loop {
-        let headers = monoio::select! {
+        let headers = task::select! {
             biased;
             headers = shard.state().groups().next_control(raft_id(node)) => headers,
             () = outbound.has_unannounced.wait() => Vec::new(),

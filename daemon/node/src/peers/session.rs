@@ -15,6 +15,7 @@ use kafka_lite::catalog::CatalogSnapshot;
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::sys::socket;
+use runtime::task;
 use storage::disk::Clock;
 
 use super::link::Encoded;
@@ -81,7 +82,7 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard, reports_logs: bool) {
         .state()
         .groups()
         .set_peer_draining(raft_id(node), false);
-    drop(monoio::spawn(outbound::run(Rc::clone(shard), session)));
+    task::spawn(outbound::run(Rc::clone(shard), session));
 }
 
 /// A node has started to shut down.

@@ -19,6 +19,7 @@ use cluster::link::{
 };
 use runtime::stream::Stream;
 use runtime::sys::socket;
+use runtime::task;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +163,7 @@ pub(super) async fn receive(shard: &Rc<Shard>, mut stream: Stream) -> io::Result
     let handler = shard.peers().tunnel_handler.0.borrow().get(&kind).cloned();
     if let Some((session, handler)) = session.zip(handler) {
         let task = handler(Rc::clone(shard), &request, Tunnel::new(session, stream)?)?;
-        drop(monoio::spawn(task));
+        task::spawn(task);
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::primitive::Uuid;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use storage::disk::Clock;
@@ -56,7 +57,7 @@ impl LeaderCall for StoreCall {
     }
 
     async fn handle(self, shard: &Rc<Shard>, _: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        let served = monoio::time::timeout(POSITIONS_CALL_TIMEOUT, self.serve(shard)).await;
+        let served = task::timeout(POSITIONS_CALL_TIMEOUT, self.serve(shard)).await;
         match served.unwrap_or_else(|_| Err("timed out".to_owned())) {
             Ok(payload) => (Ok(()), vec![payload.into()]),
             Err(reason) => (Err(reason), Vec::new()),
@@ -199,7 +200,7 @@ pub(super) async fn run(shard: Rc<Shard>) {
             }
         }
         if !state.failing_since.borrow().is_empty() {
-            monoio::time::sleep(POSITIONS_RETRY_PAUSE).await;
+            task::sleep(POSITIONS_RETRY_PAUSE).await;
         } else if state.changed.seen() == seen {
             let left = loader
                 .refresh_at

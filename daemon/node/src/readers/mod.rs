@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use kafka_lite::catalog::{AUDIT_TOPIC, METADATA_TOPIC, is_internal};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::LogKey;
 use storage::readers::{Backlog, Holds, Positions, Role};
 pub use storage::readers::{
@@ -107,7 +108,7 @@ pub(crate) fn serve(shard: &Shard) {
 /// Starts to load positions, after the services have started.
 pub(crate) fn start(shard: &Rc<Shard>) {
     report::register_metrics(shard);
-    drop(monoio::spawn(load::run(Rc::clone(shard))));
+    task::spawn(load::run(Rc::clone(shard)));
 }
 
 pub(crate) fn stores(shard: &Shard) -> impl Iterator<Item = &dyn PositionStore> {

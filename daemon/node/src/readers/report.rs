@@ -5,6 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
 use runtime::metrics::{Family, Kind};
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use storage::readers::Backlog;
@@ -113,7 +114,7 @@ fn observe(shard: &Shard, partition: &Partition) -> Vec<ReaderState> {
             && !shard.readers.is_read_due.replace(true)
             && !shard.readers.is_reading.replace(true)
         {
-            drop(monoio::spawn(read_timestamps(shard)));
+            task::spawn(read_timestamps(shard));
         }
         let mut backlogs = partition.registered.backlogs.borrow_mut();
         backlogs.reserve_exact(1);
@@ -165,8 +166,7 @@ async fn read_round(shard: &Shard, is_bucket_silent: &mut bool) {
             if !is_remote {
                 timestamp_ms = timestamp_at(&partition, offset).await;
             } else if !*is_bucket_silent {
-                let read =
-                    monoio::time::timeout(BACKLOG_READ_TIMEOUT, timestamp_at(&partition, offset));
+                let read = task::timeout(BACKLOG_READ_TIMEOUT, timestamp_at(&partition, offset));
                 timestamp_ms = read.await.ok().flatten();
                 *is_bucket_silent = timestamp_ms.is_none();
             }

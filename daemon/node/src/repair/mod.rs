@@ -20,6 +20,7 @@ use replication::NodeId;
 use runtime::data_directory::{SetAside, Spares, set_aside_directories};
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use storage::{AppendError, ChangeError, LogKey};
@@ -233,7 +234,7 @@ fn handle_fault(shard: &Rc<Shard>) {
     let (now, mut state) = (shard.clock().now(), state(shard));
     state.disk.handle_fault(now);
     if state.disk.is_failing(now) && !std::mem::replace(&mut state.is_announcing, true) {
-        drop(monoio::spawn(announce_failing_disk(Rc::clone(shard))));
+        task::spawn(announce_failing_disk(Rc::clone(shard)));
     }
 }
 
@@ -259,7 +260,7 @@ async fn announce_failing_disk(shard: Rc<Shard>) {
             drop(peers::call_others(&shard, FailingDisk, ANNOUNCE_INTERVAL).await);
         }
         handle_failing_disk(&shard, shard.node_id());
-        monoio::time::sleep(ANNOUNCE_INTERVAL).await;
+        task::sleep(ANNOUNCE_INTERVAL).await;
     }
     info!("the disk has had no frequent corruption for an hour; the node takes leaderships again");
 }

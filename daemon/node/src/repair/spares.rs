@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::SpareLogs;
+use runtime::task;
 use storage::disk::{Disk, DiskError};
 use tracing::{info, warn};
 
@@ -22,7 +23,7 @@ pub(super) fn start(shard: &Rc<Shard>) {
         is_space_short: found.is_space_short,
     });
     if shard.id() == CONTROLLER_SHARD && !found.directories.is_empty() {
-        drop(monoio::spawn(remove_when_rebuilt(Rc::clone(shard))));
+        task::spawn(remove_when_rebuilt(Rc::clone(shard)));
     }
 }
 
@@ -31,7 +32,7 @@ async fn remove_when_rebuilt(shard: Rc<Shard>) {
         if shard.is_stopping() {
             return;
         }
-        monoio::time::sleep(INTERVAL).await;
+        task::sleep(INTERVAL).await;
     }
     for directory in &shard.process().repairs.spares.directories {
         match remove_tree(shard.disk(), directory).await {

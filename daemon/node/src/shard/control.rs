@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use runtime::lock::lock;
 use runtime::mail::{MailSender, TooManySenders};
+use runtime::task;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
@@ -121,10 +122,10 @@ impl Control {
     ) -> Result<T, NoAnswer> {
         self.call(shard, |shard, answer| {
             let task = task(Rc::clone(shard));
-            drop(monoio::spawn(async move {
+            task::spawn(async move {
                 // The asker may have given up.
                 let _gone: Result<(), T> = answer.send(task.await);
-            }));
+            });
         })
         .await
     }
@@ -155,7 +156,7 @@ impl Control {
             let task = task.clone();
             let message: Message = Box::new(move |shard: &Rc<Shard>| {
                 let shard = Rc::clone(shard);
-                monoio::spawn(async move {
+                task::spawn_joinable(async move {
                     task(shard).await;
                     let _gone: Result<(), ()> = answer.send(());
                 });

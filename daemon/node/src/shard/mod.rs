@@ -42,6 +42,7 @@ use runtime::metrics::{Collector, Family, Kind, Sample};
 use runtime::notify::Notify;
 use runtime::promise::{Fulfil, Promise, promise};
 use runtime::sys::socket;
+use runtime::task;
 use storage::disk_budget::DiskUse;
 
 use self::budgets::ShardBudgets;
@@ -305,9 +306,7 @@ impl Shard {
     ) -> Promise<T> {
         self.call_with(target, move |there, answer| {
             let (task, there) = (task(Rc::clone(there)), Rc::clone(there));
-            drop(monoio::spawn(
-                async move { answer.send(&there, task.await) },
-            ));
+            task::spawn_unboxed(async move { answer.send(&there, task.await) });
         })
     }
 

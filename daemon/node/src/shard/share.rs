@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use config::Config;
 use kafka_lite::catalog::{Command, NodeState};
+use runtime::task;
 
 use super::{Protocol, Shard};
 use crate::controller;
@@ -79,7 +80,7 @@ impl Shard {
             let CurrentShare(current) = &self.process.transform_share;
             current.store(fraction, Ordering::Relaxed);
             if self.is_clustered() {
-                drop(monoio::spawn(publish_replicas_max(Rc::clone(self))));
+                task::spawn(publish_replicas_max(Rc::clone(self)));
             }
         }
     }
@@ -167,6 +168,6 @@ async fn publish_replicas_max(shard: Rc<Shard>) {
         if changed.await.is_ok() {
             return;
         }
-        monoio::time::sleep(RETRY_INTERVAL).await;
+        task::sleep(RETRY_INTERVAL).await;
     }
 }

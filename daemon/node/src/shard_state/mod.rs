@@ -15,6 +15,7 @@ use config::HostPort;
 use kafka_lite::catalog::{CatalogSnapshot, NodeRegistration};
 use kafka_lite::topic_config::ConfigMap;
 use runtime::notify::Step;
+use runtime::task;
 use storage::{Engine, OpenError};
 use tracing::warn;
 
@@ -121,7 +122,7 @@ impl ShardState {
         .map_err(|error| not_opened(shard, &error))?;
         shard.disk().set_retries_reads(false);
         for worker in opened.workers {
-            drop(monoio::spawn(worker));
+            task::spawn(worker);
         }
         for log in opened.logs.iter().filter(|log| log.damaged.is_some()) {
             warn!(log = ?log.key, topic = %log.name, damage = ?log.damaged, "log is corrupt");
@@ -163,7 +164,7 @@ impl ShardState {
         }
         crate::readers::start(shard);
         if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
-            drop(monoio::spawn(shared_settings::register(Rc::clone(shard))));
+            task::spawn(shared_settings::register(Rc::clone(shard)));
         }
         if !shard.config().storage_discard {
             housekeeping::start(shard);

@@ -15,6 +15,7 @@ use kafka_lite::catalog::{
 };
 use kafka_lite::primitive::Uuid;
 use replication::NodeId;
+use runtime::task;
 use storage::LogKey;
 use tracing::info;
 
@@ -60,7 +61,7 @@ impl ShardState {
         let leaving = leaving.map(|node| NodeId(node.unsigned_abs()));
         self.groups().set_leaving_nodes(leaving.collect());
         if has_work(&catalog) && !self.moves.is_watching.replace(true) {
-            drop(monoio::spawn(watch(Rc::clone(shard))));
+            task::spawn(watch(Rc::clone(shard)));
         }
     }
 
@@ -81,10 +82,10 @@ impl ShardState {
                 drop(partition.update_services(shard));
                 self.moves.deleting.borrow_mut().insert(key);
                 let shard = Rc::clone(shard);
-                drop(monoio::spawn(async move {
+                task::spawn(async move {
                     shard.state().delete_log(key).await;
                     shard.state().moves.deleting.borrow_mut().remove(&key);
-                }));
+                });
             }
         }
     }
@@ -107,7 +108,7 @@ impl ShardState {
             })
         };
         while self.moves.deleting.borrow().iter().any(returns) {
-            monoio::time::sleep(DELETION_POLL_INTERVAL).await;
+            task::sleep(DELETION_POLL_INTERVAL).await;
         }
     }
 }
@@ -118,7 +119,7 @@ fn has_work(catalog: &CatalogSnapshot) -> bool {
 
 async fn watch(shard: Rc<Shard>) {
     while has_work(&shard.catalog()) && !shard.is_stopping() {
-        monoio::time::sleep(CHECK_INTERVAL).await;
+        task::sleep(CHECK_INTERVAL).await;
         continue_without_replaced(&shard);
         finish_moves(&shard).await;
         if shard.id() == CONTROLLER_SHARD {

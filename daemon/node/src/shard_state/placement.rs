@@ -15,6 +15,7 @@ use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigMap, TopicConfig};
 use replication::NodeId;
+use runtime::task;
 use storage::{LogConfig, LogKey};
 use tracing::{error, info, warn};
 
@@ -267,9 +268,7 @@ impl ShardState {
             };
             drop(partition.update_services(shard));
             let (shard, key) = (Rc::clone(shard), partition.log().key());
-            drop(monoio::spawn(
-                async move { shard.state().delete_log(key).await },
-            ));
+            task::spawn(async move { shard.state().delete_log(key).await });
         }
         for service in shard.services() {
             service.handle_topic_deleted(shard, topic);

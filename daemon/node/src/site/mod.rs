@@ -17,6 +17,7 @@ use config::site::history::{FILES_KEY, History};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use runtime::lock::lock;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 use tracing::error;
 
@@ -209,6 +210,6 @@ pub async fn wait_until_current(shard: &Shard) {
         } else if now >= shard.site.loaded_at.get() + LINK_GRACE {
             return;
         }
-        monoio::time::sleep(POLL_INTERVAL).await;
+        task::sleep(POLL_INTERVAL).await;
     }
 }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -59,7 +60,7 @@ pub async fn wait_for_others(shard: &Rc<Shard>, version: u64, is_home: bool) {
             {
                 break;
             }
-            monoio::time::sleep(POLL_INTERVAL).await;
+            task::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::site::changes::Change;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -103,7 +104,7 @@ async fn respond(shard: &Rc<Shard>, request: Request) -> Result<Response, String
     sent.map_err(|_| "it is busy with other changes, or stopping; try again")?;
     // Another thread cannot wake a task of a shard.
     loop {
-        monoio::time::sleep(POLL_INTERVAL).await;
+        task::sleep(POLL_INTERVAL).await;
         match receiver.try_recv() {
             Ok(result) => return result,
             Err(TryRecvError::Closed) => return Err("it is stopping".to_owned()),
@@ -121,7 +122,7 @@ pub(super) async fn ask(
 ) -> Vec<(i32, Result<Result<Response, String>, CallError>)> {
     let start = |node: &i32| {
         let asked = ask_one(Rc::clone(shard), *node, request.clone(), timeout);
-        (*node, monoio::spawn(asked))
+        (*node, task::spawn_joinable(asked))
     };
     let mut results = Vec::new();
     for (node, task) in Vec::from_iter(nodes.iter().map(start)) {
@@ -137,7 +138,7 @@ async fn ask_one(
     timeout: Duration,
 ) -> Result<Result<Response, String>, CallError> {
     if node == shard.node_id() {
-        let result = monoio::time::timeout(timeout, respond(&shard, request)).await;
+        let result = task::timeout(timeout, respond(&shard, request)).await;
         return result.map_err(|_elapsed| CallError::Unknown);
     }
     let payload = postcard::to_extend(&request, Vec::new()).map_err(|_| CallError::NotSent)?;

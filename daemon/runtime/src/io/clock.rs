@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use storage::disk::Clock;
 
+use crate::task;
+
 /// The monotonic clock of the process and monoio's timers (resolution 1 ms).
 #[derive(Clone, Copy, Debug)]
 pub struct ShardClock {
@@ -24,6 +26,6 @@ impl Clock for ShardClock {
     }
 
     fn sleep(&self, pause: Duration) -> impl Future<Output = ()> {
-        monoio::time::sleep(pause)
+        task::sleep(pause)
     }
 }

@@ -34,6 +34,7 @@ use crate::limits::{READ_RETRY_INTERVAL, READ_RETRY_TIME};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
+use crate::task;
 
 /// How the data of files is read and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,7 +159,7 @@ impl FileDisk {
         let retries = since.elapsed() < READ_RETRY_TIME;
         if retries {
             // Boxed, so that it does not enlarge the future of every read.
-            Box::pin(monoio::time::sleep(READ_RETRY_INTERVAL)).await;
+            Box::pin(task::sleep(READ_RETRY_INTERVAL)).await;
         }
         retries
     }

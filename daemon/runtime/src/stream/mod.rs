@@ -32,6 +32,7 @@ use self::session::{Receiving, Sending, Session};
 #[cfg(doc)]
 use crate::limits::TLS_CHUNK_BYTES;
 use crate::sys::socket;
+use crate::task;
 
 /// A connection. It starts in clear text; a handshake turns it into TLS.
 pub struct Stream {
@@ -121,7 +122,7 @@ impl Stream {
                 }
             }
         };
-        let result = monoio::time::timeout(timeout, exchange).await;
+        let result = task::timeout(timeout, exchange).await;
         let result: io::Result<()> = result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         if result.is_err() {
             socket::shut_down(self.descriptor());

@@ -9,6 +9,7 @@
 
 use node::limits::FIRST_BATCH_BYTES;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 
 use super::Fetch;
 use super::read::PartitionRead;
@@ -51,7 +52,7 @@ impl Fetch {
         let share = free_bytes.div_euclid(3).max(SMALL_FETCH_BYTES);
         let bytes = self.counted_bytes(self.asked_bytes().min(share));
         let little = bytes.min(SMALL_FETCH_BYTES);
-        monoio::select! {
+        task::select! {
             biased;
             memory = budgets.responses.reserve(bytes) => Room::Share(memory),
             memory = budgets.small_fetches.reserve(little) => Room::Little(memory),

@@ -37,6 +37,7 @@ use node::partition::Isolation;
 use node::partition::ReadSignal;
 use node::shard::{Shard, ShardId};
 use runtime::memory_budget::Reservation;
+use runtime::task;
 use security::acl::Operation;
 use security::quota::Direction;
 use storage::disk::Clock;
@@ -118,7 +119,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         _session_memory: session_memory,
     };
     // It ends by itself with its connection: a read that has begun keeps its memory.
-    drop(monoio::spawn(fetch.run(reply)));
+    task::spawn_unboxed(fetch.run(reply));
 }
 
 /// Memory of the partitions that a fetch has from its session, of which its frame tells nothing.
@@ -356,14 +357,14 @@ impl Fetch {
             let signal = remote.state().remote_waits().begin(waiter);
             read::watch(remote, &orders, &signal);
             let remote = Rc::clone(remote);
-            drop(monoio::spawn(async move {
+            task::spawn_unboxed(async move {
                 let waits = remote.state().remote_waits();
                 answer.send(&remote, waits.finish(waiter, signal, left).await);
-            }));
+            });
         });
         let (shard, connection) = (Rc::clone(&self.shard), Rc::clone(connection));
         let signal = Rc::downgrade(signal);
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             match (connection.unless_closed(raised).await, signal.upgrade()) {
                 (None, _) => shard.send(owner, move |remote| {
                     remote.state().remote_waits().cancel(waiter);
@@ -371,7 +372,7 @@ impl Fetch {
                 (Some(true), Some(signal)) => signal.signal(),
                 (Some(_), _) => {}
             }
-        }));
+        });
     }
 
     fn orders_by_shard(&self) -> BTreeMap<ShardId, Vec<(usize, ReadOrder)>> {
@@ -413,10 +414,10 @@ impl Fetch {
             }
             remote.push(self.shard.call_with(owner, move |remote, answer| {
                 let remote = Rc::clone(remote);
-                drop(monoio::spawn(async move {
+                task::spawn_unboxed(async move {
                     let found = read::read_orders(&remote, &orders, limits).await;
                     answer.send(&remote, found);
-                }));
+                });
             }));
         }
         let mut found = read::read_orders(&self.shard, &local, limits).await;
@@ -435,9 +436,9 @@ impl Fetch {
     /// Waits for news, the end of the wait, the end of the connection, or a want of memory.
     async fn wait(&self, signal: &ReadSignal, reply: &Reply) {
         let left = self.deadline.saturating_sub(self.shard.clock().now());
-        monoio::select! {
+        task::select! {
             () = signal.raised() => {}
-            () = monoio::time::sleep(left) => {}
+            () = task::sleep(left) => {}
             () = reply.connection().closed() => {}
             () = reply.connection().hurried(reply.sequence) => {}
         }

@@ -20,6 +20,7 @@ use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::metrics::{Family, Kind};
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 use storage::{LogRead, ReadError};
 
@@ -225,11 +226,11 @@ impl ReadAhead {
         let key = (order.topic_id, order.index, offset);
         self.reads.borrow_mut().insert(key, Rc::clone(&read));
         let isolation = order.isolation;
-        drop(monoio::spawn(async move {
+        task::spawn_unboxed(async move {
             let found = (partition.read_parts(offset..end_offset, isolation, bytes, false)).await;
             read.found.replace(Some(found.unwrap_or_default()));
             read.done.notify();
-        }));
+        });
     }
 
     /// The first offset from this one on that is not read ahead; `None` while a read is on its way,

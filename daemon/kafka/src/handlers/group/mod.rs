@@ -22,6 +22,7 @@ use kafka_lite::catalog::OFFSETS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::group::{Coordinator, GroupError, Now, Partitions, ReplyToken, partition_for};
 use kafka_lite::primitive::Uuid;
+use runtime::task;
 
 use crate::group_service::coordinator;
 
@@ -108,10 +109,10 @@ fn submit_with_shard<T: Send + 'static>(
         }
     });
     let shard = Rc::clone(shard);
-    drop(monoio::spawn(async move {
+    task::spawn_unboxed(async move {
         let mut result = std::pin::pin!(result);
         let connection = Rc::clone(reply.connection());
-        let reply_value = monoio::select! {
+        let reply_value = task::select! {
             value = &mut result => value,
             () = connection.closed() => {
                 let token = token.await;
@@ -123,7 +124,7 @@ fn submit_with_shard<T: Send + 'static>(
             reply,
             reply_value.and_then(|value| value.ok_or(GroupError::CoordinatorNotAvailable)),
         );
-    }));
+    });
 }
 
 /// Runs `read` on the coordinator of a shard, which then confirms its leadership of `partition`, or

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 use storage::disk::Clock;
 
 use super::outcomes::Outcomes;
@@ -87,7 +88,7 @@ pub(crate) async fn expire_produces(shard: Rc<Shard>) {
         while pending.waiting.borrow().is_empty() {
             pending.added.wait().await;
         }
-        monoio::time::sleep(PRODUCE_TIMEOUT_STEP).await;
+        task::sleep(PRODUCE_TIMEOUT_STEP).await;
         pending.expire(shard.clock().now());
     }
 }

@@ -13,6 +13,7 @@ use kafka_lite::transaction::TransactionError;
 use node::append::{Location, append_request};
 use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult};
 use node::shard::Shard;
+use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 
@@ -65,9 +66,9 @@ pub(super) fn append(
         append_on_owner(there, location, applicant, request, done);
     });
     let outcomes = Rc::clone(outcomes);
-    drop(monoio::spawn(async move {
+    task::spawn(async move {
         outcomes.handle_append(place, result.await);
-    }));
+    });
 }
 
 fn without_id(batch: &[u8]) -> AppendFault {

@@ -17,6 +17,7 @@ use kafka_lite::group::partition_for;
 use kafka_lite::transaction::{self, Producer, Request, TopicPartition, TransactionError};
 use node::controller;
 use node::shard::Shard;
+use runtime::task;
 
 pub(super) use self::admin::{describe, list, write_markers};
 use super::{Reply, RequestContext};
@@ -133,7 +134,7 @@ pub(super) fn add_offsets(shard: &Rc<Shard>, request: &RequestContext, reply: Re
 
 async fn offsets_partition(shard: &Rc<Shard>, group_id: &str) -> Option<TopicPartition> {
     let exists = controller::ensure_offsets_topic(shard);
-    (monoio::time::timeout(COORDINATOR_TIMEOUT, exists).await)
+    (task::timeout(COORDINATOR_TIMEOUT, exists).await)
         .ok()?
         .ok()?;
     let catalog = shard.catalog();
