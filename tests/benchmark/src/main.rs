@@ -68,6 +68,9 @@ struct Arguments {
     /// The Sluice binary.
     #[arg(long, default_value = "target/release/sluice")]
     sluice: PathBuf,
+    /// A second Sluice binary, which runs as the system `sluice-baseline`.
+    #[arg(long, env = "BASELINE")]
+    baseline: Option<PathBuf>,
     /// The Sluice binary that counts allocations; without it nothing is said about them.
     #[arg(long)]
     counting: Option<PathBuf>,
@@ -133,6 +136,7 @@ fn places(arguments: &Arguments) -> Result<Places, String> {
     Ok(Places {
         root: absolute(&arguments.root)?,
         sluice: absolute(&arguments.sluice)?,
+        baseline: absolute(arguments.baseline.as_ref().unwrap_or(&arguments.sluice))?,
         counting: absolute(arguments.counting.as_ref().unwrap_or(&arguments.sluice))?,
         work: absolute(&arguments.work)?,
         memory_megabytes: arguments.memory,
@@ -143,6 +147,7 @@ fn compare(arguments: &Arguments) -> Result<(), String> {
     let places = places(arguments)?;
     let mut systems = chosen_systems(&arguments.systems)?;
     systems.retain(|system| arguments.counting.is_some() || *system != System::SluiceCounting);
+    systems.retain(|system| arguments.baseline.is_some() || *system != System::SluiceBaseline);
     let cells = chosen_cells(&arguments.cells)?;
     let mut results = match &arguments.results {
         Some(file) => Results::of_file(file)?,

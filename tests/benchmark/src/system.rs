@@ -23,6 +23,8 @@ pub(crate) enum System {
     Control,
     /// Sluice as a user starts it.
     Sluice,
+    /// Another binary of Sluice, started in the same way.
+    SluiceBaseline,
     /// Sluice with a commit interval of 5 ms.
     SluiceInterval5,
     /// Sluice with a commit interval of 50 ms.
@@ -51,9 +53,10 @@ pub(crate) enum Durability {
 }
 
 /// All systems, in the order of the tables.
-pub(crate) const ALL: [System; 9] = [
+pub(crate) const ALL: [System; 10] = [
     System::Control,
     System::Sluice,
+    System::SluiceBaseline,
     System::SluiceInterval5,
     System::SluiceInterval50,
     System::SluiceDiscard,
@@ -69,6 +72,7 @@ impl System {
         match self {
             Self::Control => "control",
             Self::Sluice => "sluice",
+            Self::SluiceBaseline => "sluice-baseline",
             Self::SluiceInterval5 => "sluice-5ms",
             Self::SluiceInterval50 => "sluice-50ms",
             Self::SluiceDiscard => "sluice-discard",
@@ -90,6 +94,7 @@ impl System {
             Self::Control | Self::SluiceDiscard => Durability::None,
             Self::Kafka | Self::Tansu => Durability::Memory,
             Self::Sluice
+            | Self::SluiceBaseline
             | Self::SluiceInterval5
             | Self::SluiceInterval50
             | Self::SluiceCounting
@@ -116,6 +121,8 @@ pub(crate) struct Places {
     pub(crate) root: PathBuf,
     /// The Sluice binary.
     pub(crate) sluice: PathBuf,
+    /// The Sluice binary to compare with.
+    pub(crate) baseline: PathBuf,
     /// The Sluice binary that counts allocations.
     pub(crate) counting: PathBuf,
     /// Parent of all data directories: it decides the disk.
@@ -290,6 +297,7 @@ fn command_of(
             Ok(command)
         }
         System::Sluice
+        | System::SluiceBaseline
         | System::SluiceInterval5
         | System::SluiceInterval50
         | System::SluiceDiscard
@@ -310,6 +318,8 @@ fn sluice_command(
 ) -> Command {
     let mut command = Command::new(if system == System::SluiceCounting {
         &places.counting
+    } else if system == System::SluiceBaseline {
+        &places.baseline
     } else {
         &places.sluice
     });
@@ -326,6 +336,7 @@ fn sluice_command(
         System::SluiceInterval50 => Some(("SLUICE_STORAGE_COMMIT_INTERVAL_MS", "50")),
         System::SluiceDiscard => Some(("SLUICE_STORAGE_DISCARD", "true")),
         System::Sluice
+        | System::SluiceBaseline
         | System::SluiceCounting
         | System::Control
         | System::Kafka

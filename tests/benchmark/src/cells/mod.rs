@@ -108,7 +108,7 @@ impl Cell {
                     Self::Start | Self::Idle | Self::Connections | Self::Latency | Self::Lone
                 ) || matches!(self, Self::Throughput(1024, 1))
             }
-            System::Sluice | System::Kafka | System::KafkaFlush => true,
+            System::Sluice | System::SluiceBaseline | System::Kafka | System::KafkaFlush => true,
         }
     }
 

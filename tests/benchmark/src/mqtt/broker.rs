@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -27,9 +27,17 @@ pub(super) struct System {
     flags: Option<&'static [&'static str]>,
 }
 
-pub(super) const SYSTEMS: [System; 4] = [
+/// The name of the system that runs the second binary.
+pub(super) const SECOND_BINARY: &str = "sluice-baseline";
+
+pub(super) const SYSTEMS: [System; 5] = [
     System {
         name: "sluice",
+        nodes: 1,
+        flags: Some(&[]),
+    },
+    System {
+        name: SECOND_BINARY,
         nodes: 1,
         flags: Some(&[]),
     },
@@ -83,7 +91,11 @@ impl Broker {
         for &ports in nodes {
             let command = match system.flags {
                 Some(flags) => {
-                    let mut command = broker.sluice(places, ports, nodes, clients);
+                    let binary = match system.name {
+                        SECOND_BINARY => &places.baseline,
+                        _ => &places.sluice,
+                    };
+                    let mut command = broker.sluice(binary, places, ports, nodes, clients);
                     command.args(flags);
                     command
                 }
@@ -97,13 +109,14 @@ impl Broker {
 
     fn sluice(
         &self,
+        binary: &Path,
         places: &Places,
         [mqtt, kafka, rpc]: [u16; 3],
         nodes: &[[u16; 3]],
         clients: usize,
     ) -> Command {
         let address = |port: u16| format!("127.0.0.1:{port}");
-        let mut command = Command::new(&places.sluice);
+        let mut command = Command::new(binary);
         command.args(["start", "--shards", "1", "--admin-listen", "off"]);
         command.args(["--kafka-listen", &address(kafka)]);
         command.args(["--mqtt-listen", &address(mqtt)]);

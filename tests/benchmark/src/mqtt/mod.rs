@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
-use self::broker::{SYSTEMS, System};
+use self::broker::{SECOND_BINARY, SYSTEMS, System};
 use self::cells::{CELLS, CPU, Cell, Figures, Run};
 use crate::statistics::{short, spread};
 use crate::system::{Places, eprintln_line};
@@ -29,7 +29,8 @@ type Results = BTreeMap<(usize, &'static str), BTreeMap<&'static str, Vec<f64>>>
 pub(crate) fn compare(places: &Places, arguments: &Arguments, backlog: u64) -> Result<(), String> {
     let system_of = |name: &str| SYSTEMS.into_iter().find(|system| system.name == name);
     let systems = choose(&arguments.systems, &SYSTEMS.map(|one| one.name), system_of)?;
-    let systems: Vec<System> = systems.into_iter().map(|(_, system)| system).collect();
+    let mut systems: Vec<System> = systems.into_iter().map(|(_, system)| system).collect();
+    systems.retain(|system| arguments.baseline.is_some() || system.name != SECOND_BINARY);
     let cells = choose(&arguments.cells, &CELLS.map(|one| one.0), Cell::of_name)?;
     let flush_us = raw_write::paced_median_us(&places.work, Duration::from_millis(500));
     let (mut results, mut failures) = (Results::new(), Vec::new());
