@@ -16,32 +16,37 @@ use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 /// Replaces the filter of the running log.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// Modules that a release had under `daemon::`, each with its present path.
-const MOVED_TARGETS: [(&str, &str); 18] = [
-    ("access", "daemon_access"),
-    ("admin", "daemon_admin"),
-    ("command::start", "daemon::start"),
-    ("connection", "daemon_kafka::connection"),
-    ("controller", "daemon_node::controller"),
-    ("data_directory", "daemon_runtime::data_directory"),
-    ("group_service", "daemon_kafka::group_service"),
-    ("handlers", "daemon_kafka::handlers"),
-    ("housekeeping", "daemon_node::housekeeping"),
-    ("io", "daemon_runtime::io"),
-    ("kafka_server", "daemon_kafka"),
-    ("mirror_service", "daemon_mirror"),
-    ("mqtt_bridge", "daemon_mqtt::bridge"),
-    ("mqtt_server", "daemon_mqtt"),
-    ("partition", "daemon_node::partition"),
-    ("process_info", "daemon_admin::process_info"),
-    ("shard", "daemon_node::shard"),
-    ("transform_service", "daemon_transform"),
+/// Modules that a release had in another crate, each with its present path.
+const MOVED_TARGETS: [(&str, &str); 23] = [
+    ("daemon::access", "daemon_access"),
+    ("daemon::admin", "daemon_admin"),
+    ("daemon::command::start", "daemon::start"),
+    ("daemon::connection", "daemon_kafka::connection"),
+    ("daemon::controller", "daemon_node::controller"),
+    ("daemon::data_directory", "daemon_runtime::data_directory"),
+    ("daemon::group_service", "daemon_kafka::group_service"),
+    ("daemon::handlers", "daemon_kafka::handlers"),
+    ("daemon::housekeeping", "daemon_node::housekeeping"),
+    ("daemon::io", "daemon_runtime::io"),
+    ("daemon::kafka_server", "daemon_kafka"),
+    ("daemon::mirror_service", "daemon_mirror"),
+    ("daemon::mqtt_bridge", "daemon_mqtt::bridge"),
+    ("daemon::mqtt_server", "daemon_mqtt"),
+    ("daemon::partition", "daemon_node::partition"),
+    ("daemon::process_info", "daemon_admin::process_info"),
+    ("daemon::shard", "daemon_node::shard"),
+    ("daemon::transform_service", "daemon_transform"),
+    ("storage::compaction", "storage_segments::compaction"),
+    ("storage::journal", "storage_journal::journal"),
+    ("storage::losses", "storage_policy::losses"),
+    ("storage::lost", "storage_segments::lost"),
+    ("storage::segment", "storage_segments::segment"),
 ];
 
 /// Keeps a filter working that names a module under the path that it had in a release.
 fn with_moved_targets(filter: &str) -> String {
     let translate = |directive: &str| {
-        let path = directive.trim().strip_prefix("daemon::")?;
+        let path = directive.trim();
         let mut moved = MOVED_TARGETS.iter();
         moved.find_map(|(old, new)| Some(format!("{new}{}", path.strip_prefix(old)?)))
     };
@@ -107,6 +112,10 @@ mod tests {
     #[test]
     fn a_filter_with_released_module_paths_also_names_the_present_ones() {
         assert_eq!(with_moved_targets("info,daemon=debug"), "info,daemon=debug");
+        assert_eq!(
+            with_moved_targets("storage::segment::roll=off,storage::engine=debug"),
+            "storage::segment::roll=off,storage::engine=debug,storage_segments::segment::roll=off"
+        );
         assert_eq!(
             with_moved_targets("warn,daemon::handlers::fetch=debug,daemon::io=off"),
             "warn,daemon::handlers::fetch=debug,daemon::io=off,\

@@ -143,3 +143,6 @@ pub const SCRAM_ITERATIONS: std::ops::RangeInclusive<u32> = 4096..=65_536;
 
 /// Bytes of a SCRAM token of a server. A longer one: the exchange fails.
 pub const SCRAM_TOKEN_BYTES_MAX: usize = 4096;
+
+/// Partitions of `__transaction_state`.
+pub const TRANSACTION_PARTITION_COUNT: i32 = 4;

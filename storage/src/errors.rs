@@ -171,3 +171,23 @@ pub enum ChangeError {
     #[error("the log is closed")]
     Closed,
 }
+
+impl ReadError {
+    pub(crate) fn damage(&self) -> Option<Corrupt> {
+        match self {
+            Self::Disk(error) => error.damage(),
+            Self::Corrupt(damage) => Some(damage.clone()),
+            Self::OutOfRange { .. } => None,
+        }
+    }
+}
+
+impl ChangeError {
+    pub(crate) fn damage(&self) -> Option<Corrupt> {
+        match self {
+            Self::Disk(error) => error.damage(),
+            Self::Corrupt(damage) => Some(damage.clone()),
+            Self::Closed => None,
+        }
+    }
+}

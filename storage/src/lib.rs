@@ -2,67 +2,30 @@
 //!
 //! What it is        one flush for everything on a shard; Kafka's record batches kept verbatim.
 //! What it is not    knows neither sockets nor monoio nor Raft's rules.
+//! Layers            re-exports `storage-segments`, `storage-journal` and `storage-policy`.
 //! Reading order     [`disk`], then the journal, then the partition log.
 #![forbid(unsafe_code)]
 
-/// Whether a test has planted the named bug.
-#[cfg(test)]
-macro_rules! planted {
-    ($bug:ident) => {
-        $crate::planted::is_planted($crate::planted::Bug::$bug)
-    };
-}
+#[macro_use(planted)]
+extern crate storage_segments;
 
-/// Whether a test has planted the named bug: never, outside this crate's tests.
-#[cfg(not(test))]
-macro_rules! planted {
-    ($bug:ident) => {
-        false
-    };
-}
-
-pub mod age;
-pub mod aligned_buffer;
-pub mod block;
-pub mod buffer_pool;
-pub mod cache;
-mod checkpoint;
-pub mod compaction;
-pub mod disk;
-pub mod disk_budget;
-mod disk_pacer;
 pub mod engine;
-pub mod error;
 mod errors;
 mod events;
-mod flipped_bit;
-mod index;
-pub mod journal;
-pub mod limits;
-mod log_key;
 mod loss_list;
-pub mod losses;
-pub mod lost;
-mod lru;
-pub mod notify;
-mod options;
 pub mod partition;
-mod permits;
-#[cfg(test)]
-mod planted;
 mod read_points;
-pub mod readers;
-pub mod retention;
-pub mod room;
-pub mod scrub;
-mod second_copy;
-pub mod segment;
-mod shared_disk;
-mod side_table;
+
+pub use storage_journal::journal;
+use storage_journal::{checkpoint, options, second_copy, side_table};
+pub use storage_policy::{age, losses, readers, room};
+pub use storage_segments::{
+    aligned_buffer, block, buffer_pool, cache, compaction, disk, disk_budget, error, limits, lost,
+    notify, retention, scrub, segment,
+};
+use storage_segments::{disk_pacer, log_key, lru, permits, shared_disk, transfer_buffers};
 #[cfg(test)]
-mod testing;
-mod transfer_buffers;
-mod unfinished;
+use storage_segments::{planted, testing};
 
 pub use disk::DiskError;
 pub use engine::{

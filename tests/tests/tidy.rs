@@ -14,11 +14,26 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 29] = [
+const ARROWS: [(&str, &[&str]); 33] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
-    ("storage", &["kafka-lite"]),
-    ("cluster", &["kafka-lite", "replication", "storage"]),
+    ("kafka-coordinator", &["kafka-lite"]),
+    ("storage-segments", &["kafka-lite"]),
+    ("storage-journal", &["kafka-lite", "storage-segments"]),
+    ("storage-policy", &["kafka-lite", "storage-segments"]),
+    (
+        "storage",
+        &[
+            "kafka-lite",
+            "storage-journal",
+            "storage-policy",
+            "storage-segments",
+        ],
+    ),
+    (
+        "cluster",
+        &["kafka-coordinator", "kafka-lite", "replication", "storage"],
+    ),
     ("mirror", &["kafka-lite"]),
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite", "sparkplug"]),
@@ -28,7 +43,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
     ("health", &["storage"]),
     ("web", &["health", "kafka-lite", "sparkplug", "storage"]),
     ("schema", &[]),
-    ("tier", &["kafka-lite", "storage"]),
+    ("tier", &["kafka-coordinator", "kafka-lite", "storage"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
     (
         "daemon-config",
@@ -105,6 +120,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "daemon-config",
             "daemon-node",
             "daemon-runtime",
+            "kafka-coordinator",
             "kafka-lite",
             "replication",
             "security",
@@ -221,6 +237,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "daemon-tier",
             "daemon-transform",
             "health",
+            "kafka-coordinator",
             "kafka-lite",
             "mirror",
             "mqtt",
@@ -258,7 +275,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 14] = [
+const CORES: [&str; 18] = [
     "daemon/health",
     "sparkplug",
     "http-api",
@@ -266,7 +283,11 @@ const CORES: [&str; 14] = [
     "tier",
     "security",
     "kafka-lite",
+    "kafka-lite/coordinator",
     "storage",
+    "storage/journal",
+    "storage/policy",
+    "storage/segments",
     "replication",
     "replication/cluster",
     "mirror",
@@ -322,6 +343,7 @@ const LICENCES: [&str; 11] = [
     "Zlib",
 ];
 
+const CRATE_LINES_MAX: usize = 25_000;
 const LINES_MAX: usize = 900;
 const COLUMNS_MAX: usize = 100;
 
@@ -580,6 +602,28 @@ fn lines_and_files_have_a_readable_size() {
         }
     }
     check("sizes", &faults);
+}
+
+/// An edit recompiles its whole crate, so unit tests count too.
+#[test]
+fn crates_have_a_bounded_size() {
+    let files = files();
+    let mut faults = Vec::new();
+    for directory in files
+        .iter()
+        .filter_map(|path| path.strip_suffix("/Cargo.toml"))
+    {
+        let source = format!("{directory}/src/");
+        let inside = files.iter().filter(|path| path.starts_with(&source));
+        let lines: usize = inside.map(|path| read(path).lines().count()).sum();
+        if lines > CRATE_LINES_MAX {
+            faults.push(format!("{source}: {lines} lines"));
+        }
+    }
+    check(
+        &format!("split a crate of more than {CRATE_LINES_MAX} lines"),
+        &faults,
+    );
 }
 
 #[test]

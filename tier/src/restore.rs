@@ -8,11 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kafka_coordinator::group::records::{
+    RecordKey, decode_key, decode_offset_value, encode_offset_value,
+};
 use kafka_lite::catalog::{
     Catalog, CatalogSnapshot, Command, OFFSETS_TOPIC, TIER_CLAIM_KEY, TIER_NAMES_KEY,
     TIER_NEXT_KEY, TIER_SPACE, TRANSFORMS_TOPIC,
 };
-use kafka_lite::group::records::{RecordKey, decode_key, decode_offset_value, encode_offset_value};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
 use storage::LogKey;
 

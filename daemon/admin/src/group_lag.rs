@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kafka_lite::group::Coordinator;
+use kafka_coordinator::group::Coordinator;
 use kafka_server::group_service::coordinator;
 use node::shard::Shard;
 use runtime::metrics::{Collector, Family, Kind, Sample};

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use cluster::{GroupCoordinator, GroupHost, StateError};
+use kafka_coordinator::group::{Coordinator, Now, Options};
 use kafka_lite::catalog::{Catalog, OFFSETS_TOPIC, Topic, TopicId};
-use kafka_lite::group::{Coordinator, Now, Options};
 use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::partition::{Leadership, Partition, ShardHost};

@@ -1,6 +1,6 @@
 //! The limits at which the Kafka API refuses a request or closes a connection.
 
-use kafka_lite::group::limits::GroupLimit;
+use kafka_coordinator::group::limits::GroupLimit;
 use node::limit_events::Limit;
 
 pub(super) static REQUEST_BYTES: Limit = Limit::new(

@@ -16,6 +16,7 @@
 ///     field: Type, versions [, null versions] [, tag number] [, default value];
 /// }
 /// ```
+#[macro_export]
 macro_rules! structs {
     () => {};
     ($(#[$meta:meta])* struct $name:ident<$lt:lifetime> { $($fields:tt)* } $($rest:tt)*) => {
@@ -102,19 +103,20 @@ macro_rules! structs {
             }
         }
 
-        #[cfg(test)]
-        impl<$lt> $crate::primitive::sample::Sample for $($type)+ {
-            fn sample(generator: &mut $crate::primitive::sample::Generator) -> Self {
-                let version = generator.version;
-                let mut message = Self::default();
-                $(if ($versions).contains(&version) {
-                    message.$field = $crate::primitive::sample::Sample::sample(generator);
-                    $(while !($null).contains(&version) && message.$field.is_none() {
+        $crate::in_codec_tests! {
+            impl<$lt> $crate::primitive::sample::Sample for $($type)+ {
+                fn sample(generator: &mut $crate::primitive::sample::Generator) -> Self {
+                    let version = generator.version;
+                    let mut message = Self::default();
+                    $(if ($versions).contains(&version) {
                         message.$field = $crate::primitive::sample::Sample::sample(generator);
-                    })?
-                })*
-                let _ = version;
-                message
+                        $(while !($null).contains(&version) && message.$field.is_none() {
+                            message.$field = $crate::primitive::sample::Sample::sample(generator);
+                        })?
+                    })*
+                    let _ = version;
+                    message
+                }
             }
         }
     };
@@ -178,6 +180,23 @@ macro_rules! structs {
     };
     (@bytes_min $bytes:ident $version:ident $flexible:ident $ty:ty, ($versions:expr)
         [$tag:literal]) => {};
+}
+
+/// Keeps an item only in this crate's tests. An attribute in `structs!` would also keep it in the
+/// tests of the calling crate.
+#[cfg(test)]
+#[macro_export]
+macro_rules! in_codec_tests {
+    ($item:item) => {
+        $item
+    };
+}
+
+#[cfg(not(test))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! in_codec_tests {
+    ($item:item) => {};
 }
 
 /// Makes a structure nullable: one byte, negative for null, stands before its fields.

@@ -16,20 +16,9 @@ use crate::journal::format::JournalEntry;
 use crate::partition::PartitionLog;
 use crate::partition::repair::UNREACHABLE_MARK;
 use crate::partition::segments::SegmentList;
-use crate::segment::{ClosedSegment, Segment, SegmentError, SegmentOptions, parse_file_name};
-
-/// The segments of a log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SegmentFacts {
-    /// Closed segments, oldest first.
-    pub closed: Vec<ClosedSegment>,
-    /// The segment that is written to, as if it were closed now.
-    pub active: Option<ClosedSegment>,
-    /// Bytes in the append buffer.
-    pub buffered_bytes: u64,
-    /// Largest timestamp in the append buffer, ms since 1970.
-    pub buffered_max_timestamp: Option<i64>,
-}
+use crate::segment::{
+    ClosedSegment, Segment, SegmentError, SegmentFacts, SegmentOptions, parse_file_name,
+};
 
 /// The part of `bytes` that lies from `offset` on, if they are spread evenly over `offsets`.
 fn share_from(offset: i64, offsets: Range<i64>, bytes: u32) -> u64 {

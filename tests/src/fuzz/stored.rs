@@ -4,12 +4,12 @@
 //!                   are, then once more with the CRC put right.
 //! Rules             no panic; what decodes encodes again, and decodes to the same.
 
-use kafka_lite::catalog::{Catalog, Command, NodeRegistration, PartitionAssignment, Replica};
-use kafka_lite::group::CommittedOffset;
-use kafka_lite::group::records::{
+use kafka_coordinator::group::CommittedOffset;
+use kafka_coordinator::group::records::{
     GroupMetadata, MemberMetadata, RecordKey, decode_group_value, decode_key, decode_offset_value,
     encode_group_key, encode_group_value, encode_offset_key, encode_offset_value,
 };
+use kafka_lite::catalog::{Catalog, Command, NodeRegistration, PartitionAssignment, Replica};
 use kafka_lite::producer::{ProducerSnapshot, ProducerTable, ProducerTableOptions};
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer};
 use kafka_lite::topic_config::ConfigMap;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kafka_lite::group::{Coordinator, FetchedTopic};
+use kafka_coordinator::group::{Coordinator, FetchedTopic};
 use kafka_lite::primitive::Uuid;
 use kafka_server::group_service::coordinator;
 use node::leader_call::serve_leader;

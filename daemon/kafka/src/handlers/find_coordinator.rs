@@ -7,12 +7,12 @@
 
 use std::rc::Rc;
 
+use kafka_coordinator::group::partition_for;
 use kafka_lite::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_lite::catalog::{OFFSETS_TOPIC, PartitionAssignment, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::partition_for;
 use node::shard::Shard;
 use node::{controller, route};
 use runtime::task;

@@ -6,9 +6,9 @@
 
 use std::rc::Rc;
 
+use kafka_coordinator::transaction::{Producer, Request};
 use kafka_lite::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::transaction::{Producer, Request};
 use node::controller;
 use node::shard::Shard;
 

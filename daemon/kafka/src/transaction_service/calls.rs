@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::catalog::CatalogSnapshot;
-use kafka_lite::transaction::{
+use kafka_coordinator::transaction::{
     MarkerOrder, Producer, Reply, Request, TopicPartition, TransactionError, Verification, Verified,
 };
+use kafka_lite::catalog::CatalogSnapshot;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;

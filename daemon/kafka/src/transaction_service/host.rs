@@ -4,13 +4,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::{HostTask, TransactionHost, VerifierHost};
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::Now;
-use kafka_lite::producer::OpenTransaction;
-use kafka_lite::transaction::limits::PARTITION_COUNT;
-use kafka_lite::transaction::{
+use kafka_coordinator::group::Now;
+use kafka_coordinator::transaction::limits::PARTITION_COUNT;
+use kafka_coordinator::transaction::{
     Event, MarkerOrder, Producer, TopicPartition, TransactionError, Verification, Verified,
 };
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::producer::OpenTransaction;
 use kafka_lite::wall_clock::ExpiryClock;
 use node::controller::CONTROLLER_SHARD;
 use node::leader_call::{LeaderError, call_leader};

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use kafka_lite::transaction::Event;
+use kafka_coordinator::transaction::Event;
 use node::limit_events::Limit;
 use node::shard::Shard;
 use runtime::metrics::{Collector, Family, Kind};

@@ -1,6 +1,6 @@
 //! Runs the transaction coordinators and the verifier of a shard.
 //!
-//! What it is not    a rule of transactions: see `kafka_lite::transaction` and `cluster::Verifier`.
+//! What it is not    a rule of transactions: see `kafka_coordinator::transaction` and `cluster::Verifier`.
 //! Reading order     this file, `calls`, `host`.
 
 mod calls;
@@ -13,11 +13,11 @@ use std::rc::Rc;
 
 pub(crate) use cluster::Writer;
 use cluster::{GrantError, Refusal, TransactionCoordinator, Verifier};
+use kafka_coordinator::group::partition_for;
+use kafka_coordinator::transaction::limits::PARTITION_COUNT;
+use kafka_coordinator::transaction::{Options, TransactionError};
 use kafka_lite::catalog::{CatalogSnapshot, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::partition_for;
-use kafka_lite::transaction::limits::PARTITION_COUNT;
-use kafka_lite::transaction::{Options, TransactionError};
 use node::controller;
 use node::partition::{Leadership, Partition, ShardHost};
 use node::shard::service::{Loading, Service};

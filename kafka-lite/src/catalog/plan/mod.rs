@@ -229,7 +229,7 @@ impl<'a> Planner<'a> {
         let number = |name| self.layers.broker_number(name);
         let count = match name {
             OFFSETS_TOPIC => number("offsets.topic.num.partitions"),
-            TRANSACTIONS_TOPIC => crate::transaction::limits::PARTITION_COUNT.into(),
+            TRANSACTIONS_TOPIC => limits::TRANSACTION_PARTITION_COUNT.into(),
             MIRROR_TOPIC | MQTT_SESSIONS_TOPIC | MQTT_RETAINED_TOPIC | TRANSFORMS_TOPIC => 1,
             AUDIT_TOPIC | SCHEMAS_TOPIC => 1,
             _ => return Err(CatalogFault::unknown_topic()),

@@ -1,6 +1,6 @@
 //! The group coordinator of a shard on the state logs of `__consumer_offsets`.
 //!
-//! What it is not    a rule of groups: those are in `kafka_lite::group::Coordinator`.
+//! What it is not    a rule of groups: those are in `kafka_coordinator::group::Coordinator`.
 //! Invariants        1. after each input the outputs are drained, by one loop at a time, however
 //!                      deep the call that brought the input.
 //!                   2. each request gets one response, unless it was cancelled.
@@ -10,13 +10,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use kafka_lite::catalog::TopicId;
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::records::{RecordError, TOPIC_ID_HEADER};
-use kafka_lite::group::{
+use kafka_coordinator::group::records::{RecordError, TOPIC_ID_HEADER};
+use kafka_coordinator::group::{
     AppendError, AppendId, Coordinator, GroupError, Now, Options, Output, Record, Reply,
     ReplyToken, TransactionalProducer,
 };
+use kafka_lite::catalog::TopicId;
+use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{self, BatchHeader, BatchProducer, RecordHeader};
 use replication::planted;

@@ -1,6 +1,6 @@
 //! The transaction coordinator on the state log of one partition of `__transaction_state`.
 //!
-//! What it is not    a rule of transactions: those are in `kafka_lite::transaction`.
+//! What it is not    a rule of transactions: those are in `kafka_coordinator::transaction`.
 //! Invariants        1. a response leaves only after its own commit or a confirmation.
 //!                   2. markers are sent until they are committed or the leadership ends.
 //!                   3. a marker that does not raise the epoch names a term of its partition that
@@ -14,13 +14,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_lite::catalog::TopicId;
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::Now;
-use kafka_lite::transaction::{
+use kafka_coordinator::group::Now;
+use kafka_coordinator::transaction::{
     Append, Coordinator, Event, MarkerOrder, Options, Output, Producer, Reply, Request, Status,
     Token, TopicPartition, TransactionError,
 };
+use kafka_lite::catalog::TopicId;
+use kafka_lite::error_code::ErrorCode;
 use kafka_lite::wall_clock::ExpiryClock;
 use replication::planted;
 use storage::LogKey;

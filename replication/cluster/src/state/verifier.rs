@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use kafka_lite::producer::{Grant, Marker, OpenTransaction};
-use kafka_lite::transaction::{
+use kafka_coordinator::transaction::{
     MarkerOrder, Producer, TopicPartition, TransactionError, Verification, Verified,
 };
+use kafka_lite::producer::{Grant, Marker, OpenTransaction};
 use replication::planted;
 use storage::LogKey;
 

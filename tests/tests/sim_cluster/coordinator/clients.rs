@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_lite::group::{
+use kafka_coordinator::group::{
     CommitPartition, CommitTopic, Coordinator, GroupError, HeartbeatRequest, JoinGroupReply,
     JoinGroupRequest, Now, OffsetCommitRequest, Protocol, Reply, ReplyToken, SyncGroupRequest,
     partition_for,

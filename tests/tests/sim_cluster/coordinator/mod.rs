@@ -10,8 +10,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
 use cluster::{GroupCoordinator, GroupHost};
+use kafka_coordinator::group::{Coordinator, Now, Options};
 use kafka_lite::catalog::TopicId;
-use kafka_lite::group::{Coordinator, Now, Options};
 use replication::planted::Bug;
 use storage::disk::Clock;
 use tests::sim::executor::Executor;

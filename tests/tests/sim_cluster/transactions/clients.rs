@@ -5,10 +5,10 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use cluster::Writer;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer};
-use kafka_lite::transaction::{
+use kafka_coordinator::transaction::{
     Producer, Reply, Request, TopicPartition, Transaction, TransactionError,
 };
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer};
 
 use super::history::Intent;
 use super::service::{Service, TIMEOUT_MS, call_leader};

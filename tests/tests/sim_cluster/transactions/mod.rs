@@ -15,7 +15,7 @@ mod service;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
-use kafka_lite::transaction::{Transaction, records};
+use kafka_coordinator::transaction::{Transaction, records};
 use replication::planted::Bug;
 
 pub(crate) use self::history::History;

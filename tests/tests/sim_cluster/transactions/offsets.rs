@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use cluster::GroupCoordinator;
-use kafka_lite::group::{
+use kafka_coordinator::group::{
     CommitPartition, CommitTopic, Coordinator, GroupError, OffsetCommitRequest, Options, Reply,
     TransactionalProducer, partition_for, records,
 };

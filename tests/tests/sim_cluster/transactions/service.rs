@@ -7,13 +7,13 @@ use cluster::{
     Conditions, HostTask, Outcome, Permit, TransactionCoordinator, TransactionHost, Verifier,
     VerifierHost, Writer, marker_of,
 };
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{Now, TransactionalProducer};
-use kafka_lite::producer::OpenTransaction;
-use kafka_lite::transaction::{
+use kafka_coordinator::group::{Now, TransactionalProducer};
+use kafka_coordinator::transaction::{
     Event, MarkerOrder, Options, Producer, Reply, Request, TopicPartition, TransactionError,
     Verification, Verified,
 };
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::producer::OpenTransaction;
 use kafka_lite::wall_clock::ExpiryClock;
 use storage::LogKey;
 use storage::disk::Clock;

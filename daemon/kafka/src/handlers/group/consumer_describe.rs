@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use kafka_coordinator::group::{
+    ConsumerGroupDescription, ConsumerMemberDescription, Coordinator, GroupError, Partitions,
+};
 use kafka_lite::api::consumer_group_describe::{
     Assignment, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup,
     Member, TopicPartitions,
 };
 use kafka_lite::catalog::CatalogSnapshot;
-use kafka_lite::group::{
-    ConsumerGroupDescription, ConsumerMemberDescription, Coordinator, GroupError, Partitions,
-};
 use node::shard::Shard;
 
 use super::look::GROUP_OPERATIONS;

@@ -5,14 +5,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use kafka_coordinator::group::{
+    self, ConsumerHeartbeatReply, ConsumerHeartbeatRequest, Partitions, TopicMetadata, TopicView,
+};
 use kafka_lite::api::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{
-    self, ConsumerHeartbeatReply, ConsumerHeartbeatRequest, Partitions, TopicMetadata, TopicView,
-};
 use kafka_lite::primitive::{Text, Uuid};
 use node::shard::Shard;
 use security::access::{Access, Resource};

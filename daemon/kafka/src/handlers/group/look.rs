@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use kafka_coordinator::group::{
+    Coordinator, GroupDescription, GroupError, ListedGroup, MemberDescription,
+};
 use kafka_lite::api::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
 use kafka_lite::api::list_groups::{self, ListGroupsRequest, ListGroupsResponse};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{
-    Coordinator, GroupDescription, GroupError, ListedGroup, MemberDescription,
-};
 use node::shard::Shard;
 
 use super::{Owner, Reply, RequestContext, code_of, gather, owner_of, read_at, without_owner};

@@ -5,12 +5,12 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_coordinator::group::{self, GroupError, LeavingMember, Protocol};
 use kafka_lite::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use kafka_lite::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use kafka_lite::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 use kafka_lite::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{self, GroupError, LeavingMember, Protocol};
 use kafka_lite::primitive::Text;
 use node::shard::Shard;
 

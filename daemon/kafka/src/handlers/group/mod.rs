@@ -18,9 +18,11 @@ mod txn_offset_commit;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use kafka_coordinator::group::{
+    Coordinator, GroupError, Now, Partitions, ReplyToken, partition_for,
+};
 use kafka_lite::catalog::OFFSETS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{Coordinator, GroupError, Now, Partitions, ReplyToken, partition_for};
 use kafka_lite::primitive::Uuid;
 use runtime::task;
 
@@ -75,7 +77,7 @@ fn submit<T: Send + 'static>(
     group_id: &str,
     reply: Reply,
     input: impl FnOnce(&mut Coordinator, Now, ReplyToken) + Send + 'static,
-    take: fn(kafka_lite::group::Reply) -> Option<T>,
+    take: fn(kafka_coordinator::group::Reply) -> Option<T>,
     answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
 ) {
     let input = |_: &Shard, core: &mut Coordinator, now, token| input(core, now, token);
@@ -88,7 +90,7 @@ fn submit_with_shard<T: Send + 'static>(
     group_id: &str,
     reply: Reply,
     input: impl FnOnce(&Shard, &mut Coordinator, Now, ReplyToken) + Send + 'static,
-    take: fn(kafka_lite::group::Reply) -> Option<T>,
+    take: fn(kafka_coordinator::group::Reply) -> Option<T>,
     answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
 ) {
     let (owner, partition) = match owner_of(shard, group_id) {

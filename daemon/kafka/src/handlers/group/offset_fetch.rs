@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use kafka_coordinator::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{CommittedOffset, Coordinator, GroupError};
 use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::shard::Shard;

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use kafka_coordinator::group::{self, CommitPartition, CommitTopic, GroupError, OffsetsReply};
 use kafka_lite::api::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
@@ -17,7 +18,6 @@ use kafka_lite::api::offset_delete::{
     OffsetDeleteResponseTopic,
 };
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{self, CommitPartition, CommitTopic, GroupError, OffsetsReply};
 use kafka_lite::primitive::Uuid;
 use node::shard::Shard;
 use runtime::promise::Promise;

@@ -5,15 +5,15 @@
 
 use std::rc::Rc;
 
+use kafka_coordinator::group::{
+    self, CommitPartition, CommitTopic, GroupError, OffsetCommitRequest, OffsetsReply,
+    TransactionalProducer,
+};
 use kafka_lite::api::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 };
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::{
-    self, CommitPartition, CommitTopic, GroupError, OffsetCommitRequest, OffsetsReply,
-    TransactionalProducer,
-};
 use kafka_lite::primitive::Uuid;
 use node::shard::Shard;
 

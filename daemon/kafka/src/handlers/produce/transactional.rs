@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use access::Session;
 use cluster::GrantError;
+use kafka_coordinator::transaction::TransactionError;
 use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchHeader, BatchView};
-use kafka_lite::transaction::TransactionError;
 use node::append::{Location, append_request};
 use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult};
 use node::shard::Shard;

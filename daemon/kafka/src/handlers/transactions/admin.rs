@@ -6,6 +6,10 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use kafka_coordinator::transaction::limits::PARTITION_COUNT;
+use kafka_coordinator::transaction::{
+    Coordinator, Filter, STATE_NAMES, Transaction, TransactionError,
+};
 use kafka_lite::api::add_partitions_to_txn::{PartitionResult, TopicResult};
 use kafka_lite::api::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
@@ -16,8 +20,6 @@ use kafka_lite::api::write_txn_markers::{
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::Marker;
-use kafka_lite::transaction::limits::PARTITION_COUNT;
-use kafka_lite::transaction::{Coordinator, Filter, STATE_NAMES, Transaction, TransactionError};
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::promise::promise;

@@ -8,13 +8,13 @@ mod admin;
 
 use std::rc::Rc;
 
+use kafka_coordinator::group::partition_for;
+use kafka_coordinator::transaction::{self, Producer, Request, TopicPartition, TransactionError};
 use kafka_lite::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use kafka_lite::api::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use kafka_lite::api::end_txn::{EndTxnRequest, EndTxnResponse};
 use kafka_lite::catalog::{CatalogSnapshot, OFFSETS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::group::partition_for;
-use kafka_lite::transaction::{self, Producer, Request, TopicPartition, TransactionError};
 use node::controller;
 use node::shard::Shard;
 use runtime::task;

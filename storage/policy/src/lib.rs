@@ -1,0 +1,18 @@
+//! Which records may be deleted, and who loses them: ages, readers, disk space and the loss list.
+//!
+//! These rules touch no disk. Other crates use them through `storage`.
+#![forbid(unsafe_code)]
+
+#[macro_use(planted)]
+extern crate storage_segments;
+
+pub mod age;
+pub mod losses;
+pub mod readers;
+pub mod room;
+
+use storage_segments::log_key::{self, LogKey};
+use storage_segments::segment::{self, SegmentFacts};
+use storage_segments::{cache, disk_budget, limits, retention};
+#[cfg(test)]
+use storage_segments::{planted, testing};
