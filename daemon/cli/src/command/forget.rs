@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
-use super::mirror::topic_name;
+use super::names::topic_name;
 use super::output::{Format, Output, Table};
 
 const EXAMPLES: &str = "\

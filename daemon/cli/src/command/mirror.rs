@@ -1,7 +1,6 @@
 //! `sluice mirror`
 
 use clap::{Args, Subcommand};
-use config::mirror::name;
 use serde_json::Value;
 
 use super::admin_client::{AdminOptions, cells};
@@ -9,6 +8,7 @@ use super::client::CommandError;
 use super::forget::ForgetArguments;
 use super::mirror_replay::{self, ReplayArguments};
 use super::mirror_verify::VerifyArguments;
+use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Report, Table};
 
 const EXAMPLES: &str = "\
@@ -176,18 +176,6 @@ pub struct RetryArguments {
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
     output: Format,
-}
-
-pub(super) fn topic_name(text: &str) -> Result<String, String> {
-    let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
-    match !text.is_empty() && text.chars().all(is_legal) {
-        true => Ok(text.to_owned()),
-        false => Err("a topic name has only letters, digits, `.`, `_` and `-`".to_owned()),
-    }
-}
-
-pub(super) fn mirror_name(text: &str) -> Result<String, String> {
-    name(text).map_err(Option::unwrap_or_default)
 }
 
 impl MirrorCommand {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
-use super::mirror::{mirror_name, topic_name};
+use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Table};
 use super::progress::{size, write_to_terminal};
 use super::time::{now_ms, parse_time};

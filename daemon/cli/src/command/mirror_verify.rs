@@ -12,8 +12,8 @@ use self::run::Run;
 use self::session::{Session, Source, failure};
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
-use super::mirror::{mirror_name, topic_name};
 use super::mirror_replay::start;
+use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Report, Table};
 use super::progress::write_to_terminal;
 

@@ -20,6 +20,7 @@ pub mod forget;
 mod group;
 mod habit;
 mod interrupt;
+mod list;
 mod login;
 mod losses;
 pub mod mirror;
@@ -27,6 +28,7 @@ mod mirror_replay;
 mod mirror_verify;
 pub mod mqtt;
 mod mqtt_resend;
+mod names;
 mod output;
 pub mod produce;
 mod progress;
@@ -45,22 +47,20 @@ pub mod transform;
 pub mod user;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
 use config::environment::CLIENT_VARIABLES;
 use config::keys::{self, Key};
 use config::load::Flags;
 
-use self::client::ClientCommand;
+use self::client::path_parser;
+pub use self::list::{ClientCommand, EXIT_USAGE};
+pub use self::terminal::{complain, show};
 use self::tools::{ShowArguments, ToolCommand};
-
-/// Exit code of a wrong call, configuration or data directory.
-pub const EXIT_USAGE: u8 = 2;
 
 /// What was asked for.
 #[derive(Debug)]
@@ -153,15 +153,9 @@ fn one_line(text: &str) -> String {
     line.strip_prefix("error: ").unwrap_or(&line).to_owned()
 }
 
-/// One line on standard error.
-pub fn complain(line: impl std::fmt::Display) {
-    terminal::print_error_line(&format!("sluice: {line}"));
-}
-
-/// Text on standard output.
-pub fn show(text: impl std::fmt::Display) {
-    let mut output = terminal::stdout();
-    let _gone: io::Result<()> = write!(output, "{text}").and_then(|()| output.flush());
+/// Runs a client command, and reports a failure on standard error.
+pub fn run(command: &ClientCommand, write_restored: tier::WriteDirectory) -> ExitCode {
+    list::run(command, write_restored, tree)
 }
 
 fn tree() -> clap::Command {
@@ -206,14 +200,6 @@ fn ignore_case(command: clap::Command) -> clap::Command {
         flag.ignore_case(takes_values)
     });
     flags.mut_subcommands(ignore_case)
-}
-
-/// The parser of every path. A shell does not expand `--config=~/file`.
-fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| match path.to_str() {
-        Some(text) => config::value::path(text),
-        None => Ok(path),
-    })
 }
 
 const START_HELP: &str = "\

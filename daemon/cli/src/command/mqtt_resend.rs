@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
 use super::forget::reader_name;
-use super::mirror::topic_name;
+use super::names::topic_name;
 use super::output::{Format, Output, Table};
 use super::progress::write_to_terminal;
 

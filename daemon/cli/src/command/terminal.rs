@@ -98,3 +98,14 @@ pub fn one_line(text: &str) -> String {
     let _infallible: io::Result<()> = Escaping::field(&mut bytes).write_all(text.as_bytes());
     String::from_utf8(bytes).unwrap_or_default()
 }
+
+/// One line on standard error.
+pub fn complain(line: impl std::fmt::Display) {
+    print_error_line(&format!("sluice: {line}"));
+}
+
+/// Text on standard output.
+pub fn show(text: impl std::fmt::Display) {
+    let mut output = stdout();
+    let _gone: io::Result<()> = write!(output, "{text}").and_then(|()| output.flush());
+}

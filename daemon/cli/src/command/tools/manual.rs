@@ -6,7 +6,6 @@ use clap::ValueEnum;
 
 use super::{failed, print};
 use crate::command::client::CommandError;
-use crate::command::tree;
 
 pub(super) const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
@@ -25,7 +24,7 @@ pub enum Shell {
     Fish,
 }
 
-pub(super) fn print_completions(shell: Shell) -> Result<(), CommandError> {
+pub(super) fn print_completions(mut tree: clap::Command, shell: Shell) -> Result<(), CommandError> {
     let generator = match shell {
         Shell::Bash => clap_complete::Shell::Bash,
         Shell::Zsh => clap_complete::Shell::Zsh,
@@ -33,13 +32,13 @@ pub(super) fn print_completions(shell: Shell) -> Result<(), CommandError> {
     };
     // The generator panics if a write fails, as it does when a pipe is closed.
     let mut script = Vec::new();
-    clap_complete::generate(generator, &mut tree(), "sluice", &mut script);
+    clap_complete::generate(generator, &mut tree, "sluice", &mut script);
     print(script)
 }
 
 /// Writes `sluice.1` and one page for each subcommand, such as `sluice-topic-create.1`.
-pub(super) fn write_pages(directory: &Path) -> Result<(), CommandError> {
+pub(super) fn write_pages(tree: clap::Command, directory: &Path) -> Result<(), CommandError> {
     std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(tree(), directory))
+        .and_then(|()| clap_mangen::generate_to(tree, directory))
         .map_err(|error| failed(format!("{}: {error}", directory.display())))
 }

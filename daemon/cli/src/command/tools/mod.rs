@@ -73,14 +73,14 @@ struct Target {
 }
 
 impl ToolCommand {
-    pub(super) fn run(&self) -> Result<(), CommandError> {
+    pub(super) fn run(&self, tree: fn() -> clap::Command) -> Result<(), CommandError> {
         match self {
             Self::Status(arguments) => arguments.run(),
             Self::Doctor(arguments) => arguments.run(),
             Self::SupportBundle(arguments) => arguments.run(),
-            Self::Completions { shell } => manual::print_completions(*shell),
-            Self::Man { directory } => manual::write_pages(directory),
-            Self::Version => print(super::tree().render_version()),
+            Self::Completions { shell } => manual::print_completions(tree(), *shell),
+            Self::Man { directory } => manual::write_pages(tree(), directory),
+            Self::Version => print(tree().render_version()),
             Self::ConfigShow(arguments) => arguments.run(),
         }
     }
