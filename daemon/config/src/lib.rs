@@ -171,6 +171,8 @@ pub struct Config {
     pub connections_max_idle_ms: u64,
     /// `storage.direct.io`
     pub storage_direct_io: bool,
+    /// `storage.flash`; `None` follows the device.
+    pub storage_flash: Option<bool>,
     /// `storage.commit.interval.ms`; `None` chooses.
     pub storage_commit_interval: Option<Duration>,
     /// `storage.bytes.max`: bytes of all segments; `None` is bounded by the device alone.

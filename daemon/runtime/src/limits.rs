@@ -53,3 +53,6 @@ pub const READ_RETRY_TIME: Duration = Duration::from_secs(10);
 
 /// Pause before such a read is repeated.
 pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The flash page that the estimate of wear assumes. A flush programs at least one.
+pub const FLASH_PAGE_BYTES: u64 = 16 * 1024;

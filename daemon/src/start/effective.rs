@@ -54,6 +54,10 @@ pub(super) fn record(prepared: &Prepared, process: &Process) {
     set_effective("mqtt.connections.max", process.mqtt_connections_max);
     set_effective("http.connections.max", process.http_connections_max);
     set_effective("mqtt.anonymous", config.allows_anonymous_mqtt());
+    set_effective(
+        "storage.flash",
+        if process.is_on_flash { "on" } else { "off" },
+    );
     set_effective("storage.discard", config.storage_discard);
     if let Some(interval) = config.storage_commit_interval {
         set_effective("storage.commit.interval.ms", interval.as_millis());

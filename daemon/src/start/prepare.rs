@@ -21,6 +21,7 @@ use config::{Config, HostPort, environment, keys, memory};
 use node::peers::{Endpoint, Resolver};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
+use runtime::io::flash::{Flash, FlashKind};
 use runtime::io::mount::{Mount, nearest_existing};
 use runtime::io::probe::{self, Abilities};
 use runtime::numa::Place;
@@ -60,7 +61,7 @@ pub(super) struct Prepared {
     pub(super) endpoint: Option<Arc<Endpoint>>,
     pub(super) data: DataDirectory,
     pub(super) disk_bytes: u64,
-    pub(super) is_on_card: bool,
+    pub(super) flash: Option<Flash>,
     pub(super) abilities: Abilities,
 }
 
@@ -116,6 +117,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     })?;
     let device = Device::of(data.root()).map_err(failure("data directory"))?;
     choose_by_device(&mut config, device);
+    let flash = find_flash(&config, data.root(), disk_bytes);
     disk_speed::revise_shards(&config, data.root(), device, &mut sizes);
     let places = super::layout::prepare(&config, &sizes, is_memory_locked);
     warn_if_volatile(&config);
@@ -133,7 +135,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         endpoint,
         data,
         disk_bytes,
-        is_on_card: device.is_card,
+        flash,
         abilities,
     })
 }
@@ -258,6 +260,17 @@ fn choose_by_device(config: &mut Config, device: Device) {
         let bytes = device.segment_bytes().to_string();
         let configs = &mut config.broker_configs;
         configs.insert("log.segment.bytes".into(), bytes.as_str().into());
+    }
+}
+
+/// The device whose wear is reported. A card also wears with `storage.flash = off`, but a USB disk
+/// may have been mistaken for a stick.
+fn find_flash(config: &Config, root: &Path, disk_bytes: u64) -> Option<Flash> {
+    let found = Flash::below(root);
+    match config.storage_flash {
+        None => found,
+        Some(true) => found.or_else(|| Some(Flash::declared(disk_bytes))),
+        Some(false) => found.filter(|flash| flash.kind != FlashKind::Usb),
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Key;
 use super::values::{boolean, milliseconds, set, size, unless};
 use crate::PackMode;
-use crate::value::{one_of, path};
+use crate::value::{expected, one_of, path};
 
 /// More than any disk has, and little enough to be added to.
 const DISK_BYTES_MAX: u64 = 1 << 60;
@@ -33,6 +33,21 @@ pub(super) static KEYS: &[Key] = &[
         help: "Bypass the page cache (O_DIRECT) if the file system supports it; otherwise every \
                write is flushed with fdatasync",
         apply: |config, text| set(&mut config.storage_direct_io, boolean(text)),
+    },
+    Key {
+        name: "storage.flash",
+        flag: None,
+        default: "auto",
+        value: "auto|on|off",
+        help: "Reduce flash wear by gathering steady traffic for up to 100 ms before a flush; auto \
+               is on for SD cards, eMMC and USB sticks",
+        apply: |config, text| {
+            let parsed = unless("auto", text, boolean);
+            set(
+                &mut config.storage_flash,
+                parsed.map_err(|_| expected("auto, on or off", text)),
+            )
+        },
     },
     Key {
         name: "storage.commit.interval.ms",

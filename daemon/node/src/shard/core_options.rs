@@ -28,7 +28,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         has_peers: shard.is_clustered(),
     });
     let auto = CommitInterval::Auto {
-        is_card: process.is_on_card,
+        is_card: process.is_on_flash,
     };
     Options {
         disk_limit_bytes: config.storage_bytes_max,

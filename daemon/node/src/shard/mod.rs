@@ -117,8 +117,10 @@ pub struct Process {
     pub memory_bytes: u64,
     /// Size of the disk that the data directory is on, in bytes.
     pub disk_bytes: u64,
-    /// Whether that disk is known to be an SD card or eMMC.
-    pub is_on_card: bool,
+    /// `storage.flash`, with `auto` resolved for that disk.
+    pub is_on_flash: bool,
+    /// The device whose wear is reported.
+    pub flash: Option<runtime::io::flash::Flash>,
     /// Bytes that the segments of all shards take.
     pub disk_use: DiskUse,
     /// Lets the shards pace each other on a slow disk.

@@ -2,12 +2,13 @@
 //!
 //! What it is        facts for settings that the operator leaves to the broker.
 //! What it is not    a measurement: a card that is quick when new is slow when worn.
-//! Source            statvfs(3); the kernel's /sys/dev/block, where SD cards and eMMC are `mmcblk`.
+//! Source            statvfs(3); the kernel's /sys/dev/block.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::blocking;
+use super::flash::Flash;
 
 /// Disks of at least this many bytes get [`SEGMENT_BYTES_LARGE`].
 const LARGE_DISK_BYTES: u64 = 64_000_000_000;
@@ -24,7 +25,7 @@ const SEGMENT_BYTES_LARGE: u32 = 128 * 1024 * 1024;
 pub struct Device {
     /// Bytes of the whole file system.
     pub total_bytes: u64,
-    /// An SD card or eMMC.
+    /// An SD card, eMMC or a USB stick.
     pub is_card: bool,
 }
 
@@ -35,8 +36,7 @@ impl Device {
     /// What the system says.
     pub fn of(directory: &Path) -> io::Result<Self> {
         let (_free, total_bytes) = blocking::space(directory)?;
-        // No block device of its own (overlay, network): nothing is known.
-        let is_card = block_device(directory).is_ok_and(|place| is_card_path(&place));
+        let is_card = Flash::below(directory).is_some();
         Ok(Self {
             total_bytes,
             is_card,
@@ -63,27 +63,14 @@ pub fn block_device(directory: &Path) -> io::Result<PathBuf> {
     std::fs::canonicalize(format!("/sys/dev/block/{major}:{minor}"))
 }
 
-/// Whether a device's place in /sys is a card or a partition of one.
-fn is_card_path(place: &Path) -> bool {
-    place
-        .components()
-        .any(|part| part.as_os_str().to_string_lossy().starts_with("mmcblk"))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Device, is_card_path};
+    use super::Device;
     use crate::test_directory::TestDirectory;
     use std::path::Path;
 
     #[test]
-    fn cards_are_recognised_and_large_disks_have_large_segments() {
-        let card = "/sys/devices/platform/emmc2bus/fe340000.mmc/mmc_host/mmc0/mmc0:aaaa/block/\
-                    mmcblk0/mmcblk0p2";
-        assert!(is_card_path(Path::new(card)));
-        assert!(!is_card_path(Path::new(
-            "/sys/devices/pci0000:00/0000:00:04.0/virtio1/block/vda"
-        )));
+    fn large_disks_have_large_segments() {
         let device = |total_bytes, is_card| Device {
             total_bytes,
             is_card,

@@ -30,7 +30,7 @@ use super::disk_thread::ThreadFile;
 use super::helper_thread::Helper;
 use super::probe::Abilities;
 use crate::data_directory::{Identity, Progress, raise_format};
-use crate::limits::{READ_RETRY_INTERVAL, READ_RETRY_TIME};
+use crate::limits::{FLASH_PAGE_BYTES, READ_RETRY_INTERVAL, READ_RETRY_TIME};
 use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
@@ -90,6 +90,8 @@ struct OpenFile {
     /// A write is followed by fdatasync.
     sync_after_write: bool,
     poisoned: Cell<bool>,
+    /// Bytes that the last counted flash page still takes. A flush wastes them.
+    page_free_bytes: Cell<u64>,
 }
 
 #[derive(Debug)]
@@ -102,6 +104,7 @@ enum FileData {
 #[derive(Debug, Default)]
 pub struct DiskCounters {
     bytes_written: Cell<u64>,
+    bytes_programmed: Cell<u64>,
     bytes_read: Cell<u64>,
     writes: Cell<u64>,
     reads: Cell<u64>,
@@ -214,6 +217,7 @@ impl FileDisk {
     /// What the system says.
     pub async fn store_progress(&self, progress: Progress) -> io::Result<()> {
         let root = Arc::clone(&self.inner.root);
+        self.inner.counters.count_metadata();
         self.inner.helper.run(move || progress.store(&root)).await
     }
 
@@ -238,6 +242,7 @@ impl FileDisk {
     ) -> Result<T, DiskError> {
         let root = Arc::clone(&self.inner.root);
         let helper = &self.inner.helper;
+        self.inner.counters.count_metadata();
         let result = helper
             .change_names(move |changed| call(&root, changed))
             .await;
@@ -348,6 +353,7 @@ impl Disk for FileDisk {
                 durable: mode.durable,
                 sync_after_write: mode.durable && !synchronous,
                 poisoned: Cell::new(false),
+                page_free_bytes: Cell::new(0),
             }),
         })
     }
@@ -394,7 +400,7 @@ impl Disk for FileDisk {
         let started = Instant::now();
         let (result, buffer) = self.write_data(file, position, buffer).await;
         if result.is_ok() {
-            self.inner.counters.count_write(buffer.len());
+            self.inner.counters.count_write(&file.inner, buffer.len());
             if file.inner.durable {
                 let seconds = &self.inner.counters.durable_write_seconds;
                 seconds.record(started.elapsed());
@@ -410,6 +416,8 @@ impl Disk for FileDisk {
         }
         let started = Instant::now();
         let synced = self.sync_data(file).await;
+        file.page_free_bytes.set(0);
+        self.inner.counters.count_metadata();
         self.inner.counters.sync_seconds.record(started.elapsed());
         self.counted(synced.map_err(|error| disk_error("sync", &file.path, &error)))
     }
@@ -451,10 +459,25 @@ impl Disk for FileDisk {
 }
 
 impl DiskCounters {
-    fn count_write(&self, length: usize) {
+    fn count_write(&self, file: &OpenFile, length: usize) {
         self.writes.set(self.writes.get() + 1);
         let bytes = self.bytes_written.get() + offset_of(length);
         self.bytes_written.set(bytes);
+        let (length, free) = (offset_of(length), file.page_free_bytes.get());
+        let programmed = length
+            .saturating_sub(free)
+            .next_multiple_of(FLASH_PAGE_BYTES);
+        self.bytes_programmed
+            .set(self.bytes_programmed.get() + programmed);
+        if !file.durable {
+            file.page_free_bytes.set(free + programmed - length);
+        }
+    }
+
+    /// Counts a flash page for what the file system writes to make a length or a name durable.
+    fn count_metadata(&self) {
+        self.bytes_programmed
+            .set(self.bytes_programmed.get() + FLASH_PAGE_BYTES);
     }
 
     fn count_read(&self, length: usize) {
@@ -465,6 +488,7 @@ impl DiskCounters {
 
     fn collect(&self, collector: &mut Collector) {
         collector.number(&BYTES_WRITTEN, &[], self.bytes_written.get());
+        collector.number(&BYTES_PROGRAMMED, &[], self.bytes_programmed.get());
         collector.number(&BYTES_READ, &[], self.bytes_read.get());
         collector.number(&WRITES, &[], self.writes.get());
         collector.number(&READS, &[], self.reads.get());
@@ -485,6 +509,11 @@ fn poisoned(operation: &'static str, path: &str) -> DiskError {
 static BYTES_WRITTEN: Family = Family {
     name: "sluice_disk_written_bytes_total",
     help: "Bytes written to files of the data directory.",
+    kind: Kind::Counter,
+};
+static BYTES_PROGRAMMED: Family = Family {
+    name: "sluice_disk_programmed_bytes_total",
+    help: "Estimate of what flash programs for the writes: whole pages of 16 KiB for each flush.",
     kind: Kind::Counter,
 };
 static BYTES_READ: Family = Family {

@@ -14,6 +14,7 @@ pub mod disk_ring;
 #[cfg(test)]
 mod disk_tests;
 pub mod disk_thread;
+pub mod flash;
 pub mod helper_thread;
 pub mod mount;
 mod name_changes;

@@ -80,13 +80,18 @@ impl Mount {
         }
     }
 
+    /// The directory that an overlay writes to, as the process that mounted it saw it.
+    pub(super) fn upper_directory(&self) -> Option<PathBuf> {
+        let mut options = self.file_system_options.split(',');
+        let upper = options.find_map(|option| option.strip_prefix("upperdir="))?;
+        Some(unescape(upper).into())
+    }
+
     fn volatile_overlay(&self) -> Option<String> {
         if self.has_option("volatile") || self.has_option("fsync=volatile") {
             return Some("an overlay that ignores flushes".to_owned());
         }
-        let mut options = self.file_system_options.split(',');
-        let upper = unescape(options.find_map(|option| option.strip_prefix("upperdir="))?);
-        let visible = Path::new(&upper).canonicalize().ok();
+        let visible = self.upper_directory()?.canonicalize().ok();
         match visible.and_then(|upper| Self::at(&upper)) {
             Some(upper) if upper.kind != "overlay" => {
                 Some(format!("an overlay on {}", upper.volatile_storage()?))
