@@ -159,7 +159,6 @@ impl Downlink {
             // The centre has lost the end of what was read.
             return inlet.handle_diverged(end.min(inlet.cursor.next_offset));
         }
-        inlet.succeed();
         inlet.last_success_ms = Some(now.wall_ms);
         let end = match found.last_stable_offset {
             ..0 => found.high_watermark,
@@ -170,6 +169,10 @@ impl Downlink {
             Some(RecordData::Frame(bytes)) => *bytes,
             Some(RecordData::Pieces(_)) | None => &[],
         };
+        // Records that could not be stored count as a success only with their append.
+        if !inlet.is_cautious || bytes.is_empty() {
+            inlet.succeed();
+        }
         if inlet.is_checking {
             return self.handle_checked(now, inlet, bytes);
         }

@@ -9,7 +9,7 @@ use super::inlet::{Appending, Inlet, Locating, Phase};
 use super::records::{Taken, Taking};
 use super::{Downlink, DownlinkOutput, LocalRead, Start, returned};
 use crate::dead_letter::dead_letter;
-use crate::limits::DOWNLINK_APPENDS_MAX;
+use crate::limits::{DOWNLINK_APPENDS_MAX, EXCHANGE_BYTES};
 use crate::link::{Purpose, Question, SendFault};
 use crate::origin::{Site, origins};
 use crate::output::SourceKey;
@@ -451,10 +451,22 @@ impl Downlink {
             inlet.narrow = Some((next_offset, (count >> 1).max(1)));
             inlet.fetched = None;
         } else {
+            self.pause_unstored(now, inlet, appending, fault);
             // Whether it is there after all is seen in the log.
             inlet.scan();
-            inlet.retry_later(now, &mut self.random, fault);
         }
+    }
+
+    /// Each further attempt downloads the records again, so it is paced like a refusal.
+    fn pause_unstored(&mut self, now: &Now, inlet: &mut Inlet, failed: &Appending, fault: String) {
+        inlet.retry_later(now, &mut self.random, fault);
+        let bytes = EXCHANGE_BYTES + inlet.kept_bytes().max(failed.bytes) as u64;
+        self.refresh();
+        let pause = inlet
+            .refused
+            .fail(now.monotonic, bytes * self.refused_count().max(1));
+        inlet.retry_at = inlet.retry_at.max(Some(now.monotonic + pause));
+        inlet.fetched = None;
     }
 
     pub(super) fn take_dead_letter(&mut self, now: &Now, inlet: &mut Inlet, is_durable: bool) {
@@ -462,9 +474,9 @@ impl Downlink {
             return;
         };
         if !is_durable {
-            inlet.fetched = None;
+            inlet.is_cautious = true;
             let fault = format!("{}: failed to write to the dead-letter topic", inlet.local);
-            return inlet.retry_later(now, &mut self.random, fault);
+            return self.pause_unstored(now, inlet, &appending, fault);
         }
         inlet.cursor.dead_letters += 1;
         inlet.refusal = None;

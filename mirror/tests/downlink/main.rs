@@ -79,7 +79,8 @@ struct World {
     start: Start,
     /// Partitions that this process has; the others are on another shard.
     shard: Range<i32>,
-    /// Of a hundred appends, so many fail, some of them though they are stored.
+    /// Of a hundred appends, so many fail, some of them though they are stored. With 100,
+    /// none is stored.
     failing_appends: u64,
     crashes: u64,
     connections: Vec<ConnectionId>,
@@ -207,7 +208,7 @@ impl World {
             }
             Task::Append(key, batch) => {
                 let fails = self.random.below(100) < self.failing_appends;
-                if !fails || self.random.below(2) == 0 {
+                if !fails || self.failing_appends < 100 && self.random.below(2) == 0 {
                     self.append(key, &batch);
                 }
                 let result = match fails {
