@@ -90,9 +90,7 @@ impl Silence {
             false => Duration::ZERO,
         };
         let idle = now.monotonic.saturating_sub(activity.heard_at) + activity.wait;
-        // The first poll of a connection gets the usual time, so that a slow link makes progress.
-        let is_first_poll = !activity.wait.is_zero() && !activity.has_fetched;
-        let applies = connection.is_ready && connection.arrived_bytes == 0 && !is_first_poll;
+        let applies = connection.is_ready && connection.arrived_bytes == 0;
         let short = nat::timeout(idle, activity.response_time)
             .map(|time| time + sending + activity.wait)
             .filter(|time| applies && *time < usual);
@@ -100,7 +98,8 @@ impl Silence {
         connection.deadline = Some(now.monotonic + short.unwrap_or(usual));
     }
 
-    /// After a lost poll, a new connection first asks without waiting.
+    /// After a lost poll, a new connection first asks without waiting. That request gets the usual
+    /// timeout, so a slow link makes progress.
     fn fetch_wait(&self, activity: &Activity) -> Duration {
         match self.poll.is_lost() && !activity.has_fetched {
             true => Duration::ZERO,
