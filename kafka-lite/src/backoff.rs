@@ -14,11 +14,16 @@ impl Backoff {
     /// Notes a failure; returns how long to wait: `first` doubled per failure, at most `longest`,
     /// and of that a random part between a half and the whole.
     pub fn fail(&mut self, random: &mut Random, first: Duration, longest: Duration) -> Duration {
-        let factor = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
-        self.failures = self.failures.saturating_add(1);
-        let whole = first.saturating_mul(factor).min(longest);
+        let whole = self.fail_without_jitter(first, longest);
         let half_ms = u64::try_from(whole.as_millis() >> 1).unwrap_or(u64::MAX);
         Duration::from_millis(half_ms + random.below(half_ms.saturating_add(1)))
+    }
+
+    /// The same with the whole pause, for attempts that a fleet does not make at the same time.
+    pub fn fail_without_jitter(&mut self, first: Duration, longest: Duration) -> Duration {
+        let factor = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
+        self.failures = self.failures.saturating_add(1);
+        first.saturating_mul(factor).min(longest)
     }
 
     /// Notes a success.

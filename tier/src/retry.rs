@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kafka_lite::backoff::Backoff;
+
 use crate::limits::RETRY_PAUSE_MIN;
 use crate::store::TierError;
 
@@ -9,7 +11,7 @@ use crate::store::TierError;
 #[derive(Debug, Default)]
 pub(crate) struct Retry {
     pub(crate) error: Option<TierError>,
-    pause: Duration,
+    backoff: Backoff,
     at: Duration,
 }
 
@@ -20,12 +22,10 @@ impl Retry {
 
     /// Doubles the pause, up to `longest`.
     pub(crate) fn handle_failure(&mut self, now: Duration, error: TierError, longest: Duration) {
-        self.pause = self
-            .pause
-            .saturating_mul(2)
-            .min(longest)
-            .max(RETRY_PAUSE_MIN);
-        (self.at, self.error) = (now.saturating_add(self.pause), Some(error));
+        let pause = self
+            .backoff
+            .fail_without_jitter(RETRY_PAUSE_MIN, longest.max(RETRY_PAUSE_MIN));
+        (self.at, self.error) = (now.saturating_add(pause), Some(error));
     }
 
     pub(crate) fn handle(&mut self, now: Duration, done: Result<(), TierError>, longest: Duration) {

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_lite::backoff::Backoff;
 use mirror::StateRequest;
 use mirror::schema_fetches::{Candidate, Missing, candidates};
 use mirror::schemas::Part;
@@ -178,8 +179,9 @@ impl Runner {
         key: Vec<u8>,
         list: Rc<RefCell<Missing>>,
     ) {
-        let (clock, (mut pause, _)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
-        let mut due = clock.now() + pause;
+        let (clock, mut backoff) = (self.shard().clock(), Backoff::default());
+        let (first, longest) = (MIRROR_SCHEMA_PAUSE.0, MIRROR_SCHEMA_CHECK_INTERVAL);
+        let mut due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
         loop {
             let left = due.saturating_sub(clock.now());
             task::sleep(left.clamp(MIRROR_STATE_RETRY, WARNING_INTERVAL / 2)).await;
@@ -198,8 +200,7 @@ impl Runner {
             list.borrow_mut().handle_attempt(id, result.is_ok());
             if let Err(reason) = result {
                 self.report_missing(&partition, id, &reason);
-                pause = (pause * 2).min(MIRROR_SCHEMA_CHECK_INTERVAL);
-                due = clock.now() + pause;
+                due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
             } else {
                 let value = list.borrow().encode();
                 write_state(self.shard(), key.clone(), value).await;
@@ -218,8 +219,8 @@ impl Runner {
         source: &Source,
         id: (Part, i32),
     ) -> Option<Result<(), Absence>> {
-        let (clock, (mut pause, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
-        let mut due = Duration::ZERO;
+        let (clock, (first, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
+        let (mut due, mut backoff) = (Duration::ZERO, Backoff::default());
         while source.is_active.get() {
             if self.may_use_link() && clock.now() >= due {
                 match Box::pin(self.fetch(&source.partition, id)).await {
@@ -233,7 +234,7 @@ impl Runner {
                         ));
                     }
                 }
-                (due, pause) = (clock.now() + pause, (pause * 2).min(longest));
+                due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
             }
             task::sleep(MIRROR_STATE_RETRY).await;
         }

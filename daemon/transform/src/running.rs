@@ -20,17 +20,19 @@ use super::undecided::Undecided;
 use super::{TransformService, metrics, modules};
 
 /// Pauses that double after each failure.
-pub(super) struct Backoff(Duration);
+pub(super) struct Backoff(kafka_lite::backoff::Backoff);
 
 impl Backoff {
     pub(super) fn new() -> Self {
-        Self(BACKOFF.0)
+        Self(kafka_lite::backoff::Backoff::default())
     }
 
     pub(super) fn next_pause(&mut self) -> Duration {
-        let pause = self.0;
-        self.0 = (pause * 2).min(BACKOFF.1);
-        pause
+        self.0.fail_without_jitter(BACKOFF.0, BACKOFF.1)
+    }
+
+    fn is_at_maximum(&self) -> bool {
+        Self(self.0).next_pause() == BACKOFF.1
     }
 
     pub(super) async fn wait(&mut self) {
@@ -108,7 +110,7 @@ impl Running {
                 Err(reason) => {
                     let fault = format!("failed to load the module: {reason}");
                     // After a start the state topic needs a moment to find its leader.
-                    if backoff.0 == BACKOFF.1 {
+                    if backoff.is_at_maximum() {
                         metrics::STALLED.reached(format_args!("{}: {fault}", self.name()));
                     }
                     self.fault.replace(Some(fault));

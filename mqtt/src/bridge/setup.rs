@@ -4,6 +4,10 @@
 //! Invariants        1. one request is open at a time. 2. a refusal, by a code or by closing the
 //!                      connection, stops only what was refused, which is asked for again later.
 
+use std::time::Duration;
+
+use kafka_lite::backoff::Backoff;
+
 use super::BridgeFilter;
 use crate::limits::{
     BRIDGE_CLOSING_REQUEST_PAUSE_MS, BRIDGE_FILTERS_PER_PACKET_MAX,
@@ -41,7 +45,7 @@ struct Item {
     is_open: bool,
     /// Connections that were lost in a row while it was open.
     losses: u32,
-    refusals: u32,
+    refusals: Backoff,
     due_ms: u64,
 }
 
@@ -53,8 +57,9 @@ pub struct Setup {
 
 impl Item {
     fn refuse(&mut self, now_ms: u64, (first_ms, longest_ms): (u64, u64)) {
-        self.due_ms = now_ms + longest_ms.min(first_ms << self.refusals.min(20));
-        self.refusals = self.refusals.saturating_add(1);
+        let [first, longest] = [first_ms, longest_ms].map(Duration::from_millis);
+        let pause = self.refusals.fail_without_jitter(first, longest);
+        self.due_ms = now_ms + u64::try_from(pause.as_millis()).unwrap_or(longest_ms);
     }
 }
 
@@ -96,7 +101,7 @@ impl Setup {
                 is_done: false,
                 is_open: false,
                 losses: 0,
-                refusals: 0,
+                refusals: Backoff::default(),
                 due_ms: 0,
             });
         Self {
@@ -154,7 +159,7 @@ impl Setup {
                 item.refuse(now_ms, BRIDGE_REFUSED_REQUEST_PAUSE_MS);
                 continue;
             }
-            (item.is_done, item.refusals) = (true, 0);
+            (item.is_done, item.refusals) = (true, Backoff::default());
             if item.kind == RequestKind::Subscribe {
                 item.kind = RequestKind::Renew;
             }
@@ -191,7 +196,9 @@ impl Setup {
 
     /// Whether each request was granted or refused.
     pub(super) fn is_settled(&self) -> bool {
-        self.items.iter().all(|one| one.is_done || one.refusals > 0)
+        self.items
+            .iter()
+            .all(|one| one.is_done || one.refusals.failures() > 0)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
@@ -217,7 +224,7 @@ impl Setup {
     /// What the broker refuses.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        let mut refused = self.items.iter().filter(|one| one.refusals > 0);
+        let mut refused = self.items.iter().filter(|one| one.refusals.failures() > 0);
         let first = refused.next()?;
         let what = match first.kind {
             RequestKind::Subscribe | RequestKind::Renew => "the subscription to",

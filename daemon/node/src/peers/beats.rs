@@ -17,6 +17,7 @@ use std::time::Duration;
 use cluster::link::{Beat, FrameLimits, Lane, NodeCard, SURVEY_VERSION};
 use cluster::liveness::{BEAT_INTERVAL, BeatSource, Change, DownReason, Liveness};
 use config::HostPort;
+use kafka_lite::backoff::Backoff;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 use storage::disk::Clock;
@@ -195,14 +196,14 @@ fn misses_unnamed_node(shard: &Shard) -> bool {
 
 /// Learns which node is at a seed's address; that node learns this one's.
 async fn greet_seed(shard: &Rc<Shard>, endpoint: &Arc<Endpoint>, seed: &HostPort) {
-    let mut pause = REDIAL_PAUSE_MIN;
+    let mut backoff = Backoff::default();
     loop {
-        match dial(shard, endpoint, seed, Lane::Beats).await {
+        let pause = match dial(shard, endpoint, seed, Lane::Beats).await {
             Ok((_link, card)) => return learn_address(shard, endpoint, &card),
             Err(DialError::OwnAddress) => return,
-            Err(error) if error.is_lasting() => pause = REFUSED_PAUSE,
-            Err(_) => pause = (pause * 2).min(REFUSED_PAUSE),
-        }
+            Err(error) if error.is_lasting() => REFUSED_PAUSE,
+            Err(_) => backoff.fail_without_jitter(REDIAL_PAUSE_MIN, REFUSED_PAUSE),
+        };
         task::sleep(pause).await;
     }
 }
@@ -235,7 +236,7 @@ async fn keep_in_contact(
     node: i32,
     contact: Rc<Contact>,
 ) {
-    let (mut pause, mut failures) = (REDIAL_PAUSE_MIN, 0_usize);
+    let mut backoff = Backoff::default();
     loop {
         let catalog = shard.state().try_catalog();
         if catalog
@@ -246,19 +247,18 @@ async fn keep_in_contact(
         }
         let registered = catalog.and_then(|catalog| session::registered_address(&catalog, node));
         let greeted = contact.address.borrow().clone();
-        let address = match failures & 1 {
+        let address = match backoff.failures() & 1 {
             0 => greeted.or(registered),
             _ => registered.or(greeted),
         };
-        failures = failures.wrapping_add(1);
-        pause = (pause * 2).min(REDIAL_PAUSE_MAX);
+        let mut pause = backoff.fail_without_jitter(REDIAL_PAUSE_MIN * 2, REDIAL_PAUSE_MAX);
         if let Some(address) = address {
             match dial(&shard, &endpoint, &address, Lane::Beats).await {
                 Ok((link, card)) if card.node == node => {
                     let error = send(&shard, link, &contact).await;
                     contact.last_beat.set(None);
                     debug!(node, %error, "the link for beats ended");
-                    (pause, failures) = (REDIAL_PAUSE_MIN, 0);
+                    (pause, backoff) = (REDIAL_PAUSE_MIN, Backoff::default());
                 }
                 Ok((_link, card)) => {
                     let reason = format!("node {} is at that address", card.node);

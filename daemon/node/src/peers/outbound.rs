@@ -11,6 +11,7 @@ use std::io;
 use std::rc::Rc;
 
 use cluster::link::{ControlMessage, Lane, Refusal};
+use kafka_lite::backoff::Backoff;
 use runtime::notify::Notify;
 use runtime::task;
 use storage::LogKey;
@@ -46,21 +47,20 @@ impl Outbound {
 pub(super) async fn run(shard: Rc<Shard>, session: Rc<Session>) {
     let node = session.card.node;
     let connected = async {
-        let mut pause = REDIAL_PAUSE_MIN;
+        let mut backoff = Backoff::default();
         loop {
             match connect(&shard, &session).await {
                 Ok(links) => {
                     let Err(error) = pump_all(&shard, &session, links).await;
                     debug!(node, %error, "a link to a node ended");
                     session.disconnect(&shard);
-                    pause = REDIAL_PAUSE_MIN;
+                    backoff.reset();
                 }
                 Err(error) => {
                     debug!(node, %error, "failed to open the links to a node");
-                    pause = (pause * 2).min(REDIAL_PAUSE_MAX);
                 }
             }
-            task::sleep(pause).await;
+            task::sleep(backoff.fail_without_jitter(REDIAL_PAUSE_MIN, REDIAL_PAUSE_MAX)).await;
         }
     };
     let _closed: Option<Infallible> = until(&session.closed, Box::pin(connected)).await;

@@ -9,6 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_lite::backoff::Backoff;
 use replication::quorum::{VoteResult, vote_result};
 use replication::{NodeId, planted};
 use storage::disk::Clock;
@@ -48,7 +49,7 @@ impl<H: Host> Replica<H> {
     }
 
     async fn run_patch(self: Rc<Self>) {
-        let (mut since, mut pause) = (self.shared.now(), COPY_FAILURE_PAUSE);
+        let (mut since, mut backoff) = (self.shared.now(), Backoff::default());
         while self.needs_patch() {
             self.shared.clock.sleep(PATCH_RETRY_INTERVAL).await;
             if self.is_copy_arriving() {
@@ -58,11 +59,11 @@ impl<H: Host> Replica<H> {
             {
                 self.repair.has_copy_overflowed.set(false);
                 tracing::warn!(partition = ?self, reason, "failed to repair the damaged segments; retrying");
+                // Each attempt may write a whole segment.
+                let pause = backoff.fail_without_jitter(COPY_FAILURE_PAUSE, COPY_TIMEOUT * 10);
                 self.changed
                     .until_timeout(&self.shared.clock, pause, || !self.needs_patch())
                     .await;
-                // Each attempt may write a whole segment.
-                pause = (pause * 2).min(COPY_TIMEOUT * 10);
             }
         }
         self.repair.is_patching.set(false);
