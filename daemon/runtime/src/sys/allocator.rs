@@ -78,7 +78,8 @@ pub fn reserve_heaps(count: usize, bytes: usize) -> io::Result<()> {
     let total_bytes = range_bytes.saturating_mul(count);
     let total_bytes = total_bytes.saturating_add(HUGE_PAGE_BYTES);
     let access = ProtFlags::READ | ProtFlags::WRITE;
-    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+    let mut flags = MapFlags::PRIVATE;
+    flags.set(MapFlags::NORESERVE, !cfg!(miri));
     // SAFETY: the kernel chooses an unused address.
     let mapped = unsafe { mmap_anonymous(ptr::null_mut(), total_bytes, access, flags) }?;
     let ranges = Ranges {
@@ -156,6 +157,11 @@ impl OwnHeap {
     fn purge(&self, heap: &mut Heap, kept_bytes: usize) {
         let discard = |range: Range<usize>| {
             let start = ptr::with_exposed_provenance_mut::<c_void>(self.range.start + range.start);
+            if cfg!(miri) {
+                // SAFETY: the slabs are free. Miri lacks `madvise`, and this has the same effect.
+                unsafe { start.write_bytes(0, range.len()) };
+                return true;
+            }
             let advise = |advice| {
                 // SAFETY: the heap passes only slabs that are free.
                 unsafe { madvise(start, range.len(), advice) }.is_ok()
@@ -268,6 +274,8 @@ mod tests {
 
     const HEAP_BYTES: usize = 4 << 20;
 
+    static ZEROS: [u8; 900_000] = [0; 900_000];
+
     fn is_in_heap(number: usize, buffer: &[u8]) -> bool {
         heap_range(number)
             .unwrap()
@@ -275,16 +283,16 @@ mod tests {
     }
 
     /// Frees the buffers on a thread that has the second heap, or none once that is taken.
-    fn free_elsewhere(buffers: Vec<Vec<u8>>) {
+    fn free_elsewhere(buffers: Vec<Vec<u8>>) -> thread::JoinHandle<()> {
         let free = move || {
             adopt_heap(1);
             for mut buffer in buffers {
                 let size = buffer.len();
-                buffer.resize(2 * size, 7);
-                assert!(buffer.iter().all(|byte| *byte == 7) && !is_in_heap(0, &buffer));
+                buffer.extend_from_within(..);
+                assert!(buffer == vec![7; 2 * size] && !is_in_heap(0, &buffer));
             }
         };
-        thread::spawn(free).join().unwrap();
+        thread::spawn(free)
     }
 
     #[test]
@@ -297,13 +305,15 @@ mod tests {
                 let mut buffers =
                     Vec::from([20, 700, 20_000, 900_000].map(|size| vec![0_u8; size]));
                 for buffer in &mut buffers {
-                    assert!(is_in_heap(0, buffer) && buffer.iter().all(|byte| *byte == 0));
+                    assert!(is_in_heap(0, buffer) && *buffer == ZEROS[..buffer.len()]);
                     buffer.fill(7);
                 }
-                free_elsewhere(buffers);
-                if round % 3 == 0 {
+                let freeing = free_elsewhere(buffers);
+                while round % 3 == 0 && !freeing.is_finished() {
                     trim_own_heap();
+                    thread::yield_now();
                 }
+                freeing.join().unwrap();
             }
             assert!(!is_in_heap(0, &vec![1; 2 * HEAP_BYTES]));
         };
