@@ -1,0 +1,135 @@
+"""A machine with Sluice installed as by the package, on which a guide runs as it is written.
+
+It is a set of namespaces with its own name, ports, processes, /etc, /run and /var/lib. Commands run
+as root, and the broker as the user `sluice`. Needs root.
+"""
+
+import re
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from .command import binary
+from .guide import ROOT, blocks
+from .waiting import PATIENCE_SECONDS, wait_until
+
+_PATH = "/run/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+# Runs in the machine's directory. The machine ends when its standard input closes.
+_BOOT = """
+mount -t tmpfs -o mode=755 run /run
+mkdir -p /run/bin /run/systemd/system
+cp -a /etc /run/etc
+mount --bind /run/etc /etc
+mount --bind lib /var/lib
+rm -rf /etc/sluice /etc/hosts /etc/hostname /etc/resolv.conf
+cp hosts /etc/hosts
+echo "$1" | tee /etc/hostname | xargs hostname
+getent passwd sluice > /dev/null || useradd --system --no-log-init --user-group sluice
+install -d /etc/sluice/conf.d /var/lib/sluice
+install -m 644 "$2/systemd/sluice.toml" /etc/sluice
+install -m 640 -g sluice /dev/null /etc/sluice/mqtt.passwords
+touch /run/bin/sluice /run/sluice.log
+mount --bind -o ro "$3" /run/bin/sluice
+echo booted
+cat; exit
+"""
+
+
+class Machine:
+    """`network` is a prefix that enters a network namespace. The service is not started yet."""
+
+    def __init__(
+        self, directory: Path, name: str, network: Sequence[str], hosts: Mapping[str, str]
+    ) -> None:
+        self.name, self.home = name, directory / "home"
+        self.variables = {"PATH": _PATH, "HOME": str(self.home), "LANG": "C.UTF-8"}
+        for one in (self.home, directory / "lib"):
+            one.mkdir(parents=True)
+        lines = [f"{address} {host}\n" for host, address in hosts.items()]
+        (directory / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+        unshare = ["unshare", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc"]
+        self._init = subprocess.Popen(
+            [*network, *unshare, "bash", "-ec", _BOOT, "boot", name, ROOT, binary()],
+            cwd=directory,
+            env=self.variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+        if self._init.stdout is None or self._init.stdout.readline() != b"booted\n":
+            raise AssertionError(f"{name} did not boot")
+        self.provide("sudo", 'exec "$@"')
+        self.provide("journalctl", "cat /run/sluice.log")
+        systemctl = Path(__file__).with_name("systemctl.py")
+        self.provide("systemctl", f'exec "{sys.executable}" -IS "{systemctl}" "$@"')
+
+    def close(self) -> None:
+        """Kills all processes of the machine."""
+        if self._init.returncode is None:
+            self._init.communicate()
+
+    def path(self, absolute: str) -> Path:
+        """A file of the machine, as this process reaches it."""
+        return Path(f"/proc/{self._init.pid}/root{absolute}")
+
+    def provide(self, name: str, script: str) -> None:
+        """Puts a shell script in the place of a program."""
+        file = self.path(f"/run/bin/{name}")
+        file.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8")
+        file.chmod(0o755)
+
+    def attempt(self, text: str, answer: str = "PASSWORD") -> subprocess.CompletedProcess[str]:
+        """Runs commands in the home directory until one fails. Every prompt gets `answer`."""
+        assert self._init.poll() is None, f"{self.name} is off"
+        pid = self._init.pid
+        enter = ["nsenter", f"-t{pid}", "-m", "-u", "-n", f"-p/proc/{pid}/ns/pid_for_children"]
+        # `set -e` ignores a failure before `&&`; the status of the last line shows one there.
+        script = f'set -euo pipefail; cd; exec < <(yes "$0" 2>&-)\n{text}\n[ $? = 0 ]'
+        return subprocess.run(
+            [*enter, "bash", "-c", script, answer],
+            env=self.variables,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            timeout=2 * PATIENCE_SECONDS,
+            check=False,
+        )
+
+    def run(self, text: str, answer: str = "PASSWORD") -> str:
+        """The output of commands that must succeed."""
+        result = self.attempt(text, answer)
+        if result.returncode != 0:
+            log = self.path("/run/sluice.log").read_text()[-1500:]
+            raise AssertionError(f"on {self.name}:\n{text}\n{result.stdout}{result.stderr}\n{log}")
+        return result.stdout
+
+    def wait_for(self, text: str, pattern: str) -> None:
+        """Repeats commands until their output matches, whatever their exit code."""
+        output = ""
+
+        def matches() -> bool:
+            nonlocal output
+            result = self.attempt(text)
+            output = result.stdout + result.stderr
+            return re.search(pattern, output) is not None
+
+        try:
+            wait_until(matches, pattern)
+        except TimeoutError:
+            raise AssertionError(f"no `{pattern}` from:\n{text}\n{output}") from None
+
+    def follow(self, guide: str, heading: str | None = None, answer: str = "PASSWORD") -> str:
+        """Runs the `sh` blocks of a page in docs/guides, or of one section. Returns their output.
+
+        `editor FILE` adds the latest `toml` block: keys of MQTT at the top, all else at the end.
+        """
+        output = ""
+        for block in blocks(f"docs/guides/{guide}.md", heading=heading):
+            if block.language == "toml":
+                self.path("/run/edit").write_text(block.text, encoding="utf-8")
+                files = '/run/edit "$1"' if block.text.startswith("mqtt.") else '"$1" /run/edit'
+                self.provide("editor", f'cat {files} > /run/edited && cp /run/edited "$1"')
+            elif block.language == "sh":
+                output += self.run(block.text, answer)
+        return output
