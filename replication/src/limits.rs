@@ -13,7 +13,7 @@ pub const APPEND_RUNS_MAX: usize = 4;
 
 /// Append requests on the way to one peer. At the bound the peer is sent nothing more until it
 /// answers; the next request then takes all that has gathered.
-pub const IN_FLIGHT_MAX: u16 = 64;
+pub const IN_FLIGHT_MAX: u16 = 256;
 
 /// Term runs remembered per group, 16 bytes each. At the bound the oldest committed half is
 /// forgotten; a follower that is that far behind installs from the log start.

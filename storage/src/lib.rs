@@ -44,4 +44,5 @@ pub use partition::{
 pub use segment::Holding;
 pub use shared_disk::SharedDisk;
 pub use side_table::{SideEntry, SideKind, SideTable};
+pub use storage_journal::flush::{self, Urgency};
 pub use transfer_buffers::{free_kept_buffers, limit_kept_buffers};

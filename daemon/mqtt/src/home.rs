@@ -143,7 +143,7 @@ pub(super) fn append_as(
 pub(super) fn append_sessions(
     shard: &Rc<Shard>,
     place: Option<Location>,
-    batch: Vec<u8>,
+    (batch, urgency): (Vec<u8>, storage::Urgency),
     then: impl FnOnce(AppendResult) + 'static,
 ) {
     let Some(place) = place.filter(|_| is_loaded(shard)) else {
@@ -151,6 +151,7 @@ pub(super) fn append_sessions(
     };
     let request = AppendRequest {
         term: term(shard),
+        urgency,
         ..own_request(shard, Author::Broker, batch)
     };
     append_request(shard, place, request, then);

@@ -28,6 +28,7 @@ use runtime::notify::Step;
 use runtime::promise::{Promise, promise};
 use runtime::task;
 use security::revocation::is_disconnected;
+use storage::Urgency;
 use tracing::{info, warn};
 
 use super::fetch::{CORRUPT_STATE, Unreadable, scan};
@@ -300,12 +301,22 @@ pub(super) fn change(
     client_id: Arc<str>,
     make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
 ) -> Promise<bool> {
+    change_with(shard, client_id, Urgency::Prompt, make)
+}
+
+/// As [`change`], for one that may wait for other appends on flash.
+pub(super) fn change_with(
+    shard: &Rc<Shard>,
+    client_id: Arc<str>,
+    urgency: Urgency,
+    make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
+) -> Promise<bool> {
     shard.call_with(owner_of(shard, &client_id), move |there, answer| {
         if !home::is_loaded(there) {
             return answer.send(there, false);
         }
         let change = make(&mut sessions(there).store.borrow_mut(), &client_id);
-        let (committed, there) = (commit(there, change), Rc::clone(there));
+        let (committed, there) = (commit_with(there, change, urgency), Rc::clone(there));
         task::spawn_unboxed(async move {
             answer.send(&there, committed.await.is_ok());
         });
@@ -317,7 +328,18 @@ fn commit(
     shard: &Rc<Shard>,
     change: Change,
 ) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
-    let (written, shard) = (write(shard, &change.records), Rc::clone(shard));
+    commit_with(shard, change, Urgency::Prompt)
+}
+
+fn commit_with(
+    shard: &Rc<Shard>,
+    change: Change,
+    urgency: Urgency,
+) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    let (written, shard) = (
+        write_with(shard, &change.records, urgency),
+        Rc::clone(shard),
+    );
     let left_groups = change.left_groups;
     async move {
         for (group, client_id) in left_groups {
@@ -347,6 +369,15 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
 /// Appends to `__mqtt_sessions` at once; resolves at the commit, or without records when this node
 /// is confirmed as the home.
 pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), ErrorCode>> {
+    write_with(shard, pairs, Urgency::Prompt)
+}
+
+/// As [`write`], for records that may wait for other appends on flash.
+pub(super) fn write_with(
+    shard: &Rc<Shard>,
+    pairs: &[Pair],
+    urgency: Urgency,
+) -> Promise<Result<(), ErrorCode>> {
     let (fulfil, result) = promise();
     let place = place(shard);
     if !shard.is_clustered() && (pairs.is_empty() || place.is_none()) {
@@ -370,7 +401,7 @@ pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), Err
     });
     let is_home = home::is_loaded(shard);
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => home::append_sessions(shard, place, batch, move |result| {
+        Ok(batch) => home::append_sessions(shard, place, (batch, urgency), move |result| {
             let result = result.map(drop).map_err(|fault| fault.error);
             // A node that is no longer the home has said so.
             if let Some(code) = result.err().filter(|_| is_home) {

@@ -148,6 +148,7 @@ pub fn own_request(shard: &Shard, author: Author, batch: impl Into<Bytes>) -> Ap
         acks_all: true,
         has_gaps: false,
         fence: None,
+        urgency: storage::Urgency::Prompt,
     }
 }
 

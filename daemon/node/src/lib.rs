@@ -8,6 +8,7 @@
 
 pub mod admission;
 pub mod append;
+pub mod cadence;
 pub mod clock;
 pub mod controller;
 pub mod dead_letter;

@@ -20,6 +20,7 @@ fn collect(engine: &LogEngine, collector: &mut Collector) {
     let stats = engine.stats();
     let journal = &stats.journal;
     collector.number(&COMMITS, &[], journal.commits);
+    collector.number(&PROMPT_COMMITS, &[], journal.prompt_commits);
     collector.number(&COMMIT_MICROSECONDS, &[], micros(journal.commit_time));
     collector.number(&COMMIT_MAXIMUM, &[], micros(journal.commit_time_maximum));
     collector.number(&JOURNAL_BYTES, &[], journal.bytes);
@@ -84,6 +85,8 @@ macro_rules! families {
 
 families! {
     COMMITS: Counter "journal_commits_total", "Flushes of the journal.";
+    PROMPT_COMMITS: Counter "journal_prompt_commits_total",
+        "Flushes beyond the budget of flash, for producers that wait for each acknowledgement.";
     COMMIT_MICROSECONDS: Counter "journal_commit_microseconds_total",
         "Total time of journal flushes; see sluice_disk_durable_write_seconds for the \
          distribution.";

@@ -8,7 +8,7 @@ use replication::{
     AppendRequest, EntryId, InstallRequest, LogIndex, Message, NodeId, Term, VoterSet,
 };
 use serde::{Deserialize, Deserializer, Serialize};
-use storage::{LogKey, NodeSet, SideKind};
+use storage::{LogKey, NodeSet, SideKind, Urgency};
 
 /// A message and its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,11 +28,12 @@ pub struct GroupHeader {
     pub message: GroupMessage,
     /// With an acknowledgement of entries: some voter is not among the sender's contacts, so the
     /// leader must not commit them before its own flush.
-    #[serde(
-        deserialize_with = "if_present",
-        skip_serializing_if = "std::ops::Not::not"
-    )]
+    #[serde(deserialize_with = "if_present")]
     pub needs_leader_flush: bool,
+    /// With entries: how long they may wait for a flush. Each replica counts that from their
+    /// arrival, so the delays overlap.
+    #[serde(deserialize_with = "if_present")]
+    pub urgency: Urgency,
 }
 
 /// What a replica says to another.

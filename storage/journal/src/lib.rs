@@ -14,6 +14,7 @@
 extern crate storage_segments;
 
 pub mod checkpoint;
+pub mod flush;
 pub mod journal;
 pub mod options;
 pub mod second_copy;

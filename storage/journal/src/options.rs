@@ -12,7 +12,7 @@ use crate::segment::StoreOptions;
 pub enum CommitInterval {
     /// Follows the measured time of a commit and the arrival of appends.
     Auto {
-        /// The disk is known to be an SD card or eMMC, whose wear is limited however fast it is.
+        /// The disk is flash that wears out (`storage.flash`), so flushes have a budget.
         is_card: bool,
     },
     /// Minimum time between the starts of two commits; zero for none.

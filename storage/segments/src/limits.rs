@@ -86,40 +86,8 @@ pub const GATHER_TIME_MAX: Duration = Duration::from_millis(20);
 /// [`GATHER_TIME_MAX`]. It is then queued at the disk, which may serve both at once.
 pub const BACKGROUND_WAIT_FLUSHES: u32 = 4;
 
-/// Fewer expected appends than this may be independent arrivals that have met by chance.
-pub const GATHER_WAITERS_FEW: u32 = 6;
-
-/// Once gathering has failed twice, a few appends are waited for only after this many consecutive
-/// commits with an arrival during the write, as with producers that have split into groups.
-pub const GATHER_OVERLAPPED_COMMITS: u32 = 8;
-
-/// A commit that takes this long has stalled.
-pub const STALL_TIME: Duration = Duration::from_millis(30);
-
-/// A disk counts as throttled after this many stalls, each within [`STALL_MEMORY`] of the last. Its
-/// commits are fast until a quota of requests is used up, so their mean time hides their cost.
-pub const THROTTLED_STALLS: u32 = 3;
-
-/// Time after the last stall for which a disk still counts as throttled.
-pub const STALL_MEMORY: Duration = Duration::from_secs(1);
-
-/// Least flush time that gathering assumes on a throttled disk. Half of it is left for half of the
-/// producers to return.
-pub const THROTTLED_FLUSH_TIME: Duration = Duration::from_millis(10);
-
 /// Most commits that go without gathering after attempts that gained nothing.
 pub const GATHER_BACKOFF_COMMITS_MAX: u32 = 32;
-
-/// Least time between two commits on an SD card or eMMC, so that records share flash pages.
-pub const CARD_COMMIT_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Consecutive commits without an arrival during the write after which the producers are taken to
-/// wait for their acknowledgements. [`CARD_COMMIT_INTERVAL`] would then only slow them down.
-pub const LOCKSTEP_COMMITS: u32 = 16;
-
-/// One in this many such commits waits for two of those intervals. A periodic source that is faster
-/// than the interval sends again in that time; a producer that waits does not.
-pub const LOCKSTEP_PROBE_COMMITS: u32 = 128;
 
 /// Bytes that take about as long as a flush, on a card (10 MB/s, 5 ms) as on eMMC (40 MB/s,
 /// 1.5 ms). It is also the smallest piece of paced background work.

@@ -317,6 +317,7 @@ fn check_complete<F>(scanned: &ScannedRing<F>, directory: &str) -> Result<(), Op
 
 pub(super) fn journal_shapes<D: Disk>(disk: &D, options: &Options) -> (JournalShape, RingShape) {
     let shape = JournalShape {
+        is_cluster_member: options.is_cluster_member,
         shard: options.shard,
         directory: options.journal_directory(),
         block_bytes: disk.alignment_bytes(),

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 
+use crate::Urgency;
 use crate::disk::{Clock, Disk};
 use crate::engine::EngineState;
 use crate::errors::AppendError;
@@ -92,12 +93,24 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// When index or term do not follow the log's last entry: the caller's Raft state is not this
     /// log's.
     pub fn append(&self, entry: Entry) -> Result<AppendedEntry, AppendError> {
+        self.append_with(entry, Urgency::Prompt)
+    }
+
+    /// As [`Self::append`], for a batch that may wait for others on flash.
+    ///
+    /// # Errors
+    /// As [`Self::append`].
+    pub fn append_with(
+        &self,
+        entry: Entry,
+        urgency: Urgency,
+    ) -> Result<AppendedEntry, AppendError> {
         match entry {
             Entry::Batch {
                 bytes,
                 first_index,
                 term,
-            } => self.append_batch(&bytes, first_index, term),
+            } => self.append_batch(&bytes, first_index, term, urgency),
             Entry::Side {
                 index,
                 term,
@@ -163,6 +176,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         bytes: &Bytes,
         first_index: u64,
         term: u32,
+        urgency: Urgency,
     ) -> Result<AppendedEntry, AppendError> {
         let header =
             BatchHeader::decode(bytes).map_err(|_| AppendError::Malformed("not a record batch"))?;
@@ -199,7 +213,11 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             batch.bytes = bytes.clone();
             Awaits::Segment
         } else {
-            self.journal_batch(&mut state.buffer, &mut batch, bytes, first_index, is_early)?;
+            self.journal_batch(&mut state.buffer, &mut batch, bytes, first_index)?;
+            if !is_early {
+                let records = header.last_offset_delta.unsigned_abs() + 1;
+                self.shared.journal.request_flush(records, urgency);
+            }
             Awaits::Commit(batch.commit)
         };
         state.log_end_offset = end_offset;
@@ -274,6 +292,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     /// since the last checkpoint is acknowledged: recovery looks only at logs that it mentions.
     fn note_direct(&self, state: &mut LogState<D>) -> Result<(), AppendError> {
         self.shared.journal.end_append();
+        // Its acknowledgement follows those of the small appends before it.
+        self.shared.journal.skip_budget();
         if state.noted_commit >= self.shared.next_replay_from.get() && state.noted_commit > 0 {
             return Ok(());
         }
@@ -297,7 +317,6 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         batch: &mut BufferedBatch,
         bytes: &Bytes,
         first_index: u64,
-        is_early: bool,
     ) -> Result<(), AppendError> {
         let shared = &self.shared;
         if !shared.options.store_nothing {
@@ -309,11 +328,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
             batches: &batch.bytes,
         };
         let (journal, release) = (&shared.journal, Some(self.release()));
-        let added = if is_early {
-            journal.add_unhurried(self.log.slot, &entry, release)
-        } else {
-            journal.add(self.log.slot, &entry, release, false)
-        };
+        let added = journal.add_unhurried(self.log.slot, &entry, release);
         batch.commit = added.map_err(|_| shared.no_room())?;
         Ok(())
     }

@@ -170,6 +170,7 @@ fn group_headers() -> Vec<GroupHeader> {
             group,
             message,
             needs_leader_flush: false,
+            urgency: storage::Urgency::Steady,
         })
         .into()
 }

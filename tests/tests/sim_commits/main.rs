@@ -20,12 +20,13 @@ use std::time::Duration;
 use storage::compaction::{CompactionPlan, CompactionRules, Pace};
 use storage::disk::Clock;
 use storage::retention::WallClock;
-use storage::{CommitInterval, CompactionRequest};
+use storage::{CommitInterval, CompactionRequest, Urgency};
 use tests::sim::disk::DiskModel;
 
 use world::{Figures, Log, MS, World, batch, create_log};
 
 const AUTO: CommitInterval = CommitInterval::Auto { is_card: false };
+const FLASH: CommitInterval = CommitInterval::Auto { is_card: true };
 const AT_ONCE: CommitInterval = CommitInterval::Fixed(Duration::ZERO);
 
 /// One durable write of the card.
@@ -118,42 +119,33 @@ fn auto_follows_a_disk_that_slows_down_stalls_and_recovers() {
 }
 
 #[test]
-fn auto_wears_a_fast_card_no_more_than_an_interval_of_5_ms() {
-    for per_second in [100, 300, 1000, 5000] {
-        let run = |interval| {
+fn steady_traffic_is_gathered_only_on_flash() {
+    for per_second in [100, 1000] {
+        let [flash, other] = [FLASH, AUTO].map(|interval| {
             let world = World::new(DiskModel::EMMC, interval);
+            world.urgency.set(Urgency::Steady);
             world.start_open_loop(per_second, 200);
-            let figures = world.run(MS * 1500);
+            world.run(MS * 500);
+            let figures = world.run(MS * 1000);
             world.end();
             figures
-        };
-        let auto = run(CommitInterval::Auto { is_card: true });
-        let fixed = run(CommitInterval::Fixed(MS * 5));
-        println!("{per_second}/s: auto {auto:?}, 5 ms {fixed:?}");
-        assert!(auto.bytes_written * 100 <= fixed.bytes_written * 103);
+        });
+        assert!(flash.commits <= 12 && flash.p999 < MS * 100, "{flash:?}");
+        assert!(flash.bytes_written < other.bytes_written, "{flash:?}");
+        assert!(other.commits > 70 && other.p999 < MS * 10, "{other:?}");
     }
 }
 
 #[test]
-fn a_periodic_source_keeps_the_wear_interval_and_a_lone_producer_does_not() {
-    let auto = CommitInterval::Auto { is_card: true };
-    for period_ms in [2, 3, 4] {
-        let world = World::new(DiskModel::EMMC, auto);
-        // One record in each commit, as from a producer that waits for its acknowledgements.
-        let period = Rc::new(Cell::new(MS * 10));
-        world.start_periodic(period.clone());
-        world.run(MS * 300);
-        period.set(MS * period_ms);
-        world.run(MS * 600);
-        let figures = world.run(MS * 1000);
-        println!("every {period_ms} ms: {figures:?}");
-        assert!(figures.commits <= 205, "every {period_ms} ms: {figures:?}");
-        world.end();
-    }
-    let rate = |interval| closed_loop(DiskModel::EMMC, interval, 1, MS * 600).records_per_second;
-    let (auto, at_once) = (rate(auto), rate(AT_ONCE));
-    println!("lone producer: {auto:.0}, at once {at_once:.0}");
-    assert!(auto >= 0.9 * at_once, "{auto} against {at_once}");
+fn a_waiting_producer_exceeds_the_budget_and_is_counted() {
+    let world = World::new(DiskModel::EMMC, FLASH);
+    world.urgency.set(Urgency::Awaited);
+    world.start_closed_loop(1);
+    let figures = world.run(MS * 300);
+    assert!(figures.median < MS * 2, "{figures:?}");
+    let prompt_commits = world.engine.stats().journal.prompt_commits;
+    assert!(prompt_commits + 10 > figures.commits, "{prompt_commits}");
+    world.end();
 }
 
 /// A partition for each sensor: write-back needs 2,000 small operations for one round.

@@ -13,7 +13,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use storage::disk::Clock;
 use storage::{
     AppendError, CommitInterval, Engine, Entry, LogConfig, LogEvents, LogKey, Options,
-    PartitionLog, SideKind,
+    PartitionLog, SideKind, Urgency,
 };
 use tests::sim::disk::{DiskModel, SimDisk};
 use tests::sim::executor::Executor;
@@ -88,6 +88,8 @@ pub(crate) struct World {
     processor_free_at: Cell<Duration>,
     /// [`TURNAROUND`] unless a test has a slower processor.
     pub(crate) turnaround: Cell<Duration>,
+    /// Of all appends.
+    pub(crate) urgency: Cell<Urgency>,
 }
 
 /// A batch of one record with a key.
@@ -186,6 +188,7 @@ impl World {
             latencies: RefCell::default(),
             processor_free_at: Cell::default(),
             turnaround: Cell::new(TURNAROUND),
+            urgency: Cell::default(),
         });
         world.executor.run_until(u64::MAX, || false);
         world
@@ -206,7 +209,12 @@ impl World {
             first_index: log.next_index(),
             term: 1,
         };
-        let key = (log.slot(), log.append(entry).unwrap().last_index);
+        let key = (
+            log.slot(),
+            log.append_with(entry, self.urgency.get())
+                .unwrap()
+                .last_index,
+        );
         let mut is_registered = false;
         poll_fn(|context| {
             let mut waiting = self.acknowledgements.0.borrow_mut();

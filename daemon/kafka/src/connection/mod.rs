@@ -34,6 +34,7 @@ use std::time::{Duration, Instant};
 use access::Session;
 use kafka_lite::api::ApiKey;
 use kafka_lite::primitive::{EncodedFrame, Encoder, FrameMemory, Uuid};
+use node::cadence::WriteCadence;
 use node::shard::ConnectionId;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
@@ -56,6 +57,8 @@ pub struct Connection {
     /// Higher for a connection that was opened later, on any shard.
     serial: u64,
     session: Session,
+    /// Of its Produce requests.
+    pub(crate) cadence: WriteCadence,
     /// The client has exceeded a quota: no request is taken before this time.
     throttled_until: Cell<Option<Instant>>,
     /// The quota for which its last transfer was throttled, if any.
@@ -128,6 +131,7 @@ impl Connection {
             id,
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             session,
+            cadence: WriteCadence::default(),
             throttled_until: Cell::new(None),
             throttled_for: Cell::new(None),
             descriptor: Cell::new(Some(descriptor)),

@@ -17,7 +17,7 @@ use kafka_lite::record_batch::{
 };
 use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
 use runtime::promise::promise;
-use storage::AppendError;
+use storage::{AppendError, Urgency};
 
 use super::Partition;
 use super::observe::{AppendFault, AppendObserver, AppendResult, CommitWaiter};
@@ -44,6 +44,8 @@ pub struct AppendRequest {
     pub has_gaps: bool,
     /// Refuse the batch if the log has a higher fence: see [`Partition::raise_fence`].
     pub fence: Option<u64>,
+    /// How long it may wait for others on flash.
+    pub urgency: Urgency,
 }
 
 /// Who wrote a batch: that says how long it waits for room.
@@ -298,7 +300,7 @@ impl Partition {
     }
 
     fn append_checked(&self, bytes: Bytes, summary: &BatchSummary, append: QueuedAppend) {
-        match self.replica.append(bytes) {
+        match self.replica.append_with(bytes, append.request.urgency) {
             Ok(entry) => {
                 self.last_append_ms.set(append.request.now_ms);
                 // A retained message is written a second time, to an internal topic.

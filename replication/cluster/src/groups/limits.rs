@@ -9,8 +9,8 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 pub(crate) const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// Append requests that a follower has not acknowledged. They are positions, so many cost little,
-/// and a follower's flush must not pause the stream.
-pub(crate) const IN_FLIGHT_MAX: u16 = 64;
+/// and a follower's flush must not pause the stream. On flash, so many readings fill a commit.
+pub(crate) const IN_FLIGHT_MAX: u16 = 256;
 
 /// Queued control messages for one peer, per replica of the shard. More are dropped, as a network
 /// would drop them; a group sends one per heartbeat interval.

@@ -175,7 +175,7 @@ impl<H: Host> Groups<H> {
             if header.needs_leader_flush {
                 replica.require_own_flush(from, &header.message);
             }
-            replica.handle_message(from, header.message, payload);
+            replica.handle_message(from, header.message, (payload, header.urgency));
         }
     }
 

@@ -156,8 +156,8 @@ impl<H: Host> Replica<H> {
         let trimming = &self.trimming;
         self.changed.until(|| !trimming.is_compacting.get()).await;
         let mut delivery = Delivery {
-            entries: Vec::new(),
             staged: Some(Box::new(staged)),
+            ..Delivery::default()
         };
         if !self.is_stopped() && !self.is_unflushed(request.before) {
             self.step(from, Message::InstallRequest(request));

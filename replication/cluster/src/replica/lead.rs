@@ -28,6 +28,8 @@ pub(super) struct Leading {
 pub(super) struct Follower {
     pub(super) node: NodeId,
     pub(super) unsent: Option<Unsent>,
+    /// Of the entries that were appended since it was last sent the end of the log.
+    pub(super) urgency: Option<storage::Urgency>,
     /// It has a turn on the link.
     pub(super) is_queued: bool,
     pub(super) copy: Option<Box<Sending>>,
@@ -49,6 +51,7 @@ impl Follower {
         Self {
             node,
             unsent: None,
+            urgency: Some(storage::Urgency::Prompt),
             is_queued: false,
             copy: None,
             turn: Turn::None,

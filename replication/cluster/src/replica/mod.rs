@@ -43,7 +43,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::{LogIndex, NodeId, Output, Raft, Role, SideEntry, SideEntryKind, Term, planted};
 use storage::notify::Changes;
-use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind};
+use storage::{AppendError, Engine, Entry, LogConfig, PartitionLog, SideKind, Urgency};
 
 use self::copy_receive::{Receiving, Staged};
 pub use self::exchange::{BatchRequest, NoResponse};
@@ -128,6 +128,7 @@ pub struct Replica<H: Host> {
 /// What came with a message, for the output that it causes.
 struct Delivery<H: Host> {
     entries: Vec<Entry>,
+    urgency: Urgency,
     staged: Option<Box<Staged<H>>>,
 }
 
@@ -135,6 +136,7 @@ impl<H: Host> Default for Delivery<H> {
     fn default() -> Self {
         Self {
             entries: Vec::new(),
+            urgency: Urgency::Prompt,
             staged: None,
         }
     }
@@ -254,10 +256,11 @@ impl<H: Host> Replica<H> {
         if let Some(range) = output.append {
             let entries = std::mem::take(&mut delivery.entries).into_iter();
             for entry in entries.filter(|entry| write::first_index(entry) >= range.first.0) {
-                self.write(Write::Entry(entry));
+                self.write_with(Write::Entry(entry), delivery.urgency);
             }
         }
         for side in output.side_entries {
+            self.note_urgency(Urgency::Prompt);
             self.write(Write::Entry(self.own_side_entry(side)));
         }
         for envelope in output.messages {

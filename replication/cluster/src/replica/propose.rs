@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kafka_lite::producer::{ProducerCheck, ProducerFault, Watermark};
 use kafka_lite::record_batch::BatchHeader;
 use replication::{Proposed, planted};
-use storage::{AppendError, AppendedEntry, Entry, SideKind};
+use storage::{AppendError, AppendedEntry, Entry, SideKind, Urgency};
 
 use super::Replica;
 use super::recover::stored_term;
@@ -209,11 +209,23 @@ impl<H: Host> Replica<H> {
     /// # Errors
     /// Nothing was stored or sent.
     pub fn append(&self, bytes: Bytes) -> Result<AppendedEntry, Refusal> {
+        self.append_with(bytes, Urgency::Prompt)
+    }
+
+    /// As [`Self::append`], for a batch that may wait for others on flash.
+    ///
+    /// # Errors
+    /// Nothing was stored or sent.
+    pub fn append_with(&self, bytes: Bytes, urgency: Urgency) -> Result<AppendedEntry, Refusal> {
+        let urgency = match self.has_peers.get() {
+            true => urgency.max(Urgency::PROGRESS),
+            false => urgency,
+        };
         let header = BatchHeader::decode(&bytes).ok();
         let count = header.and_then(|header| u32::try_from(header.last_offset_delta).ok());
         let malformed = Refusal::Log(AppendError::Malformed("not a record batch"));
         let count = NonZeroU32::MIN.saturating_add(count.ok_or(malformed)?);
-        self.propose(count, |proposed| Entry::Batch {
+        self.propose(count, urgency, |proposed| Entry::Batch {
             bytes,
             first_index: proposed.first_index.0,
             term: stored_term(proposed.term),
@@ -253,7 +265,7 @@ impl<H: Host> Replica<H> {
     }
 
     pub(super) fn append_note(&self, note: Note) -> Result<AppendedEntry, Refusal> {
-        self.propose(NonZeroU32::MIN, |proposed| Entry::Side {
+        self.propose(NonZeroU32::MIN, Urgency::Prompt, |proposed| Entry::Side {
             index: proposed.first_index.0,
             term: stored_term(proposed.term),
             kind: SideKind::Note,
@@ -264,6 +276,7 @@ impl<H: Host> Replica<H> {
     fn propose(
         &self,
         count: NonZeroU32,
+        urgency: Urgency,
         entry: impl FnOnce(Proposed) -> Entry,
     ) -> Result<AppendedEntry, Refusal> {
         if self.leadership.get().is_none() || self.writes.borrow().is_some() {
@@ -274,18 +287,22 @@ impl<H: Host> Replica<H> {
             self.note_refusal();
             Refusal::NotLeader
         })?;
-        let appended = self.log.append(entry(proposed)).map_err(|error| {
-            // Raft has an entry that the log refused. A stop closes logs under running requests.
-            if error != AppendError::Closed {
-                tracing::error!(
-                    partition = ?self, %error,
-                    "append failed although space was reserved; stopping the partition"
-                );
-            }
-            self.fail(&error);
-            Refusal::Log(error)
-        })?;
+        let appended = self
+            .log
+            .append_with(entry(proposed), urgency)
+            .map_err(|error| {
+                // Raft has an entry that the log refused. A stop closes logs under running requests.
+                if error != AppendError::Closed {
+                    tracing::error!(
+                        partition = ?self, %error,
+                        "append failed although space was reserved; stopping the partition"
+                    );
+                }
+                self.fail(&error);
+                Refusal::Log(error)
+            })?;
         if self.has_peers.get() {
+            self.note_urgency(urgency);
             self.wake();
         }
         Ok(appended)

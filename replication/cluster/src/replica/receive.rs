@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
 use replication::{AppendRequest, LogIndex, Message, NodeId, Role, Term, planted};
-use storage::{Entry, SideKind};
+use storage::{Entry, SideKind, Urgency};
 
 use super::recover::stored_term;
 use super::{Delivery, Replica};
@@ -11,7 +11,12 @@ use crate::host::{Event, Host};
 use crate::message::{GroupMessage, SenderState, SentSide, StoredVoters};
 
 impl<H: Host> Replica<H> {
-    pub(crate) fn handle_message(&self, from: NodeId, message: GroupMessage, payload: Bytes) {
+    pub(crate) fn handle_message(
+        &self,
+        from: NodeId,
+        message: GroupMessage,
+        (payload, urgency): (Bytes, Urgency),
+    ) {
         let Some(message) = self.screen(from, message) else {
             return;
         };
@@ -31,7 +36,7 @@ impl<H: Host> Replica<H> {
                 sides,
                 overlap,
             } => match decode_entries(&request, sides, overlap, &payload) {
-                Ok(entries) => self.handle_append(from, request, state, entries),
+                Ok(entries) => self.handle_append(from, request, state, (entries, urgency)),
                 Err(reason) => self.warn_dropped(from, &reason),
             },
             GroupMessage::CopyRequest {
@@ -92,7 +97,7 @@ impl<H: Host> Replica<H> {
         from: NodeId,
         mut request: AppendRequest,
         state: SenderState,
-        mut entries: Vec<Entry>,
+        (mut entries, urgency): (Vec<Entry>, Urgency),
     ) {
         (self.leader_commit_index).update(|index| index.max(request.commit_index.0));
         self.decide_reserve(state, request.term);
@@ -114,7 +119,11 @@ impl<H: Host> Replica<H> {
         self.step(from, Message::AppendRequest(request));
         self.adopt(from, state);
         let staged = None;
-        self.drive_with(&mut Delivery { entries, staged });
+        self.drive_with(&mut Delivery {
+            entries,
+            urgency,
+            staged,
+        });
     }
 
     /// Gives Raft a message.

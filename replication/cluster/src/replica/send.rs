@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, BatchView};
 use replication::{AppendRequest, LogIndex, Message, NodeId};
-use storage::{ReadError, join_parts};
+use storage::{ReadError, Urgency, join_parts};
 
 use super::Replica;
 use super::lead::Follower;
@@ -74,6 +74,16 @@ impl<H: Host> Replica<H> {
             group,
             message,
             needs_leader_flush,
+            urgency: Urgency::Prompt,
+        }
+    }
+
+    /// The leader has appended an entry.
+    pub(super) fn note_urgency(&self, urgency: Urgency) {
+        if let Some(leading) = self.leading.borrow_mut().as_mut() {
+            for follower in &mut leading.followers {
+                follower.urgency = Some(follower.urgency.map_or(urgency, |one| one.max(urgency)));
+            }
         }
     }
 
@@ -114,7 +124,10 @@ impl<H: Host> Replica<H> {
 
     /// Forgets what is queued for a follower. Its next response to a heartbeat starts a probe.
     pub(super) fn stop_sending(&self, to: NodeId) {
-        self.with_follower(to, |follower| follower.unsent = None);
+        // It will have to catch up.
+        self.with_follower(to, |one| {
+            (one.unsent, one.urgency) = (None, Some(Urgency::Prompt))
+        });
         let mut raft = self.raft.borrow_mut();
         // Before the first response the match index is 0, and a probe from there would end in a
         // copy of the whole log.
@@ -160,7 +173,7 @@ impl<H: Host> Replica<H> {
             true => bytes_max.min(self.shared.settings.copy_chunk_bytes),
             false => bytes_max,
         };
-        let (frame, sent_last) = self.read_frame(to, unsent, bytes_max).await?;
+        let (mut frame, sent_last) = self.read_frame(to, unsent, bytes_max).await?;
         if is_backlog {
             let bytes = frame.payload.iter().map(|piece| piece.len() as u64).sum();
             self.shared.throttle.charge(self.shared.now(), bytes);
@@ -172,6 +185,10 @@ impl<H: Host> Replica<H> {
             follower.unsent = (first <= last).then_some(Unsent { first, last });
             if follower.unsent.is_some() {
                 self.take_turn(follower);
+            }
+            frame.header.urgency = follower.urgency.unwrap_or_default();
+            if sent_last + 1 == self.log.next_index() {
+                follower.urgency = None;
             }
             Some(frame)
         })?

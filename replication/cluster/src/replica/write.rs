@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 use storage::disk::Clock;
 use storage::notify::unless;
-use storage::{AppendError, ChangeError, Entry};
+use storage::{AppendError, ChangeError, Entry, Urgency};
 
 use super::Replica;
 use super::copy_receive::Staged;
@@ -41,9 +41,14 @@ pub(super) struct Writes<H: Host> {
 
 impl<H: Host> Replica<H> {
     pub(super) fn write(&self, write: Write<H>) {
+        self.write_with(write, Urgency::Prompt);
+    }
+
+    /// An entry that has to queue loses its urgency and is flushed at once.
+    pub(super) fn write_with(&self, write: Write<H>, urgency: Urgency) {
         if self.writes.borrow().is_none() {
             if let Write::Entry(entry) = &write
-                && self.try_append(entry)
+                && self.try_append(entry, urgency)
             {
                 return;
             }
@@ -110,7 +115,7 @@ impl<H: Host> Replica<H> {
     }
 
     /// Appends an entry, or stops the replica. False if the entry has to wait for space.
-    fn try_append(&self, entry: &Entry) -> bool {
+    fn try_append(&self, entry: &Entry, urgency: Urgency) -> bool {
         if self.is_stopped() {
             return true;
         }
@@ -118,7 +123,7 @@ impl<H: Host> Replica<H> {
         let appended = match self.failure() {
             Some(error) => Err(error),
             None if self.needs_newer_format(entry) => return false,
-            None if self.is_next(entry) => self.log.append(entry.clone()).map(drop),
+            None if self.is_next(entry) => self.log.append_with(entry.clone(), urgency).map(drop),
             None => {
                 let index = first_index(entry);
                 tracing::error!(
@@ -184,7 +189,7 @@ impl<H: Host> Replica<H> {
 
     /// Appends an entry, or puts it back and waits for space.
     async fn append_or_wait(&self, entry: Entry) {
-        if self.try_append(&entry) {
+        if self.try_append(&entry, Urgency::Prompt) {
             self.with_writes(|writes| writes.blocked_since = None);
             return;
         }

@@ -5,11 +5,14 @@
 //! What it is not    it writes nothing (`writer.rs`).
 //! Invariants        entries of one commit keep the order in which they were added.
 
+use std::time::Duration;
+
 use super::format::{COMMIT_HEADER_BYTES, ENTRY_HEADER_BYTES, JournalEntry, put};
 use super::release::Release;
 use super::{Journal, State, commit_capacity};
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk};
+use crate::flush::Urgency;
 use crate::limits;
 
 /// The entry found no room: the writers are too far behind.
@@ -22,11 +25,15 @@ pub(super) struct Commit {
     pub(super) buffer: AlignedBuffer,
     pub(super) releases: Vec<Release>,
     pub(super) entries: u32,
-    /// Calls of [`Journal::add`] that it serves; appends that share an entry count separately.
+    /// Its records and other entries that somebody waits for.
     pub(super) waiters: u32,
     /// Somebody waits for it; a commit that only carries appends whose topic does not ask for a
     /// flush stays open until then.
     pub(super) is_urgent: bool,
+    /// On flash: when it becomes urgent.
+    pub(super) due_at: Option<Duration>,
+    /// It has an append of [`Urgency::Awaited`].
+    pub(super) is_awaited: bool,
     /// It carries record batches, not only what the broker notes for itself.
     pub(super) has_batches: bool,
     /// Slot and position of the last entry when it is an Append that may grow.
@@ -57,9 +64,37 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         must_fit: bool,
     ) -> Result<u64, JournalBusy> {
         let number = self.collect(slot, entry, release, must_fit)?;
-        self.state.borrow_mut().open.waiters += 1;
-        self.hurry();
+        self.request_flush(1, Urgency::Prompt);
         Ok(number)
+    }
+
+    /// Somebody waits for so many records that were just added to the open commit.
+    pub fn request_flush(&self, records: u32, urgency: Urgency) {
+        let mut guard = self.state.borrow_mut();
+        let State { open, budget, .. } = &mut *guard;
+        open.waiters = open.waiters.saturating_add(records);
+        open.is_awaited |= urgency == Urgency::Awaited;
+        // A larger commit fills its pages, so waiting would save no wear.
+        let may_wait = !open.is_urgent && open.buffer.len() < limits::FLUSH_EQUIVALENT_BYTES;
+        if let Some(budget) = budget.as_mut().filter(|_| may_wait) {
+            let now = self.clock.now();
+            let due_at = budget.due_at(now, urgency, open.due_at);
+            open.is_urgent = due_at <= now;
+            if open.due_at.replace(due_at) == Some(due_at) {
+                return;
+            }
+        } else {
+            open.is_urgent = true;
+        }
+        drop(guard);
+        self.work.notify();
+    }
+
+    /// Ends the open commit's wait for the flush budget, if it has one.
+    pub fn skip_budget(&self) {
+        if self.state.borrow().open.due_at.is_some() {
+            self.hurry();
+        }
     }
 
     /// Adds an entry that nobody waits for: it is written with the next one that somebody does
@@ -133,6 +168,8 @@ impl Commit {
             entries: 0,
             waiters: 0,
             is_urgent: false,
+            due_at: None,
+            is_awaited: false,
             has_batches: false,
             last_append: None,
         }

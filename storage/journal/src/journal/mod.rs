@@ -38,6 +38,7 @@ pub use ring_keeper::{RING_MODE, create_ring_file, ring_path, zero_piece};
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk, DiskError};
 use crate::disk_pacer::DiskPacer;
+use crate::flush::FlushBudget;
 use crate::journal::commit::Commit;
 use crate::journal::release::InFlight;
 use crate::journal::ring::{ReplayPoint, Ring};
@@ -64,6 +65,8 @@ pub struct JournalShape {
     pub commit_interval: CommitInterval,
     pub ring_file_bytes: u64,
     pub store_nothing: bool,
+    /// Appends also come from other nodes.
+    pub is_cluster_member: bool,
 }
 
 /// Counters of the journal.
@@ -71,6 +74,8 @@ pub struct JournalShape {
 pub struct JournalStats {
     /// Durable writes finished.
     pub commits: u64,
+    /// Those that exceeded the flush budget for a client that waits for each acknowledgement.
+    pub prompt_commits: u64,
     /// Bytes written by commits, padding included.
     pub bytes: u64,
     /// Bytes of entries inside them.
@@ -95,6 +100,8 @@ struct State<F> {
     spare_buffers: Vec<AlignedBuffer>,
     spare_releases: Vec<Vec<Release>>,
     scheduler: CommitScheduler,
+    /// Only on flash.
+    budget: Option<FlushBudget>,
     /// When a commit with record batches began last.
     last_batches_at: Option<Duration>,
     poisoned: Option<DiskError>,
@@ -133,6 +140,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         ring: Ring<D::File>,
     ) -> Self {
         let capacity = commit_capacity(&shape);
+        let is_flash =
+            shape.commit_interval == CommitInterval::Auto { is_card: true } && !shape.store_nothing;
         Self {
             disk,
             clock,
@@ -148,6 +157,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 spare_buffers: Vec::new(),
                 spare_releases: Vec::new(),
                 scheduler: CommitScheduler::new(shape.commit_interval),
+                budget: is_flash.then(|| FlushBudget::new(shape.is_cluster_member)),
                 last_batches_at: None,
                 poisoned: None,
                 stopping: false,

@@ -5,17 +5,15 @@
 //! Why               producers that wait for their acknowledgement split into two groups when each
 //!                   commit starts as soon as the last has ended, and every record then waits for
 //!                   two flushes. Waiting briefly for the acknowledged group joins them into one.
-//! Invariants        1. gathering delays a commit by at most the time of a flush.
-//!                   2. a commit that has all the appends that are expected does not gather, so a
-//!                   producer with one append at a time does not wait for others.
+//! The rule          after a commit, the next waits until as many records have arrived as were
+//!                   acknowledged, for at most the time of a flush. After each wait in vain, twice
+//!                   as many commits in a row must show split groups before the next wait.
 
 use std::time::Duration;
 
 use crate::limits::{
-    BACKGROUND_WAIT_FLUSHES, CARD_COMMIT_INTERVAL, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES,
-    FLUSH_EQUIVALENT_BYTES, GATHER_BACKOFF_COMMITS_MAX, GATHER_OVERLAPPED_COMMITS, GATHER_TIME_MAX,
-    GATHER_WAITERS_FEW, LOCKSTEP_COMMITS, LOCKSTEP_PROBE_COMMITS, SLOW_FLUSH_TIME, STALL_MEMORY,
-    STALL_TIME, THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
+    BACKGROUND_WAIT_FLUSHES, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
+    GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, SLOW_FLUSH_TIME,
 };
 use crate::options::CommitInterval;
 
@@ -29,16 +27,7 @@ pub(super) enum Decision {
     WaitForCommit,
 }
 
-/// The wait of the open commit for more appends.
-#[derive(Clone, Copy, Debug)]
-struct Gathering {
-    started_at: Duration,
-    waiters_at_start: u32,
-    waiters: u32,
-    last_arrival_at: Duration,
-}
-
-/// The controller of one journal. *Waiters* are the entries of a commit that somebody waits for.
+/// The controller of one journal. *Waiters* are the records of a commit that somebody waits for.
 #[derive(Debug)]
 pub(super) struct CommitScheduler {
     interval: CommitInterval,
@@ -46,23 +35,15 @@ pub(super) struct CommitScheduler {
     /// commits become one.
     flush_time: Duration,
     last_start: Option<Duration>,
-    /// Waiters that the last commit has released; as many are expected to come back.
-    released: u32,
-    /// Waiters that arrived while the last commit was in flight.
-    queued: u32,
-    /// Consecutive commits during which nothing arrived, and with no more waiters than expected.
-    lockstep_commits: u32,
-    /// Consecutive commits during which something arrived.
-    overlapped_commits: u32,
-    /// Stalls that followed each other closely, and when the last one ended.
-    stalls: u32,
-    stalled_at: Duration,
-    gathering: Option<Gathering>,
+    last_end: Duration,
+    /// Waiters that the last commit has released, and those that arrived during it.
+    expected: u32,
+    is_gathering: bool,
+    /// Commits in a row during which something arrived, and how many gathering needs.
+    split_commits: u32,
+    split_commits_min: u32,
     /// Since when the next commit has waited for background work.
     deferred_at: Option<Duration>,
-    /// Commits that go without gathering after one that gathered in vain, and how many are left.
-    backoff_commits: u32,
-    backoff_left: u32,
 }
 
 impl CommitScheduler {
@@ -71,16 +52,12 @@ impl CommitScheduler {
             interval,
             flush_time: Duration::ZERO,
             last_start: None,
-            released: 0,
-            queued: 0,
-            lockstep_commits: 0,
-            overlapped_commits: 0,
-            stalls: 0,
-            stalled_at: Duration::ZERO,
-            gathering: None,
+            last_end: Duration::ZERO,
+            expected: 0,
+            is_gathering: false,
+            split_commits: 0,
+            split_commits_min: 0,
             deferred_at: None,
-            backoff_commits: 0,
-            backoff_left: 0,
         }
     }
 
@@ -89,17 +66,9 @@ impl CommitScheduler {
         self.flush_time
     }
 
-    /// What one commit less saves.
-    fn commit_cost(&self) -> Duration {
-        match self.stalls >= THROTTLED_STALLS {
-            true => self.flush_time.max(THROTTLED_FLUSH_TIME),
-            false => self.flush_time,
-        }
-    }
-
     /// Whether commits cost so much that gathering is worthwhile.
     fn is_disk_slow(&self) -> bool {
-        self.commit_cost() >= SLOW_FLUSH_TIME
+        self.flush_time >= SLOW_FLUSH_TIME
     }
 
     /// How long a commit that is due stays open while background work has the disk. It would wait
@@ -113,86 +82,32 @@ impl CommitScheduler {
         (due > now).then(|| due.saturating_sub(now))
     }
 
-    /// Whether the few expected appends are taken for independent arrivals, which waiting delays.
-    fn are_arrivals_sparse(&self) -> bool {
-        self.backoff_commits > 1
-            && self.overlapped_commits < GATHER_OVERLAPPED_COMMITS
-            && self.queued.saturating_add(self.released) < GATHER_WAITERS_FEW
-    }
-
     /// Decides about an open commit with `waiters`.
     pub(super) fn decide(&mut self, now: Duration, waiters: u32, is_writing: bool) -> Decision {
         let due = match self.interval {
-            CommitInterval::Fixed(interval) => self.after_last_start(interval),
-            CommitInterval::Auto { .. } if is_writing && self.is_disk_slow() => {
-                return Decision::WaitForCommit;
-            }
-            CommitInterval::Auto { is_card } => {
-                let missing = (self.queued.saturating_add(self.released)).saturating_sub(waiters);
-                let for_wear = self.wear_interval(missing).filter(|_| is_card);
-                let for_wear = for_wear.and_then(|interval| self.after_last_start(interval));
-                self.gather(now, waiters, missing).max(for_wear)
+            CommitInterval::Fixed(interval) => self.last_start.map(|start| start + interval),
+            CommitInterval::Auto { .. } if !self.is_disk_slow() => None,
+            CommitInterval::Auto { .. } if is_writing => return Decision::WaitForCommit,
+            CommitInterval::Auto { .. } => {
+                let waits = waiters < self.expected && self.split_commits >= self.split_commits_min;
+                waits.then(|| self.last_end + self.flush_time.min(GATHER_TIME_MAX))
             }
         };
-        match due {
-            Some(due) if due > now => Decision::WaitUntil(due),
-            Some(_) | None => Decision::Write,
-        }
-    }
-
-    /// The least time between two commits to a card. Producers that all wait for this commit send
-    /// nothing more, however long it waits. A periodic source looks the same until a commit waits.
-    fn wear_interval(&self, missing: u32) -> Option<Duration> {
-        if missing > 0 || self.lockstep_commits < LOCKSTEP_COMMITS {
-            return Some(CARD_COMMIT_INTERVAL);
-        }
-        let is_probe = self.lockstep_commits.is_multiple_of(LOCKSTEP_PROBE_COMMITS);
-        is_probe.then_some(CARD_COMMIT_INTERVAL * 2)
-    }
-
-    fn after_last_start(&self, interval: Duration) -> Option<Duration> {
-        self.last_start.map(|start| start + interval)
-    }
-
-    /// Until when the `missing` waiters are worth waiting for.
-    fn gather(&mut self, now: Duration, waiters: u32, missing: u32) -> Option<Duration> {
-        let is_backing_off = self.backoff_left > 0 || self.are_arrivals_sparse();
-        if missing == 0 || is_backing_off || !self.is_disk_slow() {
-            return None;
-        }
-        let flush_time = self.commit_cost().min(GATHER_TIME_MAX);
-        let gathering = self.gathering.get_or_insert(Gathering {
-            started_at: now,
-            waiters_at_start: waiters,
-            waiters,
-            last_arrival_at: now,
-        });
-        if waiters > gathering.waiters {
-            (gathering.waiters, gathering.last_arrival_at) = (waiters, now);
-        }
-        // If half are not back in half the time, the arrivals do not follow the acknowledgements.
-        let are_returning = missing <= self.released >> 1;
-        let window = match are_returning {
-            true => flush_time,
-            false => flush_time / 2,
-        };
-        // A pause delays everyone, while those who miss this commit lose the time of one flush.
-        let pause = flush_time * missing / waiters.saturating_add(missing);
-        Some((gathering.started_at + window).min(gathering.last_arrival_at + pause))
+        let due = due.filter(|due| *due > now);
+        self.is_gathering |= due.is_some();
+        due.map_or(Decision::Write, Decision::WaitUntil)
     }
 
     /// A commit with `waiters` is being written.
     pub(super) fn handle_started(&mut self, now: Duration, waiters: u32) {
         (self.last_start, self.deferred_at) = (Some(now), None);
-        self.backoff_left = self.backoff_left.saturating_sub(1);
-        let Some(gathering) = self.gathering.take() else {
-            return;
-        };
-        self.backoff_commits = match waiters > gathering.waiters_at_start {
-            true => 0,
-            false => (self.backoff_commits * 2).clamp(1, GATHER_BACKOFF_COMMITS_MAX),
-        };
-        self.backoff_left = self.backoff_commits;
+        if std::mem::take(&mut self.is_gathering) {
+            self.split_commits = 0;
+            self.split_commits_min = match waiters >= self.expected {
+                true => 0,
+                false => (self.split_commits_min * 2).clamp(1, GATHER_BACKOFF_COMMITS_MAX),
+            };
+        }
     }
 
     /// A commit of `bytes` with `released` waiters took `took`; the open commit has `queued` now.
@@ -207,27 +122,12 @@ impl CommitScheduler {
         let sample = took.min(COMMIT_TIME_SAMPLE_MAX).mul_f64(share);
         let earlier = self.flush_time * (COMMIT_TIME_SAMPLES - 1);
         self.flush_time = (earlier + sample) / COMMIT_TIME_SAMPLES;
-        let expected = self.released.saturating_add(self.queued);
-        self.lockstep_commits = match queued == 0 && released <= expected {
-            true => self.lockstep_commits.wrapping_add(1),
-            false => 0,
-        };
-        self.overlapped_commits = match queued {
+        self.last_end = self.last_start.unwrap_or_default() + took;
+        self.expected = released.saturating_add(queued);
+        self.split_commits = match queued {
             0 => 0,
-            _ => self.overlapped_commits.saturating_add(1),
+            _ => self.split_commits.saturating_add(1),
         };
-        (self.released, self.queued) = (released, queued);
-        self.count_stalls(took);
-    }
-
-    fn count_stalls(&mut self, took: Duration) {
-        let now = self.last_start.unwrap_or_default() + took;
-        if now.saturating_sub(self.stalled_at) > STALL_MEMORY {
-            self.stalls = 0;
-        }
-        if took >= STALL_TIME {
-            (self.stalls, self.stalled_at) = (self.stalls.saturating_add(1), now);
-        }
     }
 }
 
@@ -266,8 +166,8 @@ mod tests {
         let mut scheduler = trained(AUTO, MS * 8, (100, 100));
         assert_eq!(scheduler.decide(MS, 50, true), Decision::WaitForCommit);
         let mut decide = |now, waiters| scheduler.decide(MS * now, waiters, false);
-        assert_eq!(decide(8, 100), Decision::WaitUntil(MS * 12));
-        assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 13));
+        assert_eq!(decide(8, 100), Decision::WaitUntil(MS * 16));
+        assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 16));
         assert_eq!(decide(12, 200), Decision::Write);
     }
 
@@ -276,16 +176,11 @@ mod tests {
         let mut scheduler = trained(AUTO, MS * 8, (1, 1));
         let waits = (0..200).filter(|_| {
             let decision = scheduler.decide(MS * 8, 1, false);
-            scheduler.handle_started(MS * 8, 1);
+            scheduler.handle_started(Duration::ZERO, 1);
+            scheduler.handle_finished(MS * 8, 0, 1, 1);
             decision != Decision::Write
         });
-        assert_eq!(waits.count(), 10);
-    }
-
-    #[test]
-    fn a_card_keeps_its_interval_for_independent_arrivals() {
-        let mut scheduler = trained(CommitInterval::Auto { is_card: true }, MS / 2, (1, 1));
-        assert_eq!(scheduler.decide(MS, 5, false), Decision::WaitUntil(MS * 5));
+        assert_eq!(waits.count(), 11);
     }
 
     #[test]

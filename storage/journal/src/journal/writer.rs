@@ -19,6 +19,8 @@ use crate::options::CommitInterval;
 enum Step<F> {
     Idle,
     Pause(Duration),
+    /// For the flush budget. Background work may use the disk meanwhile.
+    Hold(Duration),
     RingFull,
     Stop,
     Write {
@@ -47,7 +49,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 .set_commit_pending(is_auto && matches!(step, Step::Pause(_)));
             match step {
                 Step::Idle => self.work.after(work_seen).await,
-                Step::Pause(pause) => self.pause(pause, work_seen).await,
+                Step::Pause(pause) | Step::Hold(pause) => self.pause(pause, work_seen).await,
                 Step::RingFull => self.ring_changed.after(ring_seen).await,
                 Step::Stop => return,
                 Step::Nothing { number, buffer } => {
@@ -116,7 +118,14 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             }
             let is_due = state.open.is_urgent || state.stopping || self.shape.store_nothing;
             if !is_due {
-                return Step::Idle;
+                let Some(due_at) = state.open.due_at else {
+                    return Step::Idle;
+                };
+                let pause = due_at.saturating_sub(self.clock.now());
+                if !pause.is_zero() {
+                    return Step::Hold(pause);
+                }
+                state.open.is_urgent = true;
             }
             if let Some(wait) = self.wait_before_commit(&mut state) {
                 return wait;
@@ -179,6 +188,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         state.stats.entry_bytes += entry_bytes as u64;
         let now = self.clock.now();
         state.scheduler.handle_started(now, commit.waiters);
+        let is_in_budget = (state.budget.as_mut()).is_none_or(|budget| budget.handle_commit(now));
+        state.stats.prompt_commits += u64::from(commit.is_awaited && !is_in_budget);
         if commit.has_batches {
             state.last_batches_at = Some(now);
         }

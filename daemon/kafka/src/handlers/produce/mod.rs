@@ -20,6 +20,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use node::append::{Appends, Location};
 use security::acl::Operation;
+use storage::Urgency;
 use storage::disk::Clock;
 
 use self::outcomes::Outcomes;
@@ -56,6 +57,13 @@ fn append_all(
     outcomes: &Rc<Outcomes>,
 ) {
     let now_ms = shard.wall_clock_ms();
+    let connection = &request.connection;
+    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    // The other steps of a transaction follow this one.
+    let urgency = body
+        .transactional_id
+        .as_ref()
+        .map_or(urgency, |_| Urgency::Awaited);
     let fault = request_fault(shard, request, body);
     let mut appends = Appends::new(shard, Rc::clone(outcomes) as Rc<dyn AppendObserver>);
     let topics = body.topic_data.iter();
@@ -86,6 +94,7 @@ fn append_all(
                     acks_all: body.acks == -1,
                     has_gaps: false,
                     fence: None,
+                    urgency,
                 };
                 match transactional::header(&append.batch) {
                     None => appends.add(place, location, append),

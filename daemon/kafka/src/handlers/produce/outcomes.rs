@@ -31,16 +31,13 @@ pub(crate) struct Outcomes {
     remaining: Cell<usize>,
     reply: RefCell<Option<Reply>>,
     wants_answer: Cell<bool>,
-    /// Set in a cluster, where a response may point to other leaders.
     shard: RefCell<Weak<Shard>>,
 }
 
 impl Outcomes {
     /// Expects an outcome of each batch of `body`, and one [`Outcomes::count_down`] more.
     pub(super) fn begin(&self, shard: &Rc<Shard>, body: &ProduceRequest<'_>, reply: Reply) {
-        if shard.is_clustered() {
-            self.shard.replace(Rc::downgrade(shard));
-        }
+        self.shard.replace(Rc::downgrade(shard));
         let topics = &mut self.response.borrow_mut().responses;
         topics.resize_with(body.topic_data.len(), TopicProduceResponse::default);
         let (mut topic_places, mut count) = (Vec::new(), 0);
@@ -92,8 +89,12 @@ impl Outcomes {
         let mut response = self.response.take();
         report_refusal(&response, self.wants_answer.get());
         response.throttle_time_ms = reply.connection().throttle_time_ms();
+        let shard = self.shard.take().upgrade();
+        if let Some(shard) = &shard {
+            reply.connection().cadence.end(shard, 1);
+        }
         if self.wants_answer.get() {
-            if let Some(shard) = self.shard.take().upgrade() {
+            if let Some(shard) = shard.filter(|shard| shard.is_clustered()) {
                 add_leader_hints(&shard, reply.connection(), &mut response);
             }
             reply.send(&response);

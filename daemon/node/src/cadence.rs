@@ -1,0 +1,105 @@
+//! The urgency of a connection's or a service's writes, by the rules of [`storage::flush`].
+//!
+//! A client may open a connection for each write. So the first write of a connection also counts
+//! for its address, in a table that all shards share.
+
+use std::cell::RefCell;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use storage::Urgency;
+use storage::disk::Clock;
+use storage::flush::{Cadence, Pump};
+
+use crate::shard::Shard;
+
+/// The time of the first use, and a cadence for each hash of an address.
+static ADDRESSES: Mutex<Option<(Instant, Vec<Cadence>)>> = Mutex::new(None);
+
+/// The writes of one connection. It does nothing where no replica can be on flash.
+#[derive(Debug, Default)]
+pub struct WriteCadence(RefCell<Option<Box<Writes>>>);
+
+#[derive(Debug, Default)]
+struct Writes {
+    cadence: Cadence,
+    first: Option<FirstWrite>,
+}
+
+/// Counts as unanswered for the address with this hash until it is dropped.
+#[derive(Debug)]
+struct FirstWrite(u8);
+
+/// Whether this node or, for all it knows, another replica has a flush budget.
+pub fn may_have_budget(shard: &Shard) -> bool {
+    shard.process().is_on_flash || shard.is_clustered()
+}
+
+impl WriteCadence {
+    /// A write has arrived from `address`. Call [`Self::end`] when it is answered.
+    pub fn begin(&self, shard: &Shard, address: IpAddr) -> Urgency {
+        if !may_have_budget(shard) {
+            return Urgency::Prompt;
+        }
+        let mut writes = self.0.borrow_mut();
+        let is_first = writes.is_none();
+        let writes = writes.get_or_insert_default();
+        let urgency = writes.cadence.handle_write(shard.clock().now());
+        if !is_first {
+            return urgency;
+        }
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let [hash, ..] = hasher.hash_one(address).to_le_bytes();
+        writes.first = Some(FirstWrite(hash));
+        let of_address = with_address(hash, Cadence::handle_write);
+        of_address.map_or(urgency, |other| other.max(urgency))
+    }
+
+    /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.
+    pub fn resume(&self) -> Urgency {
+        let mut writes = self.0.borrow_mut();
+        (writes.as_mut()).map_or(Urgency::Prompt, |one| one.cadence.handle_step())
+    }
+
+    /// So many writes have been acknowledged or refused.
+    pub fn end(&self, shard: &Shard, count: usize) {
+        if let Some(writes) = self.0.borrow_mut().as_mut().filter(|_| count > 0) {
+            writes.cadence.handle_answered(shard.clock().now(), count);
+            writes.first = None;
+        }
+    }
+}
+
+/// The writes of a service that stores one batch at a time.
+#[derive(Debug, Default)]
+pub struct PumpCadence(RefCell<Option<Box<Pump>>>);
+
+impl PumpCadence {
+    /// The urgency of its next batch. `size` may have any unit.
+    pub fn next(&self, shard: &Shard, size: usize) -> Urgency {
+        if !may_have_budget(shard) {
+            return Urgency::Prompt;
+        }
+        let mut pump = self.0.borrow_mut();
+        pump.get_or_insert_default()
+            .handle_batch(shard.clock().now(), size)
+    }
+}
+
+impl Drop for FirstWrite {
+    fn drop(&mut self) {
+        with_address(self.0, |cadence, now| cadence.handle_answered(now, 1));
+    }
+}
+
+fn with_address<T>(hash: u8, change: impl FnOnce(&mut Cadence, Duration) -> T) -> Option<T> {
+    let mut table = ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner);
+    let new = || (Instant::now(), vec![Cadence::default(); 1 << u8::BITS]);
+    let (origin, cadences) = table.get_or_insert_with(new);
+    Some(change(
+        cadences.get_mut(usize::from(hash))?,
+        origin.elapsed(),
+    ))
+}

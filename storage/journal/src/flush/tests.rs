@@ -1,0 +1,254 @@
+//! Clients of many kinds on one journal, in virtual time.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::time::Duration;
+
+use super::{Cadence, FlushBudget, Pump, STEADY_INTERVAL, Urgency};
+
+const MS: Duration = Duration::from_millis(1);
+const FLUSH_TIMES: [Duration; 3] = [
+    Duration::from_micros(300),
+    Duration::from_micros(1500),
+    Duration::from_millis(6),
+];
+const WARM_UP: Duration = Duration::from_secs(3);
+const SECONDS: u32 = 6;
+
+#[derive(Clone, Copy, Debug)]
+enum Client {
+    /// Writes with this period, whatever is acknowledged.
+    Timer(Duration),
+    /// The same with random pauses of this mean.
+    Random(Duration),
+    /// Replaces each acknowledged write after a pause, on so many connections in turn.
+    Waiting {
+        window: usize,
+        pause: Duration,
+        connections: usize,
+    },
+}
+
+/// What happened after the warm-up. Writes and waits are those of the first client.
+#[derive(Debug, Default)]
+struct Figures {
+    flushes: u32,
+    writes: u32,
+    wait_max: Duration,
+}
+
+struct Site<'a> {
+    clients: &'a [Client],
+    cadences: Vec<[Cadence; 3]>,
+    /// Time, client and connection of the next writes.
+    planned: BinaryHeap<Reverse<(Duration, usize, usize)>>,
+    seed: u64,
+}
+
+impl Site<'_> {
+    /// Between 0 and 1.
+    fn random(&mut self) -> f64 {
+        self.seed = self
+            .seed
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        ((self.seed >> 40) + 1) as f64 / f64::from(1 << 24)
+    }
+
+    fn start(&mut self, client: usize) {
+        let (count, at) = match self.clients[client] {
+            Client::Timer(period) | Client::Random(period) => (1, period.mul_f64(self.random())),
+            Client::Waiting { window, .. } => (window, MS * 1000),
+        };
+        self.planned.extend(vec![Reverse((at, client, 0)); count]);
+    }
+
+    fn write(&mut self, now: Duration, client: usize, connection: usize) -> Urgency {
+        let pause = match self.clients[client] {
+            Client::Timer(period) => Some(period + (MS / 2).mul_f64(self.random())),
+            Client::Random(mean) => Some(mean.mul_f64(self.random().ln().abs())),
+            Client::Waiting { .. } => None,
+        };
+        self.planned
+            .extend(pause.map(|pause| Reverse((now + pause, client, 0))));
+        self.cadences[client][connection].handle_write(now)
+    }
+
+    fn answer(&mut self, now: Duration, client: usize, connection: usize) {
+        self.cadences[client][connection].handle_answered(now, 1);
+        if let Client::Waiting {
+            pause, connections, ..
+        } = self.clients[client]
+        {
+            let at = now + pause.mul_f64(1.0 + self.random() / 5.0);
+            self.planned
+                .push(Reverse((at, client, (connection + 1) % connections)));
+        }
+    }
+}
+
+fn run(clients: &[Client], flush_time: Duration, has_budget: bool) -> Figures {
+    let mut site = Site {
+        clients,
+        cadences: vec![Default::default(); clients.len()],
+        planned: BinaryHeap::new(),
+        seed: 1,
+    };
+    (0..clients.len()).for_each(|client| site.start(client));
+    let (mut budget, mut figures) = (FlushBudget::new(false), Figures::default());
+    let (mut open, mut flushing) = (Vec::new(), Vec::new());
+    let (mut now, mut due_at, mut flushed_at) = (Duration::ZERO, None, None::<Duration>);
+    while now < WARM_UP + MS * 1000 * SECONDS {
+        let disk_at = flushed_at.or(due_at).unwrap_or(Duration::MAX).max(now);
+        if site.planned.peek().is_some_and(|next| next.0.0 <= disk_at) {
+            let Reverse(write) = site.planned.pop().unwrap();
+            now = write.0;
+            let urgency = Some(site.write(now, write.1, write.2)).filter(|_| has_budget);
+            due_at = Some(budget.due_at(now, urgency.unwrap_or_default(), due_at));
+            open.push(write);
+            continue;
+        }
+        now = disk_at;
+        if flushed_at.take().is_none() {
+            budget.handle_commit(now);
+            figures.flushes += u32::from(now > WARM_UP);
+            (flushing, due_at, flushed_at) =
+                (std::mem::take(&mut open), None, Some(now + flush_time));
+            continue;
+        }
+        for (written_at, client, connection) in std::mem::take(&mut flushing) {
+            let wait = now.saturating_sub(flush_time + written_at);
+            assert!(wait <= STEADY_INTERVAL, "{wait:?}");
+            if client == 0 && now > WARM_UP {
+                figures.writes += 1;
+                figures.wait_max = figures.wait_max.max(wait);
+            }
+            site.answer(now, client, connection);
+        }
+    }
+    figures
+}
+
+fn beside_sensors(client: Client, sensors: usize) -> Vec<Client> {
+    [vec![client], vec![Client::Timer(MS * 1000); sensors]].concat()
+}
+
+#[test]
+fn steady_traffic_stays_within_the_budget() {
+    let sites = [
+        (100, 1000),
+        (1000, 10_000),
+        (20, 250),
+        (10, 100),
+        (5, 50),
+        (5, 20),
+        (1, 10),
+        (1, 1),
+    ];
+    let mut exceeded = Vec::new();
+    for (count, period_ms) in sites {
+        for flush_time in FLUSH_TIMES {
+            // Random pauses sometimes look like those of a waiting client.
+            for (client, limit) in [
+                (Client::Timer(MS * period_ms), 15),
+                (Client::Random(MS * period_ms), 25),
+            ] {
+                let flushes = run(&vec![client; count], flush_time, true).flushes;
+                if flushes > limit * SECONDS {
+                    exceeded.push(format!("{count} of {client:?}, {flush_time:?}: {flushes}"));
+                }
+            }
+        }
+    }
+    assert!(exceeded.is_empty(), "{exceeded:#?}");
+}
+
+#[test]
+fn a_waiting_client_keeps_its_rate() {
+    let shapes = [
+        (1, 100, 1),
+        (1, 5000, 1),
+        (1, 40_000, 1),
+        (1, 1000, 3),
+        (5, 2000, 1),
+        (20, 1000, 1),
+        (20, 30_000, 1),
+    ];
+    let mut throttled = Vec::new();
+    for (window, pause_us, connections) in shapes {
+        let pause = Duration::from_micros(pause_us);
+        let client = Client::Waiting {
+            window,
+            pause,
+            connections,
+        };
+        for (flush_time, sensors) in FLUSH_TIMES
+            .into_iter()
+            .flat_map(|one| [(one, 0), (one, 100)])
+        {
+            let clients = beside_sensors(client, sensors);
+            let [with, without] = [true, false].map(|one| run(&clients, flush_time, one).writes);
+            if with * 100 < without * 93 {
+                throttled.push(format!(
+                    "{client:?}, {flush_time:?}, {sensors}: {with} of {without}"
+                ));
+            }
+        }
+    }
+    assert!(throttled.is_empty(), "{throttled:#?}");
+}
+
+#[test]
+fn a_lone_command_waits_only_for_the_flush_in_progress() {
+    for (period_ms, sensors) in [(150, 0), (2500, 100)] {
+        let figures = run(
+            &beside_sensors(Client::Timer(MS * period_ms), sensors),
+            MS,
+            true,
+        );
+        assert!(figures.writes > 1 && figures.wait_max <= MS, "{figures:?}");
+    }
+}
+
+#[test]
+fn a_position_shares_the_next_commit() {
+    let mut budget = FlushBudget::new(false);
+    let due_at = budget.due_at(MS, Urgency::POSITION, None);
+    assert_eq!(due_at, MS * 5001);
+    assert_eq!(
+        budget.due_at(MS * 700, Urgency::Steady, Some(due_at)),
+        MS * 700
+    );
+}
+
+/// Commits and messages in 20 seconds of a pump that takes 20 messages at a time.
+fn pump(backlog: u128, per_second: u128) -> (u32, u128) {
+    let (mut pump, mut budget) = (Pump::default(), FlushBudget::new(false));
+    let start = MS * 60_000;
+    let (mut now, mut commits, mut stored) = (start, 0, 0);
+    while now < start + MS * 20_000 {
+        let arrived = (now.saturating_sub(start).as_millis() * per_second).div_euclid(1000);
+        let count = (backlog + arrived - stored).min(20);
+        if count > 0 {
+            let urgency = pump.handle_batch(now, usize::try_from(count).unwrap() * 200);
+            now = budget.due_at(now, urgency, None);
+            budget.handle_commit(now);
+            (commits, stored) = (commits + 1, stored + count);
+        }
+        now += MS * 5;
+    }
+    (commits, stored)
+}
+
+#[test]
+fn a_pump_is_gathered_unless_it_has_a_backlog() {
+    let (commits, _) = pump(0, 100);
+    assert!(commits <= 20 * 15, "{commits}");
+    let (_, stored) = pump(1_000_000, 0);
+    assert!(stored > 76_000, "{stored} of 80,000");
+    // More than fits the budget in batches of 20.
+    for per_second in [300, 1000] {
+        let (_, stored) = pump(0, per_second);
+        assert!(stored > 19 * per_second, "{stored}");
+    }
+}
