@@ -1,0 +1,134 @@
+"""The guides that change hardware, software or secrets keep every reading."""
+
+import re
+import shutil
+
+import pytest
+
+from support.command import binary
+from support.guide import blocks
+from support.guide_site import arrives, publish
+from support.old_releases import old_binary
+
+THREE = ("gw1", "gw2", "gw3")
+
+
+def on_each(gateways, guide, heading):
+    [block] = blocks(f"docs/guides/{guide}.md", "sh", heading)
+    for one in gateways:
+        one.run(block.text.replace("gw1", one.name))
+
+
+def test_a_backup_is_restored_on_another_machine(site, centre, new_gateway):
+    arrives(centre, "21.5")
+    site.follow("back-up", "Back up")
+    publish(site, "22")
+    arrives(centre, "21.5", "22")
+    site.close()
+    spare = new_gateway("gw1")
+    spare.run("systemctl start sluice")
+    shutil.copy(site.home / "gw1-backup.tar.gz", spare.home)
+    spare.follow("back-up", "Restore")
+    publish(spare, "23")
+    arrives(spare, "21.5", "23", topic="mqtt")
+    arrives(centre, "21.5", "22", "23")
+
+
+def test_the_data_moves_to_a_card(site, centre):
+    """Device-mapper has no namespaces: `open` only tests the key, and both devices are files."""
+    site.run("truncate -s 32M partition; truncate -s 1G opened")
+    for block in blocks("docs/guides/choose-a-card.md", "sh"):
+        text = block.text.replace("/dev/sdX1", "partition")
+        text = text.replace("/dev/mapper/sluice", str(site.home / "opened"))
+        assert set(re.findall(r"/dev/(\w+)", text)) <= {"urandom", "stdin"}
+        site.run(text.replace("cryptsetup open", "cryptsetup open --test-passphrase"))
+    assert re.search(r"sluice UUID=[-\w]{36} ", site.run("cat /etc/crypttab"))
+    assert "/dev/loop" in site.run("findmnt /var/lib/sluice")
+    publish(site, "22")
+    arrives(site, "21.5", "22", topic="mqtt")
+    arrives(centre, "21.5", "22")
+
+
+def test_a_reading_takes_the_space_that_the_card_guide_says(site):
+    site.run("""
+        for number in $(seq 20); do
+          mosquitto_pub -i sensor-17 -q 1 -t plant/boiler7/temperature -m "$(printf %0100d $number)"
+        done
+        systemctl stop sluice
+    """)
+    [segment] = site.path("/var/lib/sluice/logs").glob("mqtt-0*/*.log")
+    assert 250 <= len(segment.read_bytes().rstrip(b"\0")) / 21 <= 300
+
+
+@pytest.mark.parametrize("names", [THREE[:1], THREE], ids=["one", "three"])
+def test_an_upgrade_and_the_way_back(make_site, centre, monkeypatch, names):
+    """`apt` only replaces the binary here. cross/tests upgrades the real packages."""
+    new, old = binary(), old_binary()
+    monkeypatch.setenv("SLUICE", str(old))
+    gateways, values = make_site(*names), ["21.5"]
+    for heading, program in [("Install the new package", new), ("Go back", old)]:
+        for one in gateways:
+            replace = f"mount --bind -o ro {program} /run/bin/sluice"
+            one.provide("apt", f"{replace} && systemctl restart sluice")
+            one.follow("upgrade", heading)
+            version = one.run("sluice version").split()[1]
+            assert version in blocks("docs/guides/upgrade.md", "sh", heading)[0].text
+            one.wait_for("sluice cluster health", "HEALTHY +true")
+            values.append(str(len(values)))
+            publish(one, values[-1])
+            arrives(centre, *values)
+
+
+def test_gateways_are_replaced_added_and_removed(make_site, new_gateway, centre):
+    gw1, dead, gw3 = make_site(*THREE)
+    dead.close()
+    gw2, gw4 = new_gateway("gw2"), new_gateway("gw4")
+    for one in (gw2, gw4):
+        (one.home / "plant-7").symlink_to(gw1.home / "plant-7")
+        one.run("systemctl start sluice")
+    gw2.follow("replace-a-gateway", "Replace one")
+    publish(gw2, "22")
+    gw4.follow("replace-a-gateway", "Add one")
+    gw1.follow("replace-a-gateway", "Remove one")
+    gw3.close()
+    on_each([gw1, gw2, gw4], "replace-a-gateway", "Update the others")
+    assert re.findall(r"(gw\d):33145", gw1.run("sluice cluster members")) == ["gw1", "gw2", "gw4"]
+    publish(gw4, "23")
+    arrives(centre, "21.5", "22", "23")
+
+
+def test_passwords_and_certificates_are_rotated(site, centre):
+    site.follow("rotate-secrets", "A sensor's password", answer="SECOND")
+    with pytest.raises(AssertionError, match="bad user name or password"):
+        publish(site, "0")
+    centre.run("sluice user create plant-7", answer="THIRD")
+    publish(site, "22", "SECOND")
+    # Applied settings replace those of the bundle, but name its password file.
+    site.follow("change-a-site", "Edit and apply")
+    site.run("umask 077; echo THIRD > new.password")
+    site.follow("rotate-secrets", "The password at the centre")
+    site.follow("rotate-secrets", "Install the bundles")
+    arrives(centre, "21.5", "22")
+
+    files = [site.path(f"/etc/sluice/site/{name}.pem") for name in ("ca", "gateway")]
+    authority, certificate = (file.read_text() for file in files)
+    site.follow("rotate-secrets", "The gateways' certificates")
+    site.follow("rotate-secrets", "Install the bundles")
+    assert files[0].read_text() == authority and files[1].read_text() != certificate
+    publish(site, "23", "SECOND")
+
+
+def test_the_cluster_secret_changes_while_the_site_runs(make_site, centre):
+    gateways = make_site(*THREE)
+    show = "cat /etc/sluice/site/cluster.secret"
+    old = gateways[0].run(show)
+    gateways[0].follow("rotate-secrets", "The cluster secret")
+    for heading in (
+        "1. Accept the new secret",
+        "2. Use it, and accept the old one",
+        "3. Refuse the old one",
+    ):
+        on_each(gateways, "rotate-secrets", heading)
+        publish(gateways[0], heading[0])
+    arrives(centre, "21.5", "1", "2", "3")
+    assert all(one.run(show) != old for one in gateways)
