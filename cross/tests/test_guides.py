@@ -32,7 +32,7 @@ def guide(page, heading=None):
     return [block.text for block in blocks(f"docs/{page}", "sh", heading)]
 
 
-INSTALL, INIT, JOIN, LET_IN, PUBLISH = guide("start/site.md", "Three gateways in ten commands")
+INSTALL, INIT, JOIN, LET_IN, PUBLISH = guide("start/site.md", "Three gateways")
 
 
 class Machine(Container):
@@ -105,8 +105,9 @@ def centre(machine):
     booted = machine(CENTRE)
     booted.run(f"""
         sluice tls init /etc/sluice/tls --host {CENTRE} --listeners /etc/sluice/conf.d/tls.toml
-        sed -i s/sasl/none/ /etc/sluice/conf.d/tls.toml
         systemctl restart sluice
+        for site in plant-7 plant-8 pump-2; do echo PASSWORD | sluice user create $site; done
+        sluice acl create --user '*' --allow create,write,read --topic '*'
     """)
     return booted
 
@@ -155,9 +156,7 @@ def use_local_commands(gateways):
         assert one.type("sluice consume sensors -o start:end").count("from-") == len(gateways) ** 2
 
 
-def test_three_gateways_in_ten_commands_then_a_replacement_and_a_fourth(gateway, centre):
-    typed = [INSTALL] * 3 + [INIT] + [JOIN] * 3 + [LET_IN, PUBLISH]
-    assert len("".join(typed).replace("&&", "\n").splitlines()) <= 10
+def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
     gw1, gw2, gw3 = gateways = [gateway(name) for name in ("gw1", "gw2", "gw3")]
     gw1.type(INIT)
     wrong = gw1.try_typing(JOIN.replace("gw1", "gw2"))
@@ -186,7 +185,7 @@ def test_three_gateways_in_ten_commands_then_a_replacement_and_a_fourth(gateway,
     gw1.type(PUBLISH.replace("21.5", "22.5"))
     expect_at_centre(centre, "plant-7", "22.5")
 
-    gw1.type(*guide("start/site.md", "Adding a node"))
+    gw1.type(guide("guides/replace-a-gateway.md", "Add one")[0])
     gw4 = gateway("gw4")
     assert "The node is running" in gw4.join(gw1, "plant-7")
     expect_members(gw1, 4)

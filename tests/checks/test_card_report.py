@@ -38,12 +38,12 @@ def test_targets_are_met_missed_or_not_measured():
         assert verdicts[what] == ["", "not measured"]
 
 
-def test_the_published_tables_have_only_measured_targets():
+def test_the_published_tables_have_figures_and_no_targets():
     import report
 
     full, brief = report.tables(RESULTS), report.tables(RESULTS, is_brief=True)
     assert "not measured" in full and "not measured" not in brief
-    assert brief.count("| missed |") == full.count("| missed |") == 2
+    assert full.count("| missed |") == 2 and "Target" not in brief and "9,000" in brief
 
 
 @pytest.mark.parametrize(("results", "lines"), [({}, 0), (RESULTS, 2)])
@@ -72,6 +72,6 @@ def test_failed_partial_and_mixed_runs_are_not_published(monkeypatch, tmp_path, 
     assert run("--cells", "shards", "--publish") == 1
     assert "shards 1" not in (tmp_path / "card.json").read_text()
     assert run("--resume", "--cells", "none", "--publish") == 1
-    assert "no figures for auto, cluster, kafka, nats" in capsys.readouterr().err
+    assert "no figures for auto, kafka, nats" in capsys.readouterr().err
     with pytest.raises(SystemExit, match="was measured with"):
         run("--resume", "--cells", "shards", "--scale", "2")

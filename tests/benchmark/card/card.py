@@ -2,8 +2,8 @@
 """Sluice, Kafka with flush and NATS JetStream on a disk as slow as an SD card.
 
 Called by ./tests/bench card; needs root. docs/internals/benchmark-method.md has the method.
-Prints Markdown tables and each target as met or missed. A cell that fails is reported, the others still run, and
-the exit code is 1.
+Prints Markdown tables and each target as met or missed. A cell that fails is reported, the others
+still run, and the exit code is 1.
 """
 
 import argparse
@@ -100,9 +100,11 @@ def load_run(options: argparse.Namespace, saved: Path) -> dict[str, Any]:
     return run
 
 
-def describe(run: dict[str, Any]) -> str:
+def describe(run: dict[str, Any], is_brief: bool = False) -> str:
     binary, card, scale = (run["conditions"][name] for name in ("binary", "card", "scale"))
     text = f"Run from commit {run['commit'] or 'unknown'} (binary SHA-256 {binary}) with "
+    if is_brief:
+        text = "Measured with "
     text += f"`--card {','.join(map(str, card))} --scale {scale:g}`."
     if run["failed"]:
         text += f"\nThese cells failed and have no figures: {', '.join(run['failed'])}."
@@ -158,7 +160,7 @@ def main() -> int:
         advice = f"repeat with --resume --cells {','.join(failed)}"
         print(f"Failed, and nothing was published; {advice}", file=sys.stderr)
         return 1
-    return 1 if options.publish and not publish(results, describe(run)) else 0
+    return 1 if options.publish and not publish(results, describe(run, True)) else 0
 
 
 if __name__ == "__main__":

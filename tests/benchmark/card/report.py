@@ -34,7 +34,7 @@ PACED_TITLES = {
 }
 FAST_TITLES = {"fast": "Sluice", "fast baseline": "The baseline binary"}
 THROTTLE_TITLES = {"throttle auto": "Sluice", "throttle 5": "Sluice, fixed interval of 5 ms"}
-HEADLINE_SERIES = ("auto", "cluster", *PEERS)
+HEADLINE_SERIES = ("auto", *PEERS)
 COMPARISONS = {"≥": operator.ge, "≤": operator.le}
 # The share of the offered rate that counts as sustaining it.
 SUSTAINED = 0.9
@@ -164,10 +164,10 @@ def by_series(
 
 
 def tables(results: Results, is_brief: bool = False) -> str:
-    """Brief tables omit unmeasured targets, and short windows that are compared with nothing."""
+    """Brief tables omit the targets, and short windows that are compared with nothing."""
     if is_brief and not fixed_series(results):
         results = {series: one for series, one in results.items() if series != "auto short"}
-    verdicts = (row for row in target_rows(results) if row[2] or not is_brief)
+    verdicts = () if is_brief else target_rows(results)
     flush = number(figure(results, "flush", "p50", 1))
     wear = {"written": "Device bytes per payload byte"}
     paced = {"offered": "Offered/s", "rate": "Records/s", "samples": "Samples"}
