@@ -41,7 +41,7 @@ def gateway(machine):
 
 
 @pytest.fixture
-def centre(machine):
+def empty_centre(machine):
     """A Sluice with TLS and logins on 9093 and 8883, and the super user `admin`."""
     booted = machine(CENTRE)
     booted.run("""
@@ -50,12 +50,17 @@ def centre(machine):
         echo 'super.users = "User:admin"' > conf.d/admin.toml
         cp tls/ca.pem /etc/ssl/certs/ca-certificates.crt
         systemctl start sluice
-        sluice user create admin
-        umask 077; echo PASSWORD > ~/admin.password
     """)
-    for heading in ("Connect as an administrator", "Once for the fleet", "For each site"):
-        booted.follow("prepare-the-centre", heading)
     return booted
+
+
+@pytest.fixture
+def centre(empty_centre):
+    """Prepared for the site `plant-7`."""
+    empty_centre.run("sluice user create admin; umask 077; echo PASSWORD > admin.password")
+    for heading in ("Connect as an administrator", "Once for the fleet", "For each site"):
+        empty_centre.follow("prepare-the-centre", heading)
+    return empty_centre
 
 
 @pytest.fixture
