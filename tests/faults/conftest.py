@@ -9,7 +9,7 @@ import pytest
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 
-from broker import Broker  # noqa: E402
+from broker import broker_with_flags  # noqa: E402
 import fault_disk as faulty  # noqa: E402
 from mirror import Mirrored  # noqa: E402
 from loop_disk import LoopDisk, why_not  # noqa: E402
@@ -45,7 +45,7 @@ def start_broker(tmp_path):
     made = []
 
     def prepare(data=None, flags=()):
-        broker = Broker(data or tmp_path / "data", tmp_path / f"broker-{len(made)}.log", flags)
+        broker = broker_with_flags(data or tmp_path / "data", tmp_path / f"broker-{len(made)}.log", flags)
         made.append(broker)
         return broker
 
@@ -66,7 +66,7 @@ def start_broker(tmp_path):
     yield make
     end()
     for broker in made:
-        print(broker.log())
+        print(broker.log()[-8000:])
         broker.assert_no_panic()
 
 
@@ -124,7 +124,7 @@ def mirrored(tmp_path):
     yield make
     for one in made:
         one.end()
-        print(one.gateway.log())
+        print(one.gateway.log()[-8000:])
     for one in made:
         one.gateway.assert_no_panic()
 

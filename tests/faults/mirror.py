@@ -12,7 +12,9 @@ import time
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker import WAIT_SECONDS, Broker, free_port, sluice_binary, wait_until_ready
+from broker import WAIT_SECONDS, broker_with_flags, use_flags
+from broker_process import wait_until_ready
+from support import Broker, binary, free_port
 from relay import Relay
 from workload import PARTITIONS
 
@@ -22,10 +24,10 @@ TESTS = pathlib.Path(__file__).resolve().parent.parent
 class KafkaCentre:
     """Apache Kafka as the centre; its port and data stay over restarts."""
 
-    def __init__(self, directory):
-        self.host = "127.0.0.1"
+    def __init__(self, directory, host="127.0.0.1"):
+        self.host = host
         self.prefix = []
-        self.port = free_port()
+        self.kafka_port = free_port()
         self.directory = pathlib.Path(directory) / "kafka"
         self.process = None
         # Where clients are told to dial, a relay for one; where it listens if this is empty.
@@ -33,15 +35,15 @@ class KafkaCentre:
 
     @property
     def bootstrap(self):
-        return f"{self.host}:{self.port}"
+        return f"{self.host}:{self.kafka_port}"
 
     def start(self, *settings):
         self.process = subprocess.Popen(
-            [*self.prefix, TESTS / "kafka-broker", "start", "--port", str(self.port),
+            [*self.prefix, TESTS / "kafka-broker", "start", "--port", str(self.kafka_port),
              "--listen", self.host, "--advertise", self.advertised or self.bootstrap, "--data-dir", self.directory,
              *settings],
             stdout=subprocess.DEVNULL)
-        assert wait_until_ready(self.host, self.port, self.process, 330), "Kafka did not start"
+        assert wait_until_ready(self.host, self.kafka_port, self.process, 330), "Kafka did not start"
 
     def stop(self):
         self.process.terminate()
@@ -67,8 +69,9 @@ class KafkaCentre:
 class SluiceCentre(Broker):
     """Sluice as the centre."""
 
-    def __init__(self, directory):
-        super().__init__(directory / "centre", directory / "centre.out")
+    def __init__(self, directory, host="127.0.0.1"):
+        super().__init__(directory, host=host)
+        use_flags(self, directory / "centre", directory / "centre.out")
         self.advertised = ""
 
     def start(self, *settings):
@@ -88,9 +91,10 @@ class Mirrored:
         directory = pathlib.Path(directory) / kind
         directory.mkdir()
         self.kind = kind
-        self.centre = KafkaCentre(directory) if kind == "kafka" else SluiceCentre(directory)
+        host = router.centre_address if router else "127.0.0.1"
+        self.centre = (KafkaCentre if kind == "kafka" else SluiceCentre)(directory, host)
         if router:
-            self.centre.host, self.centre.prefix = router.centre_address, router.centre_command
+            self.centre.prefix = router.centre_command
         self.centre_settings = centre_settings
         self.relay = Relay(self.centre.bootstrap) if relay else None
         if relay:
@@ -98,7 +102,7 @@ class Mirrored:
         config = write_config(directory, self.centre.advertised or self.centre.bootstrap, **keys)
         self.flags = ["--config", str(config), "--shards", str(shards), "--memory", "130M",
                       *flags]
-        self.gateway = Broker(data or directory / "gateway", directory / "gateway.out", self.flags)
+        self.gateway = broker_with_flags(data or directory / "gateway", directory / "gateway.out", self.flags)
         self.gateway.environment = environment or {}
 
     def start(self):
@@ -126,7 +130,7 @@ def write_config(directory, bootstrap, **keys):
 def mirror_command(gateway, *arguments):
     """Runs `sluice mirror ...` against the gateway; returns its output."""
     done = subprocess.run(
-        [sluice_binary(), "mirror", *arguments, "--admin", f"127.0.0.1:{gateway.admin_port}"],
+        [binary(), "mirror", *arguments, "--admin", f"127.0.0.1:{gateway.admin_port}"],
         capture_output=True, text=True, timeout=30)
     assert done.returncode == 0, done.stderr
     return done.stdout

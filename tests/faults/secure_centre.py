@@ -6,7 +6,7 @@ import subprocess
 from confluent_kafka.admin import (AdminClient, ScramCredentialInfo, ScramMechanism,
                                    UserScramCredentialUpsertion)
 
-from broker import free_port
+from support import free_port
 from mirror import KafkaCentre
 
 PASSWORD = "a=secret, with commas"
@@ -62,7 +62,7 @@ class SecureCentre(KafkaCentre):
         login = "org.apache.kafka.common.security"
         name = "listener.name.sasl_ssl"
         secure = f"SASL_SSL://127.0.0.1:{self.secure_port}"
-        plain = f"PLAINTEXT://127.0.0.1:{self.port}"
+        plain = f"PLAINTEXT://127.0.0.1:{self.kafka_port}"
         super().start(
             f"listeners={plain},{secure},CONTROLLER://127.0.0.1:{self.controller_port}",
             f"advertised.listeners={plain},{secure}",

@@ -49,7 +49,7 @@ def test_a_clock_that_jumps_from_1970_expires_nothing(start_broker, tmp_path):
     time.sleep(2)
     assert offsets(broker, "before") == (0, 301)
     assert offsets(broker, "across") == (0, 300)
-    assert broker.stop() == 0
+    broker.stop()
     assert len(segments(broker, "before")) > 3
     broker.start()
     time.sleep(2)

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import termios
 
-from broker import sluice_binary
+from support import binary
 from broker_process import free_port
 from relay import Relay
 from test_stored_files import eventually
@@ -22,13 +22,13 @@ from wire import Wire  # noqa: E402
 
 
 def run(broker, *arguments, text=None):
-    command = [sluice_binary(), *arguments, "-b", broker.bootstrap]
+    command = [binary(), *arguments, "-b", broker.bootstrap]
     return subprocess.run(command, input=text, capture_output=True, text=True, timeout=50, check=True)
 
 
 def group(broker):
     """State, members and partitions of the group, once there is one."""
-    command = [sluice_binary(), "group", "describe", "g", "-b", broker.bootstrap, "--output", "json"]
+    command = [binary(), "group", "describe", "g", "-b", broker.bootstrap, "--output", "json"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
     return json.loads(done.stdout)[0] if done.returncode == 0 else {"state": None}
 
@@ -36,7 +36,7 @@ def group(broker):
 @contextlib.contextmanager
 def member(bootstrap, *arguments, **streams):
     """A reader of topic t, which is ended with the test."""
-    command = [sluice_binary(), "consume", "t", "-g", "g", "-f", "%v\\n", "-b", bootstrap, *arguments]
+    command = [binary(), "consume", "t", "-g", "g", "-f", "%v\\n", "-b", bootstrap, *arguments]
     process = subprocess.Popen(command, text=True, **streams)
     try:
         yield process

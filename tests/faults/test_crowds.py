@@ -103,9 +103,9 @@ def left_behind(broker, connect, requests, clients):
     """Bytes that stay of clients which go, one after the other, when the broker has their requests."""
     before = anonymous_bytes(broker)
     for _ in range(clients):
-        wanted = broker.metric("sluice_received_bytes_total") + len(GREETING + requests)
+        wanted = broker.metrics().total("sluice_received_bytes_total") + len(GREETING + requests)
         wire = connect(broker, requests)
-        until(lambda: broker.metric("sluice_received_bytes_total") >= wanted)
+        until(lambda: broker.metrics().total("sluice_received_bytes_total") >= wanted)
         reset(wire)
     return anonymous_bytes(broker) - before
 
@@ -163,7 +163,7 @@ def test_a_small_read_needs_little_of_the_memory_that_slow_consumers_keep(gatewa
     produce(broker, "t", [0], 10)
     assert subscriber.message()
     assert connect(broker, fetch("t", 1, bytes_max=65_536)).receive_frame()
-    most = re.search(r'high_water_bytes\{.*budget="responses"\} (\d+)', broker.metrics())
+    most = re.search(r'high_water_bytes\{.*budget="responses"\} (\d+)', broker.metrics().text)
     assert int(most[1]) <= 2 * 65_536
 
 
@@ -189,7 +189,7 @@ def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing
     produce(broker, "u", [0, 999], 10)
     for other in others:
         other.close()
-    until(lambda: broker.metric("sluice_mqtt_connections") == 0)
+    until(lambda: broker.metrics().total("sluice_mqtt_connections") == 0)
     lasting = Client(broker.mqtt_port, "lasting", clean=False)
     assert lasting.message() and lasting.message()
 
@@ -238,7 +238,7 @@ def test_fetches_that_were_left_do_not_wait_for_memory(gateway, connect):
     # The broker closes four of them every ten seconds.
     for _ in range(60):
         connect(broker, fetch("large", 1, bytes_max=4 << 20) * 8)
-    until(lambda: broker.metric("sluice_memory_budget_waits_total"))
+    until(lambda: broker.metrics().total("sluice_memory_budget_waits_total"))
     assert left_behind(broker, connect, fetch("t", 100) * 30, 200) < 2 * LEFT_BYTES_MAX
 
 
@@ -270,8 +270,8 @@ def test_a_client_that_is_not_read_is_seen_to_leave(gateway, connect):
         _stays, resets, closes = [connect(broker, waiting + GREETING * 70) for _ in range(3)]
         reset(resets)
         closes.socket.close()
-    until(lambda: broker.metric("sluice_connections") <= 3, seconds=40)
-    assert broker.metric("sluice_connections") == 3
+    until(lambda: broker.metrics().total("sluice_connections") <= 3, seconds=40)
+    assert broker.metrics().total("sluice_connections") == 3
 
 
 def test_many_who_keep_little_behind_a_join_give_way(gateway, connect):
@@ -295,7 +295,7 @@ def test_the_shard_answers_others_while_it_delivers_to_many_subscribers(start_br
                          "linger.ms": 60_000})
 
     def delivered():
-        seen.add(broker.metric("sluice_mqtt_deliveries_total"))
+        seen.add(broker.metrics().total("sluice_mqtt_deliveries_total"))
         return max(seen)
 
     for rounds in range(1, 6):
@@ -323,4 +323,4 @@ def test_batches_of_tiny_records_are_delivered_whole_and_inside_the_limit(gatewa
         assert int(payload) == expected[topic]
         expected[topic] += 1
     assert peak_bytes(broker) < MEMORY_BYTES / 2
-    assert broker.metric("sluice_mqtt_subscriber_reads_total") < partitions * records / 2_000
+    assert broker.metrics().total("sluice_mqtt_subscriber_reads_total") < partitions * records / 2_000

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from broker import sluice_binary
+from support import binary
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def demo(tmp_path):
     def make(*arguments, stdout=subprocess.PIPE):
         # Nothing of the environment may reach its brokers.
         environment = dict(os.environ, TMPDIR=str(temporary), SLUICE_KAFKA_ADVERTISE="nowhere:1")
-        process = subprocess.Popen([sluice_binary(), "demo", *arguments], stdout=stdout,
+        process = subprocess.Popen([binary(), "demo", *arguments], stdout=stdout,
                                    stderr=subprocess.PIPE, text=True, env=environment)
         process.temporary = temporary
         started.append(process)

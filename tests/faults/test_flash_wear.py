@@ -39,4 +39,4 @@ def test_new_partitions_share_the_transactions_of_the_file_system(start_broker, 
     added = transactions(disk.mount) - before
     print(f"{added} transactions for {PARTITIONS} new partitions or more")
     assert added < PARTITIONS / 2
-    assert broker.stop() == 0
+    broker.stop()

@@ -49,7 +49,7 @@ def wait_until_refused(broker, workload):
 
 def wait_until_healthy(broker, seconds=30):
     deadline = time.monotonic() + seconds
-    while (health := broker.health())[0] != 200:
+    while (health := broker.admin("GET", "/readyz"))[0] != 200:
         assert time.monotonic() < deadline, health
         time.sleep(0.1)
 
@@ -74,15 +74,15 @@ def test_disk_full_at_a_random_moment_recovers_by_itself_when_room_is_made(
     ballast = disk.mount / "ballast"
     fill(ballast, leave_bytes=seeded.randrange(0, 2_000_000))
     last = wait_until_refused(broker, workload)
-    status, text = broker.health()
+    status, text = broker.admin("GET", "/readyz")
     assert status == 503 and "disk" in text, f"/readyz says {status} {text}"
     ballast.unlink()
     workload.wait_for_acknowledged(last + 200, seconds=60)
     workload.finish()
     figures = judge(workload, read_all(broker.bootstrap, "full"))
     print(f"full disk: {figures}")
-    assert broker.health()[0] == 200
-    assert broker.stop() == 0
+    assert broker.admin("GET", "/readyz")[0] == 200
+    broker.stop()
 
 
 def test_consumers_go_on_committing_out_of_the_reserve_while_producers_are_refused(
@@ -97,7 +97,7 @@ def test_consumers_go_on_committing_out_of_the_reserve_while_producers_are_refus
     ballast = disk.mount / "ballast"
     fill(ballast, leave_bytes=32 << 20)
     last = wait_until_refused(broker, workload)
-    assert broker.health()[0] == 503
+    assert broker.admin("GET", "/readyz")[0] == 503
     settings = {"bootstrap.servers": broker.bootstrap, "group.id": "readers",
                 "auto.offset.reset": "earliest", "enable.auto.commit": False}
     consumer = Consumer(settings)
@@ -114,7 +114,7 @@ def test_consumers_go_on_committing_out_of_the_reserve_while_producers_are_refus
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     admin.create_topics([NewTopic("short-lived", 1, 1)])["short-lived"].result(20)
     admin.delete_topics(["short-lived"])["short-lived"].result(20)
-    assert broker.health()[0] == 503, "producers are still refused"
+    assert broker.admin("GET", "/readyz")[0] == 503, "producers are still refused"
     broker.kill()
     broker.start()
     assert committed(consumer, "reserve") == wanted
@@ -124,7 +124,7 @@ def test_consumers_go_on_committing_out_of_the_reserve_while_producers_are_refus
     workload.finish()
     judge(workload, read_all(broker.bootstrap, "reserve"))
     wait_until_healthy(broker)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 @pytest.mark.parametrize("leave_bytes", [0, 32 << 20])
@@ -143,20 +143,20 @@ def test_a_disk_that_is_full_at_the_start_is_read_and_recovers_by_itself(
     broker.start()
     # The producer tries again at once, so it is known soon.
     deadline = time.monotonic() + 30
-    while broker.health()[0] == 200:
+    while broker.admin("GET", "/readyz")[0] == 200:
         assert time.monotonic() < deadline, "nobody says that the disk is full"
         time.sleep(0.1)
-    assert "disk is full" in broker.health()[1]
+    assert "disk is full" in broker.admin("GET", "/readyz")[1]
     found = read_all(broker.bootstrap, "start")
     assert sum(len(records) for records in found.values()) >= last
-    assert broker.stop() == 0, "a full disk is no reason to fail at the stop"
+    broker.stop()  # A full disk is no reason to fail at the stop.
     broker.start()
     ballast.unlink()
     workload.wait_for_acknowledged(last + 200, seconds=60)
     workload.finish()
     judge(workload, read_all(broker.bootstrap, "start"))
     wait_until_healthy(broker)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_bulk_producers_are_answered_while_the_disk_is_full(start_broker, loop_disk):
@@ -187,7 +187,7 @@ def test_bulk_producers_are_answered_while_the_disk_is_full(start_broker, loop_d
         except BufferError:
             producer.poll(0.05)
     assert failed, "the disk never became full"
-    assert broker.is_running() and broker.health()[0] == 503
+    assert broker.is_running() and broker.admin("GET", "/readyz")[0] == 503
     # Somebody else is served meanwhile: what is stored can be read, small requests are answered.
     consumer = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": "bulk",
                          "enable.auto.commit": False})
@@ -199,7 +199,8 @@ def test_bulk_producers_are_answered_while_the_disk_is_full(start_broker, loop_d
     producer.flush(30)
     for name in os.listdir(disk.mount):
         assert name in ("data", "lost+found"), name
-    assert broker.stop(seconds=20) == 0
+    broker.stop_seconds = 20
+    broker.stop()
     print(f"{len(delivered)} delivered, failed by code: {dict(failed)}")
 
 
@@ -211,7 +212,7 @@ def test_mqtt_clients_are_told_that_the_disk_is_full_and_are_served(start_broker
     publisher.publish("plant/1", "x", 1, 1, retain=True)
     assert publisher.acknowledged(PUBACK, 1) == 0
     # A start looks at once how much room there is.
-    assert broker.stop() == 0
+    broker.stop()
     fill(disk.mount / "ballast", leave_bytes=0)
     broker.start()
     # A last will and what is to be retained keep nobody waiting.
@@ -227,7 +228,7 @@ def test_mqtt_clients_are_told_that_the_disk_is_full_and_are_served(start_broker
     assert back.message()[:2] == ("plant/1", b"x")
     back.publish("plant/1", "x", 1, 1)
     assert back.ends() == []
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def publish_until_one_waits(broker, publisher, topic, packet_ids):
@@ -237,7 +238,7 @@ def publish_until_one_waits(broker, publisher, topic, packet_ids):
         publisher.publish(topic, "x", 1, packet_id)
         while not publisher.buffer and not select.select([publisher.socket], [], [], 1)[0]:
             # A disk that is only slow keeps a message waiting as well.
-            if broker.health()[0] == 503:
+            if broker.admin("GET", "/readyz")[0] == 503:
                 return packet_id
             assert time.monotonic() < deadline, "a message waits, and not for room"
         assert publisher.acknowledged(PUBACK, packet_id) == 0
@@ -263,7 +264,7 @@ def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
     ballast.unlink()
     assert publisher.acknowledged(PUBACK, waiting) == 0
     assert publisher.acknowledged(PUBACK, waiting + 1) == 0
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_status_reports_a_full_disk_for_as_long_as_a_large_publish_waits(tmp_path):
@@ -306,16 +307,16 @@ def test_a_limit_of_file_sizes_is_a_full_disk_until_it_is_lifted(start_broker):
     workload.wait_for_acknowledged(20)
     subprocess.run(["prlimit", f"--fsize={8 << 20}:", f"--pid={broker.process.pid}"], check=True)
     last = wait_until_refused(broker, workload)
-    status, text = broker.health()
+    status, text = broker.admin("GET", "/readyz")
     assert status == 503 and "ulimit -f" in text, f"/readyz says {status} {text}"
-    told = broker.output.read_text().count("appends are refused")
+    told = broker.log_file.read_text().count("appends are refused")
     assert told == 1, f"told {told} times"
     subprocess.run(["prlimit", "--fsize=unlimited:", f"--pid={broker.process.pid}"], check=True)
     workload.wait_for_acknowledged(last + 200, seconds=60)
     workload.finish()
     judge(workload, read_all(broker.bootstrap, "limited"))
     wait_until_healthy(broker)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_what_clients_send_again_does_not_pile_up_on_a_full_disk(start_broker):
@@ -343,7 +344,7 @@ def test_what_clients_send_again_does_not_pile_up_on_a_full_disk(start_broker):
             if errors[not_stored] > 10:
                 break
     assert errors[0] > 20 and errors[timed_out] > 3 and errors[not_stored] > 10, errors
-    rows = [row.split() for row in broker.metrics().splitlines()]
+    rows = [row.split() for row in broker.metrics().text.splitlines()]
     resident = next(float(row[1]) for row in rows if row[0] == "sluice_resident_memory_bytes")
     assert resident < 64_000_000
-    assert broker.stop() == 0
+    broker.stop()

@@ -107,11 +107,11 @@ def honest(start_broker):
     figures = judge(workload, read_all(broker.bootstrap, "honest"))
     print(f"honest client: {figures}, at most {watch.resident_most} bytes resident")
     assert figures["refused"] == 0, workload.failed[:3]
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def connect(broker, greets=False):
-    connection = socket.create_connection(("127.0.0.1", broker.port), timeout=60)
+    connection = socket.create_connection(("127.0.0.1", broker.kafka_port), timeout=60)
     if greets:
         connection.sendall(API_VERSIONS_V0)
         assert connection.recv(4), "an honest greeting is answered"

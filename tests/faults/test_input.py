@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 
-from broker import sluice_binary
+from support import binary
 
 pytestmark = pytest.mark.default
 
@@ -17,7 +17,7 @@ NOON_SECONDS = 1_700_000_000
 
 def sluice(*arguments, stdin=b"", code=0, **environment):
     done = subprocess.run(
-        [sluice_binary(), *map(str, arguments)],
+        [binary(), *map(str, arguments)],
         input=stdin,
         capture_output=True,
         timeout=120,
@@ -102,9 +102,9 @@ def test_a_windows_configuration_with_units_is_in_force_and_in_the_banner(start_
     (topic,) = json.loads(run("topic", "describe", "t", "--format", "JSON").stdout)
     configs = {row["name"]: row["value"] for row in topic["configs"]}
     assert (configs["retention.ms"], configs["retention.bytes"]) == ("2592000000", "1500000000")
-    for line in [f"sent to localhost:{broker.port}", f"Config  {file}", "WARNING: storage.discard"]:
+    for line in [f"sent to localhost:{broker.kafka_port}", f"Config  {file}", "WARNING: storage.discard"]:
         assert line in broker.log()
-    assert broker.metric("sluice_storage_discard") == 1
+    assert broker.metrics().total("sluice_storage_discard") == 1
 
 
 def test_a_password_file_saved_on_windows_is_found_at_home_and_edited(tmp_path):

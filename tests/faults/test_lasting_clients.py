@@ -17,7 +17,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 TESTS = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(TESTS), str(TESTS / "clients" / "python")]
 
-from broker import sluice_binary  # noqa: E402
+from support import binary  # noqa: E402
 from mqtt_client import (  # noqa: E402
     PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, SUBACK, UNSUBACK, Client, connect_packet, packet,
     publish_packet, string,
@@ -249,16 +249,16 @@ def test_mqtt_clients_that_come_and_go_leave_nothing_behind(start_broker, clean)
 
 def give_up(broker, connect, count):
     """Clients send a CONNECT and leave; never so many are connected that their own memory counts."""
-    staying = broker.metric("sluice_mqtt_connections")
-    opened = broker.metric("sluice_mqtt_connections_opened_total")
+    staying = broker.metrics().total("sluice_mqtt_connections")
+    opened = broker.metrics().total("sluice_mqtt_connections_opened_total")
     for _ in range(count // LEAVING_AT_ONCE):
         for _ in range(LEAVING_AT_ONCE):
             one = Client(broker.mqtt_port, connect=False)
             one.send(connect)
             one.close()
         opened += LEAVING_AT_ONCE
-        until(lambda: broker.metric("sluice_mqtt_connections_opened_total") == opened)
-        until(lambda: broker.metric("sluice_mqtt_connections") <= staying)
+        until(lambda: broker.metrics().total("sluice_mqtt_connections_opened_total") == opened)
+        until(lambda: broker.metrics().total("sluice_mqtt_connections") <= staying)
 
 
 def test_a_long_keep_alive_ends_with_its_connection(start_broker):
@@ -276,7 +276,7 @@ def test_a_long_keep_alive_ends_with_its_connection(start_broker):
 
 def test_nothing_is_kept_or_hashed_for_clients_that_guess_and_leave(start_broker, tmp_path):
     passwords = tmp_path / "passwords"
-    subprocess.run([sluice_binary(), "mqtt", "password", passwords, "slow", "--iterations", "100000"],
+    subprocess.run([binary(), "mqtt", "password", passwords, "slow", "--iterations", "100000"],
                    input=b"right", check=True, timeout=60)
     broker = start_broker(flags=("--shards", "1", "--mqtt-password-file", str(passwords)))
     guess = connect_packet("guest", user="slow", password="wrong")
@@ -302,4 +302,4 @@ def test_clients_that_give_up_while_the_disk_is_stuck_leave_nothing_behind(start
     judge_growth(broker, "attempts", lambda count: give_up(broker, again, count), 100, 3_000)
     disk.tell("release")
     assert Client(broker.mqtt_port, "lost").code == 0
-    assert broker.stop() == 0
+    broker.stop()

@@ -6,14 +6,14 @@ import subprocess
 import time
 
 import pytest
-from broker import sluice_binary
+from support import binary
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from test_stored_files import eventually
 
 
 def run(broker, *arguments, text=None):
-    command = [sluice_binary(), *arguments, "-b", broker.bootstrap]
+    command = [binary(), *arguments, "-b", broker.bootstrap]
     return subprocess.run(command, input=text, capture_output=True, text=True, timeout=50, check=True)
 
 
@@ -34,7 +34,7 @@ def test_a_reader_behind_a_lost_tail_goes_on_at_the_end(start_broker, tmp_path):
     broker.stop()
     broker.start()
     printed = tmp_path / "printed"
-    command = [sluice_binary(), "consume", "t", "-o", "end", "-f", "%v\\n", "-b", broker.bootstrap]
+    command = [binary(), "consume", "t", "-o", "end", "-f", "%v\\n", "-b", broker.bootstrap]
     with open(printed, "wb") as out, subprocess.Popen(command, stdout=out) as reader:
         try:
             producer = Producer(client | {"linger.ms": 0})

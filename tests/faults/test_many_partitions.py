@@ -101,11 +101,11 @@ def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, endi
     assert "partitions" in error.value.args[0].str()
     produce(broker, 3)
     # A producer that writes to all of them is remembered in all of them.
-    assert 'sluice_storage_producers_forgotten_total{shard="0"} 0' in broker.metrics()
+    assert 'sluice_storage_producers_forgotten_total{shard="0"} 0' in broker.metrics().text
     consume(broker, 3)
     first = high_water_bytes(broker)
     if ending == "stop":
-        assert broker.stop() == 0
+        broker.stop()
     else:
         broker.kill()
     broker.start()
@@ -116,7 +116,7 @@ def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, endi
     assert max(first, second) <= MEMORY_BYTES
     # Each of the 10,000 segments has reserved room on the disk.
     broker.kill()
-    shutil.rmtree(broker.data)
+    shutil.rmtree(broker.data_dir)
 
 
 def test_tiny_batches_for_all_of_ten_thousand_topics_stay_inside_the_limit(start_broker):
@@ -137,6 +137,6 @@ def test_tiny_batches_for_all_of_ten_thousand_topics_stay_inside_the_limit(start
             assert {one.partition_responses[0].error_code for one in answer.responses} == {0}
     peak_bytes = high_water_bytes(broker)
     broker.kill()
-    shutil.rmtree(broker.data)
+    shutil.rmtree(broker.data_dir)
     print(f"high-water mark: {peak_bytes} bytes")
     assert peak_bytes <= MEMORY_BYTES - RESERVED_FOR_OTHERS_BYTES

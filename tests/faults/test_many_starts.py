@@ -7,8 +7,8 @@ PARTITIONS = 100
 
 def checkpoint_bytes(broker):
     """Bytes that an orderly stop leaves of all partitions."""
-    assert broker.stop() == 0
-    return (broker.data / "journal/shard-000/checkpoint").stat().st_size
+    broker.stop()
+    return (broker.data_dir / "journal/shard-000/checkpoint").stat().st_size
 
 
 def test_starts_leave_nothing_in_partitions_without_new_records(start_broker):

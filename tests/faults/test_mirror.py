@@ -90,7 +90,7 @@ def test_a_paused_mirror_stays_paused_over_a_restart_and_goes_on(mirrored):
     mirror_command(gateway, "resume", "hq")
     wait_until_mirrored(gateway)
     judge_mirror(gateway, pair.centre, workload)
-    numbers = dict(line.rsplit(" ", 1) for line in gateway.metrics().splitlines()
+    numbers = dict(line.rsplit(" ", 1) for line in gateway.metrics().text.splitlines()
                    if line.startswith("sluice_mirror"))
     labels = '{shard="0",mirror="hq"}'
     assert numbers["sluice_mirror_lag_records" + labels] == "0"

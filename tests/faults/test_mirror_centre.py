@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from broker import Broker
+from broker import broker_with_flags
 from mirror import (create_topic, delete_topic, judge_mirror, mirror_command, partitions, read_centre, status,
                     wait_for, wait_until_mirrored)
 from workload import Workload
@@ -71,7 +71,7 @@ def test_a_late_copy_after_the_centre_forgot_is_counted(mirrored):
 
 def send_frame(centre, frame):
     """Sends a request on a connection of its own and waits for the answer."""
-    with socket.create_connection((centre.host, centre.port), timeout=20) as connection:
+    with socket.create_connection((centre.host, centre.kafka_port), timeout=20) as connection:
         connection.sendall(frame)
         assert connection.recv(4), "the centre closed the connection"
 
@@ -122,8 +122,8 @@ def test_two_gateways_that_are_one_and_the_same_send_nothing_twice(
     # The card of the old gateway is copied and goes on in a new one; the old one is not switched off.
     workload.finish()
     old.kill()
-    shutil.copytree(old.data, tmp_path / "copy")
-    new = Broker(tmp_path / "copy", tmp_path / "copy.out", pair.flags)
+    shutil.copytree(old.data_dir, tmp_path / "copy")
+    new = broker_with_flags(tmp_path / "copy", tmp_path / "copy.out", pair.flags)
     try:
         old.start()
         new.start()

@@ -108,7 +108,7 @@ def is_mirrored(gateway, place):
 
 def uptime_and_clock(gateway):
     """Seconds since 1970 when the centre last acknowledged something, by the gateway's clock."""
-    for line in gateway.metrics().splitlines():
+    for line in gateway.metrics().text.splitlines():
         if line.startswith("sluice_mirror_last_success_time_seconds{"):
             return float(line.rsplit(" ", 1)[1])
     raise AssertionError("no time of a last success")

@@ -104,7 +104,7 @@ def test_a_mirror_makes_its_topic_while_another_shard_still_opens(tmp_path, star
     broker = start_broker(data=disk.mount / "data", flags=["--shards", "2"])
     # The next partition has its place on the other shard.
     create_topic(broker, "events", {}, partitions=1)
-    assert broker.stop() == 0
+    broker.stop()
     broker.flags += ["--config", str(write_config(tmp_path, "127.0.0.1:9"))]
     # With io_uring the held write would stop the whole shard: FUSE writes at once.
     broker.environment = {"MONOIO_FORCE_LEGACY_DRIVER": "1"}
@@ -114,5 +114,5 @@ def test_a_mirror_makes_its_topic_while_another_shard_still_opens(tmp_path, star
     journal = tmp_path / "backing" / "data" / "journal" / "shard-000"
     wait_for(lambda: any(b"__sluice_mirror" in file.read_bytes() for file in journal.iterdir()))
     disk.tell("release")
-    broker.wait_until_ready()
-    assert broker.stop() == 0
+    assert broker.wait_until_serving() is None, broker.log()
+    broker.stop()

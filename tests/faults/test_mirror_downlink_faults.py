@@ -22,7 +22,7 @@ SILENCE_SECONDS = 50 / TIMEOUT_DIVISOR
 
 def metric(broker, name):
     """The values of a family of the mirror, one for each shard."""
-    return [float(line.rsplit(" ", 1)[1]) for line in broker.metrics().splitlines()
+    return [float(line.rsplit(" ", 1)[1]) for line in broker.metrics().text.splitlines()
             if line.startswith(f"sluice_mirror_{name}{{")]
 
 

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from broker import Broker
+from broker import broker_with_flags
 from downlink import KEYS, has_topic, lanes
 from mirror import create_topic, delete_topic, status, wait_for
 from support.command import run_sluice
@@ -64,14 +64,14 @@ def test_a_restored_gateway_that_restarts_offline_forwards_each_record_once(
     relay.cut()
     expected += send(gateway, "backlog", 5)
     gateway.kill()
-    shutil.copytree(gateway.data, tmp_path / "image")
+    shutil.copytree(gateway.data_dir, tmp_path / "image")
     gateway.start()
     relay.mend()
     expected += send(gateway, "after-backup", 30)
     arrived(pair.centre, expected[-1])
     gateway.kill()
     relay.cut()
-    replace(gateway.data, tmp_path / "image")
+    replace(gateway.data_dir, tmp_path / "image")
     for start in range(3):
         gateway.start()
         expected += send(gateway, f"restored-{start}", 7)
@@ -93,10 +93,10 @@ def test_gateways_from_one_image_forward_their_own_records_and_the_backlog_once(
     pair.gateway.stop()
     with contextlib.ExitStack() as stack:
         copies = {
-            name: Broker(tmp_path / name, tmp_path / f"{name}.out", pair.flags) for name in "abc"
+            name: broker_with_flags(tmp_path / name, tmp_path / f"{name}.out", pair.flags) for name in "abc"
         }
         for copy in copies.values():
-            shutil.copytree(pair.gateway.data, copy.data)
+            shutil.copytree(pair.gateway.data_dir, copy.data_dir)
             copy.start()
             stack.callback(copy.kill)
         pair.relay.mend()
@@ -115,7 +115,7 @@ def test_gateways_from_one_image_forward_their_own_records_and_the_backlog_once(
 def test_the_downlink_copies_what_a_restored_centre_has_written_since(mirrored, kind, tmp_path):
     pair = mirrored(kind, relay=True, **KEYS)
     gateway, centre = pair.gateway, pair.centre
-    directory = centre.directory if kind == "kafka" else centre.data
+    directory = centre.directory if kind == "kafka" else centre.data_dir
     create_topic(centre, "commands", {}, 1)
     expected = send(centre, "before-backup", 5, "commands")
     arrived(gateway, expected[-1], "commands")

@@ -7,7 +7,8 @@ import time
 import pytest
 
 import downlink
-from broker import Broker, sluice_binary
+from broker import broker_with_flags
+from support import binary
 from mirror import judge_mirror, mirror_command, status, wait_until_mirrored, write_config
 from secure_centre import MECHANISMS, PASSWORD, SecureCentre
 from workload import PARTITIONS, Workload
@@ -27,7 +28,7 @@ def start_gateway(tmp_path):
 
     def make(bootstrap, **keys):
         config = write_config(tmp_path, bootstrap, **keys)
-        gateway = Broker(tmp_path / "gateway", tmp_path / "gateway.out",
+        gateway = broker_with_flags(tmp_path / "gateway", tmp_path / "gateway.out",
                          ["--config", str(config), "--shards", "1", "--memory", "130M"])
         gateway.start()
         started.append(gateway)
@@ -37,7 +38,7 @@ def start_gateway(tmp_path):
     for gateway in started:
         if gateway.is_running():
             gateway.kill()
-        assert PASSWORD not in gateway.output.read_text(), "the password is in the log"
+        assert PASSWORD not in gateway.log_file.read_text(), "the password is in the log"
 
 
 def wait_for_fault(gateway, part, seconds=30):
@@ -78,7 +79,7 @@ def test_everything_arrives_once_through_tls_and_sasl(centre, start_gateway, mec
 
 def connects(gateway, name="connects_total"):
     """How often the only shard has connected."""
-    (line,) = [line for line in gateway.metrics().splitlines()
+    (line,) = [line for line in gateway.metrics().text.splitlines()
                if line.startswith(f"sluice_mirror_{name}{{")]
     return int(line.rsplit(" ", 1)[1])
 
@@ -125,7 +126,7 @@ def test_a_wrong_password_is_refused_and_not_told(centre, start_gateway, tmp_pat
     keys = centre.keys("SCRAM-SHA-512", **{"sasl.password.file": str(wrong)})
     gateway = start_gateway(centre.secure_bootstrap, **keys)
     wait_for_fault(gateway, "SASL SCRAM-SHA-512: SASL_AUTHENTICATION_FAILED")
-    assert "not the secret" not in gateway.output.read_text()
+    assert "not the secret" not in gateway.log_file.read_text()
 
 
 def test_tls_to_a_listener_without_it_is_told(centre, start_gateway):
@@ -140,7 +141,7 @@ def test_a_secret_that_everybody_can_read_is_refused(tmp_path):
     config = write_config(tmp_path, "127.0.0.1:1", **{
         "security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN", "sasl.username": "u",
         "sasl.password.file": str(password)})
-    done = subprocess.run([sluice_binary(), "config", "check", config],
+    done = subprocess.run([binary(), "config", "check", config],
                           capture_output=True, text=True, timeout=30)
     assert done.returncode == 2
     assert done.stderr.count("\n") == 1 and "mirror.sasl.password.file" in done.stderr

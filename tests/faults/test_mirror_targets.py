@@ -170,7 +170,7 @@ def test_retention_keeps_queued_dead_letters_until_they_are_sent(mirrored):
 
     create_topic(gateway, "witness", {"retention.ms": "1"}, partitions=1)
     expires("witness")
-    assert gateway.stop() == 0
+    gateway.stop()
     gateway.start()
     expires("witness")
     assert placed(gateway, letters) == [(0, large)]
@@ -216,7 +216,7 @@ def test_a_retry_sends_each_dead_letter_once_to_its_partition(mirrored, kind):
     wait_for(lambda: counter(gateway, "dead_letters") == 4, 90)
     set_config(centre, "events", "max.message.bytes", "100000")
     wait_for(lambda: counter(gateway, "lag_records") == 0)
-    assert gateway.stop() == 0
+    gateway.stop()
     gateway.start()
     wait_for(lambda: counter(gateway, "dead_letters") == 4)
     mirror_command(gateway, "pause", "hq")
@@ -241,7 +241,7 @@ def test_a_site_that_is_not_ascii_keeps_its_own_label_over_restarts(mirrored):
         produce(gateway, "other", b"%d" % count)
         wait_for(lambda: counter(gateway, "records") > 0 and counter(gateway, "lag_records") == 0)
         wait_for(lambda: "pattern `Other` matches no topic" in gateway.log())
-        assert gateway.stop() == 0
+        gateway.stop()
         gateway.start()
     (name,) = [one for one in admin_of(pair.centre).list_topics(timeout=20).topics if "." in one]
     assert re.fullmatch(r"_____-[0-9a-f]{8}\.other", name)

@@ -57,15 +57,15 @@ def test_producers_consumers_and_metadata_of_thousands_of_partitions(
     with ThreadPoolExecutor(len(clients)) as threads:
         results, tight_when_near = threads.map(run, clients), []
         while time.monotonic() < end:
-            if broker.metric("sluice_resident_memory_bytes") > 0.7 * megabytes * 1e6:
-                tight_when_near.append('sluice_memory_tight{shard="0"} 1' in broker.metrics())
+            if broker.metrics().total("sluice_resident_memory_bytes") > 0.7 * megabytes * 1e6:
+                tight_when_near.append('sluice_memory_tight{shard="0"} 1' in broker.metrics().text)
             time.sleep(0.2)
         list(results)
     # A few looks may have met only the moments before memory went back.
     assert any(tight_when_near) or len(tight_when_near) < 10
     print(f"peak: {peak_bytes(broker) / 1e6:.0f} MB, tight at {sum(tight_when_near)} looks")
     assert peak_bytes(broker) < megabytes * 1e6
-    until(lambda: broker.metric("sluice_memory_tight") == 0, seconds=120)
+    until(lambda: broker.metrics().total("sluice_memory_tight") == 0, seconds=120)
 
 
 def fetched_bytes(broker, topic):

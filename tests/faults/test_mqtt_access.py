@@ -6,14 +6,14 @@ import threading
 
 import pytest
 
-from broker import sluice_binary
+from support import binary
 from mqtt_client import CONNACK, PINGRESP, PUBACK, Client, Closed, connect_packet
 
 BAD_PASSWORD, NOT_AUTHORIZED = 4, 5
 
 
 def set_password(file, user, password, *flags):
-    command = [sluice_binary(), "mqtt", "password", str(file), user, "--iterations", "10", *flags]
+    command = [binary(), "mqtt", "password", str(file), user, "--iterations", "10", *flags]
     return subprocess.run(command, input=password, capture_output=True, text=True, timeout=30)
 
 
@@ -72,8 +72,8 @@ def test_a_client_that_is_not_let_in_takes_nothing_over(start_broker, passwords)
     assert eager.ends() == [(CONNACK, 0, bytes([0, NOT_AUTHORIZED]))]
     good.publish("a", "x", 1, 1)
     good.expect(PUBACK, 1)
-    assert "sluice_mqtt_logins_refused_total{shard=\"0\"} 4" in broker.metrics()
-    assert 'sluice_mqtt_publishes_total{shard="0",qos="1"} 1' in broker.metrics()
+    assert "sluice_mqtt_logins_refused_total{shard=\"0\"} 4" in broker.metrics().text
+    assert 'sluice_mqtt_publishes_total{shard="0",qos="1"} 1' in broker.metrics().text
 
 
 def test_a_changed_file_holds_at_once_and_a_broken_one_never(start_broker, passwords):
@@ -97,7 +97,7 @@ def test_a_changed_file_holds_at_once_and_a_broken_one_never(start_broker, passw
 def test_guessing_does_not_keep_others_waiting(start_broker, passwords):
     """Hashes of guesses run beside the shard: who is connected is served meanwhile."""
     slow = subprocess.run(
-        [sluice_binary(), "mqtt", "password", str(passwords), "slow", "--iterations", "100000"],
+        [binary(), "mqtt", "password", str(passwords), "slow", "--iterations", "100000"],
         input="x", capture_output=True, text=True, timeout=60)
     assert slow.returncode == 0, slow.stderr
     broker = start_broker(flags=["--mqtt-password-file", str(passwords), "--shards", "1"])
@@ -128,7 +128,7 @@ def test_guessing_does_not_keep_others_waiting(start_broker, passwords):
 def test_a_start_without_a_usable_file_is_refused(tmp_path, passwords):
     def start(*flags):
         return subprocess.run(
-            [sluice_binary(), "start", "--data-dir", str(tmp_path / "data"), "--kafka-listen",
+            [binary(), "start", "--data-dir", str(tmp_path / "data"), "--kafka-listen",
              "127.0.0.1:0", "--admin-listen", "off", *flags],
             capture_output=True, text=True, timeout=30)
 

@@ -10,7 +10,7 @@ import urllib.request
 import pytest
 from confluent_kafka import KafkaException
 
-from broker import free_port, sluice_binary
+from support import binary, free_port
 from mosquitto import table
 from mqtt_client import PUBACK, Client, Closed
 from secure_centre import make_authority, make_certificate
@@ -118,7 +118,7 @@ def test_messages_of_the_other_broker_become_records_under_the_mapping(make_mosq
     until(lambda: stored(broker, "telemetry.pump") == {"pump": [b"21.5", b"22"]})
     until(lambda: stored(broker) == {"other/a/b": [b"zero"]})
     assert reader.message()[:3] == ("plant/pump/telemetry", b"21.5", 1)
-    command = [sluice_binary(), "consume", "telemetry.pump", "-b", broker.bootstrap, "-o", "start",
+    command = [binary(), "consume", "telemetry.pump", "-b", broker.bootstrap, "-o", "start",
                "-n", "1"]
     record = subprocess.run(command, check=True, capture_output=True, text=True).stdout
     for header in ("mqtt.topic", "mqtt.client", "gateway-7", "mqtt.qos", "site", "north"):
@@ -127,12 +127,12 @@ def test_messages_of_the_other_broker_become_records_under_the_mapping(make_mosq
     row = bridge(broker)
     assert (row["received"], row["stored"], row["unacknowledged"]) == (3, 3, 0)
     assert row["error"] is None and row["client_id"] == "gateway-7"
-    assert 'sluice_mqtt_bridge_acknowledged_total{bridge="plant"} 2' in broker.metrics()
-    text = subprocess.run([sluice_binary(), "mqtt", "status", "--admin",
+    assert 'sluice_mqtt_bridge_acknowledged_total{bridge="plant"} 2' in broker.metrics().text
+    text = subprocess.run([binary(), "mqtt", "status", "--admin",
                            f"127.0.0.1:{broker.admin_port}"],
                           check=True, capture_output=True, text=True).stdout
     assert "BRIDGE" in text and "gateway-7" in text and "running" in text
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_a_prefix_tells_the_topics_of_one_site_from_those_of_another(make_mosquitto, bridged):
@@ -147,7 +147,7 @@ def test_a_prefix_tells_the_topics_of_one_site_from_those_of_another(make_mosqui
     assert reader.message()[:3] == ("north/plant/pump", b"21.5", 1)
     assert reader.is_quiet()
     until(lambda: bridge(broker)["acknowledged"] == 1)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 @pytest.mark.parametrize("shards", [1, 2])
@@ -178,7 +178,7 @@ def test_kill_under_load_loses_nothing_that_was_acknowledged_to_the_other_broker
     print(f"bridge: {sent} published, {kept} acknowledged before kills, {copies} stored")
     assert sent > 100
     assert bridge(broker)["sessions_lost"] == 0
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_the_other_broker_restarts_and_keeps_the_session(make_mosquitto, bridged):
@@ -202,7 +202,7 @@ def test_the_other_broker_restarts_and_keeps_the_session(make_mosquitto, bridged
     judge(broker, loads)
     row = bridge(broker)
     assert (row["reconnects"], row["sessions_lost"], row["error"]) == (3, 0, None)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_the_other_broker_forgets_the_session_and_is_subscribed_to_again(make_mosquitto, bridged):
@@ -218,7 +218,7 @@ def test_the_other_broker_forgets_the_session_and_is_subscribed_to_again(make_mo
     publish(mosquitto.port, "plant/a", "after")
     until(lambda: stored(broker).get("plant/a") == [b"before", b"after"])
     assert bridge(broker)["sessions_lost"] == 1
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_retained_messages_come_once_for_each_subscription_not_for_each_connection(
@@ -237,7 +237,7 @@ def test_retained_messages_come_once_for_each_subscription_not_for_each_connecti
     late = Client(broker.mqtt_port, "late")
     late.subscribe(1, ("plant/a", 0))
     assert late.message()[1] == b"kept"
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_tls_with_a_certificate_of_the_gateway(tmp_path, make_mosquitto, bridged):
@@ -261,7 +261,7 @@ def test_tls_with_a_certificate_of_the_gateway(tmp_path, make_mosquitto, bridged
                     "-t", "plant/tls", "-m", "secret", "--cafile", files / "authority.pem",
                     "--cert", files / "gateway.pem", "--key", files / "gateway.key"], check=True)
     until(lambda: stored(broker) == {"plant/tls": [b"secret"]})
-    assert broker.stop() == 0
+    broker.stop()
     for lines, word in [
         ((authority,), "ssl.certificate.location"),
         ((f'ssl.ca.location = "{files}/other.pem"', *own), "UnknownIssuer"),
@@ -270,7 +270,7 @@ def test_tls_with_a_certificate_of_the_gateway(tmp_path, make_mosquitto, bridged
         until(lambda: bridge(broker)["error"])
         row = bridge(broker)
         assert row["state"] != "running" and word in row["error"], row
-        assert broker.stop() == 0
+        broker.stop()
 
 
 def test_a_wrong_password_is_told_in_status_and_log(tmp_path, make_mosquitto, bridged):
@@ -288,11 +288,11 @@ def test_a_wrong_password_is_told_in_status_and_log(tmp_path, make_mosquitto, br
     assert bridge(broker)["state"] in ("waiting", "connecting")
     log = broker.log()
     assert "password" in log and "s3cret" not in log, log
-    assert broker.stop() == 0
+    broker.stop()
     secret.write_text("s3cret-a\n")
     broker = bridged(f"mqtt://127.0.0.1:{mosquitto.port}", *lines)
     until_running(broker)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 @pytest.mark.timed
@@ -303,13 +303,13 @@ def test_a_broker_that_cannot_be_reached_disturbs_neither_start_nor_stop(bridged
     assert time.monotonic() - began < 5
     until(lambda: bridge(broker)["error"])
     assert "refused" in bridge(broker)["error"]
-    assert broker.health()[0] == 200
+    assert broker.admin("GET", "/readyz")[0] == 200
     client = Client(broker.mqtt_port, "local")
     client.publish("plant/local", "x", 1, 1)
     client.expect(PUBACK, 1)
     client.disconnect()
     began = time.monotonic()
-    assert broker.stop() == 0
+    broker.stop()
     assert time.monotonic() - began < 3
 
 
@@ -343,7 +343,7 @@ def test_a_full_disk_withholds_acknowledgements_until_there_is_room(
         broker.start()
     judge(broker, loads)
     until(lambda: bridge(broker)["state"] == "running" and acknowledged(broker), seconds=30)
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is_kept(
@@ -351,7 +351,7 @@ def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is
     mosquitto = make_mosquitto()
     broker = bridged(f"mqtt://127.0.0.1:{mosquitto.port}", rules="plant/small -> small")
     until_running(broker)
-    subprocess.run([sluice_binary(), "topic", "create", "small", "-b", broker.bootstrap, "--config",
+    subprocess.run([binary(), "topic", "create", "small", "-b", broker.bootstrap, "--config",
                     "max.message.bytes=1000"], check=True, capture_output=True)
     publish(mosquitto.port, "plant/small", *["x" * 400] * 10, "y" * 5000, "z")
     until(lambda: stored(broker, "small") == {"plant/small": [b"x" * 400] * 10 + [b"z"]})
@@ -362,7 +362,7 @@ def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is
     assert stored(broker, "mqtt.dead-letter") == {"plant/huge": [None]}
     assert (bridge(broker)["skipped"], bridge(broker)["reconnects"]) == (1, 0)
     assert "larger than mqtt.packet.max.bytes" in broker.log()
-    assert broker.stop() == 0
+    broker.stop()
 
 
 @pytest.mark.parametrize("lines, error", [
@@ -373,7 +373,7 @@ def test_a_message_that_is_too_large_is_named_and_one_too_large_for_its_topic_is
 def test_a_bridge_that_cannot_be_is_refused_at_the_start(tmp_path, lines, error):
     config = tmp_path / "sluice.toml"
     config.write_text(table("mqtt://127.0.0.1:1", *lines))
-    done = subprocess.run([sluice_binary(), "start", "--config", config, "--data-dir",
+    done = subprocess.run([binary(), "start", "--config", config, "--data-dir",
                            tmp_path / "data", "--kafka-listen", f"127.0.0.1:{free_port()}",
                            "--mqtt-listen", "off", "--admin-listen", "off"],
                           capture_output=True, text=True, timeout=20)

@@ -1,6 +1,7 @@
 """MQTT sessions on a partition that cannot be read for a while: where they are in it is kept."""
 
 import os
+import signal
 import time
 
 import pytest
@@ -55,9 +56,9 @@ def test_a_session_keeps_its_place_while_the_partition_cannot_be_read(start_brok
     client.ping()
     client.receive()
     client.disconnect()
-    assert gateway.stop() == 0
+    gateway.stop()
 
-    logs = sorted((gateway.data / "logs").glob("mqtt-0~*/*.log"))
+    logs = sorted((gateway.data_dir / "logs").glob("mqtt-0~*/*.log"))
     assert len(logs) >= 2, logs
     whole = logs[0].read_bytes()
     logs[0].write_bytes(whole[:MAGIC] + b"\x09" + whole[MAGIC + 1:])
@@ -81,12 +82,12 @@ def test_a_session_keeps_its_place_while_the_partition_cannot_be_read(start_brok
     assert numbers(client, 1) == [MESSAGES], "what it has came again"
     assert client.is_quiet()
     client.disconnect()
-    assert gateway.stop() == 0
+    gateway.stop()
 
 
 def change(gateway, topic, old, new):
-    assert gateway.stop() in (0, 1)
-    (log,) = (gateway.data / "logs").glob(f"{topic}-0~*/*.log")
+    assert gateway.send_signal(signal.SIGTERM) in (0, 1)
+    (log,) = (gateway.data_dir / "logs").glob(f"{topic}-0~*/*.log")
     assert old in log.read_bytes()
     log.write_bytes(log.read_bytes().replace(old, new))
     gateway.start()
@@ -101,7 +102,7 @@ def overwrite(log, position, new):
 
 
 def first_log(gateway, topic):
-    return min((gateway.data / "logs").glob(f"{topic}-0~*/*.log"))
+    return min((gateway.data_dir / "logs").glob(f"{topic}-0~*/*.log"))
 
 
 def second_batch(log):
@@ -128,7 +129,7 @@ def test_a_changed_payload_is_not_delivered_and_what_lies_before_it_is(start_bro
     assert client.is_quiet()
     gateway.kill()
     gateway.start()
-    assert gateway.metric("sluice_partitions_stopped") == 1
+    assert gateway.metrics().total("sluice_partitions_stopped") == 1
     change(gateway, "mqtt", b"4710 ", b"4711 ")
     client = Client(gateway.mqtt_port, "watcher", clean=False)
     # The kill may have taken the acknowledgement of the first one.
@@ -139,8 +140,8 @@ def test_a_changed_payload_is_not_delivered_and_what_lies_before_it_is(start_bro
 def test_a_damaged_header_that_a_subscriber_meets_is_known_to_the_next_start(start_broker, segment):
     gateway = with_absent_watcher(start_broker)
     publish(gateway.mqtt_port, 0, MESSAGES)
-    assert gateway.stop() == 0
-    log = sorted((gateway.data / "logs").glob("mqtt-0~*/*.log"))[segment]
+    gateway.stop()
+    log = sorted((gateway.data_dir / "logs").glob("mqtt-0~*/*.log"))[segment]
     overwrite(log, MAGIC + (0 if segment else second_batch(log)), b"\x09")
     gateway.start()
     client = Client(gateway.mqtt_port, "watcher", clean=False)
@@ -148,7 +149,7 @@ def test_a_damaged_header_that_a_subscriber_meets_is_known_to_the_next_start(sta
     client.close()
     gateway.kill()
     gateway.start()
-    assert gateway.metric("sluice_partitions_stopped") == 1
+    assert gateway.metrics().total("sluice_partitions_stopped") == 1
 
 
 def test_what_was_read_wrongly_once_is_read_again(start_broker):
@@ -161,7 +162,7 @@ def test_what_was_read_wrongly_once_is_read_again(start_broker):
     client = Client(gateway.mqtt_port, "watcher", clean=False)
     assert client.message(timeout=30)[1].startswith(b"4711 ")
     assert "checksum mismatch in cached records" in gateway.log()
-    assert gateway.metric("sluice_partitions_stopped") == 0
+    assert gateway.metrics().total("sluice_partitions_stopped") == 0
 
 
 def test_a_group_keeps_a_message_that_comes_back_while_it_cannot_be_read(start_broker):
@@ -177,14 +178,14 @@ def test_a_group_keeps_a_message_that_comes_back_while_it_cannot_be_read(start_b
         assert numbers(leaving, 1) == [number]
     staying = Client(port, "staying", clean=False)
     staying.subscribe(1, share)
-    until(lambda: len(list((gateway.data / "logs").glob("mqtt-0~*/*.log"))) > 8)
+    until(lambda: len(list((gateway.data_dir / "logs").glob("mqtt-0~*/*.log"))) > 8)
     log = first_log(gateway, "mqtt")
     position = log.read_bytes().index(b"4711 ")
     overwrite(log, position, b"4710 ")
     until(lambda: "scrub found corrupt records" in gateway.log())
     leaving.disconnect()
     assert staying.is_quiet(1)
-    assert gateway.stop() in (0, 1)
+    assert gateway.send_signal(signal.SIGTERM) in (0, 1)
     overwrite(log, position, b"4711 ")
     gateway.start()
     assert numbers(Client(port, "staying", clean=False), 1) == [4711]
@@ -196,11 +197,11 @@ def test_a_batch_that_claims_the_offsets_of_later_retained_messages_halts_their_
     for number in range(MESSAGES):
         client.publish(f"damage/{number}", f"{number} bar", 1, 1, retain=True)
         client.expect(PUBACK, 1)
-    assert gateway.stop() == 0
+    gateway.stop()
     log = first_log(gateway, "__mqtt_retained")
     overwrite(log, second_batch(log) + LAST_OFFSET_DELTA, b"\x01")
     gateway.start()
-    until(lambda: gateway.metric("sluice_partitions_stopped") == 1)
+    until(lambda: gateway.metrics().total("sluice_partitions_stopped") == 1)
 
 
 def test_a_changed_retained_message_is_left_out_and_the_others_stay(start_broker):

@@ -53,7 +53,7 @@ def test_a_mosquitto_that_bridges_to_the_gateway_gets_each_message_once(
     keeper = Client(mosquitto.port, "keeper", clean=False)
     assert [keeper.message()[1] for _ in range(2)] == [b"while it was away", b"later"]
     assert stored(broker)["plant/b"] == [b"while it was away", b"later"]
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_a_bridge_that_leads_back_to_its_gateway_is_given_up(tmp_path, start_broker):
@@ -72,4 +72,4 @@ def test_a_bridge_that_leads_back_to_its_gateway_is_given_up(tmp_path, start_bro
     assert bridge(broker)["received"] == 0
     lines = [line for line in broker.log().splitlines() if "own MQTT listener" in line]
     assert len(lines) == 1 and "mqtt.bridge.address" in lines[0], lines
-    assert broker.stop() == 0
+    broker.stop()

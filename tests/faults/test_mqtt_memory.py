@@ -14,7 +14,7 @@ import struct
 import pytest
 
 import memory_cgroup
-from broker import free_port
+from support import free_port
 from mqtt_client import PINGRESP, PUBACK, Client, Closed, connect_packet, packet, publish_packet, string
 
 CLIENTS = 5_000
@@ -130,7 +130,7 @@ def test_an_idle_connection_takes_little(start_broker, many_files, way):
     assert each <= IDLE_BYTES
     for client in clients:
         client.close()
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_five_thousand_clients_stay_inside_the_memory_limit(start_broker, seeded, many_files):
@@ -159,7 +159,7 @@ def test_five_thousand_clients_stay_inside_the_memory_limit(start_broker, seeded
     assert most <= MEMORY_BYTES
     for client in clients:
         client.close()
-    assert broker.stop() == 0
+    broker.stop()
 
 
 RETAINED = 2_000
@@ -190,7 +190,7 @@ def test_subscribers_that_take_nothing_do_not_hold_what_is_retained(start_broker
     assert topics == [f"state/{number:04}" for number in range(1, RETAINED + 1)]
     for client in silent:
         client.close()
-    assert broker.stop() == 0
+    broker.stop()
 
 
 HOARDERS = 4
@@ -211,13 +211,13 @@ def test_sessions_whose_clients_are_away_do_not_take_all_memory(start_broker):
     client = Client(broker.mqtt_port, "guest")
     assert client.subscribe(1, ("a", 1)) == [1]
     most = high_water_bytes(broker)
-    assert broker.stop() == 0
+    broker.stop()
     broker.start()
     assert Client(broker.mqtt_port, "hoarder-0", clean=False).session_present
     most = max(most, high_water_bytes(broker))
     print(f"high-water mark: {most} bytes with {sum(granted)} long filters of {HOARDERS} sessions")
     assert most <= MEMORY_BYTES
-    assert broker.stop() == 0
+    broker.stop()
 
 
 @pytest.fixture
@@ -266,7 +266,7 @@ def cpu_seconds(broker):
 
 
 def counted(broker, name):
-    found = re.findall(rf"^{name}(?:{{.*}})? ([0-9.e+]+)$", broker.metrics(), re.M)
+    found = re.findall(rf"^{name}(?:{{.*}})? ([0-9.e+]+)$", broker.metrics().text, re.M)
     assert found, name
     return sum(map(float, found))
 
@@ -275,7 +275,7 @@ def test_five_thousand_subscribers_of_one_topic_get_each_message_once(
         start_broker, many_files, limited, tmp_path):
     broker = start_broker(flags=["--memory", "130M", "--shards", "1"])
     if limited:
-        assert broker.stop() == 0
+        broker.stop()
         broker.prefix = limited.prefix()
         broker.start()
         assert limited.processes() == [broker.process.pid]
@@ -315,4 +315,4 @@ def test_five_thousand_subscribers_of_one_topic_get_each_message_once(
         assert limited.oom_kills() == 0
     for client, _ in subscribers:
         client.close()
-    assert broker.stop() == 0
+    broker.stop()

@@ -49,4 +49,4 @@ def test_power_cuts_keep_qos_1_at_least_once_and_qos_2_exactly_once(
         assert one.lost_sessions == 0
         assert found[one.topic] == list(range(1, one.next_number)), one.topic
     print(f"{cycles} power cuts, {sum(map(len, found.values()))} records")
-    assert broker.stop() == 0
+    broker.stop()

@@ -42,7 +42,7 @@ def round_trip(client):
 def leave(broker, clients):
     for client in clients:
         client.disconnect()
-    wait_until(lambda: broker.metric("sluice_mqtt_connections") == 0, "all connections to end")
+    wait_until(lambda: broker.metrics().total("sluice_mqtt_connections") == 0, "all connections to end")
 
 
 def session_records(broker, key):
@@ -96,7 +96,7 @@ def test_devices_that_return_do_not_each_read_the_log(start_broker, shards, rest
     if restarts:
         broker.kill()
         broker.start()
-    before, clients = broker.metric(READS), []
+    before, clients = broker.metrics().total(READS), []
     for number in range(DEVICES):
         clients.append(device(broker, number))
         publish(broker, [f"cmd/{number}/live"], b"")
@@ -104,7 +104,7 @@ def test_devices_that_return_do_not_each_read_the_log(start_broker, shards, rest
         assert [clients[-1].message()[0] for _ in expected] == expected
     # A live message, and a hand-over between shards, cost a read on each shard.
     passes = 2 * shards - 1 if restarts else 0
-    assert broker.metric(READS) - before <= 15 * passes + (2 * shards - 1) * DEVICES + 5
+    assert broker.metrics().total(READS) - before <= 15 * passes + (2 * shards - 1) * DEVICES + 5
 
 
 @pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.default)])

@@ -47,7 +47,7 @@ def test_a_new_rule_brings_a_session_nothing_old(start_broker, filter_):
     alter(gateway, "commands")
     create(gateway, "commands.away")
     produce(gateway, "commands.away", "away")
-    assert gateway.stop() == 0
+    gateway.stop()
     gateway.flags = ["--mqtt-publish-rules", RULES]
     gateway.start()
     client = Client(port, "pump", clean=False)
@@ -57,7 +57,7 @@ def test_a_new_rule_brings_a_session_nothing_old(start_broker, filter_):
     produce(gateway, "commands", "new")
     assert payloads(client, 1) == [b"new"]
     client.disconnect()
-    assert gateway.stop() == 0
+    gateway.stop()
 
 
 @pytest.mark.parametrize("filter_", ["cmd/#", "$share/pumps/cmd/#"])
@@ -75,7 +75,7 @@ def test_a_crash_loses_nothing_of_a_topic_that_was_made_before_it(start_broker, 
         assert client.session_present
         assert [client.message(acknowledge=False)[1] for _ in range(2)] == [b"1", b"2"]
     client.disconnect()
-    assert gateway.stop() == 0
+    gateway.stop()
 
 
 def test_a_session_that_is_behind_in_many_partitions_takes_many_new_filters(start_broker):
@@ -97,4 +97,4 @@ def test_a_session_that_is_behind_in_many_partitions_takes_many_new_filters(star
     client = Client(gateway.mqtt_port, "pump", clean=False, timeout=60)
     assert client.code == 0 and client.session_present
     client.disconnect()
-    assert gateway.stop() == 0
+    gateway.stop()

@@ -23,7 +23,7 @@ def test_topics_that_rules_make_end_at_a_limit_that_is_told_once(start_broker):
     assert stored(broker) == {f"plant/{number}": [b"%d" % number] for number in range(3, 6)}
     assert broker.log().count("mqtt.topics.max is reached") == 1
     reader.disconnect()
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def test_rules_make_no_more_partitions_than_the_memory_allows(start_broker):

@@ -57,7 +57,7 @@ def test_a_log_that_cannot_open_its_file_waits_until_it_can(start_broker):
     assert producer.flush(20) == 0
     assert faults == [None]
     assert read_sizes(broker, 1) == {0: len(LARGE)}
-    eventually(lambda: broker.health()[0] == 200, 10, "healthy again")
+    eventually(lambda: broker.admin("GET", "/readyz")[0] == 200, 10, "healthy again")
 
 
 def test_a_log_whose_segment_is_full_waits_until_it_can_close_it(start_broker):
@@ -96,7 +96,7 @@ def test_many_written_partitions_and_connections_stay_below_the_limit(start_brok
     assert producer.flush(60) == 0
     assert faults == [None] * 400
     assert open_files(broker) < 500
-    connections = [socket.create_connection((broker.host, broker.port)) for _ in range(700)]
+    connections = [socket.create_connection((broker.host, broker.kafka_port)) for _ in range(700)]
     producer.produce("t", LARGE, partition=0, on_delivery=lambda fault, _: faults.append(fault))
     assert producer.flush(30) == 0
     assert faults == [None] * 401

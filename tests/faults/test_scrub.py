@@ -49,7 +49,7 @@ def wait_for(broker, holds, seconds=30):
 
 
 def closed_segments(broker, partition):
-    return sorted((broker.data / "logs").glob(f"{TOPIC}-{partition}~*/*.log"))[:-1]
+    return sorted((broker.data_dir / "logs").glob(f"{TOPIC}-{partition}~*/*.log"))[:-1]
 
 
 def flip_bit(path):
@@ -79,7 +79,7 @@ def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
         produce(broker, partition, 0, RECORDS)
     wait_for(broker, lambda: all(len(closed_segments(broker, one)) >= 3 for one in range(2)))
     wait_for(broker, lambda: SOUND in broker.log())
-    assert re.search(r"^sluice_partitions_stopped.* 0$", broker.metrics(), re.MULTILINE)
+    assert re.search(r"^sluice_partitions_stopped.* 0$", broker.metrics().text, re.MULTILINE)
 
     # One bit in the middle of a segment that nobody reads.
     damaged = closed_segments(broker, 0)[1]
@@ -88,7 +88,7 @@ def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     told = broker.log()
     line = next(line for line in told.splitlines() if "scrub found corrupt records" in line)
     assert f"{TOPIC}-0" in line and damaged.name in line, line
-    assert re.search(r"^sluice_partitions_stopped.* 1$", broker.metrics(), re.MULTILINE)
+    assert re.search(r"^sluice_partitions_stopped.* 1$", broker.metrics().text, re.MULTILINE)
     # The pass that found it, and the next ones, do not call everything sound.
     wait_for(broker, lambda: "scrub incomplete" in broker.log())
     told = broker.log()
@@ -112,11 +112,11 @@ def test_damage_in_an_active_segment_is_found_and_known_to_each_start(start_brok
         broker.kill()
         broker.flags = [*HALT, "--shards", "1", "--storage-scrub-interval-ms", scrub_interval]
         broker.start()
-        return broker.metric("sluice_partitions_stopped")
+        return broker.metrics().total("sluice_partitions_stopped")
 
     produce(broker, 0, 0, RECORDS)
-    assert broker.stop() == 0
-    (active,) = (broker.data / "logs").glob(f"{TOPIC}-0~*/*.log")
+    broker.stop()
+    (active,) = (broker.data_dir / "logs").glob(f"{TOPIC}-0~*/*.log")
     flip_bit(active)
     stopped_after_restart("1000")
     wait_for(broker, lambda: "scrub found corrupt records" in broker.log())

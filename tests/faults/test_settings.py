@@ -59,7 +59,7 @@ def test_groups_stay_where_they_are_when_offsets_topic_num_partitions_changes(st
     create(broker, NewTopic("t", num_partitions=1))
     commit(broker, 1)
     for offset, (partitions, shards) in enumerate([("50", "1"), ("3", "2"), ("9", "2")], start=1):
-        assert broker.stop() == 0
+        broker.stop()
         broker.flags = ["--offsets-topic-num-partitions", partitions, "--shards", shards]
         broker.start()
         assert committed(broker) == {offset}
@@ -91,9 +91,9 @@ def test_a_segment_is_as_old_as_its_records_whoever_started_since(start_broker, 
     now_ms = int(time.time() * 1000)
     produce(broker, now_ms - 3_600_000)
     for _ in range(5):
-        assert broker.stop() == 0
+        broker.stop()
         # A stop writes the segment that follows the closed one.
-        if len(list(broker.data.glob("logs/t-0*/*.log"))) > 1:
+        if len(list(broker.data_dir.glob("logs/t-0*/*.log"))) > 1:
             return
         broker.start()
         for _ in range(5):
@@ -113,7 +113,7 @@ def test_clients_hear_the_settings_that_are_in_force(start_broker):
         "broker.id": "7",
         "listeners": f"PLAINTEXT://{broker.bootstrap}",
         "advertised.listeners": f"PLAINTEXT://{broker.bootstrap}",
-        "log.dirs": str(broker.data),
+        "log.dirs": str(broker.data_dir),
         "socket.request.max.bytes": "6000000",
         "connections.max.idle.ms": "77000",
     }
@@ -156,9 +156,9 @@ def test_records_without_timestamps_are_as_old_as_their_files(start_broker):
         for _ in range(3):
             wire.ask("Produce", 8, transactional_id=None, acks=-1, timeout_ms=30_000,
                      topic_data=[{"name": "t", "partition_data": parts}])
-    assert broker.stop() == 0
+    broker.stop()
     broker.start()
-    files = sorted(broker.data.glob("logs/t-0*/*.log"))
+    files = sorted(broker.data_dir.glob("logs/t-0*/*.log"))
     assert len(files) == 3
     for offset, file in enumerate(files):
         assert start_offset(broker) == offset
@@ -175,6 +175,6 @@ def test_a_short_run_does_what_is_overdue(start_broker, config, told):
     create(broker, NewTopic("t", num_partitions=1, config=config))
     for _ in range(2):
         produce(broker, int(time.time() * 1000) - 3_600_000)
-    assert broker.stop() == 0
+    broker.stop()
     broker.start()
     until(lambda: told in broker.log(), seconds=120)

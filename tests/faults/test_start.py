@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker import sluice_binary
+from support import binary
 from support import wait_until
 
 NOBODY = 65534
@@ -29,25 +29,25 @@ def place():
     shutil.rmtree(directory)
 
 
-def start(data, *prefix, binary=None):
+def start(data, *prefix, program=None):
     """Starts a broker that is expected to refuse, or is ended after a while; code and lines."""
-    command = [*prefix, "timeout", "5", binary or sluice_binary(), "start", "--data-dir", data,
+    command = [*prefix, "timeout", "5", program or binary(), "start", "--data-dir", data,
                *LISTENERS, "--log-level", "error"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
     return ended.returncode, ended.stderr.splitlines()
 
 
 def test_files_of_another_user_are_one_line_and_code_2(place):
-    binary = shutil.copy2(sluice_binary(), place / "sluice")
+    program = shutil.copy2(binary(), place / "sluice")
     data = place / "data"
     assert start(data) == (124, [])
     for path in (data, *data.rglob("*")):
         os.chown(path, NOBODY, NOBODY)
     as_nobody = ("setpriv", f"--reuid={NOBODY}", "--clear-groups")
-    assert start(data, *as_nobody, binary=binary) == (124, [])
+    assert start(data, *as_nobody, program=program) == (124, [])
     # As a start by root leaves it.
     os.chown(data / "journal/shard-000/checkpoint", 0, 0)
-    code, lines = start(data, *as_nobody, binary=binary)
+    code, lines = start(data, *as_nobody, program=program)
     assert code == 2, lines
     (line,) = lines
     assert "checkpoint: Permission denied" in line
@@ -69,18 +69,18 @@ def test_a_disk_without_room_for_a_new_directory_is_code_1(loop_disk):
 def test_a_disk_of_its_own_without_room_for_the_journal_is_code_1(place, loop_disk):
     """Goal: what mkfs leaves for root alone is not taken for files of another user."""
     disk = loop_disk(64, directory=place)
-    binary = shutil.copy2(sluice_binary(), place / "sluice")
+    program = shutil.copy2(binary(), place / "sluice")
     os.chown(disk.mount, NOBODY, NOBODY)
     room = os.statvfs(disk.mount)
     with open(disk.mount / "lost+found" / "fill", "wb") as fill:
         os.posix_fallocate(fill.fileno(), 0, room.f_bavail * room.f_frsize - (256 << 10))
     as_nobody = ("setpriv", f"--reuid={NOBODY}", "--clear-groups")
-    code, lines = start(disk.mount, *as_nobody, binary=binary)
+    code, lines = start(disk.mount, *as_nobody, program=program)
     assert code == 1, lines
     (line,) = lines
     assert "no space left on the device" in line
     (disk.mount / "lost+found" / "fill").unlink()
-    assert start(disk.mount, *as_nobody, binary=binary) == (124, [])
+    assert start(disk.mount, *as_nobody, program=program) == (124, [])
 
 
 def test_a_disk_that_is_too_small_is_code_2_and_stays_as_it_was(loop_disk):
@@ -111,14 +111,14 @@ def test_a_topic_with_the_longest_name_is_stored_and_comes_back(start_broker):
     broker.kill()
     broker.start()
     assert values(broker, name, 10) == sent
-    assert broker.stop() == 0
+    broker.stop()
     broker.start()
     assert values(broker, name, 10) == sent
-    (directory,) = (broker.data / "logs").glob("nnn*-10~*")
+    (directory,) = (broker.data_dir / "logs").glob("nnn*-10~*")
     assert len(directory.name) == 255 and list(directory.glob("*.log"))
     admin.delete_topics([name])[name].result(20)
     wait_until(lambda: not directory.exists(), "the directory to be removed")
-    assert broker.stop() == 0
+    broker.stop()
 
 
 def values(broker, topic, partition):
@@ -139,19 +139,19 @@ def test_records_whose_journal_is_gone_are_one_line_and_code_2(start_broker, tmp
     for number in range(1_000):
         producer.produce("kept", b"%d" % number * 100)
     assert producer.flush(30) == 0
-    assert broker.stop() == 0
-    journal = broker.data / "journal"
+    broker.stop()
+    journal = broker.data_dir / "journal"
     for gone in (journal, journal / "shard-001"):
         away = gone.rename(tmp_path / "away")
-        (broker.data / "sluice.clean").unlink(missing_ok=True)
-        before = contents(broker.data)
-        code, lines = start(broker.data)
+        (broker.data_dir / "sluice.clean").unlink(missing_ok=True)
+        before = contents(broker.data_dir)
+        code, lines = start(broker.data_dir)
         assert code == 2, lines
         (line,) = lines
-        named = str(gone.relative_to(broker.data))
-        assert f"data directory {broker.data}: {named} is missing" in line
+        named = str(gone.relative_to(broker.data_dir))
+        assert f"data directory {broker.data_dir}: {named} is missing" in line
         assert "restore" in line and "logs/" in line
-        assert contents(broker.data) == before
+        assert contents(broker.data_dir) == before
         shutil.rmtree(gone, ignore_errors=True)
         away.rename(gone)
     broker.start()
@@ -175,7 +175,7 @@ def test_a_disk_that_is_mounted_late_keeps_its_records(start_broker, loop_disk):
     before = contents(disk.mount)
     assert broker.process.wait(30) == 1
     assert contents(disk.mount) == before
-    assert f"data directory {broker.data}: replaced or removed" in broker.log()
+    assert f"data directory {broker.data_dir}: replaced or removed" in broker.log()
     broker.start()
     assert values(broker, "kept", 0) == sent
 

@@ -66,7 +66,7 @@ def last_offsets(broker, topic):
 
 
 def segments(broker, topic):
-    return sorted((broker.data / "logs").glob(f"{topic}-0~*/*.log"))
+    return sorted((broker.data_dir / "logs").glob(f"{topic}-0~*/*.log"))
 
 
 def eventually(look, seconds, what):
@@ -103,7 +103,7 @@ def test_kafka_dump_log_reads_every_file_that_a_clean_stop_leaves(start_broker):
     produce(broker, "dumped", 40, value_bytes=9_000)
     low, high = offsets(broker, "dumped")
     assert (low, high) == (0, len(CODECS) * 1000 + 140)
-    assert broker.stop() == 0
+    broker.stop()
 
     logs = segments(broker, "dumped")
     assert len(logs) >= 5, logs
@@ -143,7 +143,7 @@ def test_old_records_go_by_bytes_and_by_time_and_the_broker_starts_again(start_b
     assert offsets(broker, "kept") == (0, 2000)
     # Each start begins a term; the terms of the removed records are pruned with them.
     for number in range(3):
-        assert broker.stop() == 0
+        broker.stop()
         broker.start()
         produce(broker, "by-time", 1000, value_bytes=200)
         end = 3000 + number * 1000
@@ -185,7 +185,7 @@ def test_a_byte_budget_holds_over_all_topics_and_the_oldest_go_first(start_broke
     # It is told when the files are gone, which is after the offsets have moved.
     eventually(lambda: "storage.bytes.max reached: deleting the oldest" in broker.log(), 20,
                "the log tells what goes")
-    log = broker.output.read_text()
+    log = broker.log_file.read_text()
     assert "refused" not in log and "disk is full" not in log
 
 
@@ -231,6 +231,6 @@ def test_a_compacted_topic_keeps_the_last_value_of_each_key(start_broker):
     last, all_offsets = last_offsets(broker, "compacted")
     assert last == {b"key-%d" % (number % 10): number for number in range(2990, 3000)}
     assert len(all_offsets) < 1000
-    assert broker.stop() == 0
+    broker.stop()
     files = ",".join(map(str, segments(broker, "compacted")))
     dump_log("--deep-iteration", "--files", files)

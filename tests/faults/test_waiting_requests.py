@@ -30,7 +30,7 @@ def broker(start_broker):
 
 def of_requests(broker, figure, budget="requests"):
     start = f'sluice_memory_budget_{figure}{{shard="0",budget="{budget}"}} '
-    (row,) = [row for row in broker.metrics().splitlines() if row.startswith(start)]
+    (row,) = [row for row in broker.metrics().text.splitlines() if row.startswith(start)]
     return int(row.removeprefix(start))
 
 
@@ -89,7 +89,7 @@ def test_long_polls_keep_no_producer_waiting_and_give_way_to_one_another(broker)
     with Wire(broker.bootstrap, seconds=60) as waiting, Wire(broker.bootstrap, seconds=60) as later:
         for _ in range(35):
             send_long_poll(waiting)
-        until(lambda: broker.metric("sluice_memory_budget_used_bytes") > 13_000_000)
+        until(lambda: broker.metrics().total("sluice_memory_budget_used_bytes") > 13_000_000)
         produce(broker)
         assert of_requests(broker, "waits_total") == 0
         for _ in range(10):

@@ -1,5 +1,6 @@
 """A broker process on free loopback ports."""
 
+import contextlib
 import http.client
 import json
 import signal
@@ -35,6 +36,13 @@ class Broker:
         self.host = host
         # Put before the command, for example to enter a network namespace.
         self.prefix: list[str] = []
+        # Flags and environment variables of every start.
+        self.flags: list[str] = []
+        self.environment: dict[str, str] = {}
+        # Without the file, `settings` become flags, and `flags` may name another file.
+        self.has_config_file = True
+        self.start_seconds: float = PATIENCE_SECONDS
+        self.stop_seconds: float = PATIENCE_SECONDS
         # Another build than the one under test.
         self.program: Path | None = None
         directory.mkdir(parents=True, exist_ok=True)
@@ -64,8 +72,11 @@ class Broker:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
-        # Only the release build aborts at a panic; in other builds one thread may die unnoticed.
-        if "panicked at" in self.log():
+        self.assert_no_panic()
+
+    def assert_no_panic(self) -> None:
+        """Only the release build aborts at a panic; in others one thread may die unnoticed."""
+        if self.log_file.exists() and "panicked at" in self.log():
             raise AssertionError(f"the broker panicked:\n{self.log()}")
 
     def write_config(self) -> Path:
@@ -80,13 +91,13 @@ class Broker:
 
     def spawn(self, *flags: str, variables: Mapping[str, str] | None = None) -> None:
         """Starts the process without waiting for it."""
-        if self.process is not None and self.process.poll() is None:
+        if self.is_running():
             raise AssertionError("the broker is already running")
         program = self.program or binary()
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
-                [*self.prefix, program, "start", "--config", self.write_config(), *flags],
-                env=environment(variables),
+                [*self.prefix, program, "start", *self._setting_flags(), *self.flags, *flags],
+                env=environment({**self.environment, **(variables or {})}),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -101,7 +112,7 @@ class Broker:
         """Waits for a process that was spawned. The result is that of `try_start`."""
         if self.process is None:
             raise AssertionError("the broker was never started")
-        if wait_until_ready(self.host, self.kafka_port, self.process, PATIENCE_SECONDS):
+        if wait_until_ready(self.host, self.kafka_port, self.process, self.start_seconds):
             return None
         if self.process.poll() is None:
             self.kill()
@@ -119,7 +130,9 @@ class Broker:
         if self.process is None:
             raise AssertionError("the broker was never started")
         self.process.send_signal(number)
-        return self.process.wait(PATIENCE_SECONDS)
+        return self.process.wait(
+            PATIENCE_SECONDS if number == signal.SIGKILL else self.stop_seconds
+        )
 
     def stop(self) -> None:
         """Stops the broker with SIGTERM; it must exit with code 0."""
@@ -131,6 +144,18 @@ class Broker:
         """Ends the broker with SIGKILL if it is running."""
         if self.process is not None:
             self.send_signal(signal.SIGKILL)
+
+    def is_running(self) -> bool:
+        """Whether the process exists; it may be paused."""
+        return self.process is not None and self.process.poll() is None
+
+    def stored_bytes(self) -> int:
+        """Bytes of all segments; those that retention removes meanwhile do not count."""
+        total = 0
+        for log in (self.data_dir / "logs").glob("*/*.log"):
+            with contextlib.suppress(FileNotFoundError):
+                total += log.stat().st_size
+        return total
 
     def log(self) -> str:
         """Standard output and standard error of all starts."""
@@ -169,6 +194,11 @@ class Broker:
     def status_text(self) -> str:
         """The output of `sluice status` on one line: where it wraps depends on the host name."""
         return " ".join(self.cli("status", check=False).stdout.split())
+
+    def _setting_flags(self) -> list[str]:
+        if self.has_config_file:
+            return ["--config", str(self.write_config())]
+        return [f"--{key.replace('.', '-')}={value}" for key, value in self.settings.items()]
 
     def _get(self, path: str) -> str:
         status, body = self.admin("GET", path)

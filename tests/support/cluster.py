@@ -67,10 +67,6 @@ class Node(Broker):
         self.is_paused = False
         super().spawn(*own, *flags, variables=variables)
 
-    def is_running(self) -> bool:
-        """Whether the process exists; it may be paused."""
-        return self.process is not None and self.process.poll() is None
-
     def is_ready(self) -> bool:
         """Whether /readyz responds with 200."""
         try:

@@ -20,6 +20,7 @@ class Metrics:
     """One scrape: its samples, and the type of each metric family."""
 
     def __init__(self, text: str) -> None:
+        self.text = text
         self.samples: list[Sample] = []
         self.types: dict[str, str] = {}
         for line in text.split("\n"):

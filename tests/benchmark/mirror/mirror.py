@@ -307,7 +307,7 @@ def drain(options):
 
 
 def metric(gateway, name):
-    return sum(float(line.rsplit(" ", 1)[1]) for line in gateway.metrics().splitlines()
+    return sum(float(line.rsplit(" ", 1)[1]) for line in gateway.metrics().text.splitlines()
                if line.startswith(name))
 
 
