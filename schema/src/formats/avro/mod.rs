@@ -1,24 +1,17 @@
-//! Avro schemas. `apache-avro` parses them; resolution and decoding are ours, because the
-//! library's ignore aliases and named types, and do not bound their work.
+//! Avro schemas: parsing, resolution and decoding, each with bounded work.
 
+mod build;
 mod compatibility;
 mod decode;
 mod names;
 mod normal;
 
-use std::collections::BTreeMap;
-
-use apache_avro::Schema;
-use apache_avro::schema::Name;
 pub(super) use compatibility::check;
 pub(super) use decode::{decode, may_have_written};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::bounds::{self, Budget};
+use super::bounds;
 use crate::definition::Bundle;
-
-/// The record whose fields are the documents of a bundle, so that each sees those before it.
-const BUNDLE_NAME: &str = "_sluice_bundle_";
 
 /// The position of a type in [`Avro::types`].
 type TypeId = usize;
@@ -105,115 +98,13 @@ impl Avro {
 }
 
 pub(super) fn parse(bundle: &Bundle) -> Result<(Avro, String), String> {
-    names::disable_library_checks();
-    let mut writer = normal::Writer::default();
-    let (mut fields, mut normal_form) = (Vec::new(), Value::Null);
-    for (number, document) in bounds::parse_documents(bundle)?.into_iter().enumerate() {
+    let (mut writer, mut builder) = (normal::Writer::default(), build::Builder::default());
+    let (mut root, mut normal_form) = (0, Value::Null);
+    for document in bounds::parse_documents(bundle)? {
         normal_form = writer.normalize(document)?;
-        fields.push(json!({"name": format!("f{number}"), "type": normal::skeleton(&normal_form)}));
+        root = builder.add(&normal_form)?;
     }
-    let wrapped = json!({"type": "record", "name": BUNDLE_NAME, "fields": fields});
-    let Schema::Record(record) = Schema::parse(wrapped).map_err(|error| error.to_string())? else {
-        return Err("it is no Avro schema".to_owned());
-    };
-    let mut builder = Builder::default();
-    for field in &record.fields {
-        builder.avro.root = builder.add(&field.schema)?;
-    }
-    Ok((builder.avro, normal_form.to_string()))
-}
-
-#[derive(Default)]
-struct Builder {
-    avro: Avro,
-    names: BTreeMap<String, TypeId>,
-    budget: Budget,
-}
-
-type Attributes = BTreeMap<String, Value>;
-
-fn aliases(attributes: &Attributes) -> Vec<String> {
-    let list = attributes.get(normal::ALIASES).and_then(Value::as_array);
-    let names = list.into_iter().flatten().filter_map(Value::as_str);
-    names.map(str::to_owned).collect()
-}
-
-fn scale(attributes: &Attributes) -> Option<u32> {
-    u32::try_from(attributes.get(normal::SCALE)?.as_u64()?).ok()
-}
-
-impl Builder {
-    /// Adds a type after reserving its position, which a record's own fields may name.
-    fn add(&mut self, schema: &Schema) -> Result<TypeId, String> {
-        if let Schema::Ref { name } = schema {
-            let name = name.fullname(None);
-            let found = self.names.get(&name).copied();
-            return found.ok_or_else(|| format!("the type {name} is not defined"));
-        }
-        self.budget.spend(1)?;
-        let id = self.avro.types.len();
-        self.avro.types.push(Type::Primitive(Primitive::Null));
-        let built = self.build(schema, id)?;
-        if let Some(slot) = self.avro.types.get_mut(id) {
-            *slot = built;
-        }
-        Ok(id)
-    }
-
-    fn name(&mut self, name: &Name, attributes: &Attributes, id: TypeId) -> Named {
-        let full_name = name.fullname(None);
-        self.names.insert(full_name.clone(), id);
-        let aliases = aliases(attributes);
-        Named { full_name, aliases }
-    }
-
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the skeleton has no other logical types"
-    )]
-    fn build(&mut self, schema: &Schema, id: TypeId) -> Result<Type, String> {
-        Ok(match schema {
-            Schema::Null => Type::Primitive(Primitive::Null),
-            Schema::Boolean => Type::Primitive(Primitive::Boolean),
-            Schema::Int => Type::Primitive(Primitive::Int),
-            Schema::Long => Type::Primitive(Primitive::Long),
-            Schema::Float => Type::Primitive(Primitive::Float),
-            Schema::Double => Type::Primitive(Primitive::Double),
-            Schema::Bytes => Type::Primitive(Primitive::Bytes),
-            Schema::String => Type::Primitive(Primitive::String),
-            Schema::Decimal(decimal) => {
-                Type::Decimal(u32::try_from(decimal.scale).unwrap_or(u32::MAX))
-            }
-            Schema::Array(array) => Type::Array(self.add(&array.items)?),
-            Schema::Map(map) => Type::Map(self.add(&map.types)?),
-            Schema::Union(union) => {
-                let variants = union.variants().iter().map(|one| self.add(one));
-                Type::Union(variants.collect::<Result<_, _>>()?)
-            }
-            Schema::Enum(one) => {
-                let named = self.name(&one.name, &one.attributes, id);
-                Type::Enum(named, one.symbols.clone(), one.default.is_some())
-            }
-            Schema::Fixed(one) => {
-                let named = self.name(&one.name, &one.attributes, id);
-                Type::Fixed(named, one.size, scale(&one.attributes))
-            }
-            Schema::Record(record) => {
-                let named = self.name(&record.name, &record.attributes, id);
-                let mut fields = Vec::new();
-                for field in &record.fields {
-                    fields.push(Field {
-                        name: field.name.clone(),
-                        aliases: aliases(&field.custom_attributes),
-                        type_id: self.add(&field.schema)?,
-                        has_default: field.custom_attributes.contains_key(normal::HAS_DEFAULT),
-                    });
-                }
-                Type::Record(named, fields)
-            }
-            _ => return Err("it has an unknown type".to_owned()),
-        })
-    }
+    Ok((builder.finish(root), normal_form.to_string()))
 }
 
 impl Avro {

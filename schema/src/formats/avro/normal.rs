@@ -1,4 +1,4 @@
-//! The normal form of an Avro schema, and the part of it that the library gets.
+//! The normal form of an Avro schema.
 //!
 //! The normal form has full names, no `namespace`, no object around a bare type, and sorted
 //! members. It keeps defaults, documentation and other attributes.
@@ -10,12 +10,6 @@ use serde_json::{Map, Value, json};
 use super::{PRIMITIVES, names};
 use crate::limits::{ELEMENTS_MAX, NESTING_MAX, SCHEMA_BYTES_MAX};
 
-/// Attributes of the skeleton, under names that the library does not interpret. It would copy a
-/// type for each alias, and expand defaults without a limit.
-pub(super) const ALIASES: &str = "_aliases";
-pub(super) const HAS_DEFAULT: &str = "_default";
-pub(super) const SCALE: &str = "_scale";
-
 const NAME_BYTES_MAX: usize = 512;
 
 /// Normalises the documents of one bundle.
@@ -25,7 +19,7 @@ pub(super) struct Writer {
     defined: BTreeSet<String>,
     /// Those of them whose definition has not ended yet.
     open: BTreeSet<String>,
-    /// The library copies a type for each named type around it; this counts those copies.
+    /// Each element, once for each named type around it. Older nodes copy it that often.
     copies: usize,
     name_bytes: usize,
 }
@@ -221,83 +215,4 @@ impl Writer {
         }
         Ok(())
     }
-}
-
-/// What determines the encoding and the resolution of a schema in normal form.
-pub(super) fn skeleton(schema: &Value) -> Value {
-    // The dot keeps a name without a namespace out of the enclosing one.
-    let rooted = |name: &str| {
-        json!(if name.contains('.') {
-            name.to_owned()
-        } else {
-            format!(".{name}")
-        })
-    };
-    let members = match schema {
-        Value::Array(variants) => return variants.iter().map(skeleton).collect(),
-        Value::String(name) if !is_primitive(name) => return rooted(name),
-        Value::Object(members) => members,
-        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {
-            return schema.clone();
-        }
-    };
-    let kind = members
-        .get("type")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    let mut kept = Map::new();
-    kept.insert(
-        "type".to_owned(),
-        json!(if kind == "error" { "record" } else { kind }),
-    );
-    for (name, value) in members {
-        let (name, value) = match (kind, name.as_str(), value) {
-            ("array", "items", _) | ("map", "values", _) => (name.as_str(), skeleton(value)),
-            ("record" | "error", "fields", Value::Array(fields)) => {
-                ("fields", fields.iter().map(field).collect())
-            }
-            ("record" | "error" | "enum" | "fixed", "name", Value::String(name)) => {
-                ("name", rooted(name))
-            }
-            ("record" | "error" | "enum" | "fixed", "aliases", _) => (ALIASES, value.clone()),
-            ("enum", "symbols", _)
-            | ("enum", "default", Value::String(_))
-            | ("fixed", "size", _) => (name.as_str(), value.clone()),
-            _ => continue,
-        };
-        kept.insert(name.to_owned(), value);
-    }
-    let scale = members
-        .get("scale")
-        .and_then(Value::as_u64)
-        .unwrap_or(0)
-        .min(1_000);
-    if members
-        .get("logicalType")
-        .is_some_and(|one| one == "decimal")
-    {
-        match kind {
-            "fixed" => drop(kept.insert(SCALE.to_owned(), json!(scale))),
-            "bytes" => {
-                return json!({"type": "bytes", "logicalType": "decimal", "precision": 1_000, "scale": scale});
-            }
-            _ => {}
-        }
-    }
-    kept.into()
-}
-
-fn field(field: &Value) -> Value {
-    let mut kept = Map::new();
-    for (name, value) in field.as_object().into_iter().flatten() {
-        let (name, value) = match name.as_str() {
-            "name" => ("name", value.clone()),
-            "type" => ("type", skeleton(value)),
-            "aliases" => (ALIASES, value.clone()),
-            "default" => (HAS_DEFAULT, Value::Null),
-            _ => continue,
-        };
-        kept.insert(name.to_owned(), value);
-    }
-    kept.into()
 }

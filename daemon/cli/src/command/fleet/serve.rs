@@ -3,13 +3,24 @@
 //! Invariants        1. a scrape never waits for the centre. 2. threads, the size of a request and
 //!                      the time of a connection are bounded.
 
-use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::convert::Infallible;
+use std::future::{pending, ready};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use config::HostPort;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{self, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use runtime::metrics::prometheus::CONTENT_TYPE;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
 
 use super::reader::Fleet;
 use super::{StatusArguments, metrics};
@@ -36,19 +47,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// The metrics of the last read and its time; `None` if it failed.
-type Page = Mutex<Option<(Instant, Arc<str>)>>;
+type Page = Mutex<Option<(Instant, Bytes)>>;
 
 pub(super) fn run(arguments: &StatusArguments, address: &HostPort) -> Result<(), CommandError> {
     let interrupt = Interrupt::watch()?;
     let failed = |error: io::Error| CommandError::Usage(format!("--serve {address}: {error}"));
-    let listener = TcpListener::bind((address.host.as_str(), address.port)).map_err(failed)?;
     let page = Arc::new(Page::default());
-    for _ in 0..WORKERS {
-        let (listener, page) = (listener.try_clone().map_err(failed)?, Arc::clone(&page));
-        let worker = std::thread::Builder::new().spawn(move || accept(&listener, &page));
-        drop(worker.map_err(failed)?);
-    }
-    let bound = listener.local_addr().map_err(failed)?;
+    let bound = listen(address, &page).map_err(failed)?;
     complain(format_args!("serving http://{bound}/metrics"));
     let (mut fleet, mut cluster, mut last_fault) = (Fleet::default(), None, None);
     while !interrupt.is_raised() {
@@ -88,68 +93,63 @@ fn read(
     Ok(exists)
 }
 
-fn accept(listener: &TcpListener, page: &Page) {
-    for stream in listener.incoming() {
-        match stream {
-            // A client that leaves or stalls harms only its own scrape.
-            Ok(stream) => drop(respond(stream, page)),
-            Err(_) => std::thread::sleep(SIGNAL_INTERVAL),
-        }
-    }
-}
-
-fn respond(mut stream: TcpStream, page: &Page) -> io::Result<()> {
-    let (status, body): (&str, Arc<str>) = match read_request(&mut stream)? {
-        Some(true) => {
-            let last = page.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            match last.filter(|(read_at, _)| read_at.elapsed() < STALE_AFTER) {
-                Some((_, text)) => ("200 OK", text),
-                None => ("200 OK", metrics::render(None, now_ms()).into()),
-            }
-        }
-        Some(false) => ("404 Not Found", "only GET /metrics is served\n".into()),
-        None => ("400 Bad Request", "not an HTTP request\n".into()),
+/// Serves the page on a thread of its own, until the process ends.
+fn listen(address: &HostPort, page: &Arc<Page>) -> io::Result<SocketAddr> {
+    let listener = std::net::TcpListener::bind((address.host.as_str(), address.port))?;
+    listener.set_nonblocking(true)?;
+    let executor = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let listener = {
+        let _context = executor.enter();
+        Arc::new(TcpListener::from_std(listener)?)
     };
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {CONTENT_TYPE}\r\nContent-Length: {}\r\n\
-         Connection: close\r\n\r\n",
-        body.len()
-    );
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
-    for mut rest in [head.as_bytes(), body.as_bytes()] {
-        while !rest.is_empty() {
-            stream.set_write_timeout(Some(time_left(deadline)?))?;
-            rest = rest.get(stream.write(rest)?..).unwrap_or_default();
-        }
+    for _ in 0..WORKERS {
+        executor.spawn(accept(Arc::clone(&listener), Arc::clone(page)));
     }
-    Ok(())
+    std::thread::Builder::new().spawn(move || executor.block_on(pending::<()>()))?;
+    listener.local_addr()
 }
 
-/// Whether the request asks for the metrics; `None` if it is malformed or too large.
-fn read_request(stream: &mut TcpStream) -> io::Result<Option<bool>> {
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
-    let (mut bytes, mut piece) = (Vec::<u8>::new(), [0_u8; 2048]);
-    while bytes.len() < REQUEST_BYTES_MAX {
-        stream.set_read_timeout(Some(time_left(deadline)?))?;
-        let count = stream.read(&mut piece)?;
-        bytes.extend(piece.iter().take(count));
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut request = httparse::Request::new(&mut headers);
-        match request.parse(&bytes) {
-            Ok(httparse::Status::Complete(_)) => {
-                let path = request.path.and_then(|path| path.split('?').next());
-                return Ok(Some(
-                    request.method == Some("GET") && path == Some("/metrics"),
-                ));
-            }
-            Ok(httparse::Status::Partial) if count > 0 => {}
-            Ok(httparse::Status::Partial) | Err(_) => break,
-        }
+async fn accept(listener: Arc<TcpListener>, page: Arc<Page>) {
+    let mut server = http1::Builder::new();
+    server
+        .timer(TokioTimer::new())
+        .header_read_timeout(REQUEST_TIMEOUT)
+        .max_buf_size(REQUEST_BYTES_MAX)
+        .title_case_headers(true)
+        .half_close(true)
+        .keep_alive(false);
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(SIGNAL_INTERVAL).await;
+            continue;
+        };
+        let page = Arc::clone(&page);
+        let service =
+            service_fn(move |request| ready(Ok::<_, Infallible>(respond(&request, &page))));
+        let connection = server.serve_connection(TokioIo::new(stream), service);
+        // A client that leaves or stalls harms only its own scrape.
+        drop(timeout(REQUEST_TIMEOUT + RESPONSE_TIMEOUT, connection).await);
     }
-    Ok(None)
 }
 
-fn time_left(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.checked_duration_since(Instant::now());
-    left.ok_or_else(|| io::ErrorKind::TimedOut.into())
+fn respond(request: &Request<Incoming>, page: &Page) -> Response<Full<Bytes>> {
+    let (status, body) = if request.method() == Method::GET && request.uri().path() == "/metrics" {
+        let last = page.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        match last.filter(|(read_at, _)| read_at.elapsed() < STALE_AFTER) {
+            Some((_, text)) => (StatusCode::OK, text),
+            None => (StatusCode::OK, metrics::render(None, now_ms()).into()),
+        }
+    } else {
+        (
+            StatusCode::NOT_FOUND,
+            "only GET /metrics is served\n".into(),
+        )
+    };
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
+    let format = HeaderValue::from_static(CONTENT_TYPE);
+    response.headers_mut().insert(header::CONTENT_TYPE, format);
+    response
 }
