@@ -9,6 +9,7 @@ pub mod bucket;
 mod dial;
 pub mod http;
 pub mod kafka;
+pub mod kafka_client;
 mod limits;
 mod meter;
 mod order;

@@ -26,6 +26,9 @@ pub(crate) const PROBE_STACK_BYTES: usize = 256 * 1024;
 /// Bytes of the status line and headers of a proxy's response. A longer one fails the connection.
 pub(crate) const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
 
+/// The same for a server's response, which may carry large cookies.
+pub(crate) const RESPONSE_HEAD_BYTES_MAX: usize = 64 * 1024;
+
 /// Time for the server of a blocking client to accept a connection, and its longest silence;
 /// generous for a mobile link. Then the attempt fails.
 pub(crate) const HTTP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn a_token_is_read_with_its_lifetime_as_number_or_text() {
         let read = |status: &str, body: &str| {
-            token_of(&Response::parse(format!("HTTP/1.1 {status}\r\n\r\n{body}").into()).unwrap())
+            let text = format!("HTTP/1.1 {status}\r\n\r\n{body}");
+            token_of(&Response::read(text.as_bytes(), 1 << 20).unwrap())
         };
         for seconds in ["60", "\"60\""] {
             let body = format!(r#"{{"access_token":"t0","expires_in":{seconds}}}"#);

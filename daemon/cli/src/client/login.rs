@@ -6,19 +6,13 @@ use std::io;
 use std::net::TcpStream;
 use std::sync::{Arc, OnceLock};
 
-use config::security::random_bytes;
-use kafka_lite::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-use kafka_lite::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::sasl::{Credentials, Exchange, SaltedPassword, nonce};
+use kafka_lite::sasl::Credentials;
 use outbound::blocking::BlockingStream;
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
 use runtime::stream::tls_error;
 use rustls::ClientConfig;
 
-use super::error::check;
 use super::limits::REQUEST_TIMEOUT;
-use super::{ClientError, Connection};
 
 static LOGIN: OnceLock<Login> = OnceLock::new();
 
@@ -44,46 +38,6 @@ impl Login {
     /// The login of this command.
     pub fn current() -> &'static Self {
         LOGIN.get_or_init(Self::default)
-    }
-
-    /// Logs in with SASL, if there are credentials.
-    ///
-    /// # Errors
-    /// The broker's refusal, or an error of a call.
-    pub(super) fn authenticate(&self, connection: &mut Connection) -> Result<(), ClientError> {
-        let Some(credentials) = &self.credentials else {
-            return Ok(());
-        };
-        let subject = format!(
-            "login of {} at {}",
-            credentials.username,
-            connection.address()
-        );
-        let mechanism = credentials.mechanism.name().into();
-        let answer = connection.call(&SaslHandshakeRequest { mechanism })?;
-        let response: SaslHandshakeResponse<'_> = answer.read()?;
-        let reason = match response.error_code == ErrorCode::IllegalSaslState {
-            true => "this listener takes no password; leave out --username".to_owned(),
-            false => format!("the listener offers {}", response.mechanisms.join(", ")),
-        };
-        check(response.error_code, Some(&reason), || subject.clone())?;
-        let key = random_bytes().map_err(ClientError::Other)?;
-        let mut exchange = Exchange::new(credentials, &nonce(&key, 0));
-        let mut salted = SaltedPassword::default();
-        let mut next = Some(exchange.first());
-        while let Some(token) = next {
-            let auth_bytes = token.into();
-            let answer = connection.call(&SaslAuthenticateRequest { auth_bytes })?;
-            let response: SaslAuthenticateResponse<'_> = answer.read()?;
-            check(
-                response.error_code,
-                response.error_message.as_deref(),
-                || subject.clone(),
-            )?;
-            let responded = exchange.respond(&mut salted, &response.auth_bytes);
-            next = responded.map_err(|error| ClientError::Other(format!("{subject}: {error}")))?;
-        }
-        Ok(())
     }
 }
 

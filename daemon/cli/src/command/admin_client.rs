@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn what_is_not_a_good_response_is_named() {
-        let body = |text: &str| body_of("a:1", Response::parse(text.into()));
+        let body = |text: &str| body_of("a:1", Response::read(text.as_bytes(), 100));
         assert_eq!(
             body("HTTP/1.0 200 OK\r\na: b\r\n\r\n{}"),
             Ok("{}".to_owned())

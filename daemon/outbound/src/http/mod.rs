@@ -4,6 +4,7 @@
 
 pub mod persistent;
 pub(crate) mod proxy;
+mod reader;
 
 use std::io::{self, Read, Write};
 
@@ -14,7 +15,6 @@ use config::route::Route;
 use thiserror::Error;
 
 use crate::blocking::BlockingStream;
-use crate::limits::HTTP_HEADERS_MAX;
 use crate::{Meter, explain};
 
 /// A request. Its texts must be free of line breaks.
@@ -85,13 +85,7 @@ impl Request<'_> {
         bytes_max: u64,
     ) -> Result<Response, HttpError> {
         stream.write_all(&self.encode())?;
-        let mut bytes = Vec::new();
-        let mut limited = stream.take(bytes_max.saturating_add(1));
-        limited.read_to_end(&mut bytes)?;
-        match limited.limit() {
-            0 => Err(HttpError::TooLarge(bytes_max)),
-            _ => Response::parse(bytes),
-        }
+        Response::read(stream, bytes_max)
     }
 
     /// Sends the request on a new connection. The error is a sentence for the operator.
@@ -129,96 +123,6 @@ impl Request<'_> {
     }
 }
 
-impl Response {
-    /// Reads all that a server sent before it closed the connection.
-    ///
-    /// # Errors
-    /// [`HttpError::NotHttp`] or [`HttpError::Incomplete`].
-    pub fn parse(mut bytes: Vec<u8>) -> Result<Self, HttpError> {
-        let Ok(Some(head)) = Head::parse(&bytes) else {
-            return Err(HttpError::NotHttp(bytes));
-        };
-        bytes.drain(..head.size_bytes);
-        let body = match (head.is_chunked, head.content_length) {
-            (true, _) => join_chunks(&bytes),
-            (false, Some(length)) if bytes.len() < length => None,
-            (false, length) => {
-                bytes.truncate(length.unwrap_or(usize::MAX));
-                Some(bytes)
-            }
-        };
-        Ok(Self {
-            status: head.status,
-            reason: head.reason,
-            body: body.ok_or(HttpError::Incomplete)?,
-        })
-    }
-}
-
-/// The status line and the headers of a response.
-struct Head {
-    status: u16,
-    reason: String,
-    size_bytes: usize,
-    is_chunked: bool,
-    content_length: Option<usize>,
-    date: Option<String>,
-    content_range: Option<String>,
-    bucket_region: Option<String>,
-    /// The server takes no further request on this connection (RFC 9112, section 9.3).
-    is_last: bool,
-}
-
-impl Head {
-    /// `None` if more bytes must come.
-    fn parse(bytes: &[u8]) -> Result<Option<Self>, httparse::Error> {
-        let mut headers = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-        let mut response = httparse::Response::new(&mut headers);
-        let httparse::Status::Complete(size_bytes) = response.parse(bytes)? else {
-            return Ok(None);
-        };
-        let header = |name: &str| {
-            let mut all = response.headers.iter();
-            let found = all.find(|one| one.name.eq_ignore_ascii_case(name))?;
-            std::str::from_utf8(found.value).ok()
-        };
-        let has_option = |option: &str| {
-            let mut options = header("connection").unwrap_or_default().split(',');
-            options.any(|one| one.trim().eq_ignore_ascii_case(option))
-        };
-        let is_http_1_0 = response.version == Some(0);
-        Ok(Some(Self {
-            is_last: has_option("close") || is_http_1_0 && !has_option("keep-alive"),
-            status: response.code.unwrap_or(0),
-            reason: response.reason.unwrap_or_default().to_owned(),
-            size_bytes,
-            date: header("date").map(str::to_owned),
-            content_range: header("content-range").map(str::to_owned),
-            bucket_region: header("x-amz-bucket-region").map(str::to_owned),
-            is_chunked: header("transfer-encoding").is_some(),
-            content_length: header("content-length").and_then(|text| text.trim().parse().ok()),
-        }))
-    }
-}
-
-fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
-    let mut body = Vec::new();
-    loop {
-        let httparse::Status::Complete((start, size)) = httparse::parse_chunk_size(rest).ok()?
-        else {
-            return None;
-        };
-        if size == 0 {
-            return Some(body);
-        }
-        let (chunk, after) = rest
-            .get(start..)?
-            .split_at_checked(usize::try_from(size).ok()?)?;
-        body.extend_from_slice(chunk);
-        rest = after.strip_prefix(b"\r\n")?;
-    }
-}
-
 /// The `Host` header, without the port that the scheme implies.
 pub fn host_header(host: &str, port: u16, has_tls: bool) -> String {
     let address = authority(host, port);
@@ -237,9 +141,11 @@ mod tests {
 
     #[test]
     fn a_body_ends_with_its_length_its_last_chunk_or_the_connection() {
-        let parse = |rest: &str| Response::parse(format!("HTTP/1.1 200 OK\r\n{rest}").into());
+        let parse =
+            |rest: &str| Response::read(format!("HTTP/1.1 200 OK\r\n{rest}").as_bytes(), 1 << 20);
         for whole in [
             "\r\nabc",
+            &format!("Set-Cookie: {}\r\n\r\nabc", "a".repeat(20_000)),
             "Content-Length: 3\r\n\r\nabc\r\n",
             "Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n",
         ] {
@@ -248,16 +154,23 @@ mod tests {
         for short in [
             "content-length: 4\r\n\r\nabc",
             "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
-            "Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nabc",
+            "Transfer-Encoding: chunked\r\n\r\n2\r\nabc\r\n0\r\n\r\n",
         ] {
             assert!(
                 matches!(parse(short), Err(HttpError::Incomplete)),
                 "{short}"
             );
         }
-        for other in ["", "SSH-2.0-OpenSSH\r\n", "HTTP/1.1 200 OK\r\n"] {
-            let parsed = Response::parse(other.into());
-            assert!(matches!(parsed, Err(HttpError::NotHttp(bytes)) if bytes == other.as_bytes()));
+        let huge = parse("Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nabc");
+        assert!(matches!(huge, Err(HttpError::TooLarge(_))));
+        for (other, kept) in [
+            ("", ""),
+            ("SSH-2.0\r\n", "SSH-2.0\r\n"),
+            ("\x15\x03\x03", "\x15\x03\x03"),
+            ("HTTP/1.1 200 OK\r\n", ""),
+        ] {
+            let parsed = Response::read(other.as_bytes(), 100);
+            assert!(matches!(parsed, Err(HttpError::NotHttp(bytes)) if bytes == kept.as_bytes()));
         }
     }
 

@@ -2,8 +2,8 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
-use super::{Head, HttpError, Request, Response};
-use crate::limits::HTTP_HEAD_BYTES_MAX;
+use super::reader::{Head, read_body, read_final_head, read_head};
+use super::{HttpError, Request, Response};
 
 /// A response, with what matters of its headers.
 #[derive(Debug)]
@@ -44,12 +44,7 @@ impl Request<'_> {
         if sent.as_ref().is_err_and(is_timeout) {
             return Err(io::Error::from(io::ErrorKind::TimedOut).into());
         }
-        loop {
-            let head = read_head(reader)?;
-            if head.status != 100 {
-                return Ok((head, sent.is_ok()));
-            }
-        }
+        Ok((read_final_head(reader)?, sent.is_ok()))
     }
 
     /// As [`Request::send`], but leaves the connection open. `bytes_max` limits the body.
@@ -64,24 +59,8 @@ impl Request<'_> {
         stream.write_all(self.head("keep-alive").as_bytes())?;
         let mut reader = BufReader::new(stream);
         let (head, is_sent) = self.send_body(&mut reader)?;
-        let mut body = Vec::new();
-        let length = head
-            .content_length
-            .or_else(|| (head.status == 204).then_some(0));
-        match (head.is_chunked, length) {
-            (true, _) => read_chunks(&mut reader, &mut body, bytes_max)?,
-            (false, Some(length)) => read_part(&mut reader, &mut body, length, bytes_max)?,
-            (false, None) => {
-                (&mut reader)
-                    .take(bytes_max as u64)
-                    .read_to_end(&mut body)?;
-                // Without a length, a cut body looks like a whole one.
-                if head.status == 206 && head.content_range.is_none() {
-                    return Err(HttpError::Incomplete);
-                }
-            }
-        }
-        let is_delimited = (head.is_chunked || length.is_some()) && reader.buffer().is_empty();
+        let body = read_body(&mut reader, &head, bytes_max)?;
+        let is_delimited = head.is_delimited() && reader.buffer().is_empty();
         Ok(Exchange {
             response: Response {
                 status: head.status,
@@ -93,72 +72,6 @@ impl Request<'_> {
             bucket_region: head.bucket_region,
             is_reusable: is_delimited && !head.is_last && is_sent && head.status < 300,
         })
-    }
-}
-
-/// Appends one line; all lines in `text` together are limited.
-fn read_line(reader: &mut impl BufRead, text: &mut Vec<u8>) -> Result<(), HttpError> {
-    let left = HTTP_HEAD_BYTES_MAX.saturating_sub(text.len());
-    match reader.take(left as u64).read_until(b'\n', text)? {
-        0 if left == 0 => Err(HttpError::TooLarge(HTTP_HEAD_BYTES_MAX as u64)),
-        0 => Err(HttpError::Incomplete),
-        _ => Ok(()),
-    }
-}
-
-fn read_head(reader: &mut impl BufRead) -> Result<Head, HttpError> {
-    let mut text = Vec::new();
-    loop {
-        read_line(reader, &mut text)?;
-        match Head::parse(&text) {
-            Ok(Some(head)) => return Ok(head),
-            Ok(None) => {}
-            Err(_) => return Err(HttpError::NotHttp(text)),
-        }
-    }
-}
-
-fn read_part(
-    reader: &mut impl BufRead,
-    body: &mut Vec<u8>,
-    length: usize,
-    bytes_max: usize,
-) -> Result<(), HttpError> {
-    if length > bytes_max.saturating_sub(body.len()) {
-        return Err(HttpError::TooLarge(bytes_max as u64));
-    }
-    body.reserve(length);
-    match reader.take(length as u64).read_to_end(body)? == length {
-        true => Ok(()),
-        false => Err(HttpError::Incomplete),
-    }
-}
-
-fn read_chunks(
-    reader: &mut impl BufRead,
-    body: &mut Vec<u8>,
-    bytes_max: usize,
-) -> Result<(), HttpError> {
-    loop {
-        let mut line = Vec::new();
-        read_line(reader, &mut line)?;
-        let Ok(httparse::Status::Complete((_, size))) = httparse::parse_chunk_size(&line) else {
-            return Err(HttpError::Incomplete);
-        };
-        read_part(
-            reader,
-            body,
-            usize::try_from(size).unwrap_or(usize::MAX),
-            bytes_max,
-        )?;
-        // The end of the chunk, or the trailers and the empty line after the last one.
-        read_line(reader, &mut line)?;
-        if size == 0 {
-            while !line.ends_with(b"\r\n\r\n") {
-                read_line(reader, &mut line)?;
-            }
-            return Ok(());
-        }
     }
 }
 

@@ -7,7 +7,8 @@ use std::io;
 use config::HostPort;
 use config::proxy::Proxy;
 
-use super::{Head, authority, basic_authorization};
+use super::reader::Head;
+use super::{authority, basic_authorization};
 use crate::limits::HTTP_HEAD_BYTES_MAX;
 
 /// The request for a tunnel. The proxy resolves the name.
