@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import socket
 import statistics
 import subprocess
 import time
@@ -59,9 +60,9 @@ def simulate(centre, gateways):
 
 
 @contextlib.contextmanager
-def exporter(centre):
+def exporter(centre, port=None):
     """Runs `--serve`, and yields a function that scrapes it."""
-    address = f"127.0.0.1:{free_port()}"
+    address = f"127.0.0.1:{port or free_port()}"
     command = [binary(), "fleet", "status", "--brokers", centre.bootstrap, "--serve", address]
 
     def scrape():
@@ -241,6 +242,28 @@ def test_ten_thousand_gateways_at_apache_kafka(tmp_path):
         named = set().union(*map(metrics_of, alert_queries() + dashboard_queries()))
         served = {sample.name for sample in metrics.samples}
         assert {name for name in named if name.startswith("sluice_fleet_")} <= served
+
+
+def test_the_exporter_outlasts_silent_clients_and_refuses_bad_requests(tmp_path):
+    port = free_port()
+    with Broker(tmp_path) as centre, exporter(centre, port), contextlib.ExitStack() as stack:
+
+        def connect():
+            return stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+
+        silent = [connect() for _ in range(4)]
+        for request, status in [
+            (b"GET /metrics?a=b HTTP/1.0\r\n\r\n", 200),
+            (b"POST /metrics HTTP/1.1\r\n\r\n", 404),
+            (b"GET / HTTP/1.1\r\n\r\n", 404),
+            (b"\x16\x03\x01\r\n\r\n", 400),
+            (b"GET /metrics HTTP/1.1\r\nA: ".ljust(16 << 10, b"a"), 431),
+        ]:
+            client = connect()
+            client.sendall(request)
+            client.shutdown(socket.SHUT_WR)
+            assert int(client.recv(100).split()[1]) == status, request[:40]
+        assert [client.recv(1) for client in silent] == [b""] * 4
 
 
 def link_bytes_per_record(centre):
