@@ -46,6 +46,10 @@ pub const UNINDEXED_SUBSCRIPTIONS_MAX: usize = 100;
 /// filter.
 pub const SUBSCRIPTION_BYTES: usize = 170;
 
+/// Records of a partition after which the cursors of connected sessions are stored although nothing
+/// matched. It bounds what is read for them after a crash.
+pub const CHECKPOINT_RECORDS: i64 = 1 << 20;
+
 /// Committed records of a partition that may wait to be routed. Beyond it publishers are paused.
 pub const ROUTING_LAG_RECORDS_MAX: i64 = 1024;
 

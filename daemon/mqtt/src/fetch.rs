@@ -19,7 +19,6 @@ use runtime::task;
 use storage::{LogRead, ReadError, join_parts};
 use tracing::{error, warn};
 
-use crate::MqttService;
 use crate::leader_reads::{self, Query};
 use crate::limits::{MQTT_COMMIT_WAIT, MQTT_FETCH_WAIT, MQTT_UNREADABLE_PAUSE};
 
@@ -164,33 +163,18 @@ pub(super) async fn wait_for_more(
             () = end => false,
         };
     }
-    if place.shard == shard.id() {
-        let signal = ReadSignal::new();
-        watch(shard, place, offset, &signal);
-        return task::select! {
-            () = signal.raised() => true,
-            () = task::sleep(MQTT_FETCH_WAIT) => true,
-            () = end => false,
-        };
-    }
-    let next_wait = &shard.service::<MqttService>().next_wait;
-    let waiter = (shard.id(), next_wait.replace(next_wait.get() + 1));
-    let waited = shard.call_with(place.shard, move |there, answer| {
-        let signal = there.service::<MqttService>().remote_waits.begin(waiter);
-        watch(there, place, offset, &signal);
-        let there = Rc::clone(there);
-        task::spawn_unboxed(async move {
-            let waits = &there.service::<MqttService>().remote_waits;
-            answer.send(&there, waits.finish(waiter, signal, MQTT_FETCH_WAIT).await);
-        });
-    });
-    let cancel =
-        move |there: &Rc<Shard>| there.service::<MqttService>().remote_waits.cancel(waiter);
+    debug_assert_eq!(
+        place.shard,
+        shard.id(),
+        "a dispatcher waits for other shards"
+    );
+    let signal = ReadSignal::new();
+    watch(shard, place, offset, &signal);
     task::select! {
-        _is_raised = waited => return true,
-        () = end => shard.send(place.shard, cancel),
+        () = signal.raised() => true,
+        () = task::sleep(MQTT_FETCH_WAIT) => true,
+        () = end => false,
     }
-    false
 }
 
 /// Raises `signal` when a partition of this shard has more than `offset` or cannot be read.

@@ -62,7 +62,7 @@ use mqtt::connection::ConnectionOptions;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
-use node::partition::{Leadership, Partition, RemoteWaits};
+use node::partition::{Leadership, Partition};
 use node::readers::PositionStore;
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
@@ -116,9 +116,6 @@ pub struct MqttService {
     router: Rc<Router>,
     unsaved: Unsaved,
     reads: SharedReads,
-    remote_waits: RemoteWaits,
-    /// Number of the next wait for a partition of another shard.
-    next_wait: Cell<u64>,
     wills: WillService,
     forwarding: bridge::Forwarding,
     home: Home,
@@ -162,8 +159,6 @@ impl MqttService {
             router: Rc::default(),
             unsaved: Unsaved::default(),
             reads: SharedReads::default(),
-            remote_waits: RemoteWaits::default(),
-            next_wait: Cell::new(0),
             wills: WillService::default(),
             forwarding: bridge::Forwarding::default(),
             home: Home::default(),

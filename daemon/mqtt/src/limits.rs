@@ -35,9 +35,19 @@ pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// was acknowledged meanwhile again.
 pub(crate) const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records of a partition after which the cursors of connected sessions are stored although nothing
-/// matched. It bounds what is read for them after a crash.
-pub(crate) const MQTT_CHECKPOINT_RECORDS: i64 = 1 << 20;
+/// Bytes of messages that a shard has read for others, and they have not routed yet. Beyond it the
+/// next read waits.
+pub(crate) const MQTT_DISPATCHED_BYTES_MAX: usize = 1024 * 1024;
+
+/// Memory in bytes of another shard's filter, whose text is shared. These take up to half of a
+/// shard's plan for MQTT; a shard with further filters gets every record.
+pub(crate) const MQTT_INTEREST_BYTES: u64 = 80;
+
+/// Reads of other shards that are kept for subscribers which could not take them at once.
+pub(crate) const MQTT_SELECTIONS_MAX: usize = 256;
+
+/// Bytes of these reads, beside the newest. The oldest are dropped, and read again if needed.
+pub(crate) const MQTT_SELECTIONS_BYTES_MAX: usize = 512 * 1024;
 
 /// Bytes that are read at once for all subscribers of a partition.
 pub(crate) const MQTT_FEED_BYTES: usize = 256 * 1024;

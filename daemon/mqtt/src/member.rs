@@ -286,11 +286,5 @@ fn hand_on(
     } else {
         acknowledge(shard, group, membership.joining.holder, place);
     }
-    send(
-        shard,
-        connection,
-        deliveries,
-        Rc::new(given.message),
-        delivery,
-    );
+    send(shard, connection, deliveries, given.message, delivery);
 }

@@ -10,7 +10,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,12 +29,14 @@ use runtime::notify::Notify;
 use runtime::task;
 
 use super::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record_of};
+use super::router::misses::{self, Gone};
 use super::sessions::name_of;
 use super::{home, refusals, rules};
 use crate::MqttService;
 use crate::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
-    MQTT_SPARSE_READ_BYTES, MQTT_STREAMED_PAYLOAD_BYTES,
+    MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX, MQTT_SPARSE_READ_BYTES,
+    MQTT_STREAMED_PAYLOAD_BYTES,
 };
 
 /// A message as it is held for subscribers.
@@ -55,12 +57,15 @@ pub(super) struct Tail {
 }
 
 /// A message and its offset.
-pub(super) type Read = (i64, Rc<Deliverable>);
+pub(super) type Read = (i64, Arc<Deliverable>);
 
 /// Reads of one shard that others may want as well.
 #[derive(Default)]
 pub(super) struct SharedReads {
     reads: RefCell<VecDeque<Rc<SharedRead>>>,
+    /// Reads of other shards, with the messages that the present subscribers match.
+    selections: RefCell<VecDeque<(PartitionName, Rc<Reserved>)>>,
+    selected_bytes: Cell<usize>,
     count: Cell<u64>,
 }
 
@@ -68,7 +73,7 @@ pub(super) struct SharedReads {
 struct SharedRead {
     place: Location,
     from: i64,
-    found: OnceCell<Result<Rc<Messages>, Unreadable>>,
+    found: OnceCell<Result<Rc<Reserved>, Unreadable>>,
     done: Notify,
 }
 
@@ -78,14 +83,55 @@ pub(super) struct Messages {
     messages: Vec<Read>,
     /// The payloads of those with a tail, by offset.
     payloads: Vec<(i64, Bytes)>,
-    start: i64,
+    pub(super) start: i64,
     /// The offset after the last record that was decoded.
     pub(super) end: i64,
     pub(super) high_watermark: i64,
-    _memory: Reservation,
+    pub(super) gone: Gone,
+}
+
+/// A read with the memory that this shard has reserved for it.
+pub(super) struct Reserved {
+    read: Messages,
+    _memory: Option<Reservation>,
+}
+
+impl Reserved {
+    /// Another shard's read, which that shard and the cache of selections bound.
+    pub(super) fn selection(read: Messages) -> Self {
+        Self {
+            read,
+            _memory: None,
+        }
+    }
+}
+
+impl Deref for Reserved {
+    type Target = Messages;
+
+    fn deref(&self) -> &Messages {
+        &self.read
+    }
 }
 
 impl Messages {
+    /// The read from `start` on with only these messages, and without large payloads.
+    pub(super) fn selection(&self, start: i64, messages: Vec<Read>) -> Self {
+        Self {
+            messages,
+            payloads: Vec::new(),
+            start,
+            gone: self.gone.clone(),
+            ..*self
+        }
+    }
+
+    /// Its memory without large payloads, roughly.
+    pub(super) fn size_bytes(&self) -> usize {
+        let sizes = self.messages.iter().map(|(_, one)| one.stored.size_bytes());
+        size_of::<Self>() + sizes.sum::<usize>()
+    }
+
     /// Whether the read is empty because its records are being downloaded.
     pub(super) const fn is_downloading(&self) -> bool {
         self.high_watermark == DOWNLOADING
@@ -122,6 +168,39 @@ impl SharedReads {
     /// New rules may make messages of records that were none.
     pub(super) fn clear(&self) {
         self.reads.take();
+        self.selections.take();
+        self.selected_bytes.set(0);
+    }
+
+    /// Keeps another shard's read for subscribers that cannot take its messages at once.
+    pub(super) fn keep_selection(&self, name: PartitionName, read: &Rc<Reserved>) {
+        let (mut all, mut bytes) = (self.selections.borrow_mut(), self.selected_bytes.get());
+        while (all.len() >= MQTT_SELECTIONS_MAX || bytes > MQTT_SELECTIONS_BYTES_MAX)
+            && let Some((_, oldest)) = all.pop_front()
+        {
+            bytes -= oldest.size_bytes();
+        }
+        all.push_back((name, Rc::clone(read)));
+        self.selected_bytes.set(bytes + read.size_bytes());
+    }
+
+    /// A partition has a subscriber whose messages the selections may lack.
+    pub(super) fn forget_selections(&self, name: PartitionName) {
+        self.selections.borrow_mut().retain(|(other, read)| {
+            if *other == name {
+                self.selected_bytes
+                    .update(|bytes| bytes - read.size_bytes());
+            }
+            *other != name
+        });
+    }
+
+    fn find_selection(&self, name: PartitionName, from: i64) -> Option<Rc<Reserved>> {
+        let all = self.selections.borrow();
+        let found = all
+            .iter()
+            .rfind(|(other, read)| *other == name && read.holds(from));
+        found.map(|(_, read)| Rc::clone(read))
     }
 
     /// A read at this offset, or one that is there and holds it.
@@ -186,7 +265,14 @@ async fn read_wanted(
         false => MQTT_SPARSE_READ_BYTES,
     };
     let from = pending.offsets.start;
-    let all = read_all(shard, place, from, bytes_max).await?;
+    let all = match shard
+        .service::<MqttService>()
+        .reads
+        .find_selection(name_of(place), from)
+    {
+        Some(selection) => selection,
+        None => read_all(shard, place, from, bytes_max).await?,
+    };
     if all.is_downloading() {
         return Ok(None);
     }
@@ -207,7 +293,7 @@ async fn read_wanted(
             wanted.end = *offset;
             break;
         }
-        wanted.messages.push((*offset, Rc::clone(message)));
+        wanted.messages.push((*offset, Arc::clone(message)));
     }
     drop(all);
     if wanted.end <= from {
@@ -223,7 +309,7 @@ pub(super) async fn read_all(
     place: Location,
     from: i64,
     bytes_max: usize,
-) -> Result<Rc<Messages>, Unreadable> {
+) -> Result<Rc<Reserved>, Unreadable> {
     let service = Rc::clone(shard.service::<MqttService>());
     let known = service.reads.find(place, from);
     if let Some(read) = known {
@@ -262,7 +348,7 @@ impl SharedRead {
         found.is_some_and(|found| found.holds(offset))
     }
 
-    async fn wait(&self) -> Result<Rc<Messages>, Unreadable> {
+    async fn wait(&self) -> Result<Rc<Reserved>, Unreadable> {
         loop {
             if let Some(found) = self.found.get() {
                 return found.clone();
@@ -277,14 +363,15 @@ async fn fetch_all(
     place: Location,
     from: i64,
     bytes_max: usize,
-) -> Result<Rc<Messages>, Unreadable> {
+) -> Result<Rc<Reserved>, Unreadable> {
     let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
     let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
     // Counted twice, since a batch of MQTT messages may be larger than a usual first batch.
     let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
     let fetched = fetch(shard, place, from, bytes_max).await?;
     rules::settled(shard).await;
-    crate::router::misses::handle_fetched(shard, name_of(place), &fetched);
+    let gone = Gone::of(&fetched);
+    misses::handle_read(shard, name_of(place), &gone);
     let service = shard.service::<MqttService>();
     let topic = topic_of(shard, place);
     let (history, name) = (
@@ -320,17 +407,21 @@ async fn fetch_all(
         if tail.is_some() {
             payloads.push((offset, std::mem::take(&mut stored.message.payload)));
         }
-        messages.push((offset, Rc::new(Deliverable { stored, tail })));
+        messages.push((offset, Arc::new(Deliverable { stored, tail })));
     };
     let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
     service.reads.count.set(service.reads.count.get() + 1);
-    Ok(Rc::new(Messages {
+    let read = Messages {
         messages,
         payloads,
         start: from,
         end: rest.unwrap_or(behind).max(fetched.log_start_offset),
         high_watermark: fetched.high_watermark,
-        _memory: memory,
+        gone,
+    };
+    Ok(Rc::new(Reserved {
+        read,
+        _memory: Some(memory),
     }))
 }
 
@@ -339,13 +430,13 @@ pub(super) async fn read_one(
     shard: &Rc<Shard>,
     place: Location,
     offset: i64,
-) -> Result<Option<Rc<Deliverable>>, Unreadable> {
+) -> Result<Option<Arc<Deliverable>>, Unreadable> {
     let found = read_all(shard, place, offset, MQTT_RETAINED_BATCH_BYTES).await?;
     if found.is_downloading() {
         return Err(Unreadable);
     }
     let found = found.range(offset..offset + 1).first();
-    Ok(found.map(|(_, message)| Rc::clone(message)))
+    Ok(found.map(|(_, message)| Arc::clone(message)))
 }
 
 /// As [`read_all`], but waits a few seconds for the bucket.
@@ -353,7 +444,7 @@ pub(super) async fn read_downloaded(
     shard: &Rc<Shard>,
     place: Location,
     from: i64,
-) -> Result<Rc<Messages>, Unreadable> {
+) -> Result<Rc<Reserved>, Unreadable> {
     let mut pause = DownloadPause::default();
     while !pause.is_exhausted() {
         let found = read_all(shard, place, from, MQTT_FETCH_BYTES).await?;

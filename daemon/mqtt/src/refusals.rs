@@ -63,6 +63,9 @@ limits! {
         "publish it again under a valid name, or raise memory if the index is full";
     TOPICS = "mqtt_topics", "sending messages for a new topic to the topic mqtt",
         "raise mqtt.topics.max or memory";
+    SHARD_FILTERS = "mqtt_shard_filters",
+        "too many MQTT filters to index for other shards: messages cost more CPU",
+        "raise memory, or lower shards";
     SESSIONS = "mqtt_sessions", "refusing an MQTT client: too many persistent sessions",
         "use clean sessions or a session expiry, or raise shards";
     SESSIONS_PER_USER = "mqtt_sessions_per_user",

@@ -509,9 +509,9 @@ pub async fn list_retained(
 }
 
 /// The message of an entry; `None` if compaction has replaced it meanwhile or it cannot be read.
-pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Rc<Deliverable>> {
+pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Arc<Deliverable>> {
     if let Some(stored) = located.cached {
-        return Some(Rc::new(Deliverable { stored, tail: None }));
+        return Some(Arc::new(Deliverable { stored, tail: None }));
     }
     let found = messages::read_one(shard, place(shard)?, located.offset).await;
     let found = found.ok().flatten();

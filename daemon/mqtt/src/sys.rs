@@ -120,7 +120,7 @@ async fn run(
     }
 }
 
-fn message(topic: &str, payload: &str) -> Rc<Deliverable> {
+fn message(topic: &str, payload: &str) -> Arc<Deliverable> {
     let stored = StoredMessage {
         message: Message {
             topic: topic.into(),
@@ -130,7 +130,7 @@ fn message(topic: &str, payload: &str) -> Rc<Deliverable> {
         client_id: None,
         timestamp_ms: 0,
     };
-    Rc::new(Deliverable { stored, tail: None })
+    Arc::new(Deliverable { stored, tail: None })
 }
 
 async fn collect(shard: &Rc<Shard>) -> Statistics {

@@ -63,13 +63,14 @@ impl<T: Copy + Ord> FilterIndex<T> {
         Some(Arc::clone(entry.key()))
     }
 
-    pub(crate) fn remove(&mut self, filter: &str, value: T) {
+    /// Returns whether the value was there.
+    pub(crate) fn remove(&mut self, filter: &str, value: T) -> bool {
         let map = self.map_of(filter);
         let Some(values) = map.get_mut(filter) else {
-            return;
+            return false;
         };
         match (values.as_slice().binary_search(&value), values) {
-            (Err(_), _) => {}
+            (Err(_), _) => return false,
             (Ok(position), Values::Many(all)) if all.len() > 1 => {
                 all.remove(position);
                 if all.len() < all.capacity() >> 2 {
@@ -78,6 +79,15 @@ impl<T: Copy + Ord> FilterIndex<T> {
             }
             (Ok(_), _) => drop(map.remove(filter)),
         }
+        true
+    }
+
+    pub(crate) fn contains(&self, filter: &str) -> bool {
+        self.exact.contains_key(filter) || self.wildcards.contains_key(filter)
+    }
+
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.exact.keys().chain(self.wildcards.keys())
     }
 
     /// Visits the sorted values of each filter that matches. Returns the number of lookups.

@@ -9,6 +9,9 @@
 //! is in a scan below the head. The caller reads for those at [`Router::next_catch_up`]. Scans that
 //! meet are merged, and the last one merges with the live one.
 //!
+//! If another shard reads the partition, the caller gets only the records that [`Followers`] has
+//! selected for it, and passes the others with [`Router::skip_to`].
+//!
 //! Invariants:
 //! 1. Every record between a subscriber's cursor and its scan that one of its filters matched is in
 //!    one of its ranges. A range may hold other records too, so the caller matches again.
@@ -17,6 +20,7 @@
 //! [`MATCHED_RANGES_MAX`]: crate::limits::MATCHED_RANGES_MAX
 
 mod backpressure;
+mod dispatch;
 mod index;
 mod partition;
 #[cfg(test)]
@@ -27,6 +31,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub use self::backpressure::{Backpressure, ReadKind};
+pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead, passes_checkpoint};
 pub(crate) use self::index::FilterIndex;
 use self::partition::Partition;
 use crate::limits::{MATCHED_DENSE_RECORDS, SUBSCRIPTION_BYTES};
@@ -101,6 +106,8 @@ pub struct Router {
     last_id: u64,
     steps: u64,
     filter_bytes: usize,
+    /// `None` before [`Router::track_filters`].
+    filter_changes: Option<Vec<FilterChange>>,
 }
 
 #[derive(Debug)]
@@ -133,9 +140,8 @@ impl Router {
         let Some(subscriber) = self.subscribers.remove(&id) else {
             return Vec::new();
         };
-        for filter in &subscriber.filters {
-            self.index.remove(filter, id);
-            self.filter_bytes -= subscription_bytes(filter);
+        for filter in subscriber.filters {
+            self.remove_filter(id, filter);
         }
         let detach = |name| {
             let partition = self.partitions.get_mut(&name)?;
@@ -151,9 +157,16 @@ impl Router {
 
     /// Adds a filter, without `$share/GROUP/`. It applies to records that are not matched yet.
     pub fn subscribe(&mut self, id: SubscriberId, filter: &Arc<str>) {
+        let changes = self
+            .filter_changes
+            .as_mut()
+            .filter(|_| !self.index.contains(filter));
         if let Some(subscriber) = self.subscribers.get_mut(&id)
             && let Some(shared) = self.index.insert(filter, id)
         {
+            if let Some(changes) = changes {
+                changes.push(FilterChange::Added(Arc::clone(&shared)));
+            }
             subscriber.filters.push(shared);
             self.filter_bytes += subscription_bytes(filter);
         }
@@ -164,10 +177,38 @@ impl Router {
         if let Some(subscriber) = self.subscribers.get_mut(&id)
             && let Some(position) = subscriber.filters.iter().position(|one| **one == *filter)
         {
-            subscriber.filters.remove(position);
-            self.index.remove(filter, id);
-            self.filter_bytes -= subscription_bytes(filter);
+            let filter = subscriber.filters.remove(position);
+            self.remove_filter(id, filter);
         }
+    }
+
+    fn remove_filter(&mut self, id: SubscriberId, filter: Arc<str>) {
+        self.index.remove(&filter, id);
+        self.filter_bytes -= subscription_bytes(&filter);
+        if let Some(changes) = &mut self.filter_changes
+            && !self.index.contains(&filter)
+        {
+            changes.push(FilterChange::Removed(filter));
+        }
+    }
+
+    /// All distinct filters. From now on [`Router::take_filter_changes`] has their changes.
+    pub fn track_filters(&mut self) -> Vec<FilterChange> {
+        let changes = self.filter_changes.get_or_insert_default();
+        debug_assert!(changes.is_empty(), "they would be applied twice");
+        self.index
+            .filters()
+            .cloned()
+            .map(FilterChange::Added)
+            .collect()
+    }
+
+    /// The changes since the last call, in order.
+    pub fn take_filter_changes(&mut self) -> Vec<FilterChange> {
+        self.filter_changes
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     /// Memory of all subscriptions, here and at their subscribers.
@@ -182,7 +223,14 @@ impl Router {
         self.subscribers.get(&id).map_or(&[], |one| &one.filters)
     }
 
+    /// The partitions that a subscriber reads.
+    #[must_use]
+    pub fn partitions(&self, id: SubscriberId) -> &[PartitionName] {
+        self.subscribers.get(&id).map_or(&[], |one| &one.partitions)
+    }
+
     /// The subscriber reads a partition from here on; false if it was removed or reads it already.
+    /// No read moves it before [`Router::admit`] or [`Router::handle_joined`].
     pub fn attach(&mut self, id: SubscriberId, name: PartitionName, progress: Progress) -> bool {
         let is_new = self.cursor(id, name).is_none();
         let Some(subscriber) = self.subscribers.get_mut(&id).filter(|_| is_new) else {
@@ -192,6 +240,30 @@ impl Router {
         let partition = self.partitions.entry(name).or_default();
         partition.attach(id, subscriber.is_online, progress);
         true
+    }
+
+    /// All further reads of the partition have the records of this subscriber.
+    pub fn admit(&mut self, id: SubscriberId, name: PartitionName) {
+        if let Some(partition) = self.partitions.get_mut(&name) {
+            partition.admit(id);
+        }
+    }
+
+    /// From `position` on, another shard selects records with the filters of these subscribers.
+    /// Whoever is below it needs a catch-up.
+    pub fn handle_joined(&mut self, name: PartitionName, position: i64, ids: &[SubscriberId]) {
+        if let Some(partition) = self.partitions.get_mut(&name) {
+            partition.head = partition.head.max(Some(position));
+            ids.iter().for_each(|id| partition.admit(*id));
+        }
+    }
+
+    /// No record from the head up to `end` matches a subscriber that has joined.
+    pub fn skip_to(&mut self, name: PartitionName, end: i64) {
+        if let Some(head) = self.head(name) {
+            let notified = self.route(name, head..end, std::iter::empty());
+            debug_assert!(notified.is_empty(), "no scan below the head has moved");
+        }
     }
 
     /// Whether any subscriber reads a partition.

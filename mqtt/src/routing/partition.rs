@@ -35,6 +35,8 @@ enum State {
     InScan(u64),
     /// `matched` is full, and the record at this offset is the next match.
     Paused(i64),
+    /// It starts at this offset, once the shard that reads the partition has its filters.
+    Joining(i64),
 }
 
 /// Subscribers that advance together, at a cost that does not depend on their number.
@@ -88,12 +90,20 @@ impl Partition {
     pub(super) fn attach(&mut self, id: SubscriberId, is_online: bool, progress: Progress) {
         let reader = Reader {
             matched: progress.matched,
-            state: State::Paused(progress.scanned),
+            state: State::Joining(progress.scanned),
             is_online,
         };
         let earlier = self.readers.insert(id, reader);
         assert!(earlier.is_none(), "a subscriber reads a partition once");
-        self.resume(id);
+    }
+
+    pub(super) fn admit(&mut self, id: SubscriberId) {
+        if let Some(reader) = self.readers.get_mut(&id)
+            && let State::Joining(position) = reader.state
+        {
+            reader.state = State::Paused(position);
+            self.resume(id);
+        }
     }
 
     /// Puts a paused reader into the scan at its position; false if it is not paused.
@@ -135,7 +145,7 @@ impl Partition {
     fn scanned(&self, reader: &Reader) -> Option<i64> {
         match reader.state {
             State::InScan(scan_id) => self.positions.get(&scan_id).copied(),
-            State::Paused(position) => Some(position),
+            State::Paused(position) | State::Joining(position) => Some(position),
         }
     }
 

@@ -1,13 +1,15 @@
 //! The router against its model: each subscriber gets exactly the records of the log that its
 //! filters match, in order. Costs are counted in records read, notifications and steps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{FilterIndex, Progress, Router, SubscriberId};
+use super::{
+    FilterChange, FilterIndex, Followers, Interests, LiveRead, Progress, Router, SubscriberId,
+};
 use crate::filter::matches;
-use crate::limits::MATCHED_RANGES_MAX;
+use crate::limits::{CHECKPOINT_RECORDS, MATCHED_RANGES_MAX, ROUTING_LAG_RECORDS_MAX};
 use crate::session::PartitionName;
 use crate::simulation::{Random, offset, partition, random_filter, random_topic};
 
@@ -19,6 +21,58 @@ struct World {
     log: Vec<Option<String>>,
     records_read: usize,
     notified: BTreeSet<SubscriberId>,
+    /// If another shard reads the end of the log.
+    dispatcher: Option<Dispatcher>,
+}
+
+/// That shard, and the messages on their way to and from it.
+#[derive(Default)]
+struct Dispatcher {
+    interests: Interests,
+    filters_max: usize,
+    followers: Followers<()>,
+    position: i64,
+    requests: VecDeque<(Vec<FilterChange>, SubscriberId)>,
+    updates: VecDeque<Update>,
+}
+
+enum Update {
+    Joined(i64, SubscriberId),
+    Read(Range<i64>, Vec<(i64, String)>),
+}
+
+fn live_read(span: Range<i64>) -> LiveRead {
+    LiveRead {
+        high_watermark: span.end,
+        span,
+        log_start_offset: 0,
+        has_losses: false,
+    }
+}
+
+impl Dispatcher {
+    fn handle_request(&mut self) {
+        if let Some((changes, id)) = self.requests.pop_front() {
+            for change in &changes {
+                self.interests.apply(1, change, self.filters_max);
+            }
+            self.followers.links.insert(1, ());
+            self.updates.push_back(Update::Joined(self.position, id));
+        }
+    }
+
+    fn read(&mut self, log: &[Option<String>], count: usize) {
+        let span = self.position..offset(log.len()).min(self.position + offset(count));
+        let message = |at| Some((at, log[usize::try_from(at).unwrap()].clone()?));
+        let messages = Vec::from_iter(span.clone().filter_map(message));
+        let read = live_read(span.clone());
+        let mut selected = self
+            .followers
+            .select(&self.interests, &read, &messages, String::as_str);
+        self.position = span.end;
+        self.updates
+            .extend(selected.remove(&1).map(|own| Update::Read(span, own)));
+    }
 }
 
 impl World {
@@ -29,6 +83,7 @@ impl World {
             log: Vec::new(),
             records_read: 0,
             notified: BTreeSet::new(),
+            dispatcher: None,
         }
     }
 
@@ -42,8 +97,38 @@ impl World {
             self.router.subscribe(id, &filter.as_str().into());
         }
         assert!(self.router.attach(id, self.name, progress));
+        match &mut self.dispatcher {
+            Some(other) => other
+                .requests
+                .push_back((self.router.take_filter_changes(), id)),
+            None => self.router.admit(id, self.name),
+        }
         self.router.handle_end(self.name, self.end());
         id
+    }
+
+    /// One step of the other shard, or of the feed that follows it.
+    fn dispatch(&mut self, random: &mut Random) {
+        let (router, name) = (&mut self.router, self.name);
+        let Some(dispatcher) = &mut self.dispatcher else {
+            return;
+        };
+        match random.below(10) {
+            0 => dispatcher.handle_request(),
+            1..5 => dispatcher.read(&self.log, 1 + random.below(20)),
+            _ => match dispatcher.updates.pop_front() {
+                None => router.skip_to(name, dispatcher.position),
+                Some(Update::Joined(position, id)) => {
+                    router.skip_to(name, position);
+                    router.handle_joined(name, position, &[id]);
+                }
+                Some(Update::Read(span, own)) => {
+                    router.skip_to(name, span.start);
+                    let topics = own.iter().map(|(at, topic)| (*at, topic.as_str()));
+                    self.notified.extend(router.route(name, span, topics));
+                }
+            },
+        }
     }
 
     fn device(&mut self, number: usize, is_online: bool, cursor: i64) -> SubscriberId {
@@ -139,11 +224,14 @@ impl Client {
 }
 
 /// Returns whether some subscriber had as many ranges as it may.
-fn run(seed: u64) -> bool {
+fn run(seed: u64, dispatcher: Option<Dispatcher>) -> bool {
     let (mut random, mut world) = (Random(seed), World::new());
     let (mut clients, mut reads) = (Vec::<Client>::new(), Vec::new());
     let mut was_full = false;
+    world.dispatcher = dispatcher;
+    world.router.track_filters();
     for _ in 0..1500 {
+        world.dispatch(&mut random);
         match random.below(8) {
             0 => {
                 for _ in 0..random.below(30) {
@@ -163,7 +251,7 @@ fn run(seed: u64) -> bool {
                     slowness: [1, 1, 200][random.below(3)],
                 });
             }
-            2 => reads.extend(world.router.head(world.name)),
+            2 if world.dispatcher.is_none() => reads.extend(world.router.head(world.name)),
             3 => reads.extend(world.router.next_catch_up(world.name, 0)),
             4 | 5 if !reads.is_empty() => {
                 let from = reads.swap_remove(random.below(reads.len()));
@@ -187,6 +275,7 @@ fn run(seed: u64) -> bool {
     for client in clients.iter_mut().filter(|client| !client.is_online) {
         client.toggle(&mut world, true);
     }
+    (0..1000).for_each(|_| world.dispatch(&mut random));
     world.settle();
     while !world.notified.is_empty() {
         for client in &mut clients {
@@ -213,8 +302,49 @@ fn check(seed: u64, world: &mut World, clients: &[Client]) {
 
 #[test]
 fn each_subscriber_gets_its_records_once_and_in_order() {
-    let full_count = (0..30).filter(|seed| run(*seed)).count();
+    let full_count = (0..30).filter(|seed| run(*seed, None)).count();
     assert!(full_count >= 10, "{full_count}");
+}
+
+#[test]
+fn subscribers_miss_nothing_if_another_shard_selects_their_records() {
+    for (seed, filters_max) in (0..40).zip([3, 100, 100].into_iter().cycle()) {
+        let dispatcher = Dispatcher {
+            filters_max,
+            ..Dispatcher::default()
+        };
+        run(seed, Some(dispatcher));
+    }
+}
+
+#[test]
+fn a_shard_without_a_match_learns_only_of_lag_checkpoints_and_losses() {
+    let (mut interests, mut followers) = (Interests::default(), Followers::default());
+    followers.links.extend([(1, ()), (2, ()), (3, ())]);
+    for (shard, filter) in [(1, "a"), (1, "+"), (2, "b/#"), (4, "#")] {
+        assert!(interests.apply(shard, &FilterChange::Added(filter.into()), 4));
+    }
+    let mut counts = |interests: &Interests, read: &LiveRead, topic: &str| {
+        let selected = followers.select(interests, read, &[(0, topic.to_owned())], String::as_str);
+        Vec::from_iter(selected.iter().map(|(shard, own)| (*shard, own.len())))
+    };
+    let (mut read, all) = (live_read(0..1), [(1, 0), (2, 0), (3, 0)]);
+    assert_eq!(counts(&interests, &read, "a"), [(1, 1)]);
+    assert!(!interests.apply(3, &FilterChange::Added("c".into()), 4));
+    assert_eq!(counts(&interests, &read, "x/y"), [(3, 1)]);
+    interests.apply(3, &FilterChange::Removed("c".into()), 4);
+    read.high_watermark += ROUTING_LAG_RECORDS_MAX + 1;
+    assert_eq!(counts(&interests, &read, "b/c"), [(2, 1)]);
+    assert_eq!(counts(&interests, &read, "x/y"), [(2, 0)]);
+    read.log_start_offset = 1;
+    assert_eq!(counts(&interests, &read, "x/y"), all);
+    assert_eq!(counts(&interests, &read, "x/y"), []);
+    assert_eq!(
+        counts(&interests, &live_read(0..CHECKPOINT_RECORDS), "x/y"),
+        all
+    );
+    read.has_losses = true;
+    assert_eq!(counts(&interests, &read, "x/y"), all);
 }
 
 #[test]

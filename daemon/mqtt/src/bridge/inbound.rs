@@ -177,7 +177,7 @@ impl<'a> OwnMessages<'a> {
 }
 
 /// The retained message of a topic.
-pub(super) async fn retained_of(shard: &Rc<Shard>, topic: &str) -> Option<Rc<Deliverable>> {
+pub(super) async fn retained_of(shard: &Rc<Shard>, topic: &str) -> Option<Arc<Deliverable>> {
     retained::wait_until_loaded(shard).await;
     retained::read(
         shard,

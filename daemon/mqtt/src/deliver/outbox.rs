@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
@@ -30,7 +31,7 @@ pub(super) struct Outbox {
 }
 
 enum Packet {
-    Publish(Rc<Deliverable>, Delivery),
+    Publish(Arc<Deliverable>, Delivery),
     Pubrel(u16),
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn send(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    message: Rc<Deliverable>,
+    message: Arc<Deliverable>,
     delivery: Delivery,
 ) {
     let tail_bytes = message.tail.map_or(0, |tail| tail.bytes);

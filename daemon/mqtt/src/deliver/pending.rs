@@ -299,7 +299,7 @@ impl Context<'_> {
             ..Delivery::default()
         };
         deliveries.begin(&mut delivery, qos, (name, offset));
-        send(shard, connection, deliveries, Rc::clone(message), delivery);
+        send(shard, connection, deliveries, Arc::clone(message), delivery);
         Ok(())
     }
 

@@ -21,6 +21,7 @@ use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, end_offset, start_offset};
 use crate::limits::MQTT_OWN_SOURCES_MAX;
 use crate::router::offline::{self, Known};
+use crate::router::remote::confirm_filters;
 use crate::rules::order::{self, Opening};
 use crate::sessions::name_of;
 use crate::{MqttService, messages, refusals, rules};
@@ -157,6 +158,7 @@ pub(crate) async fn open_sources(
 /// Finds out where new filters begin in the partitions that are read already.
 async fn begin_filters(shard: &Rc<Shard>, deliveries: &Deliveries) {
     let sources: Vec<Rc<Source>> = deliveries.sources.borrow().values().cloned().collect();
+    confirm_filters(shard, sources.iter().map(|one| name_of(one.place))).await;
     for source in sources {
         if let Ok(end) = start_offset(shard, source.place).await {
             deliveries.begin_opening(&source, end);

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mqtt::routing::ReadKind;
+use mqtt::routing::{ReadKind, passes_checkpoint};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::losses::Cause;
@@ -16,13 +16,11 @@ use runtime::notify::Step;
 use runtime::task;
 
 use super::misses::Observed;
-use super::{Router, router};
+use super::remote::{self, Remote};
+use super::{Router, dispatch, router};
 use crate::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
-use crate::limits::{
-    MQTT_CHECKPOINT_RECORDS, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_FEED_WORK_PER_TURN,
-    MQTT_LEADER_POLL_INTERVAL,
-};
-use crate::messages;
+use crate::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_LEADER_POLL_INTERVAL};
+use crate::messages::{self, Reserved};
 use crate::sessions::name_of;
 
 pub(super) struct Feed {
@@ -30,22 +28,29 @@ pub(super) struct Feed {
     pub(super) first_head: Cell<Option<i64>>,
     pub(super) observed: Observed,
     is_catching_up: Cell<bool>,
-    stopped: Step,
+    /// If another shard follows the end of the log for this one.
+    pub(super) remote: Option<Box<Remote>>,
+    pub(super) stopped: Step,
 }
 
 pub(super) fn start(shard: &Rc<Shard>, place: Location) -> Rc<Feed> {
+    let dispatcher = dispatch::shard_of(shard, place);
     let feed = Rc::new(Feed {
         place,
         first_head: Cell::new(None),
         observed: Observed::new(shard, name_of(place)),
         is_catching_up: Cell::new(false),
+        remote: (dispatcher != shard.id()).then(|| Box::new(Remote::new(dispatcher))),
         stopped: Step::default(),
     });
     let (shard, own) = (Rc::clone(shard), Rc::clone(&feed));
     task::spawn(async move {
         // Boxed, so that its state takes no memory while the feed waits.
         Box::pin(find_head(&shard, &own)).await;
-        follow(&shard, &own).await;
+        match &own.remote {
+            Some(remote) => remote::follow(&shard, &own, remote).await,
+            None => follow(&shard, &own).await,
+        }
         report_idle(&shard, &own, ReadKind::Live);
     });
     feed
@@ -55,11 +60,14 @@ pub(super) fn stop(router: &Router, name: PartitionName) {
     let feed = router.feeds.borrow_mut().remove(&name);
     if let Some(feed) = feed {
         feed.stopped.take();
+        if let Some(remote) = &feed.remote {
+            remote.changed.notify();
+        }
     }
 }
 
 async fn find_head(shard: &Rc<Shard>, feed: &Rc<Feed>) {
-    let place = feed.place;
+    let (place, mut opening) = (feed.place, DownloadPause::default());
     while !feed.stopped.is_taken() {
         let exists = || shard.catalog().topic_by_id(&place.topic_id.0).is_some();
         match end_offset(shard, place).await {
@@ -74,6 +82,8 @@ async fn find_head(shard: &Rc<Shard>, feed: &Rc<Feed>) {
             Err(Unreadable) if shard.is_clustered() && !shard.is_stopping() && exists() => {
                 task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
             }
+            // Another shard may still be opening a new partition.
+            Err(Unreadable) if exists() && !opening.is_exhausted() => opening.wait().await,
             Err(Unreadable) => pause(shard, feed).await,
         }
     }
@@ -102,7 +112,7 @@ async fn follow(shard: &Rc<Shard>, feed: &Feed) {
     }
 }
 
-fn report_idle(shard: &Shard, feed: &Feed, kind: ReadKind) {
+pub(super) fn report_idle(shard: &Shard, feed: &Feed, kind: ReadKind) {
     router(shard).report(|backpressure| backpressure.handle_idle(name_of(feed.place), kind));
 }
 
@@ -156,6 +166,25 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
         return Some(from);
     };
     let (end, high_watermark) = (read.end, read.high_watermark);
+    route(shard, feed, read, from, kind).await;
+    if kind == ReadKind::CatchUp {
+        let head = router.core.borrow().head(name).filter(|head| *head > end);
+        let appended = head.map_or(0, |head| head - earlier_head);
+        router.report(|backpressure| backpressure.handle_catch_up_read(name, end - from, appended));
+    }
+    Some(high_watermark)
+}
+
+/// Calls the subscribers that match the messages of a read from an offset on.
+pub(super) async fn route(
+    shard: &Rc<Shard>,
+    feed: &Feed,
+    read: Rc<Reserved>,
+    from: i64,
+    kind: ReadKind,
+) {
+    let (router, name) = (router(shard), name_of(feed.place));
+    let (end, high_watermark) = (read.end, read.high_watermark);
     let records = read.range(from..end);
     let topics = records.iter().map(|(offset, message)| {
         feed.observed
@@ -164,7 +193,7 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
     });
     let head = router.core.borrow().head(name);
     let notified = router.core.borrow_mut().route(name, from..end, topics);
-    if head.is_some_and(|head| passes_checkpoint(head, end)) {
+    if head.is_some_and(|head| passes_checkpoint(&(head..end))) {
         let all = router.core.borrow().subscribers_of(name);
         for subscriber in all.into_iter().filter_map(|id| router.subscriber(id)) {
             subscriber.handle_checkpoint(shard);
@@ -175,36 +204,25 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
     } else if kind == ReadKind::Live {
         report_idle(shard, feed, kind);
     }
-    router.work.set(router.work.get() + records.len());
+    router.add_work(records.len());
     // Only the cache keeps a read while the feed yields, which bounds the memory of all feeds.
     let cached = Rc::downgrade(&read);
     let mut read = Some(read);
     for subscriber in notified.into_iter().filter_map(|id| router.subscriber(id)) {
-        let handled = subscriber.handle_matched(shard, name, read.as_deref());
-        router.work.set(router.work.get() + handled);
-        if router.work.get() >= MQTT_FEED_WORK_PER_TURN {
+        let handled = subscriber.handle_matched(shard, name, read.as_deref().map(|read| &**read));
+        if router.add_work(handled) {
             drop(read);
             yield_turn(shard).await;
             read = cached.upgrade();
         }
     }
     drop(read);
-    if router.work.get() >= MQTT_FEED_WORK_PER_TURN {
+    if router.add_work(0) {
         yield_turn(shard).await;
     }
-    if kind == ReadKind::CatchUp {
-        let head = router.core.borrow().head(name).filter(|head| *head > end);
-        let appended = head.map_or(0, |head| head - earlier_head);
-        router.report(|backpressure| backpressure.handle_catch_up_read(name, end - from, appended));
-    }
-    Some(high_watermark)
 }
 
-fn passes_checkpoint(head: i64, end: i64) -> bool {
-    head.div_euclid(MQTT_CHECKPOINT_RECORDS) < end.div_euclid(MQTT_CHECKPOINT_RECORDS)
-}
-
-async fn yield_turn(shard: &Shard) {
+pub(super) async fn yield_turn(shard: &Shard) {
     router(shard).work.set(0);
     shard.yield_now().await;
 }
@@ -215,7 +233,14 @@ async fn pause(shard: &Rc<Shard>, feed: &Feed) {
         exists = wait_until_retry(shard, feed.place) => exists,
         () = feed.stopped.taken() => true,
     };
-    if exists || feed.stopped.is_taken() {
+    if !exists {
+        handle_deleted(shard, feed);
+    }
+}
+
+/// Records what sessions have lost with a deleted partition, and stops its feed.
+pub(super) fn handle_deleted(shard: &Rc<Shard>, feed: &Feed) {
+    if feed.stopped.is_taken() {
         return;
     }
     let (router, name) = (router(shard), name_of(feed.place));

@@ -19,6 +19,24 @@ use storage::LogKey;
 use super::router;
 use crate::fetch::{Fetched, fetch};
 
+/// The offsets that a read has found missing.
+#[derive(Clone)]
+pub(crate) struct Gone {
+    pub(super) log_start_offset: i64,
+    /// To corruption.
+    pub(super) lost: Vec<Range<i64>>,
+}
+
+impl Gone {
+    pub(crate) fn of(fetched: &Fetched) -> Self {
+        let lost = batch_headers(&fetched.pieces).filter(BatchHeader::is_placeholder);
+        Self {
+            log_start_offset: fetched.log_start_offset,
+            lost: lost.map(|one| one.base_offset..one.next_offset()).collect(),
+        }
+    }
+}
+
 /// What the reads of one partition have shown.
 pub(super) struct Observed {
     name: PartitionName,
@@ -103,12 +121,13 @@ impl Observed {
 }
 
 /// To be called with every read for subscribers, before it moves any of them.
-pub(crate) fn handle_fetched(shard: &Rc<Shard>, name: PartitionName, fetched: &Fetched) {
+pub(crate) fn handle_read(shard: &Rc<Shard>, name: PartitionName, gone: &Gone) {
     let router = router(shard);
+    router.refresh(name);
     let feed = router.feeds.borrow().get(&name).cloned();
     let Some(feed) = feed else { return };
     let observed = &feed.observed;
-    let deleted = observed.log_start_offset.get()..fetched.log_start_offset;
+    let deleted = observed.log_start_offset.get()..gone.log_start_offset;
     if !deleted.is_empty() {
         observed.log_start_offset.set(deleted.end);
         observed.handle_gone(shard, &deleted, Cause::Unknown);
@@ -123,12 +142,8 @@ pub(crate) fn handle_fetched(shard: &Rc<Shard>, name: PartitionName, fetched: &F
             }
         }
     }
-    for lost in batch_headers(&fetched.pieces).filter(BatchHeader::is_placeholder) {
-        observed.handle_gone(
-            shard,
-            &(lost.base_offset..lost.next_offset()),
-            Cause::Unknown,
-        );
+    for lost in &gone.lost {
+        observed.handle_gone(shard, lost, Cause::Unknown);
     }
 }
 
@@ -147,7 +162,7 @@ pub(crate) async fn check_offline_sessions(shard: &Rc<Shard>) {
         if ids.into_iter().any(is_waiting)
             && let Ok(fetched) = fetch(shard, feed.place, i64::MAX, 0).await
         {
-            handle_fetched(shard, name, &fetched);
+            handle_read(shard, name, &Gone::of(&fetched));
         }
     }
 }

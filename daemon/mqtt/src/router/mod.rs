@@ -1,15 +1,18 @@
 //! Routing on one shard: the reads and notifications around [`mqtt::routing::Router`].
 //!
 //! A subscriber holds a [`Registration`]. Each partition that has any is read by one [`feed`],
-//! which calls the subscribers that a record matches.
+//! which calls the subscribers that a record matches. If the partition is on another shard, its
+//! [`dispatch`] reads it there and sends the feed only what matches ([`remote`]).
 //!
 //! Invariants:
 //! 1. A partition has a feed exactly while the core has subscribers for it.
 //! 2. The core is not borrowed while a [`Subscriber`] is called.
 
+mod dispatch;
 mod feed;
 pub(super) mod misses;
 pub(super) mod offline;
+pub(super) mod remote;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,10 +26,12 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
 
+use self::dispatch::Dispatchers;
 use self::feed::Feed;
 use self::offline::OfflineSessions;
+use self::remote::Announcements;
 use crate::MqttService;
-use crate::limits::MQTT_PUBLISHER_PAUSE_MAX;
+use crate::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
 use crate::messages::Messages;
 use crate::sessions::name_of;
 
@@ -58,6 +63,8 @@ pub(super) struct Router {
     online: RefCell<BTreeMap<SubscriberId, Rc<dyn Subscriber>>>,
     offline: OfflineSessions,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
+    dispatchers: Dispatchers,
+    announcements: Announcements,
     backpressure: RefCell<Backpressure>,
     backpressure_ended: Notify,
     /// Records routed and messages sent since a feed last yielded.
@@ -96,6 +103,20 @@ impl Router {
         used_bytes.is_ok_and(|bytes| all_shards(bytes) < shard.process().memory_bytes)
     }
 
+    /// Counts records routed or messages sent. True if it is time to yield.
+    fn add_work(&self, count: usize) -> bool {
+        self.work.update(|work| work + count);
+        self.work.get() >= MQTT_FEED_WORK_PER_TURN
+    }
+
+    /// See [`remote::Remote::refresh`].
+    fn refresh(&self, name: PartitionName) {
+        let feeds = self.feeds.borrow();
+        if let Some(remote) = feeds.get(&name).and_then(|feed| feed.remote.as_ref()) {
+            remote.refresh(self, name);
+        }
+    }
+
     fn subscriber(&self, id: SubscriberId) -> Option<Rc<dyn Subscriber>> {
         self.online.borrow().get(&id).cloned()
     }
@@ -131,6 +152,7 @@ impl Registration {
 
     pub(super) fn unsubscribe(&self, filter: &str) {
         self.router.core.borrow_mut().unsubscribe(self.id, filter);
+        self.router.announcements.removed.notify();
     }
 
     /// Reads a partition from here on.
@@ -144,6 +166,10 @@ impl Registration {
                     .or_insert_with(|| feed::start(shard, place)),
             );
             drop(feeds);
+            match &feed.remote {
+                Some(remote) => remote.handle_attached(shard, name, self.id),
+                None => router.core.borrow_mut().admit(self.id, name),
+            }
             feed.observed.handle_attached(shard, self.id);
             router.catch_up(shard, name);
         }
@@ -156,6 +182,7 @@ impl Registration {
 
     /// See [`mqtt::routing::Router::cursor`].
     pub(super) fn cursor(&self, name: PartitionName) -> Option<i64> {
+        self.router.refresh(name);
         self.router.core.borrow().cursor(self.id, name)
     }
 
@@ -169,6 +196,7 @@ impl Registration {
 
     /// The end of a partition as far as this shard has seen it.
     pub(super) fn head(&self, name: PartitionName) -> Option<i64> {
+        self.router.refresh(name);
         self.router.core.borrow().head(name)
     }
 
@@ -180,7 +208,10 @@ impl Registration {
     /// Removes the subscriber, and returns its progress in each partition.
     pub(super) fn end(&self) -> Vec<(PartitionName, Progress)> {
         let router = &self.router;
+        let names = router.core.borrow().partitions(self.id).to_vec();
+        names.into_iter().for_each(|name| router.refresh(name));
         let progress = router.core.borrow_mut().remove(self.id);
+        router.announcements.removed.notify();
         for (name, _) in &progress {
             if !router.core.borrow().is_read(*name) {
                 feed::stop(router, *name);

@@ -108,7 +108,7 @@ pub struct ShareStatus {
 pub(super) struct Given {
     pub(super) name: PartitionName,
     pub(super) offset: i64,
-    pub(super) message: Deliverable,
+    pub(super) message: Arc<Deliverable>,
 }
 
 /// Who joins which group.
@@ -240,7 +240,7 @@ impl Group {
         self: &Rc<Self>,
         shard: &Rc<Shard>,
         name: PartitionName,
-        (offset, message): (i64, &Deliverable),
+        (offset, message): (i64, &Arc<Deliverable>),
     ) -> bool {
         let Some(member) = self.rules.borrow_mut().give(name, offset) else {
             return false;
@@ -248,7 +248,7 @@ impl Group {
         let question = self.questions.borrow_mut().remove(&member);
         match question {
             Some(question) => {
-                let message = message.clone();
+                let message = Arc::clone(message);
                 let given = Given {
                     name,
                     offset,

@@ -208,7 +208,7 @@ async fn give_one(
     group: &Rc<Group>,
     source: &Source,
     name: PartitionName,
-    (offset, message): (i64, &Deliverable),
+    (offset, message): (i64, &Arc<Deliverable>),
 ) -> bool {
     let stored = &message.stored;
     while wait_for_question(group, &source.room, false).await {
