@@ -1,4 +1,4 @@
-//! How many replicas each shard has, and how many preferred leaders each node.
+//! How many replicas and preferred leaders each shard has.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::command::{PartitionAssignment, Replica};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Load {
     replicas: BTreeMap<Replica, u64>,
-    leaders: BTreeMap<i32, u64>,
+    leaders: BTreeMap<Replica, u64>,
 }
 
 impl Load {
@@ -19,7 +19,7 @@ impl Load {
                 count(&mut self.replicas, *replica, by);
             }
             if let Some(leader) = partition.replicas.first() {
-                count(&mut self.leaders, leader.node_id, by);
+                count(&mut self.leaders, *leader, by);
             }
         }
     }
@@ -30,17 +30,25 @@ impl Load {
     }
 
     pub(super) fn replicas_on_node(&self, node_id: i32) -> u64 {
-        let place = |shard| Replica { node_id, shard };
-        let shards = self.replicas.range(place(0)..=place(u16::MAX));
-        shards.map(|(_, count)| *count).sum()
+        on_node(&self.replicas, node_id)
+    }
+
+    pub(super) fn leaders_on_shard(&self, place: Replica) -> u64 {
+        self.leaders.get(&place).copied().unwrap_or(0)
     }
 
     pub(super) fn leaders_on_node(&self, node_id: i32) -> u64 {
-        self.leaders.get(&node_id).copied().unwrap_or(0)
+        on_node(&self.leaders, node_id)
     }
 }
 
-fn count<K: Ord + Copy>(counts: &mut BTreeMap<K, u64>, key: K, by: i64) {
+fn on_node(counts: &BTreeMap<Replica, u64>, node_id: i32) -> u64 {
+    let place = |shard| Replica { node_id, shard };
+    let shards = counts.range(place(0)..=place(u16::MAX));
+    shards.map(|(_, count)| *count).sum()
+}
+
+fn count(counts: &mut BTreeMap<Replica, u64>, key: Replica, by: i64) {
     let count = counts.entry(key).or_default();
     *count = count.saturating_add_signed(by);
     if *count == 0 {

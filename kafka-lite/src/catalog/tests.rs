@@ -253,6 +253,28 @@ fn the_number_of_all_partitions_is_bounded() {
 }
 
 #[test]
+fn a_topic_has_leaders_on_all_shards() {
+    let topic = |name, partitions_count, replication_factor| NewTopic {
+        partitions_count,
+        replication_factor,
+        ..new_topic(name)
+    };
+    let mut grown = catalog(1);
+    create(&mut grown, &topic("old", 9, 1), 1);
+    grown.apply(&node(1, 2));
+    assert_eq!(shards_of(&plan(&grown, &topic("new", 4, 1), 2).unwrap()), [1, 0, 1, 0]);
+    for shards in [6, 12, 16] {
+        let mut cluster = catalog(shards);
+        cluster.apply(&node(2, shards));
+        cluster.apply(&node(3, shards));
+        create(&mut cluster, &topic("t", 3 * i32::from(shards), 3), 1);
+        let partitions = cluster.view().topic("t").unwrap().partitions.iter();
+        let leaders = std::collections::BTreeSet::from_iter(partitions.map(|one| one.replicas[0]));
+        assert_eq!(leaders.len(), 3 * usize::from(shards));
+    }
+}
+
+#[test]
 fn partitions_go_to_the_least_loaded_shard_and_node() {
     let mut catalog = catalog(3);
     create(

@@ -263,7 +263,7 @@ impl<'a> Planner<'a> {
         let edits = replace_topic_configs(&ConfigMap::new(), configs, &self.layers)?;
         self.check_factor(factor)?;
         self.check_room(count)?;
-        let partitions = self.place_many(count, factor)?;
+        let partitions = self.place_many(&[], count, factor)?;
         Ok(self.planned(name, topic_id, partitions, &edits))
     }
 
@@ -383,7 +383,7 @@ impl<'a> Planner<'a> {
             Some(assignments) => self.place_as_told(assignments.iter().copied())?,
             None => {
                 self.check_factor(factor)?;
-                self.place_many(added, factor)?
+                self.place_many(&topic.partitions, added, factor)?
             }
         };
         if partitions
@@ -446,7 +446,7 @@ impl<'a> Planner<'a> {
         self.check_topic_size(count)?;
         self.check_room(count)?;
         self.check_factor(factor)?;
-        self.place_many(count, factor)
+        self.place_many(&[], count, factor)
     }
 
     /// Partitions where the client has chosen.

@@ -4,14 +4,15 @@
 //!                   partition does not have yet, the fewest replicas. A node at its limit is never
 //!                   chosen. Preferred leaders are spread within the topic first, then over all
 //!                   topics. A witness is chosen last and joins every pair of replicas; neither it
-//!                   nor a standby is a preferred leader.
+//!                   nor a standby is a preferred leader. Within a node, replicas and leaders are
+//!                   spread over the shards in the same way.
 //! Source            Kafka 4.3 `StripedReplicaPlacer`. A replica lives on exactly one shard.
 
-use std::collections::BTreeMap;
 use std::slice;
 
 use super::{CatalogLimit, Planner};
 use crate::catalog::command::{Availability, PartitionAssignment, Replica};
+use crate::catalog::load::Load;
 use crate::catalog::snapshot::Node;
 use crate::catalog::state::CatalogFault;
 use crate::error_code::ErrorCode;
@@ -44,29 +45,31 @@ impl Planner<'_> {
 
     pub(super) fn place_many(
         &mut self,
+        existing: &[PartitionAssignment],
         count: usize,
         factor: usize,
     ) -> Result<Vec<PartitionAssignment>, CatalogFault> {
-        let mut leaders = BTreeMap::new();
+        let mut topic = Load::default();
+        topic.count_partitions(existing, 1);
         self.all_or_nothing(|planner| {
             (0..count)
-                .map(|_| planner.place(&[], factor, &mut leaders))
+                .map(|_| planner.place(&[], factor, &mut topic))
                 .collect()
         })
     }
 
     /// Adds replicas to `kept` until there are `factor`, and counts the partition into the load.
-    /// `leaders` counts the preferred leaders of the topic's partitions so far.
+    /// `topic` is the load of the topic's partitions so far.
     pub(super) fn place(
         &mut self,
         kept: &[Replica],
         factor: usize,
-        leaders: &mut BTreeMap<i32, u64>,
+        topic: &mut Load,
     ) -> Result<PartitionAssignment, CatalogFault> {
         let mut replicas = kept.to_vec();
         while replicas.len() < factor {
             let node = self.next_node(&replicas)?;
-            replicas.push(self.replica_on(node));
+            replicas.push(self.replica_among(node, topic));
         }
         self.add_witness(&mut replicas)?;
         let rank = |(_, replica): &(usize, &Replica)| {
@@ -74,17 +77,18 @@ impl Planner<'_> {
                 self.never_leads(replica.node_id),
                 self.nodes_down.contains(&replica.node_id),
                 self.view().availability(replica.node_id),
-                leaders.get(&replica.node_id).copied().unwrap_or(0),
+                topic.leaders_on_node(replica.node_id),
+                topic.leaders_on_shard(**replica),
                 self.load.leaders_on_node(replica.node_id),
             )
         };
-        if let Some((position, leader)) = replicas.iter().enumerate().min_by_key(rank) {
-            *leaders.entry(leader.node_id).or_default() += 1;
+        if let Some((position, _)) = replicas.iter().enumerate().min_by_key(rank) {
             replicas.rotate_left(position);
         }
         let replicas = replicas.into_boxed_slice();
         let assignment = PartitionAssignment { replicas };
         self.load.count_partitions(slice::from_ref(&assignment), 1);
+        topic.count_partitions(slice::from_ref(&assignment), 1);
         Ok(assignment)
     }
 
@@ -164,8 +168,13 @@ impl Planner<'_> {
 
     /// A replica on the node's least loaded shard.
     pub(super) fn replica_on(&self, node: &Node) -> Replica {
+        self.replica_among(node, &Load::default())
+    }
+
+    /// The same among the shards that have the fewest replicas of a topic.
+    fn replica_among(&self, node: &Node, topic: &Load) -> Replica {
         let node_id = node.node_id;
-        let load = |shard: &u16| self.load.replicas_on_shard(node_id, *shard);
+        let load = |shard: &u16| [topic, &self.load].map(|one| one.replicas_on_shard(node_id, *shard));
         let shard = (0..node.shards.max(1)).min_by_key(load).unwrap_or(0);
         Replica { node_id, shard }
     }

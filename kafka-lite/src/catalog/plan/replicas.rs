@@ -2,12 +2,12 @@
 //!
 //! What it is not    the move itself: each partition's leader changes its voters to match.
 
-use std::collections::BTreeMap;
 use std::slice;
 
 use super::Planner;
 use crate::catalog::command::Command;
 use crate::catalog::snapshot::Topic;
+use crate::catalog::load::Load;
 use crate::catalog::state::CatalogFault;
 use crate::error_code::ErrorCode;
 
@@ -82,11 +82,11 @@ impl Planner<'_> {
     ) -> Result<Option<Command>, CatalogFault> {
         self.check_factor(factor)?;
         let partitions: Vec<_> = self.all_or_nothing(|planner| {
-            let (mut raised, mut leaders) = (Vec::new(), BTreeMap::new());
+            let (mut raised, mut placed) = (Vec::new(), Load::default());
             for (index, current) in (0..).zip(topic.partitions.iter()) {
                 if current.replicas.len() < factor {
                     planner.load.count_partitions(slice::from_ref(current), -1);
-                    let mut assignment = planner.place(&current.replicas, factor, &mut leaders)?;
+                    let mut assignment = planner.place(&current.replicas, factor, &mut placed)?;
                     let known = topic.known_replicas(u32::cast_signed(index));
                     for replica in &mut assignment.replicas {
                         let earlier = known.iter().find(|one| one.node_id == replica.node_id);
