@@ -126,6 +126,7 @@ pub(crate) fn description() -> serde_json::Value {
         "working_directory": std::env::current_dir().unwrap_or_default().display().to_string(),
         "io_driver": DRIVER.get(),
         "layout": lock(&LAYOUT).as_ref().map(layout_json),
+        "bottleneck": node::bottleneck::recent(),
         "settings": *settings(),
         "site_revision": *lock(&SITE_REVISION),
     })

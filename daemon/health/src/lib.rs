@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod bottleneck;
 pub mod certificates;
 pub mod cluster;
 pub mod damage;

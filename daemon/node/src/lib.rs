@@ -9,6 +9,7 @@
 pub mod admission;
 pub mod append;
 pub mod cadence;
+pub mod bottleneck;
 pub mod clock;
 pub mod controller;
 pub mod dead_letter;

@@ -148,6 +148,15 @@ pub const SCRUB_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two steps of the scrub: what is stored later is found in time.
 pub const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(600);
 
+/// Time over which a shard compares its CPU time with that of the others.
+pub const BOTTLENECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time for which `sluice doctor` reports a shard that was the limit.
+pub const BOTTLENECK_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// The bytes that cost about as much CPU time as one more batch.
+pub const BOTTLENECK_BATCH_BYTES: u64 = 4096;
+
 /// Time that messages of MQTT clients wait for room on a full disk: more than it takes to remove
 /// the oldest records for them. Then they are refused.
 pub const MQTT_ROOM_PATIENCE: Duration = Duration::from_secs(5);

@@ -1,5 +1,21 @@
 //! Facts about the machine, for diagnostics.
 
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// The CPU time of the calling thread, and that of the process.
+pub fn cpu_times() -> (Duration, Duration) {
+    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
+    (read(ClockId::ThreadCPUTime), read(ClockId::ProcessCPUTime))
+}
+
+/// The CPUs that the main thread, which is never pinned, may run on.
+pub fn processor_count() -> u32 {
+    let allowed = rustix::thread::sched_getaffinity(Some(rustix::process::getpid()));
+    allowed.map_or(u32::MAX, |set| set.count())
+}
+
 /// The machine's RAM in bytes.
 pub fn memory_bytes() -> u64 {
     let system = rustix::system::sysinfo();

@@ -303,12 +303,14 @@ impl Partition {
         match self.replica.append_with(bytes, append.request.urgency) {
             Ok(entry) => {
                 self.last_append_ms.set(append.request.now_ms);
-                // A retained message is written a second time, to an internal topic.
-                if append.request.author != Author::Broker
-                    && !kafka_lite::catalog::is_internal(self.topic())
-                    && let Some(shard) = self.shard.upgrade()
-                {
-                    shard.intake.count(&summary.header);
+                if let Some(shard) = self.shard.upgrade() {
+                    crate::bottleneck::handle_append(&shard, self.topic_id().0, summary.header.size_bytes);
+                    // A retained message is written a second time, to an internal topic.
+                    if append.request.author != Author::Broker
+                        && !kafka_lite::catalog::is_internal(self.topic())
+                    {
+                        shard.intake.count(&summary.header);
+                    }
                 }
                 let append_time = summary.needs_append_time.then_some(append.request.now_ms);
                 let appended = AppendedBatch {

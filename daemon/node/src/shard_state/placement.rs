@@ -242,6 +242,7 @@ impl ShardState {
             }
             service.handle_catalog_changed();
         }
+        crate::bottleneck::handle_catalog_changed(shard);
         crate::site::handle_catalog_changed(shard);
         shard.readers.changed.notify();
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use health::Finding;
+use health::bottleneck::Bottleneck;
 use health::text::count;
 use runtime::numa::{self, Node};
 use serde_json::Value;
@@ -22,6 +23,12 @@ pub(super) fn examine(broker: Option<&Snapshot>) -> Vec<Finding> {
     let mut checks = vec![shards(nodes.len(), layout)];
     checks.extend(wants_lock.then(|| memory_lock(is_set(layout, "memory_locked"))));
     checks
+}
+
+/// The topic whose partitions have recently limited the broker.
+pub(super) fn bottleneck(broker: &Snapshot) -> Option<Finding> {
+    let reported = broker.process.get("bottleneck")?.clone();
+    Some(serde_json::from_value::<Bottleneck>(reported).ok()?.finding())
 }
 
 fn is_set(object: &Value, name: &str) -> bool {

@@ -196,6 +196,7 @@ pub(super) fn examine(
     let mut checks = vec![configuration(loaded), running(broker, config)];
     if let Ok(broker) = broker {
         checks.extend(verdict(broker));
+        checks.extend(layout::bottleneck(broker));
     }
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
     checks.extend(machine::examine(config, broker));
