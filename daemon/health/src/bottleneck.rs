@@ -108,13 +108,18 @@ impl Bottleneck {
         // Existing partitions do not move, so the unused shards need as many each.
         let even = (self.partitions * self.shards).div_ceil(self.used_shards.max(1));
         let needed = self.partitions_needed.max(even);
-        let add = format!("run `sluice topic alter {} --partitions {needed}`", self.topic);
+        let add = format!(
+            "run `sluice topic alter {} --partitions {needed}`",
+            self.topic
+        );
         match self.mqtt_partitions {
             _ if self.is_internal => "its partitions are fixed; send fewer retained or QoS 2 \
                                       messages, offset commits or transactions, whichever it stores"
                 .to_owned(),
             Some(_) if needed > self.partitions => format!("{add}; for MQTT, then {USE_ADDED}"),
-            None if needed > self.partitions => format!("{add}; keys then move to other partitions"),
+            None if needed > self.partitions => {
+                format!("{add}; keys then move to other partitions")
+            }
             Some(used) if used < self.partitions => format!("MQTT uses only {used}; {USE_ADDED}"),
             Some(_) | None => "spread its records over more keys, and its clients over more \
                                connections"

@@ -50,7 +50,9 @@ pub(crate) fn handle_append(shard: &Shard, topic_id: TopicId, bytes: usize) {
     }
     let mut present = shard.load_meter.0.borrow_mut();
     let present = present.get_or_insert_with(Interval::begin);
-    present.weights.add(topic_id, bytes as u64 + BOTTLENECK_BATCH_BYTES);
+    present
+        .weights
+        .add(topic_id, bytes as u64 + BOTTLENECK_BATCH_BYTES);
     let elapsed = present.start.elapsed();
     if elapsed < BOTTLENECK_INTERVAL {
         return;
@@ -67,9 +69,14 @@ pub(crate) fn handle_append(shard: &Shard, topic_id: TopicId, bytes: usize) {
         return;
     }
     let catalog = shard.catalog();
-    let topic = ended.weights.dominant().and_then(|id| catalog.topic_by_id(&id));
+    let topic = ended
+        .weights
+        .dominant()
+        .and_then(|id| catalog.topic_by_id(&id));
     match topic.zip(usage.excessive_percent()) {
-        Some((topic, percent)) => *lock(&LAST) = Some((present.start, describe(shard, topic, percent))),
+        Some((topic, percent)) => {
+            *lock(&LAST) = Some((present.start, describe(shard, topic, percent)))
+        }
         None => drop(lock(&LAST).take_if(|(_, last)| last.shard == shard.id())),
     }
 }

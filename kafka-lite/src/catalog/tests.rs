@@ -262,7 +262,10 @@ fn a_topic_has_leaders_on_all_shards() {
     let mut grown = catalog(1);
     create(&mut grown, &topic("old", 9, 1), 1);
     grown.apply(&node(1, 2));
-    assert_eq!(shards_of(&plan(&grown, &topic("new", 4, 1), 2).unwrap()), [1, 0, 1, 0]);
+    assert_eq!(
+        shards_of(&plan(&grown, &topic("new", 4, 1), 2).unwrap()),
+        [1, 0, 1, 0]
+    );
     for shards in [6, 12, 16] {
         let mut cluster = catalog(shards);
         cluster.apply(&node(2, shards));

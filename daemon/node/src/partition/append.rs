@@ -304,7 +304,11 @@ impl Partition {
             Ok(entry) => {
                 self.last_append_ms.set(append.request.now_ms);
                 if let Some(shard) = self.shard.upgrade() {
-                    crate::bottleneck::handle_append(&shard, self.topic_id().0, summary.header.size_bytes);
+                    crate::bottleneck::handle_append(
+                        &shard,
+                        self.topic_id().0,
+                        summary.header.size_bytes,
+                    );
                     // A retained message is written a second time, to an internal topic.
                     if append.request.author != Author::Broker
                         && !kafka_lite::catalog::is_internal(self.topic())

@@ -174,7 +174,8 @@ impl Planner<'_> {
     /// The same among the shards that have the fewest replicas of a topic.
     fn replica_among(&self, node: &Node, topic: &Load) -> Replica {
         let node_id = node.node_id;
-        let load = |shard: &u16| [topic, &self.load].map(|one| one.replicas_on_shard(node_id, *shard));
+        let load =
+            |shard: &u16| [topic, &self.load].map(|one| one.replicas_on_shard(node_id, *shard));
         let shard = (0..node.shards.max(1)).min_by_key(load).unwrap_or(0);
         Replica { node_id, shard }
     }

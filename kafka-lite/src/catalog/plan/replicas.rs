@@ -6,8 +6,8 @@ use std::slice;
 
 use super::Planner;
 use crate::catalog::command::Command;
-use crate::catalog::snapshot::Topic;
 use crate::catalog::load::Load;
+use crate::catalog::snapshot::Topic;
 use crate::catalog::state::CatalogFault;
 use crate::error_code::ErrorCode;
 

@@ -32,6 +32,8 @@ var (
 	size      = flag.Int("size", 200, "bytes of a payload")
 	batch     = flag.Int("batch", 1, "records in a Kafka request")
 	keys      = flag.Int("keys", 0, "distinct Kafka keys in a partition; 0 sends no key")
+	retain    = flag.Bool("retain", false, "retained MQTT messages")
+	consumers = flag.String("consumers", "", "own, or shared for one MQTT group")
 	telemetry = flag.Bool("json", false, "JSON telemetry instead of random bytes")
 	rate      = flag.Float64("rate", 0, "requests per second in all; 0 sends after each response")
 	requests  = flag.Int("requests", math.MaxInt, "requests after which a connection stops")
@@ -74,7 +76,7 @@ func (c *connection) nextPayload() []byte {
 	return c.payload
 }
 
-func connect(index int, addresses []string, deadline time.Time) (client, error) {
+func dial(index int, addresses []string, deadline time.Time) (*connection, error) {
 	partition := index % len(addresses)
 	socket, err := net.Dial("tcp", addresses[partition])
 	if err != nil {
@@ -85,8 +87,15 @@ func connect(index int, addresses []string, deadline time.Time) (client, error) 
 	}
 	var seed [32]byte
 	copy(seed[:], fmt.Sprint(rand.Uint64()))
-	c := &connection{Conn: socket, reader: bufio.NewReaderSize(socket, 1024), index: index,
-		partition: partition, random: rand.NewChaCha8(seed)}
+	return &connection{Conn: socket, reader: bufio.NewReaderSize(socket, 1024), index: index,
+		partition: partition, random: rand.NewChaCha8(seed)}, nil
+}
+
+func connect(index int, addresses []string, deadline time.Time) (client, error) {
+	c, err := dial(index, addresses, deadline)
+	if err != nil {
+		return nil, err
+	}
 	switch *protocol {
 	case "kafka":
 		return &kafkaClient{connection: c}, nil
@@ -170,6 +179,9 @@ func main() {
 			log.Fatalf("producer %d cannot connect: %v", index, err)
 		}
 	}
+	if err := startConsumers(addresses, deadline); err != nil {
+		log.Fatalf("a consumer cannot connect: %v", err)
+	}
 	start := time.Now()
 	from := start.Add(duration(*warmUp))
 	until := from.Add(duration(*seconds))
@@ -185,6 +197,9 @@ func main() {
 	running.Wait()
 	elapsed := time.Since(start)
 	figures := summarize(tallies)
+	if *consumers != "" {
+		figures["consumed"] = float64(consumed.Load())
+	}
 	figures["elapsed"] = elapsed.Seconds()
 	if err := json.NewEncoder(os.Stdout).Encode(figures); err != nil {
 		log.Fatal(err)

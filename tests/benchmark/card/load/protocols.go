@@ -136,7 +136,11 @@ func (c *mqttClient) produce() error {
 	c.packetID = c.packetID%0xffff + 1
 	c.body = big.AppendUint16(appendString(c.body[:0], c.topic), c.packetID)
 	c.body = append(c.body, c.nextPayload()...)
-	return c.exchange(0x32, [4]byte{0x40, 2, byte(c.packetID >> 8), byte(c.packetID)})
+	header := byte(0x32)
+	if *retain {
+		header |= 1
+	}
+	return c.exchange(header, [4]byte{0x40, 2, byte(c.packetID >> 8), byte(c.packetID)})
 }
 
 // An httpClient posts one record at a time, with a key of its own, and keeps its connection.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct System {
     pub(super) name: &'static str,
     nodes: usize,
+    /// Each with the memory of `--memory`.
+    shards: u64,
     /// Further flags of Sluice; `None` for Mosquitto.
     flags: Option<&'static [&'static str]>,
 }
@@ -30,32 +32,22 @@ pub(super) struct System {
 /// The name of the system that runs the second binary.
 pub(super) const SECOND_BINARY: &str = "sluice-baseline";
 
-pub(super) const SYSTEMS: [System; 5] = [
-    System {
-        name: "sluice",
-        nodes: 1,
-        flags: Some(&[]),
-    },
-    System {
-        name: SECOND_BINARY,
-        nodes: 1,
-        flags: Some(&[]),
-    },
-    System {
-        name: "sluice-3",
-        nodes: 3,
-        flags: Some(&[]),
-    },
-    System {
-        name: "sluice-50ms",
-        nodes: 1,
-        flags: Some(&["--storage-commit-interval-ms", "50"]),
-    },
-    System {
-        name: "mosquitto",
-        nodes: 1,
-        flags: None,
-    },
+const SLUICE: System = System {
+    name: "sluice",
+    nodes: 1,
+    shards: 1,
+    flags: Some(&[]),
+};
+
+pub(super) const SYSTEMS: [System; 8] = [
+    SLUICE,
+ System { name: SECOND_BINARY, ..SLUICE },
+    System { name: "sluice-3", nodes: 3, ..SLUICE },
+    System { name: "sluice-50ms", flags: Some(&["--storage-commit-interval-ms", "50"]), ..SLUICE },
+    System { name: "shards-2", shards: 2, ..SLUICE },
+    System { name: "shards-8", shards: 8, ..SLUICE },
+    System { name: "shards-32", shards: 32, ..SLUICE },
+    System { name: "mosquitto", flags: None, ..SLUICE },
 ];
 
 impl System {
@@ -91,11 +83,7 @@ impl Broker {
         for &ports in nodes {
             let command = match system.flags {
                 Some(flags) => {
-                    let binary = match system.name {
-                        SECOND_BINARY => &places.baseline,
-                        _ => &places.sluice,
-                    };
-                    let mut command = broker.sluice(binary, places, ports, nodes, clients);
+                    let mut command = broker.sluice(system, places, ports, nodes, clients);
                     command.args(flags);
                     command
                 }
@@ -109,21 +97,21 @@ impl Broker {
 
     fn sluice(
         &self,
-        binary: &Path,
+        System { name, shards, .. }: System,
         places: &Places,
         [mqtt, kafka, rpc]: [u16; 3],
         nodes: &[[u16; 3]],
         clients: usize,
     ) -> Command {
         let address = |port: u16| format!("127.0.0.1:{port}");
-        let mut command = Command::new(binary);
-        command.args(["start", "--shards", "1", "--admin-listen", "off"]);
+        let mut command = Command::new(match name {SECOND_BINARY => &places.baseline, _ => &places.sluice,});
+        command.args(["start", "--shards", &shards.to_string(), "--admin-listen", "off"]);
         command.args(["--kafka-listen", &address(kafka)]);
         command.args(["--mqtt-listen", &address(mqtt)]);
         command.arg("--data-dir");
         command.arg(self.data.join(mqtt.to_string()));
         let [mut default_clients, in_cluster] = DEFAULT_CONNECTIONS;
-        let mut memory_bytes = places.memory_megabytes * 1_000_000;
+        let mut memory_bytes = shards * places.memory_megabytes * 1_000_000;
         if nodes.len() > 1 {
             let seeds: Vec<String> = nodes.iter().map(|[.., rpc]| address(*rpc)).collect();
             command.args(["--rpc-listen", &address(rpc), "--seeds", &seeds.join(",")]);

@@ -45,7 +45,7 @@ pub(super) enum Cell {
     Idle(usize),
 }
 
-pub(super) const CELLS: [(&str, Cell); 19] = [
+pub(super) const CELLS: [(&str, Cell); 20] = [
     ("pairs-90", Cell::Pairs(90)),
     ("pairs-900", Cell::Pairs(900)),
     ("pairs-2400", Cell::Pairs(2_400)),
@@ -57,6 +57,7 @@ pub(super) const CELLS: [(&str, Cell); 19] = [
     ("fan-out-200", Cell::FanOut(200)),
     ("publishers-200", Cell::Publish(200, 1, PAYLOAD_BYTES)),
     ("publishers-5000", Cell::Publish(5_000, 1, PAYLOAD_BYTES)),
+    ("window-50", Cell::Publish(50, WINDOW, PAYLOAD_BYTES)),
     ("return-2400", Cell::Return(2_400)),
     ("return-5000", Cell::Return(5_000)),
     ("restart-2400", Cell::Restart(2_400)),
@@ -209,9 +210,11 @@ fn load(broker: &Broker, mut crowd: Crowd, load: Load, receivers: u64) -> Result
     let [cpu_us, by_process, by_device, flushes] =
         before.map(|before| after.next().unwrap_or(0).saturating_sub(before) as f64 / seconds);
     let mut figures = Figures::from([(CPU, cpu_us / 10_000.0)]);
+    let rate = crowd.tally.acknowledged as f64 / seconds;
+    figures.insert("CPU µs/message", cpu_us / rate);
     let is_paced = matches!(load, Load::Paced(..));
     if !is_paced {
-        figures.insert("acknowledged/s", crowd.tally.acknowledged as f64 / seconds);
+        figures.insert("acknowledged/s", rate);
         let delivered = crowd.tally.delivered as f64 / seconds;
         figures.extend((receivers > 0).then_some(("delivered/s", delivered)));
     }

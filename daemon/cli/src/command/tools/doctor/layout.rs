@@ -28,7 +28,11 @@ pub(super) fn examine(broker: Option<&Snapshot>) -> Vec<Finding> {
 /// The topic whose partitions have recently limited the broker.
 pub(super) fn bottleneck(broker: &Snapshot) -> Option<Finding> {
     let reported = broker.process.get("bottleneck")?.clone();
-    Some(serde_json::from_value::<Bottleneck>(reported).ok()?.finding())
+    Some(
+        serde_json::from_value::<Bottleneck>(reported)
+            .ok()?
+            .finding(),
+    )
 }
 
 fn is_set(object: &Value, name: &str) -> bool {
