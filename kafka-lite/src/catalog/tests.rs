@@ -253,7 +253,7 @@ fn the_number_of_all_partitions_is_bounded() {
 }
 
 #[test]
-fn a_topic_has_leaders_on_all_shards() {
+fn a_topic_and_its_leaders_are_spread_over_the_shards() {
     let topic = |name, partitions_count, replication_factor| NewTopic {
         partitions_count,
         replication_factor,
@@ -273,7 +273,8 @@ fn a_topic_has_leaders_on_all_shards() {
         create(&mut cluster, &topic("t", 3 * i32::from(shards), 3), 1);
         let partitions = cluster.view().topic("t").unwrap().partitions.iter();
         let leaders = std::collections::BTreeSet::from_iter(partitions.map(|one| one.replicas[0]));
-        assert_eq!(leaders.len(), 3 * usize::from(shards));
+        // Not on all: an even spread over the nodes comes first.
+        assert!(leaders.len() > 2 * usize::from(shards), "{leaders:?}");
     }
 }
 

@@ -351,7 +351,7 @@ impl<'a> Planner<'a> {
             .partitions
             .first()
             .map_or(1, |partition| partition.replicas.len());
-        let partitions = self.place_added(added, factor, request)?;
+        let partitions = self.place_added(&topic.partitions, added, factor, request)?;
         self.planned_partitions += added;
         let first_partition = u32::try_from(current).unwrap_or(u32::MAX);
         Ok(Command::CreatePartitions {
@@ -364,6 +364,7 @@ impl<'a> Planner<'a> {
     /// Replicas of the partitions that come, as the client tells or as we choose.
     fn place_added(
         &mut self,
+        existing: &[PartitionAssignment],
         added: usize,
         factor: usize,
         request: &NewPartitions<'_>,
@@ -383,7 +384,7 @@ impl<'a> Planner<'a> {
             Some(assignments) => self.place_as_told(assignments.iter().copied())?,
             None => {
                 self.check_factor(factor)?;
-                self.place_many(&topic.partitions, added, factor)?
+                self.place_many(existing, added, factor)?
             }
         };
         if partitions

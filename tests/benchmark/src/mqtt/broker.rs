@@ -41,13 +41,40 @@ const SLUICE: System = System {
 
 pub(super) const SYSTEMS: [System; 8] = [
     SLUICE,
- System { name: SECOND_BINARY, ..SLUICE },
-    System { name: "sluice-3", nodes: 3, ..SLUICE },
-    System { name: "sluice-50ms", flags: Some(&["--storage-commit-interval-ms", "50"]), ..SLUICE },
-    System { name: "shards-2", shards: 2, ..SLUICE },
-    System { name: "shards-8", shards: 8, ..SLUICE },
-    System { name: "shards-32", shards: 32, ..SLUICE },
-    System { name: "mosquitto", flags: None, ..SLUICE },
+    System {
+        name: SECOND_BINARY,
+        ..SLUICE
+    },
+    System {
+        name: "sluice-3",
+        nodes: 3,
+        ..SLUICE
+    },
+    System {
+        name: "sluice-50ms",
+        flags: Some(&["--storage-commit-interval-ms", "50"]),
+        ..SLUICE
+    },
+    System {
+        name: "shards-2",
+        shards: 2,
+        ..SLUICE
+    },
+    System {
+        name: "shards-8",
+        shards: 8,
+        ..SLUICE
+    },
+    System {
+        name: "shards-32",
+        shards: 32,
+        ..SLUICE
+    },
+    System {
+        name: "mosquitto",
+        flags: None,
+        ..SLUICE
+    },
 ];
 
 impl System {
@@ -104,8 +131,17 @@ impl Broker {
         clients: usize,
     ) -> Command {
         let address = |port: u16| format!("127.0.0.1:{port}");
-        let mut command = Command::new(match name {SECOND_BINARY => &places.baseline, _ => &places.sluice,});
-        command.args(["start", "--shards", &shards.to_string(), "--admin-listen", "off"]);
+        let mut command = Command::new(match name {
+            SECOND_BINARY => &places.baseline,
+            _ => &places.sluice,
+        });
+        command.args([
+            "start",
+            "--shards",
+            &shards.to_string(),
+            "--admin-listen",
+            "off",
+        ]);
         command.args(["--kafka-listen", &address(kafka)]);
         command.args(["--mqtt-listen", &address(mqtt)]);
         command.arg("--data-dir");
