@@ -41,6 +41,8 @@ const LIMITS: &[(&str, Kind)] = &[
     ("connections_max_idle_ms", Kind::Harmless),
     ("fetch_sessions", Kind::Harmless),
     ("mqtt_subscription_start", Kind::Harmless),
+    // Only slower.
+    ("mqtt_shard_filters", Kind::Harmless),
     ("quota", Kind::Harmless),
     ("storage_bytes_max", Kind::Harmless),
     // `client_denied` has those of Kafka and MQTT clients. The page itself may cause the others.

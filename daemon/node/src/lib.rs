@@ -8,8 +8,8 @@
 
 pub mod admission;
 pub mod append;
-pub mod cadence;
 pub mod bottleneck;
+pub mod cadence;
 pub mod clock;
 pub mod controller;
 pub mod dead_letter;

@@ -113,6 +113,7 @@ const HARMLESS_LIMITS: &[&str] = &[
     "connections_max_idle_ms",
     "fetch_sessions",
     "mqtt_bridge_skipped",
+    "mqtt_shard_filters",
     "mqtt_subscription_start",
     "not_caught_up",
     "quota",
