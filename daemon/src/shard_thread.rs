@@ -124,6 +124,7 @@ fn run_thread(start: ShardStart) {
 }
 
 async fn run_shard(start: ShardStart) {
+    task::prevent_starvation();
     let opened = start.opened.clone();
     match open(start).await {
         Ok(shard) => {
@@ -210,6 +211,9 @@ async fn run_inbox(
 ) {
     let mut rung = vec![0; 64];
     loop {
+        if runtime::net::uses_epoll() {
+            task::checkpoint().await;
+        }
         receiver.drain(|message| {
             shard.metrics().count_message();
             message(&shard);

@@ -120,8 +120,8 @@ pub(super) async fn report_progress(shard: Rc<Shard>) {
     }
 }
 
-/// Wakes the tasks that send beats and report progress. The runtime fires timers only when no task
-/// is ready, so a saturated shard, as when all clients reconnect, handles I/O but no timer.
+/// Wakes the tasks that send beats and report progress. On a saturated shard, as when all clients
+/// reconnect, a timer waits for up to two passes over a long run queue.
 fn wake_without_timers(shard: &Rc<Shard>, contact: &Contact) {
     let now = shard.clock().now();
     // Early, since the next chance is a whole interval away. The two nodes then beat in step.

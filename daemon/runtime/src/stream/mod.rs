@@ -153,6 +153,10 @@ impl Reader {
     /// Reads at least one byte to the start of the buffer, as monoio does. 0 is the end of the
     /// stream, with or without TLS's closing alert: protocols with frames notice a truncation.
     pub async fn read<B: IoBufMut>(&mut self, mut buffer: B) -> BufResult<usize, B> {
+        // With epoll, the reads from a fast sender never wait.
+        if crate::net::uses_epoll() {
+            task::checkpoint().await;
+        }
         match &mut self.tls {
             None => self.half.read(buffer).await,
             // Boxed, so that connections without TLS do not carry its state.
