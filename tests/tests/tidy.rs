@@ -535,6 +535,64 @@ fn tasks_and_timers_go_through_one_module() {
     check("use `runtime::task` and `runtime::net`", &faults);
 }
 
+/// The engine is generic, so each crate that reaches it compiles a copy.
+#[test]
+fn only_the_node_compiles_the_engine() {
+    let types = [
+        "Groups",
+        "Log",
+        "LogEngine",
+        "PartitionLog",
+        "Replica",
+        "ShardHost",
+    ];
+    let paths = [
+        "PartitionLog",
+        "Engine::open",
+        "Engine<",
+        "Replica<",
+        "Groups<",
+        "ShardHost",
+    ];
+    // Their futures call the engine only through functions that are not generic.
+    let may_be_async = [
+        "admission.rs",
+        "append.rs",
+        "leader_call.rs",
+        "partition/observe.rs",
+        "partition/remote_waits.rs",
+        "peers/calls.rs",
+        "peers/tunnel.rs",
+        "shard/",
+        "verdict.rs",
+    ];
+    let mut faults = Vec::new();
+    let is_checked = |path: &&String| path.starts_with("daemon/") && is_product(path);
+    for path in rust_files().iter().filter(is_checked) {
+        let lines: Vec<String> = production(&read(path)).lines().map(code_of).collect();
+        let code = lines.join(" ");
+        let Some(file) = path.strip_prefix("daemon/node/src/") else {
+            let named = paths.iter().filter(|name| code.contains(*name));
+            faults.extend(named.map(|name| format!("{path}: `{name}`: use `Partition`")));
+            continue;
+        };
+        if code.contains("pub async fn") && !may_be_async.iter().any(|one| file.starts_with(one)) {
+            faults.push(format!(
+                "{path}: `pub async fn`: return `task::boxed` or `task::outlined`"
+            ));
+        }
+        let kinds = ["pub fn ", "pub const fn ", "pub type ", "pub struct "];
+        for item in kinds.iter().flat_map(|kind| code.split(kind).skip(1)) {
+            let head = item.split(['{', ';']).next().unwrap_or_default();
+            let mut names = head.split(|sign: char| !sign.is_alphanumeric());
+            if names.any(|name| types.contains(&name)) {
+                faults.push(format!("{path}: `{head}` hands out the engine"));
+            }
+        }
+    }
+    check("the engine is private to daemon/node", &faults);
+}
+
 #[test]
 fn unsafe_code_is_in_one_room() {
     let mut faults = Vec::new();
@@ -693,6 +751,7 @@ fn commands_print_through_the_escaping_writer() {
 fn front_ends_read_the_whole_log() {
     let local = [
         ".log_start_offset()",
+        ".local_start_offset()",
         ".offset_for_timestamp(",
         ".read_on(",
         ".read_parts(",

@@ -82,8 +82,10 @@ impl AppendOnce {
             let Some(leadership) = partition.leadership() else {
                 return refused(ErrorCode::NotLeaderOrFollower);
             };
-            let (stored, base_offset) = (partition.log())
-                .with_producers(|table| (table.watermark(id), table.last_base_offset(id)));
+            let (stored, base_offset) = (
+                partition.producer_watermark(id),
+                partition.last_base_offset(id),
+            );
             match admit(self.counter, stored, partition.high_watermark()) {
                 Admission::Duplicate => return Outcome::Duplicate(base_offset.unwrap_or(-1)),
                 Admission::Stale(counter) => return Outcome::Stale(counter),

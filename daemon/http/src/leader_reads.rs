@@ -86,16 +86,13 @@ impl ReadRecords {
         partition: &Partition,
     ) -> Result<(Position, String), Failure> {
         let _memory = shard.budgets().reserve_first_batch(0, 1).await;
-        let (log, end) = (
-            partition.log(),
-            partition.readable_end(Isolation::ReadCommitted),
-        );
+        let end = partition.readable_end(Isolation::ReadCommitted);
         let offset = match self.start {
             Start::Earliest => partition.first_offset(),
             Start::Latest => end,
             Start::Offset(offset) => offset,
         };
-        if !(partition.first_offset()..=log.log_end_offset()).contains(&offset) {
+        if !(partition.first_offset()..=partition.log_end_offset()).contains(&offset) {
             return Err(out_of_range(partition, offset).await);
         }
         let (topic, index) = (partition.topic(), partition.index());

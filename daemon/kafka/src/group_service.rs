@@ -9,7 +9,7 @@ use kafka_coordinator::group::{Coordinator, Now, Options};
 use kafka_lite::catalog::{Catalog, OFFSETS_TOPIC, Topic, TopicId};
 use kafka_lite::primitive::Uuid;
 use node::controller;
-use node::partition::{Leadership, Partition, ShardHost};
+use node::partition::{Leadership, Partition};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service};
 use node::state::{self, Acks, StateLog};
@@ -23,12 +23,12 @@ use crate::refusals;
 /// The groups of one shard.
 #[derive(Default)]
 pub struct GroupService {
-    coordinator: OnceCell<Rc<GroupCoordinator<ShardHost>>>,
+    coordinator: OnceCell<Rc<GroupCoordinator>>,
     timer_changed: Notify,
 }
 
 /// The group coordinator of a shard.
-pub fn coordinator(shard: &Rc<Shard>) -> &Rc<GroupCoordinator<ShardHost>> {
+pub fn coordinator(shard: &Rc<Shard>) -> &Rc<GroupCoordinator> {
     let new = || GroupCoordinator::new(group_options(shard), Host(Rc::clone(shard)));
     shard.service::<GroupService>().coordinator.get_or_init(new)
 }

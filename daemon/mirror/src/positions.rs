@@ -102,8 +102,8 @@ impl MirrorService {
         brought.find(|topics| topics.centre_of(topic).is_some())?;
         let (key, downlinks) = (source_key(partition), self.downlinks.borrow());
         let held = downlinks.iter().filter_map(|one| one.hold_from(key)).min();
-        let is_follower = partition.replica().has_peers() && !partition.is_ready();
-        let floor = is_follower.then(|| partition.replica().floor_offset());
+        let is_follower = partition.has_peers() && !partition.is_ready();
+        let floor = is_follower.then(|| partition.floor_offset());
         Some(held.or(floor).unwrap_or(0).max(partition.first_offset()))
     }
 }

@@ -116,7 +116,7 @@ impl MirrorService {
         let retries = runner.and_then(|one| one.retries.borrow().get(&topic_id).cloned());
         let (Some(runner), Some(retries)) = (runner, retries) else {
             // The requests are not loaded yet. A follower leaves the decision to its leader.
-            let is_follower = partition.replica().has_peers() && !partition.is_ready();
+            let is_follower = partition.has_peers() && !partition.is_ready();
             return (!is_follower).then_some((start, priority));
         };
         let end = retries.end.get()?;

@@ -54,7 +54,7 @@ impl Source {
 
     /// The offset at which the first leader epoch after `epoch` begins; `None` if all are later.
     pub(super) fn end_of_epoch(&self, epoch: u32) -> Option<i64> {
-        let is_known = self.partition.log().end_offset_of_term(epoch).is_some();
+        let is_known = self.partition.end_offset_of_term(epoch).is_some();
         let may_be_evicted = self.partition.tier_state().is_some();
         (is_known || may_be_evicted).then(|| self.partition.end_of_epoch(epoch))
     }

@@ -133,7 +133,7 @@ async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Un
 
 /// Waits briefly until what is appended now is committed.
 pub(super) async fn wait_for_commit(partition: &Partition) {
-    let end = partition.log().log_end_offset();
+    let end = partition.log_end_offset();
     let committed = async {
         while partition.high_watermark() < end
             && partition.failure().is_none()
@@ -271,7 +271,7 @@ pub(super) async fn read(
 /// Lets another replica serve sessions or retained messages that are corrupt here. Returns false
 /// for other topics, and if there is no such replica.
 fn hand_over_state(partition: &Partition, offset: i64) -> bool {
-    let has_successor = is_internal(partition.topic()) && partition.replica().hand_over();
+    let has_successor = is_internal(partition.topic()) && partition.hand_over();
     if has_successor {
         warn!(
             ?partition,
@@ -310,7 +310,7 @@ async fn intact(
         None => Ok(found.pieces),
         Some(0) if hand_over_state(partition, from) => Err(Unreadable),
         Some(0) if is_internal(partition.topic()) => {
-            let checked = partition.log().check_extent(from).await;
+            let checked = partition.check_extent(from).await;
             checked.map_err(|_halted| Unreadable)?;
             Ok(found.take_front(0, true).pieces)
         }
@@ -321,7 +321,7 @@ async fn intact(
                     from,
                     "checksum mismatch in cached records that are valid on disk; reading them again"
                 );
-                partition.log().forget_cached();
+                partition.forget_cached();
             }
             Err(Unreadable)
         }

@@ -187,10 +187,13 @@ pub(crate) async fn handle_opened(shard: &Shard) {
 }
 
 /// The shard has closed its logs.
-pub async fn handle_closed(shard: &Shard) {
-    if shard.state().is_open() {
-        save_after_last_shard(shard, &shard.process().clock.closed_shards).await;
-    }
+#[inline(never)]
+pub fn handle_closed(shard: &Shard) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        if shard.state().is_open() {
+            save_after_last_shard(shard, &shard.process().clock.closed_shards).await;
+        }
+    })
 }
 
 async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {

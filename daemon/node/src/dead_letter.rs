@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use runtime::task;
 
 use crate::partition::Author;
 use crate::shard::Shard;
@@ -13,15 +14,18 @@ pub const TOPIC_SUFFIX: &str = ".dead-letter";
 
 /// Appends a batch to the first partition of a dead-letter topic, which is created if it is
 /// missing: one that takes what others refuse for its size.
-pub async fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> bool {
-    let message_bytes = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
-    let made = controller::ensure_partitions(shard, name.clone(), 1, message_bytes);
-    if made.await.is_err() {
-        return false;
-    }
-    let catalog = shard.catalog();
-    let topic = catalog.topic(&name);
-    let Some(topic) = topic else { return false };
-    let appended = peers::append_to_leader(shard, topic, 0, Author::Broker, batch);
-    appended.await.is_ok()
+#[inline(never)]
+pub fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> impl Future<Output = bool> {
+    task::boxed(async move {
+        let message_bytes = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
+        let made = controller::ensure_partitions(shard, name.clone(), 1, message_bytes);
+        if made.await.is_err() {
+            return false;
+        }
+        let catalog = shard.catalog();
+        let topic = catalog.topic(&name);
+        let Some(topic) = topic else { return false };
+        let appended = peers::append_to_leader(shard, topic, 0, Author::Broker, batch);
+        appended.await.is_ok()
+    })
 }

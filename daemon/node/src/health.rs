@@ -10,6 +10,7 @@ use health::cluster::Cluster;
 use health::damage::Damage;
 use health::node::{Repair, Storage};
 use runtime::metrics::{Collector, Family, Kind};
+use runtime::task;
 use storage::disk::Shortage;
 
 use crate::limits::{RECENT_LOSS_AGE_MAX, RECENT_LOSSES_MAX, UNHANDLED_LOSS_AGE_MAX};
@@ -146,18 +147,21 @@ pub fn journal_progress(shard: &Shard) -> (u64, bool) {
 }
 
 /// Whether any shard has lost records in this recovery, or shortly before it.
-pub async fn has_recent_losses(shard: &Rc<Shard>) -> bool {
-    for target in 0..shard.shard_count() {
-        let has_losses = shard.call_async(target, |there| async move {
-            there.state().wait_until_open().await;
-            let losses = there.state().engine().losses();
-            losses.iter().any(|one| one.age < UNHANDLED_LOSS_AGE_MAX)
-        });
-        if has_losses.await {
-            return true;
+#[inline(never)]
+pub fn has_recent_losses(shard: &Rc<Shard>) -> impl Future<Output = bool> {
+    task::boxed(async move {
+        for target in 0..shard.shard_count() {
+            let has_losses = shard.call_async(target, |there| async move {
+                there.state().wait_until_open().await;
+                let losses = there.state().engine().losses();
+                losses.iter().any(|one| one.age < UNHANDLED_LOSS_AGE_MAX)
+            });
+            if has_losses.await {
+                return true;
+            }
         }
-    }
-    false
+        false
+    })
 }
 
 /// Shows the shard's troubles in `/metrics`; called once, when the engine is open.

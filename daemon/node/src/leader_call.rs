@@ -21,7 +21,7 @@ use crate::controller;
 use crate::partition::Partition;
 use crate::peers::{self, Call, CallError};
 use crate::route;
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardId};
 
 /// Time between attempts to reach a leader; short beside a failover.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
@@ -81,11 +81,7 @@ pub enum LeaderError {
 pub fn serve_leader<C: LeaderCall>(shard: &Shard) {
     peers::serve_if(shard, |shard, _from, call: C, payload| async move {
         let (response, pieces) = handle_here(&shard, call, payload).await?;
-        let payload = match &pieces[..] {
-            [only] => only.clone(),
-            _ => pieces.concat().into(),
-        };
-        Some((response, payload))
+        Some((response, join(pieces)))
     });
 }
 
@@ -119,14 +115,10 @@ async fn attempt<C: LeaderCall>(
     mut call: C,
     payload: Bytes,
 ) -> Result<Answered<C>, LeaderError> {
-    let leader = {
-        let catalog = shard.catalog();
-        let key = (call.partition(&catalog, &payload)).ok_or(LeaderError::Absent)?;
-        let topic = catalog.topic_by_id(&key.topic_id);
-        let topic = topic.filter(|topic| topic.partition(key.partition).is_some());
-        route::leader_and_epoch(shard, topic.ok_or(LeaderError::Absent)?, key.partition)
-    };
-    let (node, epoch) = leader.ok_or(LeaderError::NotSent)?;
+    let key = call
+        .partition(&shard.catalog(), &payload)
+        .ok_or(LeaderError::Absent)?;
+    let (node, epoch) = leader_of(shard, key)?;
     call.set_epoch(epoch);
     if node == shard.node_id() {
         return (handle_here(shard, call, payload).await).ok_or(LeaderError::NotSent);
@@ -145,19 +137,52 @@ async fn handle_here<C: LeaderCall>(
     call: C,
     payload: Bytes,
 ) -> Option<Answered<C>> {
-    let (key, owner) = {
-        let catalog = shard.catalog();
-        let key = call.partition(&catalog, &payload)?;
-        let topic = catalog.topic_by_id(&key.topic_id)?;
-        (key, controller::place(shard, topic, key.partition)?)
-    };
-    let handled = shard.call_async(owner, move |there| async move {
-        let partition = (there.state().partitions()).get(Uuid(key.topic_id), key.partition);
-        let partition = partition.filter(|one| one.is_ready())?;
-        if call.needs_confirmation() {
-            partition.confirm_leadership().await.ok()?;
-        }
+    let key = call.partition(&shard.catalog(), &payload)?;
+    let handled = shard.call_async(owner_of(shard, key)?, move |there| async move {
+        let partition = led_partition(&there, key, call.needs_confirmation()).await?;
         Some(call.handle(&there, &partition, payload).await)
     });
     handled.await
+}
+
+// What follows is the same for all calls, and compiled once.
+
+/// The leader's node and epoch.
+fn leader_of(shard: &Shard, key: LogKey) -> Result<(i32, i32), LeaderError> {
+    let catalog = shard.catalog();
+    let topic = catalog.topic_by_id(&key.topic_id);
+    let topic = topic.filter(|topic| topic.partition(key.partition).is_some());
+    let leader = route::leader_and_epoch(shard, topic.ok_or(LeaderError::Absent)?, key.partition);
+    leader.ok_or(LeaderError::NotSent)
+}
+
+fn owner_of(shard: &Shard, key: LogKey) -> Option<ShardId> {
+    controller::place(
+        shard,
+        shard.catalog().topic_by_id(&key.topic_id)?,
+        key.partition,
+    )
+}
+
+#[inline(never)]
+fn led_partition(
+    shard: &Shard,
+    key: LogKey,
+    needs_confirmation: bool,
+) -> impl Future<Output = Option<Rc<Partition>>> {
+    task::outlined(async move {
+        let partition = (shard.state().partitions()).get(Uuid(key.topic_id), key.partition);
+        let partition = partition.filter(|one| one.is_ready())?;
+        if needs_confirmation {
+            partition.confirm_leadership().await.ok()?;
+        }
+        Some(partition)
+    })
+}
+
+fn join(pieces: Vec<Bytes>) -> Bytes {
+    match &pieces[..] {
+        [only] => only.clone(),
+        _ => pieces.concat().into(),
+    }
 }

@@ -23,6 +23,7 @@ pub mod limits;
 mod loss_metrics;
 pub mod losses;
 pub mod mqtt_partitions;
+pub mod offline;
 pub mod partition;
 pub mod peers;
 pub mod readers;

@@ -4,15 +4,13 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
+pub use cluster::StateLog;
 use cluster::{AppendCallback, StateError, StateWriter};
 use runtime::metrics::{Collector, Family, Kind};
 
 use crate::append::{Location, append_request, own_request};
 use crate::partition::{AppendRequest, Author, Leadership, Partition, ShardHost};
 use crate::shard::Shard;
-
-/// A state log of this process.
-pub type StateLog = cluster::StateLog<ShardHost>;
 
 /// On how many replicas a change of a state must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +48,7 @@ pub fn open(
 /// load.
 pub fn keep_copies(shard: &Shard, log: &StateLog, is_copied: fn(&[u8]) -> bool) {
     if !shard.is_clustered() && !shard.config().storage_discard {
-        log.keep_copies(
+        log.keep_copies::<ShardHost>(
             shard.disk().clone(),
             shard.state().engine().clone(),
             is_copied,

@@ -153,7 +153,7 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
 /// A retry of what is stored must succeed, even if the schema has changed since.
 fn is_duplicate(incoming: &Incoming) -> bool {
     let header = BatchHeader::decode(&incoming.request.batch);
-    let check = header.map(|header| incoming.partition.log().check_producer(&header));
+    let check = header.map(|header| incoming.partition.check_producer(&header));
     matches!(check, Ok(ProducerCheck::Duplicate { .. }))
 }
 

@@ -110,8 +110,8 @@ impl LeaderCall for StateRead {
 
     async fn handle(self, _: &Rc<Shard>, partition: &Rc<Partition>, _: Bytes) -> Answered<Self> {
         let end = partition.last_stable_offset();
-        let start = self.offset.max(partition.log().log_start_offset()).min(end);
-        let term = partition.log().hard_state().0;
+        let start = self.offset.max(partition.local_start_offset()).min(end);
+        let term = partition.stored_term();
         match partition.read_stable(start..end, READ_BYTES).await {
             Ok(batches) => (Ok((end, term)), batches),
             Err(error) => (Err(error.to_string()), Vec::new()),

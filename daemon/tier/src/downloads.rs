@@ -117,7 +117,7 @@ pub(crate) async fn search(
         log_id(&partition, state.series),
     );
     let reader = reader(&shard, &store, log)?;
-    let offsets = state.log_start..partition.log().log_start_offset();
+    let offsets = state.log_start..partition.local_start_offset();
     let local_start = offsets.end;
     let skip = async |unreadable: &tier::loss::Unreadable| {
         crate::lost::record((&shard, &partition), &reader, unreadable, local_start).await

@@ -29,8 +29,8 @@ pub(crate) async fn run(shard: Rc<Shard>) {
             }
             let log = log_id(&partition, tiering.series);
             let uploaded_end = partition.last_tiered_offset().map_or(0, |last| last + 1);
-            let pending = uploaded_end.max(partition.log().log_start_offset())
-                ..partition.last_stable_offset();
+            let pending =
+                uploaded_end.max(partition.local_start_offset())..partition.last_stable_offset();
             let mut own: tier::deadline::Deadlines = before.remove(&log).unwrap_or_default();
             own.handle_sample(now, pending.clone(), interval);
             let seconds = own.lateness(now, pending.start).as_secs();

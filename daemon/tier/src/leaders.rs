@@ -47,7 +47,7 @@ impl LeaderCall for ProbeLog {
 
 async fn probe(partition: &Partition, offset: i64) -> Probe {
     let mut batch = None;
-    if (partition.log().log_start_offset()..partition.high_watermark()).contains(&offset) {
+    if (partition.local_start_offset()..partition.high_watermark()).contains(&offset) {
         let read = partition.read_parts(offset..offset + 1, Isolation::ReadUncommitted, 1, true);
         let pieces = read
             .await

@@ -265,7 +265,7 @@ impl RemoteLog for TierService {
         let read = cache.read(self.clock.now(), log, offsets, limits);
         match &read {
             Ok(Some(_)) if !is_probe => {
-                let end = state.end_offset().min(partition.log().log_start_offset());
+                let end = state.end_offset().min(partition.local_start_offset());
                 cache.read_ahead((log, offset), end);
                 if let Some(led) = self.led(log) {
                     led.unreadable.borrow_mut().take_if(|(at, _)| *at == offset);
@@ -310,8 +310,7 @@ impl RemoteLog for TierService {
         // An earlier leader may have evicted for full followers, and died before its commit.
         let led = self.led(log_id(partition, state.series));
         let is_unknown = led.is_none_or(|led| !led.has_adopted.get());
-        is_unknown && partition.replica().has_peers()
-            || offset < self.uploaded_end(partition, state)
+        is_unknown && partition.has_peers() || offset < self.uploaded_end(partition, state)
     }
 
     fn is_fenced(&self) -> bool {

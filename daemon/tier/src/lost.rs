@@ -23,7 +23,7 @@ pub(crate) async fn extent(
     bytes_max: usize,
 ) -> Result<Extent, TierError> {
     // What is evicted later may have been repaired, which `head` does not show.
-    let local_start = partition.log().log_start_offset();
+    let local_start = partition.local_start_offset();
     match reader.extent(head, offset, bytes_max).await {
         Ok(extent) if extent.held_offsets().is_empty() => Ok(Extent::empty(
             offset..extent.offsets.end.min(local_start.max(offset + 1)),

@@ -109,7 +109,7 @@ pub(crate) async fn search(
         log: log_id(&partition, state.series),
         search,
         state,
-        local_start: partition.log().log_start_offset(),
+        local_start: partition.local_start_offset(),
     };
     loop {
         let awaited = searches

@@ -181,7 +181,7 @@ impl Lane {
             .led
             .uploaded_end
             .get()
-            .max(partition.log().log_start_offset());
+            .max(partition.local_start_offset());
         uploaded < partition.high_watermark() && !partition.config().tiering.is_copy_disabled
     }
 }
@@ -446,8 +446,8 @@ impl Log for LocalLog<'_> {
         let (wall_ms, aged_end) = node::housekeeping::expiry_bounds(shard, partition);
         Facts {
             state: partition.tier_state().unwrap_or_default(),
-            local_start: partition.log().log_start_offset(),
-            stable_end: stable_end.min(partition.replica().durable_end()),
+            local_start: partition.local_start_offset(),
+            stable_end: stable_end.min(partition.durable_end()),
             evict_to: self.1.evict_to.get().min(evictable_end(shard, partition)),
             keep_from: keep_from(shard, partition),
             retention_ms: config
@@ -457,22 +457,18 @@ impl Log for LocalLog<'_> {
             retention_bytes: config.retention_bytes.filter(|_| is_deleting),
             wall_ms,
             aged_end,
-            has_peers: partition.replica().has_peers(),
+            has_peers: partition.has_peers(),
             is_copying: !config.tiering.is_copy_disabled,
-            is_disk_full: partition.replica().engine().full_since().is_some(),
+            is_disk_full: partition.is_disk_full(),
         }
     }
 
     fn bytes_from(&self, offset: i64) -> u64 {
-        self.1.partition.log().bytes_from(offset)
+        self.1.partition.local_bytes_from(offset)
     }
 
     fn segment_end_after(&self, offset: i64) -> Option<i64> {
-        let closed = self.1.partition.log().segments().closed;
-        closed
-            .iter()
-            .map(|segment| segment.next_offset)
-            .find(|end| *end > offset)
+        self.1.partition.segment_end_after(offset)
     }
 
     async fn read(&self, offsets: Range<i64>, bytes_max: usize) -> Result<Vec<Bytes>, String> {
@@ -507,10 +503,10 @@ impl Log for LocalLog<'_> {
             let evicted = partition.set_log_start_offset(offset).await;
             evicted.map_err(|error| format!("failed to evict: {error}"))?;
         }
-        if partition.log().log_start_offset() < offset {
+        if partition.local_start_offset() < offset {
             return Err("this node cannot move the local start".to_owned());
         }
-        partition.replica().engine().handle_space_freed();
+        partition.handle_space_freed();
         debug!(
             ?partition,
             local_start_offset = offset,
@@ -521,7 +517,7 @@ impl Log for LocalLog<'_> {
 
     async fn commit(&self, head: Option<ObjectRef>, log_start: i64) -> Result<(), String> {
         let (partition, writer) = (&self.1.partition, (self.1.leadership, self.1.log.series));
-        let committed = partition.commit_tier_state(writer, log_start, |_| head);
+        let committed = partition.commit_tier_head(writer, log_start, head);
         // A partition without a majority must not stop the uploads of the others.
         match task::timeout(COMMIT_TIMEOUT, committed).await {
             Ok(result) => {

@@ -202,8 +202,8 @@ fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, A
         Ok(Verdict::Dropped) => incoming.discard(),
         Ok(Verdict::Append(batch)) => {
             // A retry is acknowledged without being stored, so the module must not remember it.
-            let log = incoming.partition.log();
-            let check = BatchHeader::decode(&batch).map(|header| log.check_producer(&header));
+            let partition = &incoming.partition;
+            let check = BatchHeader::decode(&batch).map(|header| partition.check_producer(&header));
             if check != Ok(ProducerCheck::Append) {
                 running.forget();
             }

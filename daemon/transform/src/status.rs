@@ -182,7 +182,7 @@ fn leaders(shard: &Shard, topic: &str) -> Vec<(i32, i32)> {
             .state()
             .partitions()
             .get(Uuid(topic.topic_id), index)?;
-        Some((index, partition.replica().leader()?.0.cast_signed()))
+        Some((index, partition.leader()?.0.cast_signed()))
     };
     (0..)
         .take(topic.partitions.len())

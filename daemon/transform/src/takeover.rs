@@ -102,7 +102,7 @@ impl Takeovers {
             return known.unconfirmed_since;
         }
         // A build of protocol version 1 does not report, and must not stop writes in an upgrade.
-        let must_ask = partition.replica().has_peers() && shard.catalog().protocol_version() > 1;
+        let must_ask = partition.has_peers() && shard.catalog().protocol_version() > 1;
         let unconfirmed_since = must_ask.then(|| shard.clock().now());
         let takeover = Takeover {
             term,
@@ -163,14 +163,14 @@ impl Takeovers {
         let versions = fresh()
             .filter(|(_, (_, report))| report.topics.iter().any(|one| one == topic))
             .map(|(_, (_, report))| report.version);
-        let is_complete = voters(partition).iter().all(has_majority);
+        let is_complete = partition.voters().iter().all(has_majority);
         is_complete.then(|| versions.max().unwrap_or(0))
     }
 
     /// Asks the other voters, until a majority has responded.
     async fn request_reports(&self, shard: &Rc<Shard>, partition: &Partition, since: Duration) {
         let _lock = self.lock.reserve(1).await;
-        let (asked_at, mut nodes) = (shard.clock().now(), voters(partition).concat());
+        let (asked_at, mut nodes) = (shard.clock().now(), partition.voters().concat());
         nodes.sort_unstable();
         nodes.dedup();
         let ask = |node: i32| async move {
@@ -191,13 +191,4 @@ impl Takeovers {
 
 fn key(partition: &Partition) -> (Uuid, i32) {
     (partition.topic_id(), partition.index())
-}
-
-/// The voters of a partition, and the outgoing ones during a change.
-fn voters(partition: &Partition) -> [Vec<i32>; 2] {
-    partition.replica().with_raft(|raft| {
-        let set = &raft.voters().set;
-        let sides = [set.voters(), set.outgoing()];
-        sides.map(|side| side.iter().map(|node| node.0.cast_signed()).collect())
-    })
 }

@@ -42,18 +42,17 @@ impl Undecided {
         let Some(partition) = self.partition.upgrade() else {
             return false;
         };
-        let (log, (producer_id, _)) = (partition.log(), self.producer);
+        let (producer_id, _) = self.producer;
         let is_same_producer = transaction_of(next) == Some(self.producer);
         match self.offset.get() {
             None => is_same_producer,
             Some(offset) if offset >= partition.last_stable_offset() => {
-                is_same_producer && log.open_transaction(producer_id).is_some()
+                is_same_producer && partition.open_transaction(producer_id).is_some()
             }
             Some(offset) => {
-                let found = log.aborted_transactions(offset..offset + 1, usize::MAX);
-                (found.await).is_ok_and(|(aborted, _)| {
-                    aborted.iter().all(|one| one.producer_id != producer_id)
-                })
+                let found = partition.aborted_at(offset);
+                (found.await)
+                    .is_ok_and(|aborted| aborted.iter().all(|one| one.producer_id != producer_id))
             }
         }
     }

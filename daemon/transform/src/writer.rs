@@ -39,8 +39,7 @@ impl Offers {
         let pending = || "an earlier batch is not committed yet".to_owned();
         let leadership = partition.leadership().ok_or("its leader is changing")?;
         let key = (producer_id, partition.topic_id(), partition.index());
-        let log = partition.log();
-        let stored = log.with_producers(|producers| producers.watermark(producer_id));
+        let stored = partition.producer_watermark(producer_id);
         match admit(first_offset, stored, partition.high_watermark()) {
             Admission::Covered(watermark) => return Ok(Response::Offset(watermark)),
             Admission::Append if self.0.borrow_mut().insert(key) => {}

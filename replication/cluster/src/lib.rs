@@ -31,7 +31,7 @@ pub use replica::{
 };
 pub use state::{
     AppendCallback, GroupCoordinator, GroupHost, OnCorruption, StateError, StateLog, StateRecord,
-    StateWriter,
+    StateReplica, StateWriter,
 };
 pub use state::{
     GrantError, HostTask, Permit, TransactionCoordinator, TransactionHost, Verifier, VerifierHost,

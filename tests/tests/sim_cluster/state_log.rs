@@ -9,7 +9,7 @@ use kafka_lite::error_code::ErrorCode;
 use storage::notify::{Changes, unless};
 
 use crate::append::{Batch, Waiter};
-use crate::node::{Hosted, SimHost};
+use crate::node::Hosted;
 use crate::scenario::ms;
 use crate::transactions::OFFSETS_PARTITION;
 use crate::world::World;
@@ -19,7 +19,7 @@ use crate::world::World;
 pub(crate) async fn follow_leaderships(
     world: &Rc<World>,
     (node, partition): (usize, usize),
-    handle: impl Fn(Option<Rc<StateLog<SimHost>>>),
+    handle: impl Fn(Option<Rc<StateLog>>),
 ) {
     loop {
         let Some(hosted) = world.nodes[node].hosted(partition) else {

@@ -82,10 +82,7 @@ async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
     for id in admin.control.shards() {
         let of_shard = admin.control.ask(id, |shard| {
             let partitions = shard.state().partitions().all();
-            partitions
-                .iter()
-                .map(|one| one.log().stored_bytes())
-                .sum::<u64>()
+            partitions.iter().map(|one| one.stored_bytes()).sum::<u64>()
         });
         bytes += of_shard.await?;
     }

@@ -181,7 +181,7 @@ impl Question for Extents {
                 Some(Extent {
                     start: one.first_offset(),
                     end: one.high_watermark(),
-                    bytes: one.log().stored_bytes(),
+                    bytes: one.stored_bytes(),
                     newest_ms: one.last_append_ms(),
                 })
             })

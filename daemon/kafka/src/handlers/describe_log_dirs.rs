@@ -120,13 +120,7 @@ fn sizes_here(shard: &Rc<Shard>, wanted: &Wanted) -> Vec<Size> {
     partitions
         .filter(|one| is_wanted(one.topic(), one.index()))
         .filter(|one| catalog.topic_by_id(&one.topic_id().0).is_some())
-        .map(|one| {
-            (
-                Arc::clone(one.topic()),
-                one.index(),
-                one.log().stored_bytes(),
-            )
-        })
+        .map(|one| (Arc::clone(one.topic()), one.index(), one.stored_bytes()))
         .collect()
 }
 

@@ -56,7 +56,7 @@ async fn look(
     partition: Rc<Partition>,
     now_ms: i64,
 ) -> Result<Vec<ProducerDescription>, ErrorCode> {
-    let mut producers = partition.log().describe_producers(now_ms);
+    let mut producers = partition.describe_producers(now_ms);
     // Kafka derives this state from the log, so a mirror takes it as proof that the batch exists.
     let lost = partition.lost_offsets();
     let is_lost = |offset: i64| lost.iter().any(|range| range.contains(&offset));

@@ -77,7 +77,7 @@ fn transfer(shard: &Rc<Shard>, topic_id: &TopicId, index: i32) -> Option<()> {
     let location = Location::find(shard, topic, index)?;
     shard.send(location.shard, move |owner| {
         if let Some(partition) = owner.state().partitions().get(location.topic_id, index)
-            && let Err(error) = partition.replica().transfer_leadership(preferred)
+            && let Err(error) = partition.transfer_leadership(preferred)
         {
             debug!(?partition, ?error, "failed to transfer the leadership");
         }

@@ -184,9 +184,7 @@ async fn look(partition: Rc<Partition>, search: Search) -> Result<Found, ErrorCo
     let found = found.map_err(|error| match error {
         SearchError::Bucket(error) if error.is_data_loss() => ErrorCode::KafkaStorageError,
         SearchError::Bucket(_) => ErrorCode::LeaderNotAvailable,
-        SearchError::Log(_) if partition.replica().awaits_repair() => {
-            ErrorCode::NotLeaderOrFollower
-        }
+        SearchError::Log(_) if partition.awaits_repair() => ErrorCode::NotLeaderOrFollower,
         SearchError::Log(error) => error_code(&error),
     })?;
     Ok(

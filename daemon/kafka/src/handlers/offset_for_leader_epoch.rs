@@ -64,9 +64,8 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
 
 async fn look(partition: Rc<Partition>, question: Question) -> Result<End, ErrorCode> {
     partition.check_leader_epoch(question.current_leader_epoch)?;
-    let log = partition.log();
-    let known = log.with_side_table(|table| table.last_term());
-    let end = |term| log.end_offset_of_term(term);
+    let known = partition.last_term();
+    let end = |term| partition.end_offset_of_term(term);
     Ok(end_of_epoch(
         question.leader_epoch,
         known,

@@ -19,7 +19,7 @@ use kafka_coordinator::transaction::{Options, TransactionError};
 use kafka_lite::catalog::{CatalogSnapshot, TRANSACTIONS_TOPIC};
 use kafka_lite::error_code::ErrorCode;
 use node::controller;
-use node::partition::{Leadership, Partition, ShardHost};
+use node::partition::{Leadership, Partition};
 use node::shard::service::{Loading, Service};
 use node::shard::{Shard, ShardId};
 use node::state::{self, Acks};
@@ -31,13 +31,13 @@ use self::host::Host;
 use crate::limits::{ORPHAN_AGE_MIN, ORPHAN_CHECK_INTERVAL};
 
 /// The coordinator of one partition of `__transaction_state`.
-pub(crate) type Coordinator = TransactionCoordinator<ShardHost>;
+pub(crate) type Coordinator = TransactionCoordinator;
 
 /// The transactions of one shard.
 #[derive(Default)]
 pub struct TransactionService {
     coordinators: RefCell<BTreeMap<i32, Rc<Coordinator>>>,
-    verifier: OnceCell<Rc<Verifier<ShardHost>>>,
+    verifier: OnceCell<Rc<Verifier>>,
     counters: metrics::Counters,
     /// Ends the wait of [`abort_orphans`].
     may_be_in_use: Notify,
@@ -85,7 +85,7 @@ pub(crate) fn coordinator(
 }
 
 /// The verifier of a shard.
-pub(crate) fn verifier(shard: &Rc<Shard>) -> &Rc<Verifier<ShardHost>> {
+pub(crate) fn verifier(shard: &Rc<Shard>) -> &Rc<Verifier> {
     let service = shard.service::<TransactionService>();
     service.verifier.get_or_init(|| {
         service.may_be_in_use.notify();
@@ -101,7 +101,7 @@ pub(crate) fn with_grant(
     writer: Writer,
     then: impl FnOnce(Result<Permit, ErrorCode>) + 'static,
 ) {
-    let (replica, topic) = (partition.replica(), partition.topic());
+    let (replica, topic) = (&partition.state_replica(), partition.topic());
     verifier(shard).with_grant(replica, topic, (writer, None), |result| {
         then(result.map(Permit).map_err(|error| match error {
             GrantError::Coordinator(error) => offset_commit_code(error),
@@ -157,7 +157,7 @@ async fn abort_orphans(shard: Rc<Shard>) {
         task::sleep(ORPHAN_CHECK_INTERVAL / divisor).await;
         let partitions = shard.state().partitions().all().into_iter();
         let open = partitions.filter(|one| one.oldest_open_transaction().is_some());
-        let open = open.map(|one| (Rc::clone(one.replica()), one.topic().to_string()));
+        let open = open.map(|one| (one.state_replica(), one.topic().to_string()));
         (verifier(&shard).sweep(open.collect(), ORPHAN_AGE_MIN / divisor)).await;
     }
 }

@@ -136,7 +136,7 @@ async fn read_checked(
             // Corruption on the disk halts the log, and a cluster repairs it.
             let examined = housekeeping::examine(shard, partition, first_offset).await;
             if examined.is_ok() {
-                partition.log().forget_cached();
+                partition.forget_cached();
             }
             return Err(format!("the batch at offset {first_offset} is corrupt"));
         } else if valid_bytes < piece.len() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replication::NodeId;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::CONTROLLER_SHARD;
@@ -50,10 +51,13 @@ impl Call for Describe {
 }
 
 /// Asks the controller's leader; `None` if there is none that responds.
-pub async fn describe_quorum(shard: &Rc<Shard>) -> Option<Quorum> {
-    let leader = route::controller(shard)?;
-    let called = peers::call(shard, leader, Describe, Bytes::new(), DESCRIBE_TIMEOUT);
-    called.await.ok()?.0
+#[inline(never)]
+pub fn describe_quorum(shard: &Rc<Shard>) -> impl Future<Output = Option<Quorum>> {
+    task::boxed(async move {
+        let leader = route::controller(shard)?;
+        let called = peers::call(shard, leader, Describe, Bytes::new(), DESCRIBE_TIMEOUT);
+        called.await.ok()?.0
+    })
 }
 
 /// Serves [`describe_quorum`] on this shard.

@@ -221,28 +221,31 @@ pub fn home(shard: &Shard, topic: &Topic, partition: i32) -> Option<ShardId> {
 ///
 /// # Errors
 /// Why the controller failed to reserve a new block of ids.
-pub async fn next_producer_id(shard: &Rc<Shard>) -> Result<i64, ErrorCode> {
-    loop {
-        let taken = shard
-            .call(CONTROLLER_SHARD, |zero| {
-                let controller = zero.controller().ok_or(ErrorCode::NotController)?;
-                Ok::<_, ErrorCode>(controller.producer_ids.borrow_mut().allocate().ok())
+#[inline(never)]
+pub fn next_producer_id(shard: &Rc<Shard>) -> impl Future<Output = Result<i64, ErrorCode>> {
+    task::boxed(async move {
+        loop {
+            let taken = shard
+                .call(CONTROLLER_SHARD, |zero| {
+                    let controller = zero.controller().ok_or(ErrorCode::NotController)?;
+                    Ok::<_, ErrorCode>(controller.producer_ids.borrow_mut().allocate().ok())
+                })
+                .await?;
+            if let Some(producer_id) = taken {
+                return Ok(producer_id);
+            }
+            // Several may ask at once; a block too many is only a gap in the numbers.
+            change(shard, |_catalog, context| {
+                (
+                    vec![Command::AllocateProducerIds {
+                        node_id: context.node_id,
+                    }],
+                    (),
+                )
             })
             .await?;
-        if let Some(producer_id) = taken {
-            return Ok(producer_id);
         }
-        // Several may ask at once; a block too many is only a gap in the numbers.
-        change(shard, |_catalog, context| {
-            (
-                vec![Command::AllocateProducerIds {
-                    node_id: context.node_id,
-                }],
-                (),
-            )
-        })
-        .await?;
-    }
+    })
 }
 
 /// Opens the controller's replica, with a log that its second copy has restored if need be.

@@ -10,6 +10,7 @@ use cluster::CopyProgress;
 use cluster::control::{self, Operation, Plan, plan_operation, raise_version_for_removal};
 use kafka_lite::catalog::Command;
 use kafka_lite::error_code::ErrorCode;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
@@ -34,36 +35,42 @@ pub enum OperationError {
 ///
 /// # Errors
 /// [`OperationError`].
-pub async fn operate(shard: &Rc<Shard>, operation: Operation) -> Result<Plan, OperationError> {
-    let Some(founder) = shard.process().identity.founder else {
-        let reason = "this broker runs alone, not in a cluster";
-        return Err(OperationError::Refused(reason.to_owned()));
-    };
-    if operation == Operation::Remove(shard.node_id()) {
-        let reason = "a node stops when it is removed, so it cannot report the result; send this \
-                      command to another node with --admin";
-        return Err(OperationError::Refused(reason.to_owned()));
-    }
-    let (planned, offers) = (operation.clone(), peers::offered_versions(shard));
-    let plan = change(shard, move |catalog, context| {
-        let plan = plan_operation(
-            catalog,
-            founder.cast_signed(),
-            &context.nodes_down,
-            &planned,
-        );
-        let commands = plan.as_ref().map(|plan| plan.commands.clone());
-        let mut commands = commands.unwrap_or_default();
-        if let Operation::Remove(node_id) = &planned {
-            let offered = |node: i32| offers.get(&node).copied();
-            raise_version_for_removal(catalog.view(), *node_id, offered, &mut commands);
+#[inline(never)]
+pub fn operate(
+    shard: &Rc<Shard>,
+    operation: Operation,
+) -> impl Future<Output = Result<Plan, OperationError>> {
+    task::boxed(async move {
+        let Some(founder) = shard.process().identity.founder else {
+            let reason = "this broker runs alone, not in a cluster";
+            return Err(OperationError::Refused(reason.to_owned()));
+        };
+        if operation == Operation::Remove(shard.node_id()) {
+            let reason = "a node stops when it is removed, so it cannot report the result; send this \
+                          command to another node with --admin";
+            return Err(OperationError::Refused(reason.to_owned()));
         }
-        (commands, plan)
-    });
-    let plan = plan.await.map_err(OperationError::Unavailable)?;
-    let plan = plan.map_err(OperationError::Refused)?;
-    info!(?operation, "started an operation on the cluster");
-    Ok(plan)
+        let (planned, offers) = (operation.clone(), peers::offered_versions(shard));
+        let plan = change(shard, move |catalog, context| {
+            let plan = plan_operation(
+                catalog,
+                founder.cast_signed(),
+                &context.nodes_down,
+                &planned,
+            );
+            let commands = plan.as_ref().map(|plan| plan.commands.clone());
+            let mut commands = commands.unwrap_or_default();
+            if let Operation::Remove(node_id) = &planned {
+                let offered = |node: i32| offers.get(&node).copied();
+                raise_version_for_removal(catalog.view(), *node_id, offered, &mut commands);
+            }
+            (commands, plan)
+        });
+        let plan = plan.await.map_err(OperationError::Unavailable)?;
+        let plan = plan.map_err(OperationError::Refused)?;
+        info!(?operation, "started an operation on the cluster");
+        Ok(plan)
+    })
 }
 
 /// Bars the nodes that have no replica and no vote left, if this node leads the controller.
@@ -105,12 +112,15 @@ pub(super) fn serve_progress(shard: &Shard) {
 }
 
 /// The progress of all copies in the cluster that have begun and whose replicas do not vote yet.
-pub async fn copy_progress(shard: &Rc<Shard>) -> CopyProgress {
-    let mut progress = own_progress(shard).await;
-    for (_, outcome) in peers::call_others(shard, ReportProgress, PROGRESS_TIMEOUT).await {
-        progress += outcome.map(|(other, _)| other).unwrap_or_default();
-    }
-    progress
+#[inline(never)]
+pub fn copy_progress(shard: &Rc<Shard>) -> impl Future<Output = CopyProgress> {
+    task::boxed(async move {
+        let mut progress = own_progress(shard).await;
+        for (_, outcome) in peers::call_others(shard, ReportProgress, PROGRESS_TIMEOUT).await {
+            progress += outcome.map(|(other, _)| other).unwrap_or_default();
+        }
+        progress
+    })
 }
 
 async fn own_progress(shard: &Rc<Shard>) -> CopyProgress {

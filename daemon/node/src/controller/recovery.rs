@@ -53,44 +53,49 @@ pub struct RecoveredPartition {
 ///
 /// # Errors
 /// Why this node cannot or need not be recovered.
-pub async fn describe_recovery(shard: &Rc<Shard>) -> Result<RecoveryReport, String> {
-    check(shard)?;
-    let (catalog, node_id) = (shard.catalog(), shard.node_id());
-    let mut partitions = Vec::new();
-    for topic in catalog.topics_by_name() {
-        for index in (0..).take(topic.partitions.len()) {
-            let topic_id = Uuid(topic.topic_id);
-            let found = match super::place(shard, topic, index) {
-                Some(owner) => {
-                    shard
-                        .call(owner, move |there| loss(there, topic_id, index))
-                        .await
-                }
-                None => None,
-            };
-            let end_offset = found.as_ref().map(|(end, ..)| *end);
-            let absent = || {
-                (
-                    0,
-                    Some(0),
-                    "ALL records: this node has no replica".to_owned(),
-                )
-            };
-            let (_, lost_from, may_be_lost) = found.unwrap_or_else(absent);
-            let lost_from = lost_from.filter(|_| !is_internal(&topic.name));
-            partitions.push(RecoveredPartition {
-                partition: format!("{}-{index}", topic.name),
-                end_offset,
-                may_be_lost,
-                loss: lost_from.map(|start| possible_loss(topic, index, start)),
-            });
+#[inline(never)]
+pub fn describe_recovery(
+    shard: &Rc<Shard>,
+) -> impl Future<Output = Result<RecoveryReport, String>> {
+    task::boxed(async move {
+        check(shard)?;
+        let (catalog, node_id) = (shard.catalog(), shard.node_id());
+        let mut partitions = Vec::new();
+        for topic in catalog.topics_by_name() {
+            for index in (0..).take(topic.partitions.len()) {
+                let topic_id = Uuid(topic.topic_id);
+                let found = match super::place(shard, topic, index) {
+                    Some(owner) => {
+                        shard
+                            .call(owner, move |there| loss(there, topic_id, index))
+                            .await
+                    }
+                    None => None,
+                };
+                let end_offset = found.as_ref().map(|(end, ..)| *end);
+                let absent = || {
+                    (
+                        0,
+                        Some(0),
+                        "ALL records: this node has no replica".to_owned(),
+                    )
+                };
+                let (_, lost_from, may_be_lost) = found.unwrap_or_else(absent);
+                let lost_from = lost_from.filter(|_| !is_internal(&topic.name));
+                partitions.push(RecoveredPartition {
+                    partition: format!("{}-{index}", topic.name),
+                    end_offset,
+                    may_be_lost,
+                    loss: lost_from.map(|start| possible_loss(topic, index, start)),
+                });
+            }
         }
-    }
-    let others = catalog.nodes().keys().copied();
-    Ok(RecoveryReport {
-        node_id,
-        barred: others.filter(|id| *id != node_id).collect(),
-        partitions,
+        let others = catalog.nodes().keys().copied();
+        Ok(RecoveryReport {
+            node_id,
+            barred: others.filter(|id| *id != node_id).collect(),
+            partitions,
+        })
     })
 }
 
@@ -160,26 +165,29 @@ fn check(shard: &Shard) -> Result<(), String> {
 ///
 /// # Errors
 /// Why nothing was changed.
-pub async fn recover(shard: &Rc<Shard>) -> Result<RecoveryReport, String> {
-    let report = describe_recovery(shard).await?;
-    // A node may have come up meanwhile.
-    check(shard)?;
-    let controller = shard.controller().ok_or("the node is starting")?;
-    controller.is_recovering.set(true);
-    for loss in report.partitions.iter().filter_map(|one| one.loss.clone()) {
-        losses::record(shard, loss);
-    }
-    losses::flush(shard).await;
-    controller.renew_lost_progress(shard, 0);
-    if !controller.store_recovering(shard, true).await {
-        controller.store_recovering(shard, false).await;
-        controller.is_recovering.set(false);
-        return Err("failed to write sluice.progress; see the node's log".to_owned());
-    }
-    Rc::clone(controller)
-        .complete_recovery(Rc::clone(shard))
-        .await;
-    Ok(report)
+#[inline(never)]
+pub fn recover(shard: &Rc<Shard>) -> impl Future<Output = Result<RecoveryReport, String>> {
+    task::boxed(async move {
+        let report = describe_recovery(shard).await?;
+        // A node may have come up meanwhile.
+        check(shard)?;
+        let controller = shard.controller().ok_or("the node is starting")?;
+        controller.is_recovering.set(true);
+        for loss in report.partitions.iter().filter_map(|one| one.loss.clone()) {
+            losses::record(shard, loss);
+        }
+        losses::flush(shard).await;
+        controller.renew_lost_progress(shard, 0);
+        if !controller.store_recovering(shard, true).await {
+            controller.store_recovering(shard, false).await;
+            controller.is_recovering.set(false);
+            return Err("failed to write sluice.progress; see the node's log".to_owned());
+        }
+        Rc::clone(controller)
+            .complete_recovery(Rc::clone(shard))
+            .await;
+        Ok(report)
+    })
 }
 
 impl Controller {

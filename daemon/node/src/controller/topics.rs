@@ -6,6 +6,7 @@ use kafka_lite::catalog::{
     CatalogFault, Command, NewPartitions, NewTopic, OFFSETS_TOPIC, Planner, TopicId,
 };
 use kafka_lite::error_code::ErrorCode;
+use runtime::task;
 
 use super::change;
 use crate::shard::Shard;
@@ -32,56 +33,59 @@ pub fn ensure_internal_topic(
 ///
 /// # Errors
 /// Why the controller refused or failed to store the change.
-pub async fn ensure_partitions(
+#[inline(never)]
+pub fn ensure_partitions(
     shard: &Rc<Shard>,
     name: String,
     partitions: i32,
     message_bytes: usize,
-) -> Result<i32, ErrorCode> {
-    let topic_id = *uuid::Uuid::new_v4().as_bytes();
-    let wanted = name.clone();
-    let planned = change(shard, move |catalog, context| {
-        let layers = catalog
-            .view()
-            .layers(context.node_id, &context.static_configs);
-        let mut planner = context.planner(catalog, layers);
-        let present = catalog
-            .view()
-            .topic(&wanted)
-            .map(|topic| topic.partitions.len());
-        let planned = match present {
-            Some(count) if i32::try_from(count).is_ok_and(|count| count >= partitions) => None,
-            Some(_) => {
-                let more = NewPartitions {
-                    name: &wanted,
-                    partitions_count: partitions,
-                    assignments: None,
-                };
-                planner.create_partitions(&[more]).pop()
+) -> impl Future<Output = Result<i32, ErrorCode>> {
+    task::boxed(async move {
+        let topic_id = *uuid::Uuid::new_v4().as_bytes();
+        let wanted = name.clone();
+        let planned = change(shard, move |catalog, context| {
+            let layers = catalog
+                .view()
+                .layers(context.node_id, &context.static_configs);
+            let mut planner = context.planner(catalog, layers);
+            let present = catalog
+                .view()
+                .topic(&wanted)
+                .map(|topic| topic.partitions.len());
+            let planned = match present {
+                Some(count) if i32::try_from(count).is_ok_and(|count| count >= partitions) => None,
+                Some(_) => {
+                    let more = NewPartitions {
+                        name: &wanted,
+                        partitions_count: partitions,
+                        assignments: None,
+                    };
+                    planner.create_partitions(&[more]).pop()
+                }
+                None => {
+                    let bytes = message_bytes.to_string();
+                    let topic = NewTopic {
+                        name: &wanted,
+                        partitions_count: partitions,
+                        replication_factor: -1,
+                        assignments: &[],
+                        configs: &[("max.message.bytes", Some(&bytes))],
+                    };
+                    Some(planner.create_topic(&topic, topic_id))
+                }
+            };
+            match planned {
+                None => (Vec::new(), Ok(())),
+                Some(Ok(command)) => (vec![command], Ok(())),
+                Some(Err(fault)) => (Vec::new(), Err(fault.error_code)),
             }
-            None => {
-                let bytes = message_bytes.to_string();
-                let topic = NewTopic {
-                    name: &wanted,
-                    partitions_count: partitions,
-                    replication_factor: -1,
-                    assignments: &[],
-                    configs: &[("max.message.bytes", Some(&bytes))],
-                };
-                Some(planner.create_topic(&topic, topic_id))
-            }
-        };
-        match planned {
-            None => (Vec::new(), Ok(())),
-            Some(Ok(command)) => (vec![command], Ok(())),
-            Some(Err(fault)) => (Vec::new(), Err(fault.error_code)),
-        }
-    });
-    planned.await??;
-    let catalog = shard.catalog();
-    let topic = catalog.topic(&name);
-    let count = topic.map_or(0, |topic| topic.partitions.len());
-    Ok(i32::try_from(count).unwrap_or(i32::MAX))
+        });
+        planned.await??;
+        let catalog = shard.catalog();
+        let topic = catalog.topic(&name);
+        let count = topic.map_or(0, |topic| topic.partitions.len());
+        Ok(i32::try_from(count).unwrap_or(i32::MAX))
+    })
 }
 
 fn ensure_topic<P>(

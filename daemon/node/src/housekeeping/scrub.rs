@@ -75,23 +75,26 @@ pub(crate) async fn look_at_known_damage(shard: &Rc<Shard>) {
 ///
 /// # Errors
 /// The log could not be read, or is closed.
-pub async fn examine(
-    shard: &Rc<Shard>,
-    partition: &Rc<Partition>,
+#[inline(never)]
+pub fn examine<'a>(
+    shard: &'a Rc<Shard>,
+    partition: &'a Rc<Partition>,
     offset: i64,
-) -> Result<Option<ScrubStep>, ChangeError> {
-    let log = partition.log();
-    let is_own = is_internal(partition.topic()) || is_kept_whole(partition);
-    let is_own = is_own && !log.is_repairable();
-    let step = match is_own {
-        true => log.verify_step(offset, SCRUB_STEP_BYTES).await,
-        false => log.scrub_step(offset, SCRUB_STEP_BYTES).await,
-    };
-    crate::repair::count_indexes(shard, log.take_repaired_indexes());
-    if matches!(step, Err(ChangeError::Corrupt(_))) && !is_own {
-        note_damage(Rc::clone(shard), log.key(), Some(Cursor::new(log, offset))).await;
-    }
-    step.inspect_err(|error| tell(partition, offset, error))
+) -> impl Future<Output = Result<Option<ScrubStep>, ChangeError>> {
+    task::boxed(async move {
+        let log = partition.log();
+        let is_own = is_internal(partition.topic()) || is_kept_whole(partition);
+        let is_own = is_own && !log.is_repairable();
+        let step = match is_own {
+            true => log.verify_step(offset, SCRUB_STEP_BYTES).await,
+            false => log.scrub_step(offset, SCRUB_STEP_BYTES).await,
+        };
+        crate::repair::count_indexes(shard, log.take_repaired_indexes());
+        if matches!(step, Err(ChangeError::Corrupt(_))) && !is_own {
+            note_damage(Rc::clone(shard), log.key(), Some(Cursor::new(log, offset))).await;
+        }
+        step.inspect_err(|error| tell(partition, offset, error))
+    })
 }
 
 async fn note_damage(shard: Rc<Shard>, key: LogKey, cursor: Option<Cursor>) {

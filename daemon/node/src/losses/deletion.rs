@@ -105,7 +105,7 @@ impl Partition {
 
     /// To be called before `offsets` cease to be in either tier: durably records them for each
     /// reader that has not had them. It does nothing on a follower.
-    pub async fn record_deletion(&self, offsets: Range<i64>, cause: Cause) {
+    pub(crate) async fn record_deletion(&self, offsets: Range<i64>, cause: Cause) {
         let offsets = offsets.start..offsets.end.min(self.high_watermark());
         let is_follower = self.replica().has_peers() && self.leadership().is_none();
         let Some(shard) = self.shard().filter(|_| !offsets.is_empty() && !is_follower) else {

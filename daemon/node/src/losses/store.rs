@@ -76,14 +76,17 @@ fn load(shard: &Rc<Shard>) {
 
 /// Waits until the list is durable here and on the nodes that are up, or for a few seconds at most:
 /// a deletion that frees space must not depend on them.
-pub async fn flush(shard: &Rc<Shard>) {
-    let flushed = shard.call_async(CONTROLLER_SHARD, |zero| async move {
-        store(&zero).await;
-        copy_to_all(&zero).await;
-    });
-    if task::timeout(LOSS_FLUSH_TIMEOUT, flushed).await.is_err() {
-        warn!("the loss list is not stored yet; continuing");
-    }
+#[inline(never)]
+pub fn flush(shard: &Rc<Shard>) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        let flushed = shard.call_async(CONTROLLER_SHARD, |zero| async move {
+            store(&zero).await;
+            copy_to_all(&zero).await;
+        });
+        if task::timeout(LOSS_FLUSH_TIMEOUT, flushed).await.is_err() {
+            warn!("the loss list is not stored yet; continuing");
+        }
+    })
 }
 
 /// Returns false if the journal has failed, which ends the process.

@@ -17,6 +17,7 @@ use kafka_lite::record_batch::{
 };
 use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
 use runtime::promise::promise;
+use runtime::task;
 use storage::{AppendError, Urgency};
 
 use super::Partition;
@@ -127,22 +128,25 @@ impl Partition {
     ///
     /// # Errors
     /// This replica does not lead, or stopped leading before the fence was committed.
-    pub async fn raise_fence(&self, fence: u64) -> Result<(), AppendFault> {
-        let raised = self.replica.raise_fence(fence);
-        let index = raised.map_err(|refusal| AppendFault::of_refusal(&refusal))?;
-        let (fulfil, committed) = promise();
-        let then = move |result: AppendResult| fulfil.fulfil(result.map(drop));
-        let waiter = CommitWaiter {
-            appended: AppendedBatch {
-                base_offset: self.log().log_end_offset(),
-                log_append_time_ms: None,
-                log_start_offset: self.first_offset(),
-            },
-            observer: Rc::new(Callback(Cell::new(Some(then)))),
-            place: 0,
-        };
-        self.replica.wait(index, 1, waiter);
-        committed.await
+    #[inline(never)]
+    pub fn raise_fence(&self, fence: u64) -> impl Future<Output = Result<(), AppendFault>> {
+        task::outlined(async move {
+            let raised = self.replica.raise_fence(fence);
+            let index = raised.map_err(|refusal| AppendFault::of_refusal(&refusal))?;
+            let (fulfil, committed) = promise();
+            let then = move |result: AppendResult| fulfil.fulfil(result.map(drop));
+            let waiter = CommitWaiter {
+                appended: AppendedBatch {
+                    base_offset: self.log().log_end_offset(),
+                    log_append_time_ms: None,
+                    log_start_offset: self.first_offset(),
+                },
+                observer: Rc::new(Callback(Cell::new(Some(then)))),
+                place: 0,
+            };
+            self.replica.wait(index, 1, waiter);
+            committed.await
+        })
     }
 
     /// Whether a batch that finds no room is not to wait for some.

@@ -44,22 +44,31 @@ impl Partition {
     ///
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER.
-    pub async fn confirm_leadership(&self) -> Result<(), ErrorCode> {
-        let leadership = self.leadership().ok_or(ErrorCode::NotLeaderOrFollower)?;
-        let confirmed = self.replica.confirm_leadership(leadership).await;
-        confirmed.map_err(|_| ErrorCode::NotLeaderOrFollower)
+    #[inline(never)]
+    pub fn confirm_leadership(&self) -> impl Future<Output = Result<(), ErrorCode>> {
+        task::outlined(async move {
+            let leadership = self.leadership().ok_or(ErrorCode::NotLeaderOrFollower)?;
+            let confirmed = self.replica.confirm_leadership(leadership).await;
+            confirmed.map_err(|_| ErrorCode::NotLeaderOrFollower)
+        })
     }
 
     /// Waits until this replica leads and has committed an entry of its term, or never will.
-    pub async fn wait_until_ready(&self) {
-        self.wait_until(|| self.is_ready() || self.failure().is_some() || self.is_deleted())
-            .await;
+    #[inline(never)]
+    pub fn wait_until_ready(&self) -> impl Future<Output = ()> {
+        task::outlined(async move {
+            self.wait_until(|| self.is_ready() || self.failure().is_some() || self.is_deleted())
+                .await;
+        })
     }
 
     /// Waits until a leadership is over.
-    pub async fn wait_until_deposed(&self, leadership: Leadership) {
-        self.wait_until(|| self.served_leadership() != Some(leadership))
-            .await;
+    #[inline(never)]
+    pub fn wait_until_deposed(&self, leadership: Leadership) -> impl Future<Output = ()> {
+        task::outlined(async move {
+            self.wait_until(|| self.served_leadership() != Some(leadership))
+                .await;
+        })
     }
 
     async fn wait_until(&self, condition: impl Fn() -> bool) {

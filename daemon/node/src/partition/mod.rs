@@ -6,6 +6,7 @@
 //! Reading order     [`Partition::append`], then `leadership`, then [`set`].
 
 mod append;
+mod engine;
 mod leadership;
 mod log_config;
 mod observe;
@@ -32,11 +33,13 @@ use kafka_lite::topic_config::TopicConfig;
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use storage::{AppendError, ChangeError};
 
 pub use self::append::{AppendRequest, AppendedBatch, Author};
 pub(crate) use self::log_config::log_config;
-pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal, ShardHost};
+pub(crate) use self::observe::ShardHost;
+pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal};
 use self::queue::WaitingAppend;
 pub use self::read::{DownloadPause, Isolation, Records};
 pub use self::remote_waits::RemoteWaits;
@@ -53,9 +56,9 @@ pub(crate) type LogEngine = storage::Engine<FileDisk, ShardClock>;
 /// A log of this process.
 pub(crate) type Log = storage::PartitionLog<FileDisk, ShardClock>;
 /// The replicas of one shard of this process.
-pub type Groups = cluster::Groups<ShardHost>;
+pub(crate) type Groups = cluster::Groups<ShardHost>;
 /// A replica of this process.
-pub type Replica = cluster::Replica<ShardHost>;
+pub(crate) type Replica = cluster::Replica<ShardHost>;
 
 /// One partition; lives on its owner shard.
 pub struct Partition {
@@ -240,31 +243,40 @@ impl Partition {
     ///
     /// # Errors
     /// The new start could not be made durable.
-    pub async fn set_log_start_offset(&self, offset: i64) -> Result<(), ChangeError> {
-        // Only a lack of space passes the readers' holds.
-        self.record_local_deletion(offset, Cause::DiskFull).await;
-        self.replica.set_log_start(offset).await
+    #[inline(never)]
+    pub fn set_log_start_offset(
+        &self,
+        offset: i64,
+    ) -> impl Future<Output = Result<(), ChangeError>> {
+        task::boxed(async move {
+            // Only a lack of space passes the readers' holds.
+            self.record_local_deletion(offset, Cause::DiskFull).await;
+            self.replica.set_log_start(offset).await
+        })
     }
 
     /// Deletes the records below `offset`, so that no later leader serves them either.
     ///
     /// # Errors
     /// A retriable code; the records may still be deleted.
-    pub async fn delete_records(&self, offset: i64) -> Result<(), ErrorCode> {
-        self.record_deletion(self.first_offset()..offset, Cause::Trim)
-            .await;
-        let deleted = async {
-            self.delete_remote_records(offset).await?;
-            self.replica.delete_records(offset).await?;
-            // Tiering may have been turned on meanwhile.
-            Ok(self.delete_remote_records(offset).await?)
-        };
-        deleted.await.map_err(|error| match error {
-            DeleteError::Refused(refusal) => AppendFault::of_refusal(&refusal).error,
-            DeleteError::Log(error) => {
-                tracing::warn!(partition = ?self, start = offset, %error, "failed to delete records");
-                ErrorCode::KafkaStorageError
-            }
+    #[inline(never)]
+    pub fn delete_records(&self, offset: i64) -> impl Future<Output = Result<(), ErrorCode>> {
+        task::boxed(async move {
+            self.record_deletion(self.first_offset()..offset, Cause::Trim)
+                .await;
+            let deleted = async {
+                self.delete_remote_records(offset).await?;
+                self.replica.delete_records(offset).await?;
+                // Tiering may have been turned on meanwhile.
+                Ok(self.delete_remote_records(offset).await?)
+            };
+            deleted.await.map_err(|error| match error {
+                DeleteError::Refused(refusal) => AppendFault::of_refusal(&refusal).error,
+                DeleteError::Log(error) => {
+                    tracing::warn!(partition = ?self, start = offset, %error, "failed to delete records");
+                    ErrorCode::KafkaStorageError
+                }
+            })
         })
     }
 
@@ -301,12 +313,12 @@ impl Partition {
     }
 
     /// The replica on this node.
-    pub fn replica(&self) -> &Rc<Replica> {
+    pub(crate) fn replica(&self) -> &Rc<Replica> {
         &self.replica
     }
 
     /// The log.
-    pub fn log(&self) -> &Log {
+    pub(crate) fn log(&self) -> &Log {
         self.replica.log()
     }
 

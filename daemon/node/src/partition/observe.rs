@@ -117,10 +117,10 @@ impl AppendFault {
 
 /// Runs replicas on a shard.
 #[derive(Debug)]
-pub struct ShardHost;
+pub(crate) struct ShardHost;
 
 /// One append that is answered when its last record is committed.
-pub struct CommitWaiter {
+pub(crate) struct CommitWaiter {
     pub(super) appended: AppendedBatch,
     pub(super) observer: Rc<dyn AppendObserver>,
     pub(super) place: usize,

@@ -43,14 +43,17 @@ impl Records {
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`].
-    pub async fn aborted(
+    #[inline(never)]
+    pub fn aborted(
         &self,
         partition: &Partition,
-    ) -> Result<Vec<AbortedTransaction>, ReadError> {
-        match &self.aborted {
-            Some(aborted) => Ok(aborted.clone()),
-            None => partition.aborted_in(&self.pieces).await,
-        }
+    ) -> impl Future<Output = Result<Vec<AbortedTransaction>, ReadError>> {
+        task::outlined(async move {
+            match &self.aborted {
+                Some(aborted) => Ok(aborted.clone()),
+                None => partition.aborted_in(&self.pieces).await,
+            }
+        })
     }
 
     /// The batches for a service that passes records on. Markers and aborted batches come without
@@ -58,9 +61,15 @@ impl Records {
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`].
-    pub async fn into_stable(self, partition: &Partition) -> Result<Vec<Bytes>, ReadError> {
-        let aborted = self.aborted(partition).await?;
-        Ok(without_aborted(self.pieces, &aborted))
+    #[inline(never)]
+    pub fn into_stable(
+        self,
+        partition: &Partition,
+    ) -> impl Future<Output = Result<Vec<Bytes>, ReadError>> {
+        task::outlined(async move {
+            let aborted = self.aborted(partition).await?;
+            Ok(without_aborted(self.pieces, &aborted))
+        })
     }
 }
 
@@ -79,8 +88,11 @@ impl DownloadPause {
     }
 
     /// Sleeps for the next pause.
-    pub async fn wait(&mut self) {
-        task::sleep(self.next_pause()).await;
+    #[inline(never)]
+    pub fn wait(&mut self) -> impl Future<Output = ()> {
+        task::outlined(async move {
+            task::sleep(self.next_pause()).await;
+        })
     }
 
     /// Whether a reader that must respond should give up.
@@ -103,61 +115,67 @@ impl Partition {
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`], and that of the last download.
-    pub async fn try_read(
+    #[inline(never)]
+    pub fn try_read(
         &self,
         offsets: Range<i64>,
         isolation: Isolation,
         bytes_max: usize,
-    ) -> Result<Option<Records>, ReadError> {
-        let (start, end) = (offsets.start, offsets.end.min(self.readable_end(isolation)));
-        if !self.is_remote(start) {
-            let read = self.read_parts(offsets, isolation, bytes_max, true).await;
-            // Unless they were evicted during the read.
+    ) -> impl Future<Output = Result<Option<Records>, ReadError>> {
+        task::outlined(async move {
+            let (start, end) = (offsets.start, offsets.end.min(self.readable_end(isolation)));
             if !self.is_remote(start) {
-                let pieces = join_parts(read?.pieces);
-                return Ok(Some(Records {
-                    pieces,
-                    aborted: None,
-                }));
+                let read = self.read_parts(offsets, isolation, bytes_max, true).await;
+                // Unless they were evicted during the read.
+                if !self.is_remote(start) {
+                    let pieces = join_parts(read?.pieces);
+                    return Ok(Some(Records {
+                        pieces,
+                        aborted: None,
+                    }));
+                }
             }
-        }
-        if start >= end {
-            return Ok(Some(Records::default()));
-        }
-        let read = self.try_read_remote(start..end, bytes_max, true);
-        let (piece, aborted) = match read.map_err(|error| self.download_error(&error))? {
-            RemoteRead::Found { batches, aborted } => (batches, aborted),
-            RemoteRead::Gap(gap_end) => (placeholder(start..gap_end, 0), Vec::new()),
-            RemoteRead::Pending => return Ok(None),
-            RemoteRead::TooLarge => return Err(self.download_error(&"its block has no batch")),
-        };
-        Ok(Some(Records {
-            pieces: vec![piece],
-            aborted: Some(aborted),
-        }))
+            if start >= end {
+                return Ok(Some(Records::default()));
+            }
+            let read = self.try_read_remote(start..end, bytes_max, true);
+            let (piece, aborted) = match read.map_err(|error| self.download_error(&error))? {
+                RemoteRead::Found { batches, aborted } => (batches, aborted),
+                RemoteRead::Gap(gap_end) => (placeholder(start..gap_end, 0), Vec::new()),
+                RemoteRead::Pending => return Ok(None),
+                RemoteRead::TooLarge => return Err(self.download_error(&"its block has no batch")),
+            };
+            Ok(Some(Records {
+                pieces: vec![piece],
+                aborted: Some(aborted),
+            }))
+        })
     }
 
     /// As [`Self::try_read`] below the last stable offset, with [`Records::into_stable`].
     ///
     /// # Errors
     /// Those of [`Self::try_read`].
-    pub async fn try_read_stable(
+    #[inline(never)]
+    pub fn try_read_stable(
         &self,
         offsets: Range<i64>,
         bytes_max: usize,
-    ) -> Result<Option<Vec<Bytes>>, ReadError> {
-        let start = offsets.start;
-        let Some(records) = self
-            .try_read(offsets, Isolation::ReadCommitted, bytes_max)
-            .await?
-        else {
-            return Ok(None);
-        };
-        match records.into_stable(self).await {
-            // Evicted during the search for their markers.
-            Err(_) if self.is_remote(start) => Ok(None),
-            stable => stable.map(Some),
-        }
+    ) -> impl Future<Output = Result<Option<Vec<Bytes>>, ReadError>> {
+        task::outlined(async move {
+            let start = offsets.start;
+            let Some(records) = self
+                .try_read(offsets, Isolation::ReadCommitted, bytes_max)
+                .await?
+            else {
+                return Ok(None);
+            };
+            match records.into_stable(self).await {
+                // Evicted during the search for their markers.
+                Err(_) if self.is_remote(start) => Ok(None),
+                stable => stable.map(Some),
+            }
+        })
     }
 
     /// Whether a read of `offsets` would wait for a download, which this starts.
@@ -181,28 +199,32 @@ impl Partition {
     ///
     /// # Errors
     /// A download has failed or not ended, or this node no longer leads the partition.
-    pub async fn wait_for_download(
+    #[inline(never)]
+    pub fn wait_for_download(
         &self,
         mut offsets: Range<i64>,
         timeout: Duration,
-    ) -> Result<(), ReadError> {
-        if self.skip_downloaded(&mut offsets)? {
-            return Ok(());
-        }
-        let downloading = async {
-            while !self.skip_downloaded(&mut offsets)? {
-                if self.is_deleted() || !self.is_ready() {
-                    return Err(self.download_error(&"this node no longer leads it"));
-                }
-                let signal = ReadSignal::new();
-                self.watch(&signal);
-                // No signal comes if the queue of downloads was full.
-                let _late: Result<(), _> = task::timeout(DOWNLOAD_PAUSE.1, signal.raised()).await;
+    ) -> impl Future<Output = Result<(), ReadError>> {
+        task::outlined(async move {
+            if self.skip_downloaded(&mut offsets)? {
+                return Ok(());
             }
-            Ok(())
-        };
-        let ended = Box::pin(task::timeout(timeout, downloading)).await;
-        ended.map_err(|_| self.download_error(&"the bucket has not sent the records yet"))?
+            let downloading = async {
+                while !self.skip_downloaded(&mut offsets)? {
+                    if self.is_deleted() || !self.is_ready() {
+                        return Err(self.download_error(&"this node no longer leads it"));
+                    }
+                    let signal = ReadSignal::new();
+                    self.watch(&signal);
+                    // No signal comes if the queue of downloads was full.
+                    let _late: Result<(), _> =
+                        task::timeout(DOWNLOAD_PAUSE.1, signal.raised()).await;
+                }
+                Ok(())
+            };
+            let ended = Box::pin(task::timeout(timeout, downloading)).await;
+            ended.map_err(|_| self.download_error(&"the bucket has not sent the records yet"))?
+        })
     }
 
     fn download_error(&self, reason: &dyn std::fmt::Display) -> ReadError {
@@ -233,16 +255,19 @@ impl Partition {
     ///
     /// # Errors
     /// Those of [`Self::try_read`] and [`Self::wait_for_download`].
-    pub async fn read(
+    #[inline(never)]
+    pub fn read(
         &self,
         offsets: Range<i64>,
         isolation: Isolation,
         bytes_max: usize,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        Ok(self
-            .read_waiting(offsets, isolation, bytes_max)
-            .await?
-            .pieces)
+    ) -> impl Future<Output = Result<Vec<Bytes>, ReadError>> {
+        task::outlined(async move {
+            Ok(self
+                .read_waiting(offsets, isolation, bytes_max)
+                .await?
+                .pieces)
+        })
     }
 
     /// As [`Self::read`] below the last stable offset, with [`Records::into_stable`]. With
@@ -250,26 +275,29 @@ impl Partition {
     ///
     /// # Errors
     /// Those of [`Self::read`].
-    pub async fn read_stable(
+    #[inline(never)]
+    pub fn read_stable(
         &self,
         mut offsets: Range<i64>,
         bytes_max: usize,
-    ) -> Result<Vec<Bytes>, ReadError> {
-        let mut earlier = Vec::new();
-        loop {
-            let read = self.read_waiting(offsets.clone(), Isolation::ReadCommitted, bytes_max);
-            let records = read.await?;
-            let may_continue = bytes_max == usize::MAX && records.aborted.is_some();
-            let last = batch_headers(&records.pieces)
-                .take_while(|_| may_continue)
-                .last();
-            let mut pieces = records.into_stable(self).await?;
-            pieces.splice(..0, earlier);
-            match last.filter(|last| last.next_offset() < offsets.end) {
-                Some(last) => (offsets.start, earlier) = (last.next_offset(), pieces),
-                None => return Ok(pieces),
+    ) -> impl Future<Output = Result<Vec<Bytes>, ReadError>> {
+        task::outlined(async move {
+            let mut earlier = Vec::new();
+            loop {
+                let read = self.read_waiting(offsets.clone(), Isolation::ReadCommitted, bytes_max);
+                let records = read.await?;
+                let may_continue = bytes_max == usize::MAX && records.aborted.is_some();
+                let last = batch_headers(&records.pieces)
+                    .take_while(|_| may_continue)
+                    .last();
+                let mut pieces = records.into_stable(self).await?;
+                pieces.splice(..0, earlier);
+                match last.filter(|last| last.next_offset() < offsets.end) {
+                    Some(last) => (offsets.start, earlier) = (last.next_offset(), pieces),
+                    None => return Ok(pieces),
+                }
             }
-        }
+        })
     }
 
     /// As [`Self::read`], locally and without copying: a batch may come in two pieces. One that is
@@ -277,17 +305,20 @@ impl Partition {
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`].
-    pub async fn read_parts(
+    #[inline(never)]
+    pub fn read_parts(
         &self,
         offsets: Range<i64>,
         isolation: Isolation,
         bytes_max: usize,
         at_least_one: bool,
-    ) -> Result<LogRead, ReadError> {
-        let end = offsets.end.min(self.readable_end(isolation));
-        (self
-            .log()
-            .read_on(offsets.start, end, bytes_max, at_least_one))
-        .await
+    ) -> impl Future<Output = Result<LogRead, ReadError>> {
+        task::outlined(async move {
+            let end = offsets.end.min(self.readable_end(isolation));
+            (self
+                .log()
+                .read_on(offsets.start, end, bytes_max, at_least_one))
+            .await
+        })
     }
 }

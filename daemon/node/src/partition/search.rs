@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use kafka_lite::record_batch::TimestampedOffset;
+use runtime::task;
 use storage::ReadError;
 use tier::TierError;
 
@@ -28,39 +29,45 @@ impl Partition {
     ///
     /// # Errors
     /// [`SearchError`]; a bucket that is slow fails the search after a few seconds.
-    pub async fn search_time(
+    #[inline(never)]
+    pub fn search_time(
         self: &Rc<Self>,
         search: TimeSearch,
         end_offset: i64,
-    ) -> Result<Found, SearchError> {
-        loop {
-            let local_start = self.log().log_start_offset();
-            let found = self.search_both_tiers(search, end_offset).await;
-            // What is evicted between the two searches is seen by neither.
-            let is_evicted =
-                self.tier_state().is_some() && self.log().log_start_offset() != local_start;
-            let is_remote = |found: &Found| found.is_some_and(|one| one.0.offset < local_start);
-            let is_final = match &found {
-                Ok(found) => search != TimeSearch::Max && is_remote(found),
-                Err(error) => matches!(error, SearchError::Bucket(_)),
-            };
-            if is_final || !is_evicted {
-                return found;
+    ) -> impl Future<Output = Result<Found, SearchError>> {
+        task::boxed(async move {
+            loop {
+                let local_start = self.log().log_start_offset();
+                let found = self.search_both_tiers(search, end_offset).await;
+                // What is evicted between the two searches is seen by neither.
+                let is_evicted =
+                    self.tier_state().is_some() && self.log().log_start_offset() != local_start;
+                let is_remote = |found: &Found| found.is_some_and(|one| one.0.offset < local_start);
+                let is_final = match &found {
+                    Ok(found) => search != TimeSearch::Max && is_remote(found),
+                    Err(error) => matches!(error, SearchError::Bucket(_)),
+                };
+                if is_final || !is_evicted {
+                    return found;
+                }
             }
-        }
+        })
     }
 
     /// The first offset with at least this timestamp, or else `end_offset`.
     ///
     /// # Errors
     /// Those of [`Self::search_time`].
-    pub async fn offset_at_time(
+    #[inline(never)]
+    pub fn offset_at_time(
         self: &Rc<Self>,
         timestamp_ms: i64,
         end_offset: i64,
-    ) -> Result<i64, SearchError> {
-        let found = self.search_time(TimeSearch::At(timestamp_ms), end_offset);
-        Ok(found.await?.map_or(end_offset, |(record, _)| record.offset))
+    ) -> impl Future<Output = Result<i64, SearchError>> {
+        task::boxed(async move {
+            let found = self.search_time(TimeSearch::At(timestamp_ms), end_offset);
+            Ok(found.await?.map_or(end_offset, |(record, _)| record.offset))
+        })
     }
 
     async fn search_both_tiers(

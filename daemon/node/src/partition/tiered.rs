@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cluster::Refusal;
 use kafka_lite::producer::{AbortedTransaction, aborted_among};
 use kafka_lite::record_batch::TimestampedOffset;
+use runtime::task;
 use storage::AppendError;
 use tier::extent::Batches;
 use tier::footer::{Aborted, ObjectRef};
@@ -73,12 +74,26 @@ impl Partition {
         (end > self.first_offset()).then_some(end - 1)
     }
 
+    /// Commits `head` and a log start of at least `log_start`, if the writer's series is in force.
+    ///
+    /// # Errors
+    /// The state may still be committed.
+    #[inline(never)]
+    pub fn commit_tier_head(
+        &self,
+        writer: (Leadership, u32),
+        log_start: i64,
+        head: Option<ObjectRef>,
+    ) -> impl Future<Output = Result<(), Refusal>> {
+        task::boxed(async move { self.commit_tier_state(writer, log_start, |_| head).await })
+    }
+
     /// Commits a log start of at least `log_start`, and the head that `choose_head` makes of the
     /// present one. It does nothing unless `series` is in force.
     ///
     /// # Errors
     /// The state may still be committed.
-    pub async fn commit_tier_state(
+    async fn commit_tier_state(
         &self,
         (leadership, series): (Leadership, u32),
         log_start: i64,
@@ -113,20 +128,23 @@ impl Partition {
 
     /// Evicts what the newest note covers although it is not committed, if followers are too full
     /// to store it. They learn of the new local start outside the log. Returns whether it will.
-    pub async fn evict_for_full_followers(&self) -> bool {
-        let (first_offset, Some(shard)) = (self.first_offset(), self.shard.upgrade()) else {
-            return false;
-        };
-        // A log start that is not committed must not cause deletions.
-        let is_safe = |content: &[u8]| {
-            State::decode(content).is_some_and(|one| one.log_start <= first_offset)
-        };
-        if !self.replica.assume_tiered(is_safe) {
-            return false;
-        }
-        let end = crate::housekeeping::evictable_end(&shard, self);
-        let evicted = crate::housekeeping::eviction::request(&shard, self, end).await;
-        evicted.is_ok()
+    #[inline(never)]
+    pub fn evict_for_full_followers(&self) -> impl Future<Output = bool> {
+        task::boxed(async move {
+            let (first_offset, Some(shard)) = (self.first_offset(), self.shard.upgrade()) else {
+                return false;
+            };
+            // A log start that is not committed must not cause deletions.
+            let is_safe = |content: &[u8]| {
+                State::decode(content).is_some_and(|one| one.log_start <= first_offset)
+            };
+            if !self.replica.assume_tiered(is_safe) {
+                return false;
+            }
+            let end = crate::housekeeping::evictable_end(&shard, self);
+            let evicted = crate::housekeeping::eviction::request(&shard, self, end).await;
+            evicted.is_ok()
+        })
     }
 
     /// DeleteRecords for the remote tier. It needs no bucket; the objects go later.

@@ -86,7 +86,11 @@ impl Partition {
     ///
     /// # Errors
     /// Those of [`storage::PartitionLog::read`].
-    pub async fn aborted_in(&self, pieces: &[Bytes]) -> Result<Vec<AbortedTransaction>, ReadError> {
-        self.log().aborted_in(pieces).await
+    #[inline(never)]
+    pub fn aborted_in(
+        &self,
+        pieces: &[Bytes],
+    ) -> impl Future<Output = Result<Vec<AbortedTransaction>, ReadError>> {
+        task::outlined(async move { self.log().aborted_in(pieces).await })
     }
 }

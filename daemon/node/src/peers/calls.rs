@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use cluster::link::{
     CallId, FrameLimits, PREFIX_BYTES, RequestHeader, ResponseHeader, decode, decode_first,
     encode_frame,
@@ -123,74 +123,111 @@ async fn exchange<C: Call>(
     payload: Bytes,
     timeout: Duration,
 ) -> Result<Option<(C::Response, Bytes)>, CallError> {
-    let calls = &shard.peers().calls;
-    let number = calls.next_number.replace(calls.next_number.get() + 1);
-    let call = CallId {
-        shard: shard.id(),
-        number,
-    };
+    let call = next_call(shard);
     let header = (RequestHeader { call, kind: C::ID }, request);
     let request = encode(C::ID, &header, payload).ok_or(CallError::NotSent)?;
     drop(header);
-    let pending = Rc::new(PendingCall {
-        node,
-        request: Cell::new(None),
-        response: Cell::new(None),
-        ended: Step::default(),
-    });
-    calls
-        .pending
-        .borrow_mut()
-        .insert(number, Rc::clone(&pending));
-    let _registration = Registration { calls, number };
-    if node == shard.node_id() {
-        call_self(shard, request);
-    } else {
-        let outbound = shard.peers().outbound(node).ok_or(CallError::NotSent)?;
-        pending.request.set(Some(request));
-        outbound.requests.push(Rc::clone(&pending));
-    }
-    let _elapsed: Result<(), _> = task::timeout(timeout, pending.ended.taken()).await;
-    let Some((header, payload)) = pending.response.take() else {
-        return Err(match pending.request.take() {
-            Some(_unsent) => CallError::NotSent,
-            None => CallError::Unknown,
-        });
-    };
-    let (header, body) = decode_first::<ResponseHeader>(&header).map_err(|_| CallError::Unknown)?;
-    if !header.is_served {
+    let Some((body, payload)) = exchange_bytes(shard, node, call.number, request, timeout).await?
+    else {
         return Ok(None);
-    }
-    Ok(Some((
-        decode(body).map_err(|_| CallError::Unknown)?,
-        payload,
-    )))
+    };
+    let response = decode(&body).map_err(|_| CallError::Unknown)?;
+    Ok(Some((response, payload)))
+}
+
+/// The half of [`exchange`] that all calls share. Returns the encoded response and its payload.
+#[inline(never)]
+fn exchange_bytes(
+    shard: &Rc<Shard>,
+    node: i32,
+    number: u64,
+    request: Encoded,
+    timeout: Duration,
+) -> impl Future<Output = Result<Option<(Bytes, Bytes)>, CallError>> {
+    task::outlined(async move {
+        let calls = &shard.peers().calls;
+        let pending = Rc::new(PendingCall {
+            node,
+            request: Cell::new(None),
+            response: Cell::new(None),
+            ended: Step::default(),
+        });
+        calls
+            .pending
+            .borrow_mut()
+            .insert(number, Rc::clone(&pending));
+        let _registration = Registration { calls, number };
+        if node == shard.node_id() {
+            call_self(shard, request);
+        } else {
+            let outbound = shard.peers().outbound(node).ok_or(CallError::NotSent)?;
+            pending.request.set(Some(request));
+            outbound.requests.push(Rc::clone(&pending));
+        }
+        let _elapsed: Result<(), _> = task::timeout(timeout, pending.ended.taken()).await;
+        let Some((mut head, payload)) = pending.response.take() else {
+            return Err(match pending.request.take() {
+                Some(_unsent) => CallError::NotSent,
+                None => CallError::Unknown,
+            });
+        };
+        let (header, body) =
+            decode_first::<ResponseHeader>(&head).map_err(|_| CallError::Unknown)?;
+        let header_bytes = head.len() - body.len();
+        head.advance(header_bytes);
+        Ok(header.is_served.then_some((head, payload)))
+    })
 }
 
 /// Calls all other members at once, and returns the outcome for each node id.
-pub async fn call_others<C: Call + Clone>(
+pub async fn call_others<C: Call>(
     shard: &Rc<Shard>,
     request: C,
     timeout: Duration,
 ) -> Vec<(i32, Result<(C::Response, Bytes), CallError>)> {
+    let calls = call_each(shard, timeout, &|call| {
+        let header = RequestHeader { call, kind: C::ID };
+        encode(C::ID, &(header, &request), Bytes::new())
+    });
+    let mut outcomes = Vec::new();
+    for (node, called) in calls {
+        let outcome = called.await.and_then(|(body, payload)| {
+            Ok((decode(&body).map_err(|_| CallError::Unknown)?, payload))
+        });
+        outcomes.push((node, outcome));
+    }
+    outcomes
+}
+
+type Calling = task::JoinHandle<Result<(Bytes, Bytes), CallError>>;
+
+/// The half of [`call_others`] that all calls share.
+fn call_each(
+    shard: &Rc<Shard>,
+    timeout: Duration,
+    encode: &dyn Fn(CallId) -> Option<Encoded>,
+) -> Vec<(i32, Calling)> {
     let catalog = shard.catalog();
     let is_other = |node: &i32| *node != shard.node_id() && !catalog.is_removed(*node);
     let nodes = catalog.nodes().keys().copied().filter(is_other);
-    let calls: Vec<_> = nodes
-        .filter(|_| shard.is_clustered())
-        .map(|node| {
-            let (shard, request) = (Rc::clone(shard), request.clone());
-            task::spawn_joinable(async move {
-                let outcome = call(&shard, node, request, Bytes::new(), timeout).await;
-                (node, outcome)
-            })
-        })
-        .collect();
-    let mut outcomes = Vec::new();
-    for called in calls {
-        outcomes.push(called.await);
+    let start = |node| {
+        let (call, shard) = (next_call(shard), Rc::clone(shard));
+        let request = encode(call).ok_or(CallError::NotSent);
+        let calling = task::spawn_joinable(async move {
+            let response = exchange_bytes(&shard, node, call.number, request?, timeout).await?;
+            response.ok_or(CallError::NotSent)
+        });
+        (node, calling)
+    };
+    nodes.filter(|_| shard.is_clustered()).map(start).collect()
+}
+
+fn next_call(shard: &Shard) -> CallId {
+    let next = &shard.peers().calls.next_number;
+    CallId {
+        shard: shard.id(),
+        number: next.replace(next.get() + 1),
     }
-    outcomes
 }
 
 fn call_self(shard: &Rc<Shard>, request: Encoded) {
@@ -235,8 +272,7 @@ where
         let served = handler(shard, from, decode(body).ok()?, payload);
         let task: Task<Option<Encoded>> = Box::pin(async move {
             let Some((response, payload)) = served.await else {
-                let is_served = false;
-                return encode(C::ID, &ResponseHeader { call, is_served }, Bytes::new());
+                return decline(C::ID, call);
             };
             let is_served = true;
             encode(
@@ -247,9 +283,13 @@ where
         });
         Some(task)
     });
+    register(shard, C::ID, erased);
+}
+
+fn register(shard: &Shard, kind: u16, handler: Rc<Handler>) {
     let handlers = &shard.peers().calls.handlers;
-    let replaced = handlers.borrow_mut().insert(C::ID, erased);
-    debug_assert!(replaced.is_none(), "call id {} is used twice", C::ID);
+    let replaced = handlers.borrow_mut().insert(kind, handler);
+    debug_assert!(replaced.is_none(), "call id {kind} is used twice");
 }
 
 /// Answers the visits of nodes that need not be members; to be called on shard 0.
@@ -274,11 +314,13 @@ pub(super) fn dispatch(
     let RequestHeader { call, kind } = header;
     let handler = shard.peers().calls.handlers.borrow().get(&kind).cloned();
     let served = handler.and_then(|handler| handler(Rc::clone(shard), from, call, body, payload));
-    served.unwrap_or_else(|| {
-        let is_served = false;
-        let response = encode(kind, &ResponseHeader { call, is_served }, Bytes::new());
-        Box::pin(std::future::ready(response))
-    })
+    served.unwrap_or_else(|| Box::pin(std::future::ready(decline(kind, call))))
+}
+
+/// The response to a call that was not served.
+fn decline(kind: u16, call: CallId) -> Option<Encoded> {
+    let is_served = false;
+    encode(kind, &ResponseHeader { call, is_served }, Bytes::new())
 }
 
 /// `None` for a frame that the other node would close the link for.
@@ -286,8 +328,13 @@ fn encode(kind: u16, header: &impl Serialize, payload: Bytes) -> Option<Encoded>
     let mut head = Vec::new();
     let size = encode_frame(&mut head, header, payload.len());
     let checked = size.and_then(|size| FrameLimits::lane(usize::MAX).check(size));
-    let logged = checked.inspect_err(|error| warn!(kind, %error, "failed to encode a call"));
+    let logged = checked.inspect_err(|error| log_encode_error(kind, error));
     logged.ok().map(|_| Encoded { head, payload })
+}
+
+#[cold]
+fn log_encode_error(kind: u16, error: &dyn std::fmt::Display) {
+    warn!(kind, %error, "failed to encode a call");
 }
 
 impl Calls {

@@ -163,35 +163,38 @@ pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
 }
 
 /// Moves this shard's leaderships to other nodes, while clients are still served.
-pub async fn hand_over(shard: Rc<Shard>) {
-    let Some(endpoint) = &shard.process().endpoint else {
-        return;
-    };
-    let (peers, groups) = (shard.peers(), shard.state().groups());
-    let (led, transferable) = (peers.claims.keys(), groups.transferable_count());
-    peers.watch.start_draining();
-    groups.set_draining(true);
-    if transferable == 0 {
-        return;
-    }
-    // A successor may need this node's vote, and clients ask this node where to go.
-    let is_done = || {
-        let has_leader = |key| endpoint.leaders().leader(key).is_some();
-        let is_alone = peers
-            .sessions
-            .borrow()
-            .values()
-            .all(|one| one.is_draining.get());
-        is_alone || groups.transferable_count() == 0 && led.iter().all(has_leader)
-    };
-    let is_complete = poll_until(HAND_OVER_TIMEOUT, is_done).await;
-    let (shard, remaining) = (shard.id(), peers.claims.keys().len());
-    if is_complete {
-        let moved = led.len().saturating_sub(remaining);
-        info!(shard, moved, remaining, "handed over leaderships");
-    } else {
-        warn!(shard, remaining, "timeout while handing over leaderships");
-    }
+#[inline(never)]
+pub fn hand_over(shard: Rc<Shard>) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        let Some(endpoint) = &shard.process().endpoint else {
+            return;
+        };
+        let (peers, groups) = (shard.peers(), shard.state().groups());
+        let (led, transferable) = (peers.claims.keys(), groups.transferable_count());
+        peers.watch.start_draining();
+        groups.set_draining(true);
+        if transferable == 0 {
+            return;
+        }
+        // A successor may need this node's vote, and clients ask this node where to go.
+        let is_done = || {
+            let has_leader = |key| endpoint.leaders().leader(key).is_some();
+            let is_alone = peers
+                .sessions
+                .borrow()
+                .values()
+                .all(|one| one.is_draining.get());
+            is_alone || groups.transferable_count() == 0 && led.iter().all(has_leader)
+        };
+        let is_complete = poll_until(HAND_OVER_TIMEOUT, is_done).await;
+        let (shard, remaining) = (shard.id(), peers.claims.keys().len());
+        if is_complete {
+            let moved = led.len().saturating_sub(remaining);
+            info!(shard, moved, remaining, "handed over leaderships");
+        } else {
+            warn!(shard, remaining, "timeout while handing over leaderships");
+        }
+    })
 }
 
 /// Ends all links of a shard, before its logs close.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
@@ -84,69 +85,72 @@ pub(super) fn serve(shard: &Shard) {
 ///
 /// # Errors
 /// [`ForgetError`].
-pub async fn forget(
-    shard: &Rc<Shard>,
-    reader: &Reader,
+#[inline(never)]
+pub fn forget<'a>(
+    shard: &'a Rc<Shard>,
+    reader: &'a Reader,
     topic: Option<String>,
-) -> Result<BTreeMap<String, u64>, ForgetError> {
-    let scope = topic
-        .as_ref()
-        .map_or_else(|| "any topic".to_owned(), |one| format!("topic {one}"));
-    let no_position = || ForgetError::NoPosition(reader.clone(), scope.clone());
-    let store = store_of(shard, reader.kind).ok_or_else(no_position)?;
-    let stored_name = store.stored_name(&reader.name);
-    let call = |topic, step| ForgetCall {
-        kind: reader.kind,
-        stored_name: stored_name.clone(),
-        topic,
-        step,
-    };
-    let Survey {
-        orphaned,
-        selected,
-        unloaded,
-    } = call(topic, Step::Survey).on_cluster(shard).await?;
-    if let Some(topic) = unloaded.first() {
-        return Err(ForgetError::Unavailable(format!(
-            "the positions in topic {topic} are not loaded"
-        )));
-    }
-    let is_conflict =
-        |(topic, _): &(String, i32)| orphaned.is_empty() || orphaned.contains_key(topic);
-    if let Some((topic, node)) = selected.into_iter().find(is_conflict) {
-        return Err(ForgetError::Selected(reader.clone(), topic, node));
-    }
-    let catalog = shard.catalog();
-    for (name, records) in &orphaned {
-        let Some(topic) = catalog.topic(name) else {
-            continue;
+) -> impl Future<Output = Result<BTreeMap<String, u64>, ForgetError>> {
+    task::boxed(async move {
+        let scope = topic
+            .as_ref()
+            .map_or_else(|| "any topic".to_owned(), |one| format!("topic {one}"));
+        let no_position = || ForgetError::NoPosition(reader.clone(), scope.clone());
+        let store = store_of(shard, reader.kind).ok_or_else(no_position)?;
+        let stored_name = store.stored_name(&reader.name);
+        let call = |topic, step| ForgetCall {
+            kind: reader.kind,
+            stored_name: stored_name.clone(),
+            topic,
+            step,
         };
-        let mut indexes = (0..).take(topic.partitions.len());
-        if let Some(index) =
-            indexes.find(|one| route::leader_and_epoch(shard, topic, *one).is_none())
-        {
+        let Survey {
+            orphaned,
+            selected,
+            unloaded,
+        } = call(topic, Step::Survey).on_cluster(shard).await?;
+        if let Some(topic) = unloaded.first() {
             return Err(ForgetError::Unavailable(format!(
-                "partition {name}-{index} has no leader"
+                "the positions in topic {topic} are not loaded"
             )));
         }
-        call(Some(name.clone()), Step::RecordLosses)
-            .on_cluster(shard)
-            .await?;
-        let request = StoreRequest::Forget(stored_name.clone(), topic.topic_id);
-        call_store(shard, store, request)
-            .await
-            .map_err(ForgetError::Unavailable)?;
-        info!(%reader, topic = name, records, "forgot the position of a reader");
-        // A node that misses this refreshes its orphans by itself.
-        drop(
-            call(Some(name.clone()), Step::Release)
+        let is_conflict =
+            |(topic, _): &(String, i32)| orphaned.is_empty() || orphaned.contains_key(topic);
+        if let Some((topic, node)) = selected.into_iter().find(is_conflict) {
+            return Err(ForgetError::Selected(reader.clone(), topic, node));
+        }
+        let catalog = shard.catalog();
+        for (name, records) in &orphaned {
+            let Some(topic) = catalog.topic(name) else {
+                continue;
+            };
+            let mut indexes = (0..).take(topic.partitions.len());
+            if let Some(index) =
+                indexes.find(|one| route::leader_and_epoch(shard, topic, *one).is_none())
+            {
+                return Err(ForgetError::Unavailable(format!(
+                    "partition {name}-{index} has no leader"
+                )));
+            }
+            call(Some(name.clone()), Step::RecordLosses)
                 .on_cluster(shard)
-                .await,
-        );
-    }
-    Some(orphaned)
-        .filter(|all| !all.is_empty())
-        .ok_or_else(no_position)
+                .await?;
+            let request = StoreRequest::Forget(stored_name.clone(), topic.topic_id);
+            call_store(shard, store, request)
+                .await
+                .map_err(ForgetError::Unavailable)?;
+            info!(%reader, topic = name, records, "forgot the position of a reader");
+            // A node that misses this refreshes its orphans by itself.
+            drop(
+                call(Some(name.clone()), Step::Release)
+                    .on_cluster(shard)
+                    .await,
+            );
+        }
+        Some(orphaned)
+            .filter(|all| !all.is_empty())
+            .ok_or_else(no_position)
+    })
 }
 
 impl ForgetCall {

@@ -104,8 +104,11 @@ impl Registered {
 }
 
 /// Makes a stored reader known to the nodes whose settings lack it, so that they keep its records.
-pub async fn announce(shard: &Rc<Shard>, reader: Reader, topic_id: [u8; 16]) {
-    peers::call_others(shard, Registered(reader, topic_id), POSITIONS_CALL_TIMEOUT).await;
+#[inline(never)]
+pub fn announce(shard: &Rc<Shard>, reader: Reader, topic_id: [u8; 16]) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        peers::call_others(shard, Registered(reader, topic_id), POSITIONS_CALL_TIMEOUT).await;
+    })
 }
 
 pub(super) fn serve(shard: &Shard) {

@@ -51,28 +51,35 @@ pub fn of_shard(shard: &Shard) -> Report {
 }
 
 /// The readers of the partitions that this node leads.
-pub async fn of_node(shard: &Rc<Shard>) -> Report {
-    let mut report = Report::default();
-    for target in 0..shard.shard_count() {
-        report.merge(shard.call(target, |there| of_shard(there)).await);
-    }
-    report
+#[inline(never)]
+pub fn of_node(shard: &Rc<Shard>) -> impl Future<Output = Report> {
+    task::boxed(async move {
+        let mut report = Report::default();
+        for target in 0..shard.shard_count() {
+            report.merge(shard.call(target, |there| of_shard(there)).await);
+        }
+        report
+    })
 }
 
 /// The readers of all partitions that have a leader.
-pub async fn of_cluster(shard: &Rc<Shard>) -> Report {
-    let mut report = of_node(shard).await;
-    for (node, response) in peers::call_others(shard, ReportCall, READERS_REPORT_TIMEOUT).await {
-        match response
-            .ok()
-            .and_then(|((), payload)| postcard::from_bytes(&payload).ok())
+#[inline(never)]
+pub fn of_cluster(shard: &Rc<Shard>) -> impl Future<Output = Report> {
+    task::boxed(async move {
+        let mut report = of_node(shard).await;
+        for (node, response) in peers::call_others(shard, ReportCall, READERS_REPORT_TIMEOUT).await
         {
-            Some(part) => report.merge(part),
-            None if peers::is_up(shard, node) => report.nodes_missing.push(node),
-            None => {}
+            match response
+                .ok()
+                .and_then(|((), payload)| postcard::from_bytes(&payload).ok())
+            {
+                Some(part) => report.merge(part),
+                None if peers::is_up(shard, node) => report.nodes_missing.push(node),
+                None => {}
+            }
         }
-    }
-    report
+        report
+    })
 }
 
 /// Keeps the ages of backlogs current between reports.

@@ -106,70 +106,73 @@ impl ShardState {
     ///
     /// # Panics
     /// When called a second time.
-    pub async fn open(shard: &Rc<Shard>) -> Result<(), NotOpened> {
-        let state = shard.state();
-        let continues = shard.config().storage_on_corruption == storage::OnCorruption::Continue;
-        shard.disk().set_retries_reads(continues);
-        state.lay_out(shard).await?;
-        let events = Rc::clone(&state.partitions) as Rc<dyn storage::LogEvents>;
-        let opened = Engine::open(
-            shard.disk().clone(),
-            shard.clock(),
-            engine_options(shard, &state.static_configs),
-            events,
-        )
-        .await
-        .map_err(|error| not_opened(shard, &error))?;
-        shard.disk().set_retries_reads(false);
-        for worker in opened.workers {
-            task::spawn(worker);
-        }
-        for log in opened.logs.iter().filter(|log| log.damaged.is_some()) {
-            warn!(log = ?log.key, topic = %log.name, damage = ?log.damaged, "log is corrupt");
-        }
-        let budget = opened.engine.disk_budget();
-        budget.share(&shard.process().disk_use);
-        if shard.shard_count() > 1 {
-            opened.engine.share_disk(&shard.process().shared_disk);
-        }
-        let is_first = state.engine.set(opened.engine).is_ok();
-        assert!(is_first, "a shard is opened once");
-        crate::clock::load(shard, &opened.logs).await;
-        health::register(shard);
-        crate::repair::start(shard);
-        crate::peers::start(shard)?;
-        if shard.id() == CONTROLLER_SHARD {
-            if let Some(damage) = &shard.process().repaired_marker {
-                state.engine().record_repair(damage);
+    #[inline(never)]
+    pub fn open(shard: &Rc<Shard>) -> impl Future<Output = Result<(), NotOpened>> {
+        task::boxed(async move {
+            let state = shard.state();
+            let continues = shard.config().storage_on_corruption == storage::OnCorruption::Continue;
+            shard.disk().set_retries_reads(continues);
+            state.lay_out(shard).await?;
+            let events = Rc::clone(&state.partitions) as Rc<dyn storage::LogEvents>;
+            let opened = Engine::open(
+                shard.disk().clone(),
+                shard.clock(),
+                engine_options(shard, &state.static_configs),
+                events,
+            )
+            .await
+            .map_err(|error| not_opened(shard, &error))?;
+            shard.disk().set_retries_reads(false);
+            for worker in opened.workers {
+                task::spawn(worker);
             }
-            losses::start(shard);
-            state.open_controller(shard).await?;
-        } else {
-            state.catalog_received.taken().await;
-            losses::start(shard);
-        }
-        crate::readers::serve(shard);
-        crate::site::requests::serve(shard);
-        state.open_placed(shard).await;
-        state.settle_orphans(shard).await;
-        housekeeping::look_at_known_damage(shard).await;
-        crate::clock::handle_opened(shard).await;
-        state.opening.take();
-        controller::serve(shard);
-        state.follow_moves(shard);
-        controller::wait_until_listed(shard).await?;
-        storage_metrics::register(shard, state.engine());
-        for service in shard.services() {
-            service.start(shard);
-        }
-        crate::readers::start(shard);
-        if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
-            task::spawn(shared_settings::register(Rc::clone(shard)));
-        }
-        if !shard.config().storage_discard {
-            housekeeping::start(shard);
-        }
-        Ok(())
+            for log in opened.logs.iter().filter(|log| log.damaged.is_some()) {
+                warn!(log = ?log.key, topic = %log.name, damage = ?log.damaged, "log is corrupt");
+            }
+            let budget = opened.engine.disk_budget();
+            budget.share(&shard.process().disk_use);
+            if shard.shard_count() > 1 {
+                opened.engine.share_disk(&shard.process().shared_disk);
+            }
+            let is_first = state.engine.set(opened.engine).is_ok();
+            assert!(is_first, "a shard is opened once");
+            crate::clock::load(shard, &opened.logs).await;
+            health::register(shard);
+            crate::repair::start(shard);
+            crate::peers::start(shard)?;
+            if shard.id() == CONTROLLER_SHARD {
+                if let Some(damage) = &shard.process().repaired_marker {
+                    state.engine().record_repair(damage);
+                }
+                losses::start(shard);
+                state.open_controller(shard).await?;
+            } else {
+                state.catalog_received.taken().await;
+                losses::start(shard);
+            }
+            crate::readers::serve(shard);
+            crate::site::requests::serve(shard);
+            state.open_placed(shard).await;
+            state.settle_orphans(shard).await;
+            housekeeping::look_at_known_damage(shard).await;
+            crate::clock::handle_opened(shard).await;
+            state.opening.take();
+            controller::serve(shard);
+            state.follow_moves(shard);
+            controller::wait_until_listed(shard).await?;
+            storage_metrics::register(shard, state.engine());
+            for service in shard.services() {
+                service.start(shard);
+            }
+            crate::readers::start(shard);
+            if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
+                task::spawn(shared_settings::register(Rc::clone(shard)));
+            }
+            if !shard.config().storage_discard {
+                housekeeping::start(shard);
+            }
+            Ok(())
+        })
     }
 
     /// Moves logs between the journals of shards when their number has changed: the first shard
@@ -234,13 +237,16 @@ impl ShardState {
     }
 
     /// Writes everything back and marks the logs clean, after the last connection is gone.
-    pub async fn close(&self) {
-        let Some(engine) = self.engine.get() else {
-            return;
-        };
-        if let Err(error) = engine.shutdown().await {
-            warn!(%error, "the log engine failed during shutdown; acknowledged records are safe");
-        }
+    #[inline(never)]
+    pub fn close(&self) -> impl Future<Output = ()> {
+        task::boxed(async move {
+            let Some(engine) = self.engine.get() else {
+                return;
+            };
+            if let Err(error) = engine.shutdown().await {
+                warn!(%error, "the log engine failed during shutdown; acknowledged records are safe");
+            }
+        })
     }
 
     /// Whether all that the first catalog places here is open.
@@ -249,8 +255,11 @@ impl ShardState {
     }
 
     /// Waits until all that the first catalog places here is open.
-    pub async fn wait_until_open(&self) {
-        self.opening.taken().await;
+    #[inline(never)]
+    pub fn wait_until_open(&self) -> impl Future<Output = ()> {
+        task::outlined(async move {
+            self.opening.taken().await;
+        })
     }
 
     /// The log engine.
@@ -271,7 +280,7 @@ impl ShardState {
     }
 
     /// The replicas of this shard.
-    pub fn groups(&self) -> &Rc<Groups> {
+    pub(crate) fn groups(&self) -> &Rc<Groups> {
         self.partitions.groups()
     }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use config::site::changes::Change;
 use config::site::history::{FILES_KEY, History, Step};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use runtime::task;
 use serde::Serialize;
 
 use super::requests::{Proposal, Request, Response, ask};
@@ -126,68 +127,78 @@ fn on_node(shard: &Shard, node: i32, text: &str) -> String {
 ///
 /// # Errors
 /// No data node responds.
-pub async fn export(shard: &Rc<Shard>) -> Result<String, Refusal> {
-    let (mut nodes, _) = members(shard, &shard.catalog());
-    nodes.truncate(1);
-    let responses = ask_data_nodes(shard, &nodes, &Request::Export).await?;
-    Ok(responses.into_iter().map(|(_, one)| one.text).collect())
+#[inline(never)]
+pub fn export(shard: &Rc<Shard>) -> impl Future<Output = Result<String, Refusal>> {
+    task::boxed(async move {
+        let (mut nodes, _) = members(shard, &shard.catalog());
+        nodes.truncate(1);
+        let responses = ask_data_nodes(shard, &nodes, &Request::Export).await?;
+        Ok(responses.into_iter().map(|(_, one)| one.text).collect())
+    })
 }
 
 /// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them.
 ///
 /// # Errors
 /// A node refuses the settings, or the catalog cannot be changed now.
-pub async fn change(shard: &Rc<Shard>, action: Action, is_dry: bool) -> Result<Outcome, Refusal> {
-    let began = Instant::now();
-    controller::catch_up(shard).await.map_err(|_| {
-        let reason = "this node cannot reach a majority of the cluster; nothing was changed";
-        Refusal::Unavailable(reason.to_owned())
-    })?;
-    let catalog = shard.catalog();
-    let (nodes, nodes_away) = members(shard, &catalog);
-    // Those that are up prove it by responding.
-    if let Some(node) = nodes_away
-        .iter()
-        .find(|node| !shared_settings::reads_site(&catalog, **node))
-    {
-        return Err(Refusal::Unavailable(format!(
-            "node {node}: {OLD_RELEASE}, or remove it from the cluster; nothing was changed"
-        )));
-    }
-    let history = History::of(&catalog).map_err(Refusal::Invalid)?;
-    let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
-    let responses = ask_data_nodes(shard, &nodes, &request).await?;
-    let files = BTreeSet::from_iter(responses.iter().map(|(_, one)| one.own_checksum));
-    let files = Vec::from_iter(files.into_iter().flatten());
-    let (mut outcome, text) = merge(shard, responses);
-    (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
-    let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
-    let is_same = outcome.changes.is_empty() && in_force == Some(&text);
-    let step = match action {
-        Action::Apply { .. } if is_same => {
-            let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
-            (!is_noted).then_some(Step::Keep)
+#[inline(never)]
+pub fn change(
+    shard: &Rc<Shard>,
+    action: Action,
+    is_dry: bool,
+) -> impl Future<Output = Result<Outcome, Refusal>> {
+    task::boxed(async move {
+        let began = Instant::now();
+        controller::catch_up(shard).await.map_err(|_| {
+            let reason = "this node cannot reach a majority of the cluster; nothing was changed";
+            Refusal::Unavailable(reason.to_owned())
+        })?;
+        let catalog = shard.catalog();
+        let (nodes, nodes_away) = members(shard, &catalog);
+        // Those that are up prove it by responding.
+        if let Some(node) = nodes_away
+            .iter()
+            .find(|node| !shared_settings::reads_site(&catalog, **node))
+        {
+            return Err(Refusal::Unavailable(format!(
+                "node {node}: {OLD_RELEASE}, or remove it from the cluster; nothing was changed"
+            )));
         }
-        Action::Apply { .. } => Some(Step::Apply(text)),
-        Action::Rollback => Some(Step::Undo),
-        Action::UseFiles => history.applied().map(|_| Step::UseFiles),
-    };
-    let Some(step) = step.filter(|_| !is_dry && outcome.failed_uplinks.is_empty()) else {
-        return Ok(outcome);
-    };
-    outcome.revision = history.after(&step).map_err(Refusal::Invalid)?.applied();
-    commit(shard, history, step, files).await?;
-    outcome.committed = true;
-    let left = CHANGE_TIMEOUT.saturating_sub(began.elapsed());
-    for (node, result) in ask(shard, &nodes, &Request::Follow, left).await {
-        match result.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(_) => outcome.nodes_in_force.push(node),
-            Err(_) if !peers::is_up(shard, node) => outcome.nodes_away.push(node),
-            Err(reason) => outcome.unconfirmed.push(format!("node {node}: {reason}")),
+        let history = History::of(&catalog).map_err(Refusal::Invalid)?;
+        let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
+        let responses = ask_data_nodes(shard, &nodes, &request).await?;
+        let files = BTreeSet::from_iter(responses.iter().map(|(_, one)| one.own_checksum));
+        let files = Vec::from_iter(files.into_iter().flatten());
+        let (mut outcome, text) = merge(shard, responses);
+        (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
+        let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
+        let is_same = outcome.changes.is_empty() && in_force == Some(&text);
+        let step = match action {
+            Action::Apply { .. } if is_same => {
+                let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
+                (!is_noted).then_some(Step::Keep)
+            }
+            Action::Apply { .. } => Some(Step::Apply(text)),
+            Action::Rollback => Some(Step::Undo),
+            Action::UseFiles => history.applied().map(|_| Step::UseFiles),
+        };
+        let Some(step) = step.filter(|_| !is_dry && outcome.failed_uplinks.is_empty()) else {
+            return Ok(outcome);
+        };
+        outcome.revision = history.after(&step).map_err(Refusal::Invalid)?.applied();
+        commit(shard, history, step, files).await?;
+        outcome.committed = true;
+        let left = CHANGE_TIMEOUT.saturating_sub(began.elapsed());
+        for (node, result) in ask(shard, &nodes, &Request::Follow, left).await {
+            match result.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(_) => outcome.nodes_in_force.push(node),
+                Err(_) if !peers::is_up(shard, node) => outcome.nodes_away.push(node),
+                Err(reason) => outcome.unconfirmed.push(format!("node {node}: {reason}")),
+            }
         }
-    }
-    outcome.nodes_in_force.sort_unstable();
-    Ok(outcome)
+        outcome.nodes_in_force.sort_unstable();
+        Ok(outcome)
+    })
 }
 
 /// A rollback tries no uplink: it must also work while the link is down.

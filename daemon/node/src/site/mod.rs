@@ -160,12 +160,16 @@ pub(crate) fn handle_catalog_changed(shard: &Shard) {
 }
 
 /// Lets the services of a shard stop what `next` changes.
-pub async fn prepare(shard: Rc<Shard>, next: Arc<Config>) {
-    let services = shard.services();
-    let stopping = Vec::from_iter(services.filter_map(|one| one.prepare_settings(&shard, &next)));
-    for stopped in stopping {
-        stopped.await;
-    }
+#[inline(never)]
+pub fn prepare(shard: Rc<Shard>, next: Arc<Config>) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        let services = shard.services();
+        let stopping =
+            Vec::from_iter(services.filter_map(|one| one.prepare_settings(&shard, &next)));
+        for stopped in stopping {
+            stopped.await;
+        }
+    })
 }
 
 /// Puts settings in force on a shard.
@@ -193,23 +197,27 @@ pub fn pending_version(shard: &Shard) -> Option<u64> {
 
 /// On shard 0: waits until a node that has started has the settings that were applied while it was
 /// away. A node that reaches no majority cannot learn them, and does not wait until it does.
-pub async fn wait_until_current(shard: &Shard) {
-    let ends_at = &shard.site.wait_ends_at;
-    while let Some(controller) = shard.controller().filter(|_| !shard.is_stopping()) {
-        let now = shard.clock().now();
-        let has_failed = || shard.process().failure.reason().is_some();
-        if ends_at.get().is_some_and(|end| now >= end) || has_failed() {
-            return;
+#[inline(never)]
+pub fn wait_until_current(shard: &Shard) -> impl Future<Output = ()> {
+    task::outlined(async move {
+        let ends_at = &shard.site.wait_ends_at;
+        while let Some(controller) = shard.controller().filter(|_| !shard.is_stopping()) {
+            let now = shard.clock().now();
+            let has_failed = || shard.process().failure.reason().is_some();
+            if ends_at.get().is_some_and(|end| now >= end) || has_failed() {
+                return;
+            }
+            let wanted = shard.catalog().entries_changed_at(SITE_SPACE);
+            if controller.has_caught_up() && shard.process().site_source().catalog_version >= wanted
+            {
+                return ends_at.set(Some(now));
+            }
+            if peers::status::missing_quorum(shard).is_none() {
+                ends_at.set(ends_at.get().or(Some(now + CATCH_UP_MAX)));
+            } else if now >= shard.site.loaded_at.get() + LINK_GRACE {
+                return;
+            }
+            task::sleep(POLL_INTERVAL).await;
         }
-        let wanted = shard.catalog().entries_changed_at(SITE_SPACE);
-        if controller.has_caught_up() && shard.process().site_source().catalog_version >= wanted {
-            return ends_at.set(Some(now));
-        }
-        if peers::status::missing_quorum(shard).is_none() {
-            ends_at.set(ends_at.get().or(Some(now + CATCH_UP_MAX)));
-        } else if now >= shard.site.loaded_at.get() + LINK_GRACE {
-            return;
-        }
-        task::sleep(POLL_INTERVAL).await;
-    }
+    })
 }

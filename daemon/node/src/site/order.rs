@@ -44,23 +44,27 @@ pub fn set_prepared(shard: &Shard, version: u64) {
 }
 
 /// Waits until this node may switch to the settings of this catalog version.
-pub async fn wait_for_others(shard: &Rc<Shard>, version: u64, is_home: bool) {
-    let (deadline, catalog) = (Instant::now() + WAIT_MAX, shard.catalog());
-    for node in catalog.nodes().keys().copied() {
-        while node != shard.node_id() && !catalog.is_witness(node) && peers::is_up(shard, node) {
-            let Some(left) = deadline.checked_duration_since(Instant::now()) else {
-                return warn!(
-                    node,
-                    "a node is late with the applied settings; going on without it"
-                );
-            };
-            let progress = peers::call(shard, node, ProgressCall, Bytes::new(), left).await;
-            if let Ok(((prepared, switched), _)) = progress
-                && (switched >= version || !is_home && prepared >= version)
+#[inline(never)]
+pub fn wait_for_others(shard: &Rc<Shard>, version: u64, is_home: bool) -> impl Future<Output = ()> {
+    task::boxed(async move {
+        let (deadline, catalog) = (Instant::now() + WAIT_MAX, shard.catalog());
+        for node in catalog.nodes().keys().copied() {
+            while node != shard.node_id() && !catalog.is_witness(node) && peers::is_up(shard, node)
             {
-                break;
+                let Some(left) = deadline.checked_duration_since(Instant::now()) else {
+                    return warn!(
+                        node,
+                        "a node is late with the applied settings; going on without it"
+                    );
+                };
+                let progress = peers::call(shard, node, ProgressCall, Bytes::new(), left).await;
+                if let Ok(((prepared, switched), _)) = progress
+                    && (switched >= version || !is_home && prepared >= version)
+                {
+                    break;
+                }
+                task::sleep(POLL_INTERVAL).await;
             }
-            task::sleep(POLL_INTERVAL).await;
         }
-    }
+    })
 }

@@ -105,7 +105,7 @@ impl Visitor<'_> {
         };
         let kept_topics = kept_topics.filter(|_| !corrupt.has_diverged);
         let extracted = with_disk(&self.config.data_dir, false, async |disk| {
-            Ok(storage::extract_journals(&disk).await?)
+            Ok(node::offline::extract_journals(&disk).await?)
         });
         if let Err(error) = &extracted {
             warn!(%error, "failed to copy the records of the old journal; it is kept");

@@ -23,7 +23,6 @@ use replication::planted;
 use tracing::{error, warn};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
-use crate::host::Host;
 
 /// What the coordinator needs from its shard.
 pub trait GroupHost {
@@ -45,10 +44,10 @@ struct Request {
 }
 
 /// The consumer groups of one shard.
-pub struct GroupCoordinator<H: Host> {
+pub struct GroupCoordinator {
     host: Box<dyn GroupHost>,
     core: RefCell<Coordinator>,
-    logs: RefCell<BTreeMap<i32, Rc<StateLog<H>>>>,
+    logs: RefCell<BTreeMap<i32, Rc<StateLog>>>,
     requests: RefCell<BTreeMap<ReplyToken, Request>>,
     /// Whether a transaction was committed, by partition and producer id, for markers that came
     /// during a load. They follow everything that it reads.
@@ -57,7 +56,7 @@ pub struct GroupCoordinator<H: Host> {
     is_draining: Cell<bool>,
 }
 
-impl<H: Host> GroupCoordinator<H> {
+impl GroupCoordinator {
     /// A coordinator without partitions.
     pub fn new(options: Options, host: impl GroupHost + 'static) -> Rc<Self> {
         Rc::new(Self {
@@ -74,11 +73,11 @@ impl<H: Host> GroupCoordinator<H> {
     /// Loads one of the topic's `partition_count` partitions, then serves its groups. Those of a
     /// corrupt one have no coordinator, as in Apache Kafka. The host must know every topic that an
     /// earlier coordinator knew: offsets of other topics are deleted.
-    pub async fn load(self: Rc<Self>, log: Rc<StateLog<H>>, partition_count: i32) {
+    pub async fn load(self: Rc<Self>, log: Rc<StateLog>, partition_count: i32) {
         if log.check() == Err(StateError::NotLeader) {
             return;
         }
-        let index = log.replica().log().key().partition;
+        let index = log.replica().key().partition;
         self.input(|core, _| core.start_loading(index, partition_count));
         self.logs.borrow_mut().insert(index, Rc::clone(&log));
         let mut last_loss = None;
@@ -126,7 +125,7 @@ impl<H: Host> GroupCoordinator<H> {
 
     /// Applies the markers that are committed during the leadership of `log`. To be called when
     /// that begins, because markers do not wait for the load.
-    pub fn follow_markers(self: &Rc<Self>, log: &Rc<StateLog<H>>) {
+    pub fn follow_markers(self: &Rc<Self>, log: &Rc<StateLog>) {
         let (this, weak_log) = (Rc::downgrade(self), Rc::downgrade(log));
         log.replica().set_marker_listener(Rc::new(move |marker| {
             if let (Some(this), Some(log)) = (this.upgrade(), weak_log.upgrade()) {
@@ -135,8 +134,8 @@ impl<H: Host> GroupCoordinator<H> {
         }));
     }
 
-    fn handle_marker(self: &Rc<Self>, log: &StateLog<H>, producer_id: i64, is_commit: bool) {
-        let index = log.replica().log().key().partition;
+    fn handle_marker(self: &Rc<Self>, log: &StateLog, producer_id: i64, is_commit: bool) {
+        let index = log.replica().key().partition;
         match log.check() {
             Ok(()) => self.input(|core, _| core.handle_marker(index, producer_id, is_commit)),
             Err(StateError::NotLeader) => {}
@@ -193,7 +192,7 @@ impl<H: Host> GroupCoordinator<H> {
         read: impl FnOnce(&Coordinator) -> T,
     ) -> Result<T, GroupError> {
         let is_corrupt =
-            |log: &Rc<StateLog<H>>| matches!(*log.status.borrow(), Err(StateError::Corrupt(_)));
+            |log: &Rc<StateLog>| matches!(*log.status.borrow(), Err(StateError::Corrupt(_)));
         if partition.is_none() && self.logs.borrow().values().any(is_corrupt) {
             return Err(GroupError::CoordinatorNotAvailable);
         }
@@ -237,7 +236,7 @@ impl<H: Host> GroupCoordinator<H> {
     }
 
     /// The log of a partition from whose state the core responds. For any other it has only errors.
-    fn served_log(&self, partition: i32) -> Option<Rc<StateLog<H>>> {
+    fn served_log(&self, partition: i32) -> Option<Rc<StateLog>> {
         let log = self.logs.borrow().get(&partition).cloned();
         log.filter(|log| log.status.borrow().is_ok())
     }
@@ -252,7 +251,7 @@ impl<H: Host> GroupCoordinator<H> {
             return respond(Ok(reply));
         };
         let confirmed = log.confirm();
-        log.replica().shared().host.spawn(Box::pin(async move {
+        log.replica().spawn(Box::pin(async move {
             respond(match confirmed.await {
                 Ok(()) => Ok(reply),
                 Err(_) => Err(GroupError::NotCoordinator),

@@ -8,19 +8,19 @@
 //! | The log is halted | The replica resigns and is repaired | Fail |
 //! | The service rejects a record | Fail: every replica has the same | Fail |
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::record_batch::{
     BatchHeader, BatchView, DecompressLimits, Record, patch_base_offset_and_leader_epoch,
 };
 use replication::planted;
-use storage::disk::Clock;
 use storage::{AppendError, ReadError, join_parts};
 use tracing::{error, info, warn};
 
-use super::copies::Copies;
+use super::copies::SecondCopies;
+use super::replica::Task;
 use super::{StateError, StateLog, StateRecord, outcome_channel};
-use crate::host::Host;
 
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 256 << 10;
@@ -49,7 +49,7 @@ enum Interruption {
     Stop(StateError),
 }
 
-impl<H: Host> StateLog<H> {
+impl StateLog {
     /// Gives `apply` every record that was committed before this leadership, once and in order.
     /// Call it once. A read that fails is retried for as long as the leadership lasts.
     ///
@@ -78,6 +78,24 @@ impl<H: Host> StateLog<H> {
         on_corruption: OnCorruption,
         mut apply: impl FnMut(&BatchHeader, &Record<'_>) -> Result<(), String>,
     ) -> Result<(), StateError> {
+        self.load_boxed(on_corruption, &mut apply).await
+    }
+
+    /// Keeps the code of the load in this crate.
+    #[inline(never)]
+    fn load_boxed<'a>(
+        &'a self,
+        policy: OnCorruption,
+        apply: Apply<'a>,
+    ) -> Task<'a, Result<(), StateError>> {
+        Box::pin(self.load_all(policy, apply))
+    }
+
+    async fn load_all(
+        &self,
+        on_corruption: OnCorruption,
+        apply: Apply<'_>,
+    ) -> Result<(), StateError> {
         let mut apply = |batch: &BatchHeader, record: &Record<'_>| {
             if let Some(copies) = self.copies.get()
                 && let Some(hash) = record.key.and_then(|key| copies.hash(key))
@@ -87,11 +105,11 @@ impl<H: Host> StateLog<H> {
             apply(batch, record)
         };
         // Compaction may have removed their placeholders.
-        self.lost.replace(self.replica.log().lost_ranges());
+        self.lost.replace(self.replica.lost_ranges());
         let mut loaded = self.replay(on_corruption, &mut apply).await;
         if let (Ok(()), Some(copies)) = (&loaded, self.copies.get()) {
-            loaded = Box::pin(self.restore(copies, &mut apply)).await;
-            copies.start_writing();
+            loaded = self.restore(&**copies, &mut apply).await;
+            Rc::clone(copies).start_writing();
         }
         if let Err(error @ StateError::Corrupt(_)) = &loaded {
             error!(partition = ?self.replica, %error, "failed to load the state; it is not served");
@@ -114,7 +132,7 @@ impl<H: Host> StateLog<H> {
     }
 
     /// Appends and applies the lost records that have a second copy.
-    async fn restore(&self, copies: &Copies<H>, apply: Apply<'_>) -> Result<(), StateError> {
+    async fn restore(&self, copies: &dyn SecondCopies, apply: Apply<'_>) -> Result<(), StateError> {
         let is_lost = |offset| {
             offset >= self.leadership.own_offset
                 || self
@@ -124,7 +142,7 @@ impl<H: Host> StateLog<H> {
                     .any(|range| range.contains(&offset))
         };
         for hash in copies.list().await {
-            let Some(copy) = copies.compare(hash, is_lost).await else {
+            let Some(copy) = copies.compare(hash, &is_lost).await else {
                 continue;
             };
             let batch = self.encode(None, [StateRecord::new(&copy.key, Some(&copy.value))])?;
@@ -163,7 +181,7 @@ impl<H: Host> StateLog<H> {
         let (replica, mut offset, mut failures) = (&self.replica, 0, 0);
         loop {
             self.check_log()?;
-            offset = replica.log().log_start_offset().max(offset);
+            offset = replica.log_start_offset().max(offset);
             if offset >= self.leadership.own_offset {
                 if *self.status.borrow() != Err(StateError::Loading) {
                     info!(partition = ?replica, "loaded the state after a retry");
@@ -187,7 +205,7 @@ impl<H: Host> StateLog<H> {
                 warn!(partition = ?replica, %error, "failed to load the state; retrying");
             }
             self.set_status(Err(error));
-            replica.shared().clock.sleep(RETRY_PAUSE).await;
+            replica.sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -198,8 +216,8 @@ impl<H: Host> StateLog<H> {
         policy: OnCorruption,
         apply: Apply<'_>,
     ) -> Result<(), Interruption> {
-        let (log, from, end) = (self.replica.log(), *offset, self.leadership.own_offset);
-        let read = log.read(from, end, READ_BYTES, true).await;
+        let (from, end) = (*offset, self.leadership.own_offset);
+        let read = self.replica.read(from..end, READ_BYTES).await;
         self.check_log().map_err(Interruption::Stop)?;
         let pieces = match read {
             Ok(pieces) => join_parts(pieces),
@@ -240,10 +258,10 @@ impl<H: Host> StateLog<H> {
         policy: OnCorruption,
         error: impl std::fmt::Display,
     ) -> Result<(), Interruption> {
-        let (OnCorruption::Skip(message), false) = (policy, self.has_other_voters()) else {
+        let (OnCorruption::Skip(message), false) = (policy, self.replica.has_other_voters()) else {
             return Err(self.corruption(offset, error));
         };
-        let checked = self.replica.log().check_extent(offset).await;
+        let checked = self.replica.check_extent(offset).await;
         checked.map_err(|error| self.read_failure(offset, error))?;
         error!(partition = ?self.replica, offset, %error, "{message}");
         self.skipped_batches.set(self.skipped_batches.get() + 1);
@@ -259,14 +277,10 @@ impl<H: Host> StateLog<H> {
 
     fn corruption(&self, offset: i64, reason: impl std::fmt::Display) -> Interruption {
         let error = StateError::Corrupt(format!("offset {offset}: {reason}"));
-        match self.has_other_voters() {
+        match self.replica.has_other_voters() {
             true => Interruption::Retry(error),
             false => Interruption::Stop(error),
         }
-    }
-
-    fn has_other_voters(&self) -> bool {
-        (self.replica).with_raft(|raft| !raft.voters().set.is_sole_voter(raft.node()))
     }
 
     /// A log that has failed may have lost its end.

@@ -12,6 +12,7 @@
 mod coordinator;
 mod copies;
 mod load;
+mod replica;
 mod transactions;
 mod verifier;
 
@@ -26,12 +27,12 @@ use storage::notify::Changes;
 use storage::{DiskError, Engine};
 
 pub use self::coordinator::{GroupCoordinator, GroupHost};
-use self::copies::Copies;
+use self::copies::{Copies, SecondCopies};
 pub use self::load::OnCorruption;
+pub use self::replica::StateReplica;
 pub use self::transactions::{HostTask, TransactionCoordinator, TransactionHost};
 pub use self::verifier::{GrantError, Permit, Verifier, VerifierHost, Writer, marker_of};
 use crate::host::{Host, Leadership};
-use crate::replica::Replica;
 
 /// Why a state is not served, or a change of it is not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -93,8 +94,8 @@ pub trait StateWriter {
 }
 
 /// One partition of an internal topic, during one leadership.
-pub struct StateLog<H: Host> {
-    replica: Rc<Replica<H>>,
+pub struct StateLog {
+    replica: Rc<dyn StateReplica>,
     leadership: Leadership,
     writer: Box<dyn StateWriter>,
     /// `Ok` once the whole log has been applied.
@@ -103,18 +104,18 @@ pub struct StateLog<H: Host> {
     skipped_batches: Cell<u64>,
     /// The lost offsets that the load has met so far.
     lost: RefCell<Vec<Range<i64>>>,
-    copies: OnceCell<Rc<Copies<H>>>,
+    copies: OnceCell<Rc<dyn SecondCopies>>,
 }
 
-impl<H: Host> StateLog<H> {
+impl StateLog {
     /// A log that is not loaded yet.
     pub fn new(
-        replica: &Rc<Replica<H>>,
+        replica: &Rc<impl StateReplica + 'static>,
         leadership: Leadership,
         writer: impl StateWriter + 'static,
     ) -> Rc<Self> {
         Rc::new(Self {
-            replica: Rc::clone(replica),
+            replica: replica.clone(),
             leadership,
             writer: Box::new(writer),
             status: RefCell::new(Err(StateError::Loading)),
@@ -127,13 +128,13 @@ impl<H: Host> StateLog<H> {
 
     /// Keeps a second copy of the records whose key `is_copied`, from which the load restores those
     /// that are lost. Only for a topic with one partition and one replica, and before the load.
-    pub fn keep_copies(
+    pub fn keep_copies<H: Host>(
         &self,
         disk: H::Disk,
         engine: Engine<H::Disk, H::Clock>,
         is_copied: fn(&[u8]) -> bool,
     ) {
-        let copies = Copies::new(disk, engine, Rc::clone(&self.replica), is_copied);
+        let copies = Copies::<H>::new(disk, engine, Rc::clone(&self.replica), is_copied);
         self.copies.get_or_init(|| Rc::new(copies));
     }
 
@@ -143,7 +144,7 @@ impl<H: Host> StateLog<H> {
     }
 
     /// The replica.
-    pub fn replica(&self) -> &Rc<Replica<H>> {
+    pub fn replica(&self) -> &Rc<dyn StateReplica> {
         &self.replica
     }
 
@@ -174,14 +175,19 @@ impl<H: Host> StateLog<H> {
     }
 
     /// Resolves when the state, as it is at this call, is known to be the latest in the cluster:
-    /// see [`Replica::confirm_leadership`]. A response whose own append was committed needs none.
+    /// see [`StateReplica::confirm`]. A response whose own append was committed needs none.
     ///
     /// # Errors
     /// As [`Self::check`].
-    pub fn confirm(&self) -> impl Future<Output = Result<(), StateError>> + use<H> {
-        let checked = self.check();
-        let confirmed = checked.map(|()| self.replica.confirm_leadership(self.leadership));
-        async move { confirmed?.await.map_err(|_| StateError::NotLeader) }
+    pub fn confirm(&self) -> impl Future<Output = Result<(), StateError>> + use<> {
+        let ask = || Rc::clone(&self.replica).confirm(self.leadership);
+        let asked = self.check().map(|()| self.replica.has_peers().then(ask));
+        async move {
+            match asked? {
+                Some(confirmed) => confirmed.await.map_err(|_| StateError::NotLeader),
+                None => Ok(()),
+            }
+        }
     }
 
     /// Appends records as one batch. `done` gets the offset of the first, possibly during the call.
@@ -238,7 +244,7 @@ impl<H: Host> StateLog<H> {
         &self,
         record: StateRecord<'_>,
         apply: F,
-    ) -> impl Future<Output = Result<i64, StateError>> + use<H, F> {
+    ) -> impl Future<Output = Result<i64, StateError>> + use<F> {
         let (report, outcome) = outcome_channel();
         self.append([record], move |result| report(result.inspect(|_| apply())));
         outcome

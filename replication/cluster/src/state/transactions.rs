@@ -24,11 +24,9 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::wall_clock::ExpiryClock;
 use replication::planted;
 use storage::LogKey;
-use storage::disk::Clock;
 use storage::notify::{Changes, unless};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
-use crate::host::Host;
 
 /// First pause before a marker is sent again; it doubles up to the longest.
 const MARKER_RETRY_MIN: Duration = Duration::from_millis(10);
@@ -92,9 +90,9 @@ struct Delivery {
 }
 
 /// The transactional ids of one partition, during one leadership.
-pub struct TransactionCoordinator<H: Host> {
+pub struct TransactionCoordinator {
     host: Box<dyn TransactionHost>,
-    log: Rc<StateLog<H>>,
+    log: Rc<StateLog>,
     core: RefCell<Coordinator>,
     requests: RefCell<BTreeMap<Token, Rc<ResponseSlot>>>,
     next_token: Cell<u64>,
@@ -102,10 +100,10 @@ pub struct TransactionCoordinator<H: Host> {
     is_stopped: Cell<bool>,
 }
 
-impl<H: Host> TransactionCoordinator<H> {
+impl TransactionCoordinator {
     /// A coordinator that serves nothing before [`Self::run`] has loaded its log.
     pub fn new(
-        log: Rc<StateLog<H>>,
+        log: Rc<StateLog>,
         options: Options,
         host: impl TransactionHost + 'static,
     ) -> Rc<Self> {
@@ -223,7 +221,7 @@ impl<H: Host> TransactionCoordinator<H> {
             is_commit: decision.is_commit,
             raises_epoch: decision.raises_epoch,
             coordinator_epoch: self.log.term().cast_signed(),
-            decision_offset: self.log.replica().log().log_end_offset(),
+            decision_offset: self.log.replica().log_end_offset(),
         };
         // Under an id that does not exist, so that their completion changes nothing.
         self.send_markers("".into(), order, decision.partitions.keys());
@@ -340,7 +338,7 @@ impl<H: Host> TransactionCoordinator<H> {
                 partition,
             };
             let task = Rc::clone(self).deliver(Rc::clone(&delivery), key);
-            self.log.replica().shared().host.spawn(Box::pin(task));
+            self.log.replica().spawn(Box::pin(task));
         }
     }
 
@@ -379,7 +377,7 @@ impl<H: Host> TransactionCoordinator<H> {
     }
 
     async fn sleep(&self, duration: Duration) {
-        self.log.replica().shared().clock.sleep(duration).await;
+        self.log.replica().sleep(duration).await;
     }
 }
 

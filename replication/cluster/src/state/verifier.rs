@@ -19,9 +19,10 @@ use kafka_lite::producer::{Grant, Marker, OpenTransaction};
 use replication::planted;
 use storage::LogKey;
 
+use super::StateReplica;
 use super::transactions::HostTask;
-use crate::host::{Host, Refusal};
-use crate::replica::{GrantTicket, Replica};
+use crate::host::Refusal;
+use crate::replica::GrantTicket;
 
 /// Batches of one producer that wait for one partition's grant. Kafka's clients send five.
 const WAITING_BATCHES_MAX: usize = 16;
@@ -102,8 +103,8 @@ struct Applicant {
 }
 
 /// What is in progress for one producer and one partition.
-struct Lane<H: Host> {
-    replica: Rc<Replica<H>>,
+struct Lane {
+    replica: Rc<dyn StateReplica>,
     partition: TopicPartition,
     /// A task serves it while it is not empty.
     queue: RefCell<VecDeque<(Applicant, Option<Then>)>>,
@@ -119,12 +120,12 @@ enum Turn {
 }
 
 /// By partition and producer id.
-type Lanes<H> = BTreeMap<(LogKey, i64), Rc<Lane<H>>>;
+type Lanes = BTreeMap<(LogKey, i64), Rc<Lane>>;
 
 /// Verifies the transactional batches of one shard.
-pub struct Verifier<H: Host> {
+pub struct Verifier {
     host: Box<dyn VerifierHost>,
-    lanes: RefCell<Lanes<H>>,
+    lanes: RefCell<Lanes>,
 }
 
 /// The marker for a partition's leader; `term` is the one that the coordinator has named.
@@ -153,7 +154,7 @@ impl Permit {
     }
 }
 
-impl<H: Host> Verifier<H> {
+impl Verifier {
     /// A verifier without waiting batches.
     pub fn new(host: impl VerifierHost + 'static) -> Rc<Self> {
         Rc::new(Self {
@@ -165,7 +166,7 @@ impl<H: Host> Verifier<H> {
     /// Calls `then`, now or later, when a batch that begins at `sequence` may be appended.
     pub fn with_grant(
         self: &Rc<Self>,
-        replica: &Rc<Replica<H>>,
+        replica: &Rc<dyn StateReplica>,
         topic: &str,
         (writer, sequence): (Writer, Option<i32>),
         then: impl FnOnce(Result<Permit, GrantError>) + 'static,
@@ -185,14 +186,14 @@ impl<H: Host> Verifier<H> {
                 Turn::Ask(ticket) => replica.cancel_grant(ticket),
             }
             let task = Rc::clone(self).serve(Rc::clone(&lane), applicant.writer.producer_id);
-            replica.shared().host.spawn(Box::pin(task));
+            replica.spawn(Box::pin(task));
         }
         let waiting = (applicant, Some(Box::new(then) as Then));
         lane.queue.borrow_mut().push_back(waiting);
     }
 
-    fn lane(&self, replica: &Rc<Replica<H>>, topic: &str, producer_id: i64) -> Rc<Lane<H>> {
-        let (key, mut lanes) = (replica.log().key(), self.lanes.borrow_mut());
+    fn lane(&self, replica: &Rc<dyn StateReplica>, topic: &str, producer_id: i64) -> Rc<Lane> {
+        let (key, mut lanes) = (replica.key(), self.lanes.borrow_mut());
         let known = lanes.get(&(key, producer_id));
         if let Some(lane) = known.filter(|lane| Rc::ptr_eq(&lane.replica, replica)) {
             return Rc::clone(lane);
@@ -208,18 +209,15 @@ impl<H: Host> Verifier<H> {
         lane
     }
 
-    fn remove_if_idle(&self, lane: &Rc<Lane<H>>, producer_id: i64) {
-        let (key, mut lanes) = (
-            (lane.replica.log().key(), producer_id),
-            self.lanes.borrow_mut(),
-        );
+    fn remove_if_idle(&self, lane: &Rc<Lane>, producer_id: i64) {
+        let (key, mut lanes) = ((lane.replica.key(), producer_id), self.lanes.borrow_mut());
         if lanes.get(&key).is_some_and(|one| Rc::ptr_eq(one, lane)) && lane.is_idle(producer_id) {
             lanes.remove(&key);
         }
     }
 
     /// Serves the batches of a lane until none waits.
-    async fn serve(self: Rc<Self>, lane: Rc<Lane<H>>, producer_id: i64) {
+    async fn serve(self: Rc<Self>, lane: Rc<Lane>, producer_id: i64) {
         while let Some((applicant, then)) = lane.front() {
             then(self.obtain(&lane, &applicant).await);
             lane.queue.borrow_mut().pop_front();
@@ -229,7 +227,7 @@ impl<H: Host> Verifier<H> {
 
     async fn obtain(
         self: &Rc<Self>,
-        lane: &Rc<Lane<H>>,
+        lane: &Rc<Lane>,
         applicant: &Applicant,
     ) -> Result<Permit, GrantError> {
         let writer = &applicant.writer;
@@ -251,7 +249,7 @@ impl<H: Host> Verifier<H> {
         lane.refuse(applicant, UNAVAILABLE)
     }
 
-    fn take_turn(self: &Rc<Self>, lane: &Rc<Lane<H>>, applicant: &Applicant) -> Turn {
+    fn take_turn(self: &Rc<Self>, lane: &Rc<Lane>, applicant: &Applicant) -> Turn {
         let (replica, writer) = (&lane.replica, &applicant.writer);
         if lane.follows_refused(applicant) {
             return Turn::Done(Err(UNAVAILABLE));
@@ -275,7 +273,7 @@ impl<H: Host> Verifier<H> {
 
     fn ask(
         &self,
-        lane: &Lane<H>,
+        lane: &Lane,
         writer: &Writer,
         accepts_early: bool,
     ) -> HostTask<Result<Verified, TransactionError>> {
@@ -294,11 +292,11 @@ impl<H: Host> Verifier<H> {
     /// Ends the producer's transaction of an earlier epoch, if the partition still has it open.
     fn end_earlier(
         &self,
-        lane: &Lane<H>,
+        lane: &Lane,
         writer: &Writer,
         verified: &Verified,
     ) -> Result<(), GrantError> {
-        let open = lane.replica.log().open_transaction(writer.producer_id);
+        let open = lane.replica.open_transaction(writer.producer_id);
         let Some(open) = open.filter(|open| open.epoch < writer.epoch) else {
             return Ok(());
         };
@@ -314,7 +312,7 @@ impl<H: Host> Verifier<H> {
 
     fn install(
         self: &Rc<Self>,
-        lane: &Rc<Lane<H>>,
+        lane: &Rc<Lane>,
         writer: &Writer,
         ticket: GrantTicket,
         verified: &Verified,
@@ -331,7 +329,7 @@ impl<H: Host> Verifier<H> {
         }
     }
 
-    fn register(self: &Rc<Self>, lane: &Rc<Lane<H>>, writer: &Writer) -> Rc<Registration> {
+    fn register(self: &Rc<Self>, lane: &Rc<Lane>, writer: &Writer) -> Rc<Registration> {
         let registration = Rc::new(Registration {
             epoch: writer.epoch,
             result: Cell::new(None),
@@ -340,7 +338,7 @@ impl<H: Host> Verifier<H> {
         lane.registration.replace(Some(Rc::clone(&registration)));
         let (asked, producer_id) = (self.ask(lane, writer, false), writer.producer_id);
         let (this, its_lane, shared) = (Rc::clone(self), Rc::clone(lane), Rc::clone(&registration));
-        lane.replica.shared().host.spawn(Box::pin(async move {
+        lane.replica.spawn(Box::pin(async move {
             let result = asked.await.map(drop);
             shared.result.set(Some(result));
             for then in shared.waiting.take() {
@@ -354,14 +352,14 @@ impl<H: Host> Verifier<H> {
     /// Aborts the transactions that have been open for `age_min` in the partitions that this shard
     /// leads, and that no coordinator will end. A forced recovery or a lost registration leaves
     /// them. Also frees what failed verifications have left.
-    pub async fn sweep(&self, partitions: Vec<(Rc<Replica<H>>, String)>, age_min: Duration) {
+    pub async fn sweep(&self, partitions: Vec<(Rc<dyn StateReplica>, String)>, age_min: Duration) {
         (self.lanes.borrow_mut()).retain(|(_, producer_id), lane| !lane.is_idle(*producer_id));
         let mut overdue = Vec::new();
         for (replica, topic) in &partitions {
             let Some(leadership) = replica.leadership() else {
                 continue;
             };
-            let open = replica.log().open_transactions().into_iter();
+            let open = replica.open_transactions().into_iter();
             let old =
                 open.filter(|one| u128::from(one.age_ms.unsigned_abs()) >= age_min.as_millis());
             overdue
@@ -376,7 +374,7 @@ impl<H: Host> Verifier<H> {
                 return;
             };
             for ((replica, leadership, partition, open), is_claimed) in part.iter().zip(claims) {
-                let now = replica.log().open_transaction(open.producer_id);
+                let now = replica.open_transaction(open.producer_id);
                 let is_same = now.is_some_and(|now| now.first_offset == open.first_offset);
                 if !is_claimed && is_same && replica.leadership() == Some(*leadership) {
                     let _retried: Result<(), _> = self.abort_orphan(replica, partition, open);
@@ -387,7 +385,7 @@ impl<H: Host> Verifier<H> {
 
     fn abort_orphan(
         &self,
-        replica: &Replica<H>,
+        replica: &Rc<dyn StateReplica>,
         partition: &TopicPartition,
         open: &OpenTransaction,
     ) -> Result<(), Refusal> {
@@ -408,8 +406,8 @@ impl<H: Host> Verifier<H> {
 
 const UNAVAILABLE: GrantError = GrantError::Coordinator(TransactionError::Unavailable);
 
-fn topic_partition<H: Host>(replica: &Replica<H>, topic: &str) -> TopicPartition {
-    let key = replica.log().key();
+fn topic_partition(replica: &Rc<dyn StateReplica>, topic: &str) -> TopicPartition {
+    let key = replica.key();
     TopicPartition {
         topic_id: key.topic_id,
         topic: topic.to_owned(),
@@ -417,7 +415,7 @@ fn topic_partition<H: Host>(replica: &Replica<H>, topic: &str) -> TopicPartition
     }
 }
 
-impl<H: Host> Lane<H> {
+impl Lane {
     /// The first batch, which keeps its place until it has been passed on.
     fn front(&self) -> Option<(Applicant, Then)> {
         let mut queue = self.queue.borrow_mut();
@@ -434,7 +432,7 @@ impl<H: Host> Lane<H> {
         if let Some(sequence) = applicant.sequence.filter(|_| is_retried)
             && !self.follows_refused(applicant)
         {
-            let now = self.replica.shared().now();
+            let now = self.replica.now();
             self.refused
                 .set(Some((applicant.writer.epoch, sequence, now)));
         }
@@ -453,7 +451,7 @@ impl<H: Host> Lane<H> {
     }
 
     fn refusal(&self) -> Option<(i16, i32, Duration)> {
-        let now = self.replica.shared().now();
+        let now = self.replica.now();
         (self.refused.get()).filter(|one| now.saturating_sub(one.2) < REFUSAL_KEPT)
     }
 

@@ -16,7 +16,7 @@ use replication::planted::Bug;
 use storage::disk::Clock;
 use tests::sim::executor::Executor;
 
-use crate::node::{Process, SimHost};
+use crate::node::Process;
 use crate::scenario::{DATA_PARTITIONS, Scenario, ms};
 use crate::state_log::follow_leaderships;
 use crate::story::{self, PATIENCE};
@@ -31,7 +31,7 @@ pub(crate) struct Coordinators(Vec<RefCell<Weak<Service>>>);
 
 /// What the daemon's `group_service` does for one process.
 struct Service {
-    coordinator: Rc<GroupCoordinator<SimHost>>,
+    coordinator: Rc<GroupCoordinator>,
     /// By partition: the term of the last leadership.
     terms: [Cell<u32>; DATA_PARTITIONS],
 }

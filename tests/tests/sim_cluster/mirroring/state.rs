@@ -10,7 +10,7 @@ use mirror::{Admitted, Sender, StateKeeper, StateRequest, StateResponse};
 use super::runner::{Runner, writer};
 use super::{Mirroring, Mistake, STATE_PARTITION};
 use crate::calls::call;
-use crate::node::{Process, SimHost};
+use crate::node::Process;
 use crate::state_log::follow_leaderships;
 use crate::world::World;
 
@@ -23,7 +23,7 @@ pub(super) struct State {
 
 /// One leadership of the state partition.
 struct Led {
-    log: Rc<StateLog<SimHost>>,
+    log: Rc<StateLog>,
     keeper: RefCell<StateKeeper>,
 }
 

@@ -18,7 +18,7 @@ use super::service::{Service, call_leader, until_called};
 use super::{OFFSETS_PARTITION, Transactions};
 use crate::append::Batch;
 use crate::coordinator::{Host, TOPIC_ID};
-use crate::node::{Process, SimHost};
+use crate::node::Process;
 use crate::scenario::log_key;
 use crate::state_log::follow_leaderships;
 use crate::world::World;
@@ -30,7 +30,7 @@ type Fetched = Vec<Result<Option<usize>, GroupError>>;
 
 /// What the daemon's `group_service` does for one process.
 pub(super) struct Groups {
-    coordinator: Rc<GroupCoordinator<SimHost>>,
+    coordinator: Rc<GroupCoordinator>,
     /// Of the leadership whose markers it follows.
     term: Cell<Option<u32>>,
 }
@@ -73,7 +73,7 @@ impl Groups {
             let Some(log) = log else {
                 return self.coordinator.unload(index());
             };
-            if !log.replica().log().open_transactions().is_empty() {
+            if !log.replica().open_transactions().is_empty() {
                 world.report("loads of undecided offsets", node);
             }
             self.coordinator.follow_markers(&log);

@@ -24,7 +24,7 @@ use super::offsets::Groups;
 use super::{OFFSETS_PARTITION, Transactions};
 use crate::append::Batch;
 use crate::calls::call;
-use crate::node::{Hosted, Process, SimHost};
+use crate::node::{Hosted, Process};
 use crate::scenario::ms;
 use crate::state_log::follow_leaderships;
 use crate::world::World;
@@ -34,8 +34,8 @@ pub(super) const TIMEOUT_MS: i32 = 2500;
 
 pub(super) struct Service {
     node: usize,
-    coordinator: RefCell<Option<Rc<TransactionCoordinator<SimHost>>>>,
-    verifier: Rc<Verifier<SimHost>>,
+    coordinator: RefCell<Option<Rc<TransactionCoordinator>>>,
+    verifier: Rc<Verifier>,
     pub(super) groups: Rc<Groups>,
 }
 
@@ -146,7 +146,7 @@ impl Service {
         applicant: (Writer, Option<i32>),
     ) -> Option<Permit> {
         let permit = until_called(|then| {
-            (self.verifier).with_grant(&hosted.replica, "sim", applicant, then);
+            (self.verifier).with_grant(&(hosted.replica.clone() as _), "sim", applicant, then);
         });
         let permit = permit.await.ok()?;
         // In the daemon a transform, or a queue for space, comes between the grant and the append.
@@ -218,7 +218,7 @@ impl Service {
             world.sleep(ms(1000)).await;
             let partitions = Transactions::of(&world).written_partitions().into_iter();
             let hosted = partitions.filter_map(|one| self.hosted(&world, one));
-            let replicas = hosted.map(|one| (one.replica.clone(), "sim".to_owned()));
+            let replicas = hosted.map(|one| (one.replica.clone() as _, "sim".to_owned()));
             self.verifier.sweep(replicas.collect(), ms(500)).await;
         }
     }

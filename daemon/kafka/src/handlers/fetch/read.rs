@@ -140,7 +140,7 @@ async fn read_partition(
         pieces: Vec::new(),
         progress: Progress::CaughtUp,
     };
-    let stored = read.log_start_offset..=partition.log().log_end_offset();
+    let stored = read.log_start_offset..=partition.log_end_offset();
     if read.diverging.is_some() || !stored.contains(&order.offset) {
         // The consumer moves its position on either, so a deposed leader must report neither.
         return match Box::pin(partition.confirm_leadership()).await {
@@ -210,7 +210,7 @@ fn read_remote(
 }
 
 fn failed(partition: &Partition, error: &ReadError) -> PartitionRead {
-    PartitionRead::error(match partition.replica().awaits_repair() {
+    PartitionRead::error(match partition.awaits_repair() {
         true => ErrorCode::NotLeaderOrFollower,
         false => error_code(error),
     })
@@ -219,7 +219,7 @@ fn failed(partition: &Partition, error: &ReadError) -> PartitionRead {
 /// Where the reader's log ends in the epoch it last read, if that is before what it has (KIP-595).
 fn diverging(partition: &Partition, order: &ReadOrder) -> Option<(i32, i64)> {
     let term = u32::try_from(order.last_fetched_epoch?).ok()?;
-    let (epoch, end_offset) = partition.log().end_offset_of_term(term)?;
+    let (epoch, end_offset) = partition.end_offset_of_term(term)?;
     let is_other = epoch < term || end_offset < order.offset;
     is_other.then(|| (i32::try_from(epoch).unwrap_or(i32::MAX), end_offset))
 }

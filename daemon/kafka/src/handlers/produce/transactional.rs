@@ -93,7 +93,7 @@ fn append_on_owner(
         return done(Err(AppendFault::code(ErrorCode::NotLeaderOrFollower)));
     };
     let (owner, version) = (Rc::clone(shard), request.api_version);
-    let (replica, topic) = (partition.replica(), partition.topic());
+    let (replica, topic) = (&partition.state_replica(), partition.topic());
     verifier(shard).with_grant(replica, topic, applicant, move |granted| {
         let permit = match granted {
             Ok(permit) => permit,

@@ -207,7 +207,7 @@ async fn abort_all(shard: &Rc<Shard>, wanted: &WritableMarker<'_>) -> MarkerResu
 
 /// Succeeds if the producer has no open transaction, so that a retry does.
 async fn abort(partition: Rc<Partition>, marker: Marker) -> Result<(), ErrorCode> {
-    let Some(open) = partition.log().open_transaction(marker.producer_id) else {
+    let Some(open) = partition.open_transaction(marker.producer_id) else {
         return Ok(());
     };
     if open.epoch != marker.epoch {
