@@ -3,25 +3,22 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http_api::render::{Renderer, Style};
 use http_api::route::Start;
-use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::record_batch::DecompressLimits;
-use node::leader_call::{Answered, LeaderCall};
-use node::partition::{Isolation, Partition, ReadSignal};
+use node::leader_call::Answered;
+use node::leader_read::ReadQuery;
+use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::{LogKey, ReadError};
+use storage::ReadError;
 
 use crate::limits::{COMMIT_TIMEOUT, LEADER_TIMEOUT};
 
 /// Reads committed records. The payload of the response is their text.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReadRecords {
-    pub(crate) key: LogKey,
     pub(crate) start: Start,
     pub(crate) style: Style,
     pub(crate) bytes_max: usize,
@@ -48,21 +45,11 @@ impl Call for ReadRecords {
     type Response = Result<Position, Failure>;
 }
 
-impl LeaderCall for ReadRecords {
+impl ReadQuery for ReadRecords {
     const LEADER_TIMEOUT: Duration = LEADER_TIMEOUT;
     const RESPONSE_TIMEOUT: Duration = COMMIT_TIMEOUT;
-    const IS_IDEMPOTENT: bool = true;
 
-    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
-        Some(self.key)
-    }
-
-    async fn handle(
-        self,
-        shard: &Rc<Shard>,
-        partition: &Rc<Partition>,
-        _: Bytes,
-    ) -> Answered<Self> {
+    async fn respond(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Answered<Self> {
         match self.read(shard, partition).await {
             Ok((position, text)) => (Ok(position), vec![text.into()]),
             Err(failure) => (Err(failure), Vec::new()),
@@ -154,7 +141,6 @@ async fn out_of_range(partition: &Partition, offset: i64) -> Failure {
 /// Waits for a record at an offset or above. The response is true if the reader should read again.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct AwaitRecords {
-    pub(crate) key: LogKey,
     pub(crate) offset: i64,
     pub(crate) time: Duration,
 }
@@ -164,26 +150,15 @@ impl Call for AwaitRecords {
     type Response = bool;
 }
 
-impl LeaderCall for AwaitRecords {
+impl ReadQuery for AwaitRecords {
     const LEADER_TIMEOUT: Duration = LEADER_TIMEOUT;
     const RESPONSE_TIMEOUT: Duration = COMMIT_TIMEOUT;
-    const IS_IDEMPOTENT: bool = true;
 
-    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
-        Some(self.key)
+    fn wait(&self, partition: &Partition) -> Option<Duration> {
+        (partition.last_stable_offset() <= self.offset).then_some(self.time)
     }
 
-    async fn handle(self, _: &Rc<Shard>, partition: &Rc<Partition>, _: Bytes) -> Answered<Self> {
-        let has_more = || partition.readable_end(Isolation::ReadCommitted) > self.offset;
-        if !has_more() {
-            let signal = ReadSignal::new();
-            partition.watch(&signal);
-            let _idle: Result<(), _> = task::timeout(self.time, signal.raised()).await;
-        }
-        (has_more(), Vec::new())
-    }
-
-    fn needs_confirmation(&self) -> bool {
-        false
+    async fn respond(self, _: &Rc<Shard>, partition: &Rc<Partition>) -> Answered<Self> {
+        (partition.last_stable_offset() > self.offset, Vec::new())
     }
 }

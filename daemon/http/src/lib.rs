@@ -28,6 +28,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use node::leader_call::serve_leader;
+use node::leader_read::serve_reads;
 use node::shard::service::Service;
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::MemoryBudget;
@@ -82,8 +83,8 @@ impl Service for HttpService {
         // A node without a listener still leads partitions for the clients of the others.
         if shard.is_clustered() {
             serve_leader::<idempotent::AppendOnce>(shard);
-            serve_leader::<leader_reads::ReadRecords>(shard);
-            serve_leader::<leader_reads::AwaitRecords>(shard);
+            serve_reads::<leader_reads::ReadRecords>(shard);
+            serve_reads::<leader_reads::AwaitRecords>(shard);
         }
         if shard.config().serves_http() || shard.config().serves_schemas() {
             metrics::register(shard);

@@ -14,6 +14,7 @@ use http_api::route::{Read, Start};
 use hyper::Response;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use node::leader_call::LeaderError;
+use node::leader_read::read_at_leader;
 use node::partition::DownloadPause;
 use runtime::memory_budget::Reservation;
 use runtime::task;
@@ -35,6 +36,7 @@ struct Reader {
     session: Rc<Session>,
     topic: String,
     /// The next read.
+    key: LogKey,
     call: ReadRecords,
     /// The last read has reached the end of the partition.
     is_at_end: bool,
@@ -81,8 +83,8 @@ impl Reader {
             connection: Rc::clone(connection),
             session,
             topic: read.topic,
+            key,
             call: ReadRecords {
-                key,
                 start: read.start,
                 style: read.style,
                 bytes_max: read.bytes_max,
@@ -126,11 +128,10 @@ impl Reader {
             return Ok(());
         }
         let call = AwaitRecords {
-            key: self.call.key,
             offset: self.next_offset(),
             time,
         };
-        let called = node::call_leader(shard, call, Bytes::new()).await;
+        let called = read_at_leader(shard, self.key, call).await;
         self.is_at_end = !called.map_err(|error| self.unreachable(error))?.0;
         Ok(())
     }
@@ -143,7 +144,7 @@ impl Reader {
             let reserved = task::timeout(MEMORY_TIMEOUT, reserving).await;
             let mut memory =
                 reserved.map_err(|_| Refusal::new(503, "the memory for responses is used up"))?;
-            let called = node::call_leader(shard, self.call.clone(), Bytes::new()).await;
+            let called = read_at_leader(shard, self.key, self.call.clone()).await;
             let (result, mut pieces) = called.map_err(|error| self.unreachable(error))?;
             let may_wait = !pause.is_exhausted() && !self.connection.is_ending();
             if may_wait && matches!(result, Err((DOWNLOADING, _))) {
@@ -171,7 +172,7 @@ impl Reader {
         match error {
             LeaderError::Absent => Refusal::unknown_topic(&self.topic),
             LeaderError::NotSent | LeaderError::Unknown(_) => {
-                Refusal::new(503, error).at(format_args!("partition {}", self.call.key.partition))
+                Refusal::new(503, error).at(format_args!("partition {}", self.key.partition))
             }
         }
     }

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use kafka_lite::catalog::CatalogSnapshot;
 use node::append::Location;
-use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::leader_call::Answered;
+use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::peers::{self, Call};
 use node::shard::Shard;
@@ -70,35 +69,23 @@ impl Query {
     }
 }
 
-/// The payload of the response holds the batches.
-#[derive(Clone, Serialize, Deserialize)]
-struct LeaderRead {
-    key: LogKey,
-    query: Query,
-}
-
-impl Call for LeaderRead {
+impl Call for Query {
     const ID: u16 = 65;
-    /// High watermark and log start offset.
+    /// High watermark and log start offset. The payload holds the batches.
     type Response = Result<(i64, i64), Failure>;
 }
 
-impl LeaderCall for LeaderRead {
+impl ReadQuery for Query {
     const LEADER_TIMEOUT: Duration = MQTT_LEADER_WAIT;
     const RESPONSE_TIMEOUT: Duration = MQTT_CALL_TIMEOUT;
-    const IS_IDEMPOTENT: bool = true;
 
-    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
-        Some(self.key)
+    fn wait(&self, partition: &Partition) -> Option<Duration> {
+        matches!(*self, Self::Above(offset) if offset >= partition.last_stable_offset())
+            .then_some(MQTT_WATCH_WAIT)
     }
 
-    async fn handle(
-        self,
-        shard: &Rc<Shard>,
-        partition: &Rc<Partition>,
-        _: Bytes,
-    ) -> Answered<Self> {
-        match answer(shard, partition, self.query).await {
+    async fn respond(self, shard: &Rc<Shard>, partition: &Rc<Partition>) -> Answered<Self> {
+        match answer(shard, partition, self).await {
             Ok(read) => (
                 Ok((read.high_watermark, read.log_start_offset)),
                 read.pieces,
@@ -109,7 +96,7 @@ impl LeaderCall for LeaderRead {
 
     /// Committed records are the same on every replica, and a subscriber asks again for more.
     fn needs_confirmation(&self) -> bool {
-        matches!(self.query, Query::Start | Query::Fence(_))
+        matches!(self, Self::Start | Self::Fence(_))
     }
 
     fn is_not_leader(response: &Self::Response) -> bool {
@@ -118,7 +105,7 @@ impl LeaderCall for LeaderRead {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Failure {
+pub(super) enum Failure {
     NotLeader,
     Unreadable,
 }
@@ -143,7 +130,7 @@ fn key_of(place: Location) -> LogKey {
 
 /// Serves the reads of other nodes.
 pub(super) fn register(shard: &Shard) {
-    serve_leader::<LeaderRead>(shard);
+    serve_reads::<Query>(shard);
 }
 
 /// Asks the leader of a partition, and waits a few seconds for one.
@@ -153,7 +140,7 @@ pub(super) async fn ask(
     query: Query,
 ) -> Result<Fetched, Unreadable> {
     let key = key_of(place);
-    let called = node::call_leader(shard, LeaderRead { key, query }, Bytes::new());
+    let called = read_at_leader(shard, key, query);
     let Ok((Ok((high_watermark, log_start_offset)), pieces)) = called.await else {
         return Err(Unreadable);
     };
@@ -182,12 +169,7 @@ async fn answer(
             (from, wanted_bytes) = (offset, bytes_max);
         }
         Query::Start => fetch::wait_for_commit(partition).await,
-        Query::Above(offset) if offset < partition.last_stable_offset() => {}
-        Query::Above(_) => {
-            let signal = ReadSignal::new();
-            partition.watch(&signal);
-            let _idle: Result<(), _> = task::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
-        }
+        Query::Above(_) => {}
         Query::Fence(fence) => {
             let raised = partition.raise_fence(fence).await;
             raised.map_err(|_| Failure::NotLeader)?;

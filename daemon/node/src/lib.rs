@@ -18,6 +18,7 @@ pub mod housekeeping;
 pub mod ingest;
 mod intake;
 pub mod leader_call;
+pub mod leader_read;
 pub mod limit_events;
 pub mod limits;
 mod loss_metrics;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
-use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::ExpiryClock;
@@ -20,14 +19,13 @@ use mqtt::history::{Decoder, is_dead_letter};
 use mqtt::limits::BRIDGE_CHUNK_BYTES;
 use mqtt::record::StoredMessage;
 use node::housekeeping;
-use node::leader_call::{Answered, LeaderCall, serve_leader};
+use node::leader_call::Answered;
+use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
 use node::losses::{self, Cause, Loss, LostFrom, Recipient, RecipientKind};
-use node::partition::{Isolation, Partition, ReadSignal};
+use node::partition::{Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
-use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
 
 use super::sources::name_of;
 use super::state::log_key;
@@ -47,45 +45,33 @@ pub(super) enum Query {
     Records(i64),
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-struct ForwardRead {
-    key: LogKey,
-    query: Query,
-}
-
-impl Call for ForwardRead {
+impl Call for Query {
     const ID: u16 = 69;
     type Response = Result<(LogBounds, i64), String>;
 }
 
-impl LeaderCall for ForwardRead {
+impl ReadQuery for Query {
     const LEADER_TIMEOUT: Duration = MQTT_FORWARD_LEADER_WAIT;
     const RESPONSE_TIMEOUT: Duration = MQTT_CALL_TIMEOUT;
-    const IS_IDEMPOTENT: bool = true;
 
-    fn partition(&self, _catalog: &CatalogSnapshot, _payload: &[u8]) -> Option<LogKey> {
-        Some(self.key)
+    fn wait(&self, partition: &Partition) -> Option<Duration> {
+        matches!(*self, Self::Change(known) if known == bounds(partition))
+            .then_some(MQTT_WATCH_WAIT)
     }
 
-    async fn handle(self, shard: &Rc<Shard>, led: &Rc<Partition>, _: Bytes) -> Answered<Self> {
+    async fn respond(self, shard: &Rc<Shard>, led: &Rc<Partition>) -> Answered<Self> {
         let before = bounds(led);
-        match self.query {
-            Query::EndOfEpoch(epoch) => {
+        match self {
+            Self::EndOfEpoch(epoch) => {
                 let end = led.end_of_epoch(epoch.unsigned_abs());
                 (Ok((before, end)), Vec::new())
             }
-            Query::Change(known) => {
-                if known == before {
-                    let signal = ReadSignal::new();
-                    led.watch(&signal);
-                    let _idle: Result<(), _> =
-                        task::timeout(MQTT_WATCH_WAIT, signal.raised()).await;
-                }
+            Self::Change(known) => {
                 // After a change of leader the epoch would not describe this log.
-                let after = if led.is_ready() { bounds(led) } else { before };
+                let after = if led.is_ready() { before } else { known };
                 (Ok((after, 0)), Vec::new())
             }
-            Query::Records(offset) => {
+            Self::Records(offset) => {
                 let offsets = offset.max(before.log_start_offset)..before.stable_offset;
                 match read_checked(shard, led, offsets).await {
                     Ok(pieces) => (Ok((before, 0)), pieces),
@@ -97,7 +83,7 @@ impl LeaderCall for ForwardRead {
 
     /// A deposed leader's log would set a cursor back. Its committed records are right.
     fn needs_confirmation(&self) -> bool {
-        matches!(self.query, Query::EndOfEpoch(_))
+        matches!(self, Self::EndOfEpoch(_))
     }
 }
 
@@ -148,7 +134,7 @@ async fn read_checked(
 
 /// Serves the reads of other nodes.
 pub(super) fn register(shard: &Shard) {
-    serve_leader::<ForwardRead>(shard);
+    serve_reads::<Query>(shard);
 }
 
 /// Asks the leader of a partition. Returns its bounds, the end of an epoch, and batches.
@@ -162,7 +148,7 @@ pub(super) async fn ask(
         partition: key.partition.max(0),
         ..key
     });
-    let called = node::call_leader(&shard, ForwardRead { key, query }, Bytes::new()).await;
+    let called = read_at_leader(&shard, key, query).await;
     let (response, pieces) = called.map_err(|error| error.to_string())?;
     response.map(|(bounds, offset)| (bounds, offset, pieces))
 }

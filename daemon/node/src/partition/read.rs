@@ -178,6 +178,16 @@ impl Partition {
         })
     }
 
+    /// Waits until those who [watch](Self::watch) the partition are signalled, or for `timeout`.
+    #[inline(never)]
+    pub(crate) fn wait_for_change(&self, timeout: Duration) -> impl Future<Output = ()> {
+        task::outlined(async move {
+            let signal = ReadSignal::new();
+            self.watch(&signal);
+            let _idle: Result<(), _> = task::timeout(timeout, signal.raised()).await;
+        })
+    }
+
     /// Whether a read of `offsets` would wait for a download, which this starts.
     pub fn needs_download(&self, mut offsets: Range<i64>) -> bool {
         self.skip_downloaded(&mut offsets) == Ok(false)
@@ -214,11 +224,8 @@ impl Partition {
                     if self.is_deleted() || !self.is_ready() {
                         return Err(self.download_error(&"this node no longer leads it"));
                     }
-                    let signal = ReadSignal::new();
-                    self.watch(&signal);
                     // No signal comes if the queue of downloads was full.
-                    let _late: Result<(), _> =
-                        task::timeout(DOWNLOAD_PAUSE.1, signal.raised()).await;
+                    self.wait_for_change(DOWNLOAD_PAUSE.1).await;
                 }
                 Ok(())
             };
