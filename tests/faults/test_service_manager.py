@@ -176,7 +176,8 @@ def test_a_reload_changes_the_log_level_and_survives_a_bad_file(tmp_path, manage
         broker.write_config()
         assert "failed" not in reload(broker, manager)
         assert broker.log().count("reloaded") == 1
-        assert "need a restart" in broker.log()
+        warning = next(line for line in broker.log().splitlines() if "need a restart" in line)
+        assert 'keys="num.partitions"' in warning
 
         broker.config_file.write_text("log.levle = 'error'\n")
         assert "reload failed: unknown key `log.levle`" in reload(broker, manager)

@@ -108,6 +108,20 @@ pub fn replace_site_settings(config: &config::Config, source: &node::site::Sourc
     *lock(&SITE_REVISION) = source.applied;
 }
 
+/// The keys whose values in `loaded` differ from those in force, and that no reload applies.
+pub fn keys_needing_restart(loaded: &[Setting]) -> Vec<String> {
+    let (current, mut keys) = (settings(), Vec::new());
+    for one in loaded.iter().chain(current.iter()) {
+        let is_same = |other: &Setting| other.key == one.key && other.value == one.value;
+        let is_unchanged = loaded.iter().any(is_same) && current.iter().any(is_same);
+        let reloads = || config::keys::change_of(&one.key).is_none_or(|change| change.reloads());
+        if !is_unchanged && !reloads() && !keys.contains(&one.key) {
+            keys.push(one.key.clone());
+        }
+    }
+    keys
+}
+
 pub(crate) fn settings() -> MutexGuard<'static, Vec<Setting>> {
     SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use mirror::downlink::{DownlinkTopics, Start};
 use mirror::{TargetName, limits};
 
-use super::mirror::{MirrorConfig, each, expected};
-use super::value::{self, LogEnd, clean, log_end};
+use super::keys::{UNSET, set};
+use super::mirror::{Key, MirrorConfig, each};
+use super::value::{self, LogEnd, clean, expected, log_end};
 
 /// The downlink of a mirror as the operator wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,41 +46,40 @@ const METADATA_AGE_MS: (u64, u64) = (100, 86_400_000);
 /// ten minutes.
 const FETCH_WAIT_MS: (u64, u64) = (100, 300_000);
 
-impl DownlinkConfig {
-    /// Takes one key, without `downlink.`, with its values.
-    ///
-    /// # Errors
-    /// What is expected; `None` for an unknown key.
-    pub(super) fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        if key == "topics" {
-            self.topics = each(values, pattern)?;
-            return Ok(());
-        }
-        let [value] = values else {
-            return Err(Some("expected a single value".to_owned()));
-        };
-        match key {
-            "target" => {
-                let target = TargetName::new(clean(value)).map_err(Some)?;
-                if !target.is_reversible() {
-                    return Err(expected("a pattern that contains {topic} once", value));
-                }
-                self.target = target;
-            }
-            "start" => {
-                self.start = match log_end(value) {
-                    Some(LogEnd::Earliest) => Start::Earliest,
-                    Some(LogEnd::Latest) => Start::Latest,
-                    None => return Err(expected("earliest or latest", value)),
-                }
-            }
-            "metadata.max.age.ms" => self.metadata_age = milliseconds(value, METADATA_AGE_MS)?,
-            "fetch.max.wait.ms" => self.fetch_wait = milliseconds(value, FETCH_WAIT_MS)?,
-            _ => return Err(None),
-        }
-        Ok(())
-    }
+/// In the order of the reference.
+#[rustfmt::skip]
+pub(super) const KEYS: &[Key] = &[
+    Key::array("downlink.topics", UNSET, "PATTERNS",
+        "The centre's topics to copy here, with `*` and {site}; internal topics are never copied",
+        |mirror, values| set(&mut mirror.downlink.topics, each(values, pattern))),
+    Key::new("downlink.target", "{topic}", "TEMPLATE",
+        "Local topic name; contains {topic} once, and may contain {site}",
+        |mirror, text| {
+            let target = Some(TargetName::new(clean(text))?).filter(|one| one.is_reversible());
+            let refused = || expected("a pattern that contains {topic} once", text);
+            set(&mut mirror.downlink.target, target.ok_or_else(refused))
+        }),
+    Key::new("downlink.start", "earliest", "earliest|latest",
+        "Where a new topic starts; latest skips what was written before its discovery",
+        |mirror, text| {
+            let start = match log_end(text) {
+                Some(LogEnd::Earliest) => Ok(Start::Earliest),
+                Some(LogEnd::Latest) => Ok(Start::Latest),
+                None => Err(expected("earliest or latest", text)),
+            };
+            set(&mut mirror.downlink.start, start)
+        }),
+    Key::new("downlink.metadata.max.age.ms", "300000", "DURATION",
+        "Interval of topic discovery, 100 ms to a day; a pattern with `*` lists all remote topics \
+         each time",
+        |mirror, text| set(&mut mirror.downlink.metadata_age, milliseconds(text, METADATA_AGE_MS))),
+    Key::new("downlink.fetch.max.wait.ms", "60000", "DURATION",
+        "Long-poll time, 100 ms to 5 min; an empty poll costs about 300 bytes, with a fetch \
+         session from three partitions on",
+        |mirror, text| set(&mut mirror.downlink.fetch_wait, milliseconds(text, FETCH_WAIT_MS))),
+];
 
+impl DownlinkConfig {
     /// What is missing, once all keys are taken.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.topics.is_empty() && *self != Self::default() {
@@ -173,7 +173,7 @@ pub fn idle_patterns(mirrors: &[MirrorConfig]) -> Vec<String> {
     lines
 }
 
-fn pattern(pattern: &str) -> Result<String, Option<String>> {
+fn pattern(pattern: &str) -> Result<String, String> {
     let rest = pattern.replace("{site}", "");
     let is_legal =
         |character: char| character.is_ascii_alphanumeric() || "._-*".contains(character);
@@ -189,6 +189,7 @@ fn milliseconds(text: &str, (least, most): (u64, u64)) -> Result<Duration, Strin
 #[cfg(test)]
 mod tests {
     use super::{MirrorConfig, idle_patterns, settle_directions, topics_of};
+    use crate::tables::Table as _;
 
     fn config(name: &str, rows: &[(&str, &[&str])]) -> MirrorConfig {
         let mut config = MirrorConfig::default();

@@ -6,8 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::hint::{self, Hint};
-use super::keys::reachable;
+use super::keys::{Change, KeyOf, REQUIRED, UNSET, reachable, set, set_some};
 use super::limits::LISTENERS_MAX;
 use super::mirror::name;
 use super::tables::Table;
@@ -16,17 +15,61 @@ use super::tls::server::{self, ServerTls};
 use super::value::{self, listen_address, one_of, path};
 use super::{Config, HostPort};
 
+type Key = KeyOf<ListenerConfig>;
+
 /// Every key of a listener.
-const KEYS: [&str; 9] = [
-    "name",
-    "protocol",
-    "listen",
-    "advertise",
-    "authentication",
-    "tls.certificate",
-    "tls.key",
-    "tls.client.ca",
-    "tls.client.crl",
+#[rustfmt::skip]
+const KEYS: &[Key] = &[
+    Key::new("name", REQUIRED, "NAME",
+        "Names the listener in the log and the audit trail",
+        |listener, text| set(&mut listener.name, name(text))),
+    Key::new("protocol", "kafka", "kafka|mqtt|mqtt-websocket|http|schemas|admin",
+        "What the listener serves",
+        |listener, text| {
+            let words = ListenerProtocol::ALL.map(|one| (one.name(), one));
+            set(&mut listener.protocol, one_of(text, &words))
+        }),
+    Key::new("listen", REQUIRED, "HOST:PORT",
+        "Address to bind",
+        |listener, text| {
+            let form = value::Protocol { schemes: &[], port: 0 };
+            if value::url(text, form.schemes)?.port.is_none() {
+                return Err(value::expected("HOST:PORT", text));
+            }
+            set(&mut listener.listen, listen_address(text, form))
+        }),
+    Key::new("advertise", UNSET, "HOST:PORT",
+        "Kafka only: the address that this listener's clients are sent to; if unset, listen, with \
+         the machine's name in place of 0.0.0.0",
+        |listener, text| {
+            let address = reachable(text, 1)?;
+            let port = value::url(text, value::KAFKA.schemes)?.port.unwrap_or(0);
+            set_some(&mut listener.advertise, Ok(HostPort { port, ..address }))
+        }),
+    Key::new("authentication", REQUIRED, "sasl|mtls|none|sasl-or-anonymous",
+        "How clients log in; except for Kafka, sasl means a user name and a password. MQTT also \
+         has sasl-or-anonymous: clients without a user name are User:ANONYMOUS under the ACLs",
+        |listener, text| {
+            let words = Authentication::ALL.map(|one| (one.name(), one));
+            set_some(&mut listener.authentication, one_of(text, &words))
+        }),
+    Key::new("tls.certificate", UNSET, "FILE",
+        "Certificate chain (PEM); it turns TLS on",
+        |listener, text| set_some(&mut listener.certificate, path(text))),
+    Key::new("tls.key", UNSET, "FILE",
+        "Its unencrypted key (PEM); a world-readable file is refused",
+        |listener, text| set_some(&mut listener.key, path(text))),
+    Key::new("tls.client.ca", UNSET, "FILE",
+        "Authorities of client certificates; with it, every client must show one",
+        |listener, text| {
+            let file = path(text)?;
+            listener.default_revocations = Some(revocation::default_file(&file));
+            set_some(&mut listener.client_authorities, Ok(file))
+        }),
+    Key::new("tls.client.crl", UNSET, "FILE",
+        "Revocation lists of these authorities; if unset, ca.revoked.pem beside ca.pem, if it \
+         exists",
+        |listener, text| set_some(&mut listener.revocations, path(text))),
 ];
 
 /// Names in Kafka, Redpanda and Mosquitto, with our key for the same purpose.
@@ -144,51 +187,10 @@ impl Authentication {
 impl Table for ListenerConfig {
     const TABLE: &'static str = "listener";
     const NOUN: &'static str = "listener";
-    const GUIDE: &'static str = "docs/reference/security.md";
+    const KEYS: &'static [&'static [KeyOf<Self>]] = &[KEYS];
+    const FOREIGN_KEYS: &'static [(&'static str, &'static str)] = &FOREIGN_KEYS;
+    const CHANGE: Change = Change::Restart;
     const COUNT_MAX: usize = LISTENERS_MAX;
-
-    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        let [value] = values else {
-            return Err(KEYS
-                .contains(&key)
-                .then(|| "expected a single value".to_owned()));
-        };
-        match key {
-            "name" => self.name = name(value)?,
-            "protocol" => {
-                self.protocol = one_of(value, &ListenerProtocol::ALL.map(|one| (one.name(), one)))?;
-            }
-            "listen" => {
-                let form = value::Protocol {
-                    schemes: &[],
-                    port: 0,
-                };
-                if value::url(value, form.schemes)?.port.is_none() {
-                    return Err(Some(value::expected("HOST:PORT", value)));
-                }
-                self.listen = listen_address(value, form)?;
-            }
-            "advertise" => {
-                let address = reachable(value, 1)?;
-                let port = value::url(value, value::KAFKA.schemes)?.port.unwrap_or(0);
-                self.advertise = Some(HostPort { port, ..address });
-            }
-            "authentication" => {
-                let words = Authentication::ALL.map(|one| (one.name(), one));
-                self.authentication = Some(one_of(value, &words)?);
-            }
-            "tls.certificate" => self.certificate = Some(path(value)?),
-            "tls.key" => self.key = Some(path(value)?),
-            "tls.client.ca" => {
-                let file = path(value)?;
-                self.default_revocations = Some(revocation::default_file(&file));
-                self.client_authorities = Some(file);
-            }
-            "tls.client.crl" => self.revocations = Some(path(value)?),
-            _ => return Err(None),
-        }
-        Ok(())
-    }
 
     fn check(&self) -> Result<(), String> {
         if self.name.is_empty() {
@@ -223,10 +225,6 @@ impl Table for ListenerConfig {
 
     fn name(&self) -> &str {
         &self.name
-    }
-
-    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
-        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
     }
 }
 
@@ -349,7 +347,7 @@ pub fn exposures(config: &Config) -> Vec<String> {
 mod tests {
     use std::fs;
 
-    use super::{KEYS, exposures};
+    use super::exposures;
     use crate::load::check_file;
     use crate::test_directory::TestDirectory;
     use crate::{Config, ConfigError};
@@ -401,14 +399,5 @@ mod tests {
         assert!(warnings("listen = ':1'\nauthentication = 'sasl'").contains("no TLS"));
         let open = warnings(&format!("listen = ':1'\nauthentication = 'none'\n{tls}"));
         assert!(open.contains("no authentication"));
-    }
-
-    #[test]
-    fn the_guide_lists_every_key() {
-        let guide = include_str!("../../../docs/reference/security.md");
-        assert!(
-            KEYS.iter()
-                .all(|key| guide.contains(&format!("| `{key}` |")))
-        );
     }
 }

@@ -22,7 +22,7 @@ use super::keys::{self, Key, find};
 use super::listener::{ListenerConfig, check_listeners};
 use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
-use super::site::{RULE_KEYS, SiteText, TEXT_BYTES_MAX};
+use super::site::{SiteText, TEXT_BYTES_MAX};
 use super::tables::{Source, Table as _};
 use super::toml_text::valid_toml;
 use super::transform::{TransformConfig, check_declared};
@@ -199,7 +199,7 @@ pub fn parse_site(name: &str, bytes: &[u8]) -> Result<Config, String> {
         flatten("", table.get_ref(), &mut found);
     }
     let of_node = found.iter().filter(|(key, ..)| {
-        key == ListenerConfig::TABLE || find(key).is_some_and(|key| !RULE_KEYS.contains(&key.name))
+        key == ListenerConfig::TABLE || find(key).is_some_and(|key| !key.is_of_site())
     });
     if let Some((key, _, span)) = of_node.min_by_key(|(_, _, span)| span.start) {
         return Err(format!(
@@ -209,7 +209,7 @@ pub fn parse_site(name: &str, bytes: &[u8]) -> Result<Config, String> {
     }
     let (mut values, mut config) = (Values::default(), Config::default());
     let added = values.add_text(Path::new(name), &text);
-    let rules = RULE_KEYS.into_iter().filter_map(find);
+    let rules = keys::of_site();
     let applied = added.and_then(|()| values.apply_keys(rules, &mut config));
     applied.map_err(|error| error.0)?;
     Ok(Config {
@@ -372,9 +372,9 @@ impl Values {
             let (value, place) = given.map_or((key.default, "its default"), |(value, place)| {
                 (value.as_str(), place.as_str())
             });
-            (key.apply)(config, value)
+            key.apply(config, value)
                 .map_err(|reason| ConfigError(format!("{} in {place}: {reason}", key.name)))?;
-            if given.is_some() && RULE_KEYS.contains(&key.name) {
+            if given.is_some() && key.is_of_site() {
                 config.site_text.add_rules(key.name, value, place);
             }
         }
@@ -585,7 +585,7 @@ mod tests {
         );
         check(
             "[[mirror]]\nname = \"hq\"\nproducer.retries = \"3\"\n",
-            "unknown key `mirror.producer.retries` in file F line 3; docs/reference/mirror.md \
+            "unknown key `mirror.producer.retries` in file F line 3; docs/reference/keys.md \
              lists all keys of a mirror",
         );
         check(

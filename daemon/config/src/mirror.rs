@@ -13,71 +13,142 @@ use kafka_lite::sasl::Mechanism;
 use mirror::downlink::{DownlinkTopics, matches};
 use mirror::{Address, PartitionMapping, TargetName};
 
-use super::downlink::DownlinkConfig;
-use super::hint::{self, Hint};
-use super::machine_name;
+use super::downlink::{self, DownlinkConfig};
+use super::keys::uplink::{proxy_keys, tls_keys};
+use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::oauth::{self, OAuthConfig};
 use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
-use super::value::{self, boolean, broker_addresses, clean, list, one_of, path, size, unless};
+use super::value::{
+    self, boolean, broker_addresses, clean, expected, list, one_of, path, size, unless,
+};
+use super::{machine_name, registry};
 
-/// Every key of a mirror.
-const KEYS: [&str; 53] = [
-    "name",
-    "bootstrap",
-    "topics",
-    "target",
-    "site",
-    "partitions",
-    "create.topics",
-    "compression",
-    "batch.bytes",
-    "linger.ms",
-    "rate.bytes.per.second",
-    "month.bytes.max",
-    "windows",
-    "keep.after.mirrored.ms",
-    "when.full",
-    "status.interval",
-    "status.topic",
-    "security.protocol",
-    "sasl.mechanism",
-    "sasl.username",
-    "sasl.password.file",
-    "sasl.oauthbearer.token.file",
-    "sasl.oauthbearer.token.endpoint.url",
-    "sasl.oauthbearer.client.id",
-    "sasl.oauthbearer.client.secret.file",
-    "sasl.oauthbearer.scope",
-    "sasl.oauthbearer.extensions",
-    "sasl.oauthbearer.ca.location",
-    "sasl.oauthbearer.ssl.ca.location",
-    "sasl.oauthbearer.ssl.certificate.location",
-    "sasl.oauthbearer.ssl.key.location",
-    "sasl.oauthbearer.ssl.server.name",
-    "proxy.url",
-    "proxy.username",
-    "proxy.password.file",
-    "ssl.ca.location",
-    "ssl.certificate.location",
-    "ssl.key.location",
-    "ssl.server.name",
-    "schemas.url",
-    "schemas.username",
-    "schemas.password.file",
-    "schemas.ca.location",
-    "schemas.ssl.ca.location",
-    "schemas.ssl.certificate.location",
-    "schemas.ssl.key.location",
-    "schemas.ssl.server.name",
-    "schemas.topics",
-    "downlink.topics",
-    "downlink.target",
-    "downlink.start",
-    "downlink.metadata.max.age.ms",
-    "downlink.fetch.max.wait.ms",
+pub(super) type Key = KeyOf<MirrorConfig>;
+
+/// What is forwarded, where and when.
+#[rustfmt::skip]
+const KEYS: &[Key] = &[
+    Key::new("name", REQUIRED, "NAME",
+        "Up to 100 letters, digits, `.`, `_` and `-`; progress is stored under it, so do not \
+         rename",
+        |mirror, text| set(&mut mirror.name, name(text))),
+    Key::array("bootstrap", REQUIRED, "ADDRESSES",
+        "The centre's brokers, as HOST:PORT",
+        MirrorConfig::apply_bootstrap),
+    Key::array("topics", "*", "PATTERNS",
+        "Topics to forward, the highest priority first; `*` matches no internal topic",
+        |mirror, values| set(&mut mirror.topics, each(values, pattern))),
+    Key::new("target", "{topic}", "TEMPLATE",
+        "Topic name at the centre; may contain {topic} and {site}",
+        |mirror, text| set(&mut mirror.target, TargetName::new(clean(text)))),
+    Key::new("site", UNSET, "NAME",
+        "Identifies this gateway, in 1 to 100 bytes; if unset, the host name, or in a cluster that \
+         of the first node",
+        |mirror, text| {
+            mirror::Site::new(filled_in(text)?, [0; 8])?;
+            set_some(&mut mirror.site, Ok(text.to_owned()))
+        }),
+    Key::new("partitions", "sticky", "sticky|preserve|key",
+        "Target partition: one for each source partition, the same number, or by key over at most \
+         the first 64",
+        |mirror, text| {
+            let mappings = [
+                ("sticky", PartitionMapping::Sticky),
+                ("preserve", PartitionMapping::Preserve),
+                ("key", PartitionMapping::Key),
+            ];
+            set(&mut mirror.mapping, one_of(text, &mappings))
+        }),
+    Key::new("create.topics", "true", "true|false",
+        "Create a missing target topic for its first record",
+        |mirror, text| set(&mut mirror.create_topics, boolean(text))),
+    Key::new("compression", "zstd", "none|gzip|snappy|lz4|zstd",
+        "Codec on the link",
+        |mirror, text| {
+            let codecs = Compression::ALL.map(|codec| (codec.name(), codec));
+            let text = if value::is_word(text, "uncompressed") { "off" } else { text };
+            let codec = unless("off", text, |text| one_of(text, &codecs))?;
+            set(&mut mirror.compression, Ok(codec.unwrap_or(Compression::None)))
+        }),
+    Key::new("batch.bytes", "1000000", "SIZE",
+        "Batch size before compression, 1 KiB to 8 MiB",
+        |mirror, text| {
+            let bytes = size(text, BATCH_BYTES.0, BATCH_BYTES.1)?;
+            set(&mut mirror.batch_bytes, Ok(usize::try_from(bytes).unwrap_or(usize::MAX)))
+        }),
+    Key::new("linger.ms", "500", "DURATION",
+        "How long a record waits for others, up to an hour",
+        |mirror, text| set(&mut mirror.linger, milliseconds(text, 3_600_000))),
+    Key::new("rate.bytes.per.second", "off", "SIZE|off",
+        "Rate limit, at least 100",
+        |mirror, text| set(&mut mirror.rate_bytes_per_second, byte_rate(text))),
+    Key::new("month.bytes.max", "off", "SIZE|off",
+        "Data cap per calendar month (UTC), at least 1 MiB",
+        |mirror, text| {
+            let parsed = unless("off", text, |text| size(text, 1 << 20, u64::MAX));
+            set(&mut mirror.month_bytes_max, parsed)
+        }),
+    Key::array("windows", UNSET, "WINDOWS",
+        "Times of day (UTC) for sending, such as 22:00-05:00; if unset, always",
+        |mirror, values| set(&mut mirror.windows, each(values, window))),
+    Key::new("keep.after.mirrored.ms", "3600000", "DURATION",
+        "How long a mirrored record is exempt from retention, up to a year",
+        |mirror, text| set(&mut mirror.keep_after_mirrored, keep_time(text))),
+    Key::new("when.full", "drop_oldest", "drop_oldest|reject",
+        "What happens at storage.bytes.max: unmirrored records are deleted, or appends are refused",
+        |mirror, text| set(&mut mirror.drops_oldest, drops_oldest(text))),
+    Key::new("status.interval", "off", "DURATION|off",
+        "Time between status records for `sluice fleet status`, 1 s to a day",
+        |mirror, text| {
+            let parse = |text: &str| value::duration(text, value::TimeUnit::Seconds, 1, 86_400);
+            let seconds = unless("off", text, parse)?;
+            set(&mut mirror.status_interval, Ok(seconds.map(Duration::from_secs)))
+        }),
+    Key::new("status.topic", "sluice-fleet", "TOPIC",
+        "The centre's topic for status records",
+        |mirror, text| set(&mut mirror.status_topic, status_topic(clean(text)))),
 ];
+
+/// How the mirror logs in.
+#[rustfmt::skip]
+const LOGIN_KEYS: &[Key] = &[
+    Key::new("security.protocol", "PLAINTEXT", "PLAINTEXT|SSL|SASL_PLAINTEXT|SASL_SSL",
+        "Whether connections to the centre use TLS and a login",
+        |mirror, text| set(&mut mirror.security_protocol, SecurityProtocol::parse(text))),
+    Key::new("sasl.mechanism", UNSET, "PLAIN|SCRAM-SHA-256|SCRAM-SHA-512|OAUTHBEARER",
+        "Required with SASL",
+        |mirror, text| {
+            let mechanisms = Mechanism::ALL.map(|one| (one.name(), one));
+            set_some(&mut mirror.sasl_mechanism, one_of(text, &mechanisms))
+        }),
+    Key::new("sasl.username", UNSET, "NAME",
+        "Required with PLAIN and SCRAM",
+        |mirror, text| {
+            set_some(&mut mirror.sasl_username, filled_in(text.trim()).map(str::to_owned))
+        }),
+    Key::new("sasl.password.file", UNSET, "FILE",
+        "File with only the password",
+        |mirror, text| set_some(&mut mirror.sasl_password_file, path(text))),
+];
+
+const TLS_KEYS: &[Key] = tls_keys!(MirrorConfig, tls_files, "", "the centre", "the system's");
+const PROXY_KEYS: &[Key] = proxy_keys!(MirrorConfig, proxy);
+const OAUTH_TLS_KEYS: &[Key] = tls_keys!(
+    MirrorConfig,
+    oauth.tls_files,
+    "sasl.oauthbearer.",
+    "the token endpoint",
+    "the system's"
+);
+const REGISTRY_TLS_KEYS: &[Key] = tls_keys!(
+    MirrorConfig,
+    schemas.tls_files,
+    "schemas.",
+    "the registry",
+    "the mirror's"
+);
 
 /// Names in Kafka clients and MirrorMaker, with our key for the same purpose and unit.
 const FOREIGN_KEYS: [(&str, &str); 18] = [
@@ -133,7 +204,7 @@ pub struct MirrorConfig {
     /// `sasl.oauthbearer.*`
     pub oauth: OAuthConfig,
     /// `schemas.*`
-    pub schemas: crate::registry::RegistryConfig,
+    pub schemas: registry::RegistryConfig,
     /// `proxy.*`
     pub proxy: ProxyConfig,
     /// `ssl.*`
@@ -235,7 +306,7 @@ impl Default for MirrorConfig {
             sasl_username: None,
             sasl_password_file: None,
             oauth: OAuthConfig::default(),
-            schemas: crate::registry::RegistryConfig::default(),
+            schemas: registry::RegistryConfig::default(),
             proxy: ProxyConfig::default(),
             tls_files: TlsFiles::default(),
             topics: vec!["*".to_owned()],
@@ -261,12 +332,20 @@ impl Default for MirrorConfig {
 impl Table for MirrorConfig {
     const TABLE: &'static str = "mirror";
     const NOUN: &'static str = "mirror";
-    const GUIDE: &'static str = "docs/reference/mirror.md";
+    const KEYS: &'static [&'static [KeyOf<Self>]] = &[
+        KEYS,
+        LOGIN_KEYS,
+        TLS_KEYS,
+        PROXY_KEYS,
+        oauth::KEYS,
+        OAUTH_TLS_KEYS,
+        registry::KEYS,
+        REGISTRY_TLS_KEYS,
+        downlink::KEYS,
+    ];
+    const FOREIGN_KEYS: &'static [(&'static str, &'static str)] = &FOREIGN_KEYS;
+    const CHANGE: Change = Change::Site;
     const COUNT_MAX: usize = usize::MAX;
-
-    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        Self::apply(self, key, values)
-    }
 
     fn check(&self) -> Result<(), String> {
         Self::check(self)
@@ -275,51 +354,9 @@ impl Table for MirrorConfig {
     fn name(&self) -> &str {
         &self.name
     }
-
-    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
-        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
-    }
 }
 
 impl MirrorConfig {
-    /// Takes one key with its values (one, or those of an array).
-    ///
-    /// # Errors
-    /// What is expected; `None` for an unknown key.
-    pub fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        match key {
-            "sasl.password"
-            | "schemas.password"
-            | "proxy.password"
-            | "sasl.oauthbearer.client.secret" => {
-                return Err(Some(format!(
-                    "put the password in a file and set {key}.file"
-                )));
-            }
-            _ if !KEYS.contains(&key) => return Err(None),
-            _ if key.starts_with("downlink.") => {
-                let key = key.trim_start_matches("downlink.");
-                return self.downlink.apply(key, values);
-            }
-            _ if key.starts_with(oauth::PREFIX) => {
-                return self
-                    .oauth
-                    .apply(key.trim_start_matches(oauth::PREFIX), values);
-            }
-            "bootstrap" => self.apply_bootstrap(values)?,
-            "topics" => self.topics = each(values, pattern)?,
-            "schemas.topics" => self.schemas.topics = Some(each(values, pattern)?),
-            "windows" => self.windows = each(values, window)?,
-            _ => {
-                let [value] = values else {
-                    return Err(Some("expected a single value".to_owned()));
-                };
-                return self.apply_single(key, value);
-            }
-        }
-        Ok(())
-    }
-
     fn apply_bootstrap(&mut self, values: &[String]) -> Result<(), String> {
         self.bootstrap.clear();
         self.bootstrap_protocols.clear();
@@ -331,78 +368,6 @@ impl MirrorConfig {
                 let super::HostPort { host, port } = url.remote(value::KAFKA.port)?;
                 self.bootstrap.push(Address { host, port });
             }
-        }
-        Ok(())
-    }
-
-    fn apply_single(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
-        if let Some(key) = key.strip_prefix("schemas.") {
-            return self.schemas.apply(key, value);
-        }
-        if let Some(key) = key.strip_prefix("proxy.") {
-            return self.proxy.apply(key, value);
-        }
-        if key.starts_with("security.") || key.starts_with("sasl.") || key.starts_with("ssl.") {
-            return self.apply_security(key, value);
-        }
-        match key {
-            "name" => self.name = name(value)?,
-            "site" => {
-                mirror::Site::new(filled_in(value)?, [0; 8]).map_err(Some)?;
-                self.site = Some(value.to_owned());
-            }
-            "target" => self.target = TargetName::new(clean(value)).map_err(Some)?,
-            "partitions" => {
-                let mappings = [
-                    ("sticky", PartitionMapping::Sticky),
-                    ("preserve", PartitionMapping::Preserve),
-                    ("key", PartitionMapping::Key),
-                ];
-                self.mapping = one_of(value, &mappings)?;
-            }
-            "create.topics" => self.create_topics = boolean(value)?,
-            "compression" => {
-                let codecs = Compression::ALL.map(|codec| (codec.name(), codec));
-                let is_none = value::is_word(value, "uncompressed");
-                let codec = unless("off", if is_none { "off" } else { value }, |text| {
-                    one_of(text, &codecs)
-                })?;
-                self.compression = codec.unwrap_or(Compression::None);
-            }
-            "batch.bytes" => {
-                let (least, most) = BATCH_BYTES;
-                let bytes = size(value, least, most).map_err(Some)?;
-                self.batch_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-            }
-            "linger.ms" => self.linger = milliseconds(value, 3_600_000)?,
-            "keep.after.mirrored.ms" => self.keep_after_mirrored = keep_time(value)?,
-            "rate.bytes.per.second" => self.rate_bytes_per_second = byte_rate(value)?,
-            "month.bytes.max" => {
-                self.month_bytes_max = unless("off", value, |text| size(text, 1 << 20, u64::MAX))?;
-            }
-            "status.interval" => {
-                let parse = |text: &str| value::duration(text, value::TimeUnit::Seconds, 1, 86_400);
-                self.status_interval = unless("off", value, parse)?.map(Duration::from_secs);
-            }
-            "status.topic" => self.status_topic = status_topic(clean(value))?,
-            "when.full" => self.drops_oldest = drops_oldest(value)?,
-            _ => return Err(None),
-        }
-        Ok(())
-    }
-
-    fn apply_security(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
-        let text = || filled_in(value.trim()).map(|text| Some(text.to_owned()));
-        let file = || path(value).map(Some);
-        match key {
-            "security.protocol" => self.security_protocol = SecurityProtocol::parse(value)?,
-            "sasl.mechanism" => {
-                let mechanisms = Mechanism::ALL.map(|one| (one.name(), one));
-                self.sasl_mechanism = Some(one_of(value, &mechanisms)?);
-            }
-            "sasl.username" => self.sasl_username = text()?,
-            "sasl.password.file" => self.sasl_password_file = file()?,
-            _ => return self.tls_files.apply(key, value),
         }
         Ok(())
     }
@@ -511,7 +476,7 @@ impl MirrorConfig {
 }
 
 /// A legal topic name. It takes no `{site}`: the whole fleet shares the topic.
-fn status_topic(name: &str) -> Result<String, Option<String>> {
+fn status_topic(name: &str) -> Result<String, String> {
     let is_legal = |one: char| one.is_ascii_alphanumeric() || matches!(one, '.' | '_' | '-');
     match (1..=249).contains(&name.len()) && name.chars().all(is_legal) {
         true => Ok(name.to_owned()),
@@ -525,8 +490,8 @@ fn status_topic(name: &str) -> Result<String, Option<String>> {
 /// Parses the items of an array, each of which may be a list with commas.
 pub(super) fn each<T>(
     values: &[String],
-    parse: impl Fn(&str) -> Result<T, Option<String>>,
-) -> Result<Vec<T>, Option<String>> {
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
     let mut all = Vec::new();
     for value in values {
         let mut items = list(value).peekable();
@@ -540,13 +505,9 @@ pub(super) fn each<T>(
     Ok(all)
 }
 
-pub(super) fn expected(what: &str, got: &str) -> Option<String> {
-    Some(value::expected(what, got))
-}
-
 /// Free text that is neither empty nor an unexpanded template. `$ConnectionString`, the user name
 /// of Azure Event Hubs, is not a variable.
-pub(super) fn filled_in(text: &str) -> Result<&str, Option<String>> {
+pub(super) fn filled_in(text: &str) -> Result<&str, String> {
     if clean(text).is_empty() || ["${", "$(", "{{"].iter().any(|start| text.contains(start)) {
         return Err(expected("text", text));
     }
@@ -577,7 +538,7 @@ pub(super) fn drops_oldest(text: &str) -> Result<bool, String> {
 ///
 /// # Errors
 /// What a name is expected to look like.
-pub fn name(value: &str) -> Result<String, Option<String>> {
+pub fn name(value: &str) -> Result<String, String> {
     let value = clean(value);
     let is_legal = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let fits = !value.is_empty() && value.len() <= 100 && value.chars().all(is_legal);
@@ -586,7 +547,7 @@ pub fn name(value: &str) -> Result<String, Option<String>> {
 }
 
 /// A name of a topic, with `*` for any characters.
-fn pattern(value: &str) -> Result<String, Option<String>> {
+pub(super) fn pattern(value: &str) -> Result<String, String> {
     let is_legal =
         |character: char| character.is_ascii_alphanumeric() || "._-*".contains(character);
     let fits = !value.is_empty() && value.chars().all(is_legal);
@@ -595,7 +556,7 @@ fn pattern(value: &str) -> Result<String, Option<String>> {
 }
 
 /// `HH:MM-HH:MM` or `HH-HH` as minutes of the day. The end may be 24:00.
-fn window(value: &str) -> Result<(u16, u16), Option<String>> {
+fn window(value: &str) -> Result<(u16, u16), String> {
     const DAY: u16 = 24 * 60;
     let minute = |text: &str| {
         let text = text
@@ -616,9 +577,9 @@ fn window(value: &str) -> Result<(u16, u16), Option<String>> {
     let both = upper.split_once(['-', '–', '—']);
     let parsed = both.and_then(|(start, end)| Some((minute(start)? % DAY, minute(end)?)));
     match parsed {
-        Some((start, end)) if start == end => Err(Some(format!(
+        Some((start, end)) if start == end => Err(format!(
             "the window `{value}` is empty; the whole day is 00:00-24:00"
-        ))),
+        )),
         Some(window) => Ok(window),
         None => Err(expected("HH:MM-HH:MM in UTC, with a 24-hour clock", value)),
     }
@@ -626,7 +587,8 @@ fn window(value: &str) -> Result<(u16, u16), Option<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{KEYS, MirrorConfig};
+    use super::MirrorConfig;
+    use crate::tables::Table as _;
 
     #[test]
     fn the_order_of_the_patterns_is_the_priority() {
@@ -704,28 +666,6 @@ mod tests {
             check(&one),
             "mirror.ssl.key.location is missing (mirror hq)"
         );
-    }
-
-    #[test]
-    fn the_guide_lists_every_key_once_and_every_key_is_taken() {
-        let guide = include_str!("../../../docs/reference/mirror.md");
-        let tables = guide.split("\n\n").filter(|text| text.starts_with("| Key"));
-        let rows = tables
-            .flat_map(str::lines)
-            .filter(|row| row.starts_with("| `"));
-        let cells = rows.filter_map(|row| row.split('|').nth(1));
-        let mut documented: Vec<&str> = cells
-            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-            .collect();
-        documented.sort_unstable();
-        let mut known = KEYS.to_vec();
-        known.sort_unstable();
-        assert_eq!(documented, known);
-        for key in KEYS {
-            // `-` is a value for some keys and a reason for the others.
-            let taken = MirrorConfig::default().apply(key, &["-".to_owned()]);
-            assert_ne!(taken, Err(None), "{key}");
-        }
     }
 
     #[test]

@@ -13,46 +13,85 @@ use mqtt::filter::{is_topic_filter, is_topic_name};
 use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX, BRIDGES_MAX, CLIENT_ID_BYTES_MAX};
 use mqtt::message::Qos;
 
-use super::hint::{self, Hint};
-use super::mirror::{expected, filled_in, name};
-use super::mqtt_forward::ForwardConfig;
+use super::keys::uplink::{proxy_keys, tls_keys};
+use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
+use super::mirror::{filled_in, name};
+use super::mqtt_forward::{self, ForwardConfig};
 use super::proxy::ProxyConfig;
 use super::tables::Table;
 use super::tls_files::TlsFiles;
-use super::value::{self, TimeUnit, duration, list, path};
+use super::value::{self, TimeUnit, duration, expected, list, path};
 use super::{Config, HostPort, machine_name};
 
-/// Every key of a bridge.
-const KEYS: [&str; 28] = [
-    "name",
-    "address",
-    "client.id",
-    "username",
-    "password.file",
-    "ssl.ca.location",
-    "ssl.certificate.location",
-    "ssl.key.location",
-    "ssl.server.name",
-    "ssl.alpn",
-    "proxy.url",
-    "proxy.username",
-    "proxy.password.file",
-    "protocol.version",
-    "will.topic",
-    "will.retain",
-    "filters",
-    "topic.prefix",
-    "keep.alive.seconds",
-    "forward",
-    "forward.prefix",
-    "forward.retain",
-    "forward.message.max.bytes",
-    "forward.rate.messages.per.second",
-    "forward.rate.bytes.per.second",
-    "forward.in.flight.max",
-    "forward.keep.ms",
-    "forward.when.full",
+pub(super) type Key = KeyOf<BridgeConfig>;
+
+/// The connection and the subscriptions.
+#[rustfmt::skip]
+const KEYS: &[Key] = &[
+    Key::new("name", REQUIRED, "NAME",
+        "Up to 100 letters, digits, `.`, `_` and `-`",
+        |bridge, text| set(&mut bridge.name, name(text))),
+    Key::new("address", REQUIRED, "URL",
+        "`mqtt://HOST` (port 1883) or `mqtts://` (8883); over WebSocket `ws://` (80) or `wss://` \
+         (443), with the path /mqtt unless it has another",
+        |bridge, text| {
+            let (authority, path) = split_path(text)?;
+            (bridge.address, bridge.has_tls) = address(authority)?;
+            set(&mut bridge.websocket_path, Ok(path))
+        }),
+    Key::new("client.id", UNSET, "TEXT",
+        "Must be unique at that broker, and is also {client} in rules; if unset, \
+         sluice-MACHINE-NAME",
+        |bridge, text| set_some(&mut bridge.client_id, field(text, CLIENT_ID_BYTES_MAX))),
+    Key::new("username", UNSET, "NAME",
+        "User at that broker",
+        |bridge, text| set_some(&mut bridge.username, field(text, u16::MAX))),
+    Key::new("password.file", UNSET, "FILE",
+        "File with only the password",
+        |bridge, text| set_some(&mut bridge.password_file, path(text))),
+    Key::new("protocol.version", "auto", "auto|5|3.1.1",
+        "Version of MQTT; auto is 5 with a fallback to 3.1.1",
+        |bridge, text| {
+            let protocol = match value::clean(text) {
+                "auto" => Ok(None),
+                "5" | "5.0" | "mqttv50" => Ok(Some(Protocol::V5)),
+                "3.1.1" | "mqttv311" => Ok(Some(Protocol::V3)),
+                _ => Err(expected("auto, 5 or 3.1.1", text)),
+            };
+            set(&mut bridge.protocol, protocol)
+        }),
+    Key::new("will.topic", UNSET, "TOPIC",
+        "Gets 1 at that broker for each connection, and 0 when the gateway stops or is lost; no \
+         prefix applies",
+        |bridge, text| {
+            if !is_topic_name(text) {
+                return Err(expected("a topic without wildcards", text));
+            }
+            set_some(&mut bridge.will_topic, field(text, u16::MAX))
+        }),
+    Key::new("will.retain", "true", "true|false",
+        "Whether those messages are retained",
+        |bridge, text| set(&mut bridge.retains_will, value::boolean(text))),
+    Key::array("filters", UNSET, "FILTERS",
+        "Up to 64 subscriptions, each `FILTER` (QoS 1) or `FILTER qos=0`; required unless the \
+         bridge forwards",
+        |bridge, values| set(&mut bridge.filters, filters(values))),
+    Key::new("topic.prefix", UNSET, "TEXT",
+        "Prepended to each received topic before the rules apply, such as north/; up to 128 bytes",
+        |bridge, text| set(&mut bridge.topic_prefix, topic_prefix(text))),
+    Key::new("keep.alive.seconds", "30", "DURATION",
+        "5 s to an hour; the connection times out after two periods without a byte",
+        |bridge, text| {
+            let seconds = duration(text, TimeUnit::Seconds, 5, 3600);
+            set(&mut bridge.keep_alive, seconds.map(Duration::from_secs))
+        }),
+    Key::new("ssl.alpn", UNSET, "NAME",
+        "Application protocol to offer in the TLS handshake, such as x-amzn-mqtt-ca",
+        |bridge, text| set_some(&mut bridge.alpn, field(text, u8::MAX))),
 ];
+
+const TLS_KEYS: &[Key] = tls_keys!(BridgeConfig, tls_files, "", "that broker", "the system's");
+const PROXY_KEYS: &[Key] = proxy_keys!(BridgeConfig, proxy);
 
 /// Names in Mosquitto's bridges, with our key for the same purpose and unit.
 const FOREIGN_KEYS: [(&str, &str); 20] = [
@@ -169,32 +208,11 @@ impl Default for BridgeConfig {
 impl Table for BridgeConfig {
     const TABLE: &'static str = "mqtt.bridge";
     const NOUN: &'static str = "bridge";
-    const GUIDE: &'static str = "docs/reference/mqtt.md";
+    const KEYS: &'static [&'static [KeyOf<Self>]] =
+        &[KEYS, TLS_KEYS, PROXY_KEYS, mqtt_forward::KEYS];
+    const FOREIGN_KEYS: &'static [(&'static str, &'static str)] = &FOREIGN_KEYS;
+    const CHANGE: Change = Change::Site;
     const COUNT_MAX: usize = BRIDGES_MAX;
-
-    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        match key {
-            "password" | "proxy.password" => {
-                return Err(Some(format!(
-                    "put the password in a file and set {key}.file"
-                )));
-            }
-            _ if !KEYS.contains(&key) => return Err(None),
-            "filters" if values.is_empty() => self.filters.clear(),
-            "filters" => self.filters = filters(values)?,
-            "forward" => self.forward.set_filters(values)?,
-            _ => {
-                let [value] = values else {
-                    return Err(Some("expected a single value".to_owned()));
-                };
-                return match key.strip_prefix("forward.") {
-                    Some(key) => self.forward.apply(key, value),
-                    None => self.apply_single(key, value),
-                };
-            }
-        }
-        Ok(())
-    }
 
     fn check(&self) -> Result<(), String> {
         if self.name.is_empty() {
@@ -234,10 +252,6 @@ impl Table for BridgeConfig {
 
     fn name(&self) -> &str {
         &self.name
-    }
-
-    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
-        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
     }
 }
 
@@ -290,65 +304,28 @@ impl BridgeConfig {
     pub fn has_same_will(&self, other: &Self) -> bool {
         (&self.address, &self.will_topic) == (&other.address, &other.will_topic)
     }
+}
 
-    fn apply_single(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
-        if let Some(key) = key.strip_prefix("proxy.") {
-            return self.proxy.apply(key, value);
-        }
-        let file = || path(value).map(Some);
-        let text = |most: usize| {
-            let value = filled_in(value)?;
-            let fits = value.len() <= most && !value.contains('\0');
-            let refused = || expected(&format!("text of 1 to {most} bytes"), value);
-            fits.then(|| Some(value.to_owned())).ok_or_else(refused)
-        };
-        match key {
-            "name" => self.name = name(value)?,
-            "address" => {
-                let (authority, path) = split_path(value)?;
-                (self.address, self.has_tls) = address(authority)?;
-                self.websocket_path = path;
-            }
-            "client.id" => self.client_id = text(CLIENT_ID_BYTES_MAX)?,
-            "username" => self.username = text(usize::from(u16::MAX))?,
-            "password.file" => self.password_file = file()?,
-            "ssl.alpn" => self.alpn = text(usize::from(u8::MAX))?,
-            "protocol.version" => {
-                self.protocol = match value::clean(value) {
-                    "auto" => None,
-                    "5" | "5.0" | "mqttv50" => Some(Protocol::V5),
-                    "3.1.1" | "mqttv311" => Some(Protocol::V3),
-                    _ => return Err(expected("auto, 5 or 3.1.1", value)),
-                }
-            }
-            "will.topic" if !is_topic_name(value) => {
-                return Err(expected("a topic without wildcards", value));
-            }
-            "will.topic" => self.will_topic = text(usize::from(u16::MAX))?,
-            "will.retain" => self.retains_will = value::boolean(value)?,
-            "topic.prefix" => {
-                let is_fine = is_topic_name(value)
-                    && filled_in(value).is_ok()
-                    && value.len() <= BRIDGE_PREFIX_BYTES_MAX;
-                if !is_fine || value.starts_with('$') {
-                    let most = BRIDGE_PREFIX_BYTES_MAX;
-                    let wanted = format!("the beginning of a topic, at most {most} bytes");
-                    return Err(expected(&wanted, value));
-                }
-                value.clone_into(&mut self.topic_prefix);
-            }
-            "keep.alive.seconds" => {
-                let seconds = duration(value, TimeUnit::Seconds, 5, 3600)?;
-                self.keep_alive = Duration::from_secs(seconds);
-            }
-            _ => return self.tls_files.apply(key, value),
-        }
-        Ok(())
+/// Text of at most `most` bytes for a field of a packet.
+fn field(text: &str, most: impl Into<usize>) -> Result<String, String> {
+    let most = most.into();
+    match filled_in(text)?.len() <= most && !text.contains('\0') {
+        true => Ok(text.to_owned()),
+        false => Err(expected(&format!("text of 1 to {most} bytes"), text)),
     }
 }
 
+fn topic_prefix(text: &str) -> Result<String, String> {
+    let fits = is_topic_name(text) && text.len() <= BRIDGE_PREFIX_BYTES_MAX;
+    if fits && filled_in(text).is_ok() && !text.starts_with('$') {
+        return Ok(text.to_owned());
+    }
+    let wanted = format!("the beginning of a topic, at most {BRIDGE_PREFIX_BYTES_MAX} bytes");
+    Err(expected(&wanted, text))
+}
+
 /// Splits the path off a WebSocket address. Most brokers and both large clouds use `/mqtt`.
-fn split_path(text: &str) -> Result<(&str, Option<String>), Option<String>> {
+fn split_path(text: &str) -> Result<(&str, Option<String>), String> {
     let text = value::clean(text);
     let is_websocket = |scheme: &str| ["ws", "wss"].contains(&&*scheme.to_ascii_lowercase());
     let Some((_, rest)) = text
@@ -361,9 +338,7 @@ fn split_path(text: &str) -> Result<(&str, Option<String>), Option<String>> {
         return Ok((text, Some("/mqtt".to_owned())));
     };
     if !filled_in(path)?.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(Some(
-            "the path must be percent-encoded ASCII without blanks".to_owned(),
-        ));
+        return Err("the path must be percent-encoded ASCII without blanks".to_owned());
     }
     Ok((
         text.strip_suffix(path).unwrap_or(text),
@@ -372,11 +347,11 @@ fn split_path(text: &str) -> Result<(&str, Option<String>), Option<String>> {
 }
 
 /// `SCHEME://HOST[:PORT]`; without a scheme it has no TLS, as in Mosquitto.
-fn address(text: &str) -> Result<(HostPort, bool), Option<String>> {
+fn address(text: &str) -> Result<(HostPort, bool), String> {
     let url = value::url(text, &SCHEMES)?;
     if url.scheme.is_none() && url.port == Some(TLS_PORT) {
         let reason = "port 8883 is usually TLS: begin the address with mqtts:// or mqtt://";
-        return Err(Some(reason.to_owned()));
+        return Err(reason.to_owned());
     }
     let (has_tls, port) = match url.scheme.as_deref() {
         Some("mqtts" | "ssl" | "tls") => (true, TLS_PORT),
@@ -387,33 +362,33 @@ fn address(text: &str) -> Result<(HostPort, bool), Option<String>> {
     let parsed = url.remote(port)?;
     if has_tls && parsed.host.contains(':') {
         let reason = "TLS needs the name of the broker, or an IPv4 address";
-        return Err(Some(reason.to_owned()));
+        return Err(reason.to_owned());
     }
     Ok((parsed, has_tls))
 }
 
 /// `FILTER [qos=0|1]`, each
-fn filters(values: &[String]) -> Result<Vec<BridgeFilter>, Option<String>> {
+fn filters(values: &[String]) -> Result<Vec<BridgeFilter>, String> {
     // A topic may contain a comma, so only what is not one filter is a list.
     let items = values.iter().flat_map(|value| match filter(value.trim()) {
         Err(_) if list(value).count() > 1 => list(value).collect(),
         _ => vec![value.trim()],
     });
     let values: Vec<&str> = items.collect();
-    if values.is_empty() || values.len() > BRIDGE_FILTERS_MAX {
+    if values.len() > BRIDGE_FILTERS_MAX {
         let most = BRIDGE_FILTERS_MAX;
-        return Err(Some(format!("expected 1 to {most} topic filters")));
+        return Err(format!("expected 1 to {most} topic filters"));
     }
     values.into_iter().map(filter).collect()
 }
 
-fn filter(value: &str) -> Result<BridgeFilter, Option<String>> {
+fn filter(value: &str) -> Result<BridgeFilter, String> {
     let (text, qos) = match value.rsplit_once(" qos=") {
         Some((text, "0")) => (text.trim_end(), Qos::AtMostOnce),
         Some((text, "1")) => (text.trim_end(), Qos::AtLeastOnce),
         Some((_, level)) => {
             let reason = format!("qos=0 or qos=1 is expected, not `qos={level}`");
-            return Err(Some(reason));
+            return Err(reason);
         }
         None => (value, Qos::AtLeastOnce),
     };
@@ -430,7 +405,7 @@ fn filter(value: &str) -> Result<BridgeFilter, Option<String>> {
 mod tests {
     use mqtt::message::Qos;
 
-    use super::{BridgeConfig, KEYS, check_bridges};
+    use super::{BridgeConfig, check_bridges};
     use crate::Config;
     use crate::tables::Table as _;
 
@@ -602,26 +577,6 @@ mod tests {
             ([(one, None), (one, None)], None),
         ] {
             assert_eq!(check("127.0.0.1:1883", &rows), refused, "{rows:?}");
-        }
-    }
-
-    #[test]
-    fn the_guide_lists_every_key_once_and_every_key_is_taken() {
-        let guide = include_str!("../../../docs/reference/mqtt.md");
-        let part = guide.split("## Bridge").nth(1).unwrap();
-        let part = part.split("\n## ").next().unwrap();
-        let rows = part.lines().filter(|line| line.starts_with("| `"));
-        let cells = rows.filter_map(|row| row.split('|').nth(1));
-        let mut documented: Vec<&str> = cells
-            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-            .collect();
-        documented.sort_unstable();
-        let mut known = KEYS.to_vec();
-        known.sort_unstable();
-        assert_eq!(documented, known);
-        for key in KEYS {
-            let taken = BridgeConfig::default().apply(key, &["-".to_owned()]);
-            assert_ne!(taken, Err(None), "{key}");
         }
     }
 }

@@ -5,11 +5,55 @@ use mqtt::filter::{is_topic_filter, is_topic_name};
 use mqtt::forward::Selection;
 use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};
 
-use super::mirror::{byte_rate, drops_oldest, expected, filled_in, keep_time};
-use super::value::{boolean, clean, list, number, size, unless};
+use super::keys::{UNSET, set};
+use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};
+use super::mqtt_bridge::Key;
+use super::value::{boolean, clean, expected, list, number, size, unless};
 
 /// The most messages in flight that can be configured; Mosquitto queues as many by default.
 const IN_FLIGHT_MAX: usize = 1_000;
+
+/// In the order of the reference.
+#[rustfmt::skip]
+pub(super) const KEYS: &[Key] = &[
+    Key::array("forward", UNSET, "FILTERS",
+        "Up to 64 filters for the messages to publish at that broker",
+        |bridge, values| bridge.forward.set_filters(values)),
+    Key::new("forward.prefix", UNSET, "TEXT",
+        "Prepended to each forwarded topic, such as site-7/; up to 128 bytes",
+        |bridge, text| set(&mut bridge.forward.selection.prefix, prefix(text))),
+    Key::new("forward.retain", "true", "true|false",
+        "Keep the retain flag of forwarded messages",
+        |bridge, text| set(&mut bridge.forward.selection.clears_retain, Ok(!boolean(text)?))),
+    Key::new("forward.message.max.bytes", "off", "SIZE|off",
+        "A larger payload becomes a dead letter",
+        |bridge, text| {
+            let parsed = unless("off", text, |text| size(text, 1, u64::MAX));
+            set(&mut bridge.forward.selection.payload_bytes_max, parsed)
+        }),
+    Key::new("forward.rate.messages.per.second", "off", "N|off",
+        "Rate limit in messages",
+        |bridge, text| {
+            let per_second = clean(text).trim_end_matches("/s");
+            let parsed = unless("off", per_second, |text| number(text, 1, 1_000_000));
+            set(&mut bridge.forward.options.rate_messages_per_second, parsed)
+        }),
+    Key::new("forward.rate.bytes.per.second", "off", "SIZE|off",
+        "Rate limit in bytes, at least 100",
+        |bridge, text| set(&mut bridge.forward.options.rate_bytes_per_second, byte_rate(text))),
+    Key::new("forward.in.flight.max", "100", "N",
+        "Messages without a PUBACK, up to 1000",
+        |bridge, text| {
+            set(&mut bridge.forward.options.in_flight_max, number(text, 1, IN_FLIGHT_MAX))
+        }),
+    Key::new("forward.keep.ms", "3600000", "DURATION",
+        "How long a forwarded record is exempt from retention, up to a year",
+        |bridge, text| set(&mut bridge.forward.options.keep, keep_time(text))),
+    Key::new("forward.when.full", "drop_oldest", "drop_oldest|reject",
+        "What happens at storage.bytes.max: unforwarded records are deleted, or appends are \
+         refused",
+        |bridge, text| set(&mut bridge.forward.rejects_when_full, Ok(!drops_oldest(text)?))),
+];
 
 /// What a bridge forwards, and how.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +73,7 @@ impl ForwardConfig {
     }
 
     /// Takes the value of `forward`.
-    pub(super) fn set_filters(&mut self, values: &[String]) -> Result<(), Option<String>> {
+    pub(super) fn set_filters(&mut self, values: &[String]) -> Result<(), String> {
         // A topic may contain a comma, so only what is not one filter is a list.
         let items = values.iter().flat_map(|value| match value.trim() {
             filter if is_topic_filter(filter) || list(value).count() < 2 => vec![filter],
@@ -38,51 +82,26 @@ impl ForwardConfig {
         let filters: Vec<String> = items.map(str::to_owned).collect();
         if filters.len() > BRIDGE_FILTERS_MAX {
             let reason = format!("expected at most {BRIDGE_FILTERS_MAX} topic filters");
-            return Err(Some(reason));
+            return Err(reason);
         }
         for filter in &filters {
             if filter.contains(" qos=") {
-                return Err(Some("messages are always forwarded with QoS 1".to_owned()));
+                return Err("messages are always forwarded with QoS 1".to_owned());
             }
             if !is_topic_filter(filled_in(filter)?) || filter.starts_with("$share/") {
                 return Err(expected("a topic filter", filter));
             }
             if filter.starts_with("$SYS") {
-                return Err(Some(
-                    "$SYS is not stored, so it cannot be forwarded".to_owned(),
-                ));
+                return Err("$SYS is not stored, so it cannot be forwarded".to_owned());
             }
         }
         self.selection.filters = filters;
         Ok(())
     }
-
-    /// Takes the value of `forward.KEY`.
-    pub(super) fn apply(&mut self, key: &str, value: &str) -> Result<(), Option<String>> {
-        let (selection, options) = (&mut self.selection, &mut self.options);
-        match key {
-            "prefix" => selection.prefix = prefix(value)?,
-            "retain" => selection.clears_retain = !boolean(value)?,
-            "message.max.bytes" => {
-                selection.payload_bytes_max = unless("off", value, |text| size(text, 1, u64::MAX))?;
-            }
-            "rate.messages.per.second" => {
-                let per_second = clean(value).trim_end_matches("/s");
-                options.rate_messages_per_second =
-                    unless("off", per_second, |text| number(text, 1, 1_000_000))?;
-            }
-            "rate.bytes.per.second" => options.rate_bytes_per_second = byte_rate(value)?,
-            "in.flight.max" => options.in_flight_max = number(value, 1, IN_FLIGHT_MAX)?,
-            "keep.ms" => options.keep = keep_time(value)?,
-            "when.full" => self.rejects_when_full = !drops_oldest(value)?,
-            _ => return Err(None),
-        }
-        Ok(())
-    }
 }
 
 /// It may begin with `$`, as AWS IoT's `$aws/rules/NAME/` does.
-fn prefix(value: &str) -> Result<String, Option<String>> {
+fn prefix(value: &str) -> Result<String, String> {
     let fits = is_topic_name(value) && value.len() <= BRIDGE_PREFIX_BYTES_MAX;
     if value.is_empty() || fits && filled_in(value).is_ok() {
         return Ok(value.to_owned());

@@ -10,7 +10,9 @@ use std::time::Duration;
 use kafka_lite::sasl::Credentials;
 
 use crate::HostPort;
+use crate::keys::{UNSET, set, set_some};
 use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
+use crate::mirror::Key;
 use crate::proxy::ProxyConfig;
 use crate::route::{Route, TlsKeys};
 use crate::security::required_password;
@@ -18,13 +20,39 @@ use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, list, path, printable};
 
 /// Starts the keys of this module.
-pub(crate) const PREFIX: &str = "sasl.oauthbearer.";
+const PREFIX: &str = "sasl.oauthbearer.";
 
 /// Messages and metrics name `ssl.ca.location` by its older alias.
 const TLS_KEYS: TlsKeys = [
     "sasl.oauthbearer.ca.location",
     "sasl.oauthbearer.ssl.certificate.location",
     "sasl.oauthbearer.ssl.key.location",
+];
+
+/// The keys besides `ssl.*`.
+#[rustfmt::skip]
+pub(crate) const KEYS: &[Key] = &[
+    Key::new("sasl.oauthbearer.token.file", UNSET, "FILE",
+        "File with a token that another program renews; or set the next three keys",
+        |mirror, text| set_some(&mut mirror.oauth.token_file, path(text))),
+    Key::new("sasl.oauthbearer.token.endpoint.url", UNSET, "URL",
+        "Token endpoint for client credentials; https, except on loopback",
+        |mirror, text| set_some(&mut mirror.oauth.endpoint, Endpoint::parse(text))),
+    Key::new("sasl.oauthbearer.client.id", UNSET, "TEXT",
+        "The client's id at that endpoint",
+        |mirror, text| set_some(&mut mirror.oauth.client_id, Ok(clean(text).to_owned()))),
+    Key::new("sasl.oauthbearer.client.secret.file", UNSET, "FILE",
+        "File with the client's secret",
+        |mirror, text| set_some(&mut mirror.oauth.secret_file, path(text))),
+    Key::array("sasl.oauthbearer.scope", UNSET, "SCOPES",
+        "Scope to request",
+        |mirror, values| set_some(&mut mirror.oauth.scope, Ok(values.join(" ")))),
+    Key::array("sasl.oauthbearer.extensions", UNSET, "PAIRS",
+        "NAME=VALUE pairs, such as Confluent's logicalCluster",
+        |mirror, values| set(&mut mirror.oauth.extensions, extensions(values))),
+    Key::new("sasl.oauthbearer.ca.location", UNSET, "FILE",
+        "Older name of sasl.oauthbearer.ssl.ca.location",
+        |mirror, text| set_some(&mut mirror.oauth.tls_files.authorities, path(text))),
 ];
 
 /// `sasl.oauthbearer.*` of a mirror.
@@ -96,37 +124,6 @@ impl Endpoint {
 }
 
 impl OAuthConfig {
-    pub(crate) fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        match (key, values) {
-            ("extensions", _) => {
-                self.extensions = values
-                    .iter()
-                    .flat_map(|one| list(one))
-                    .map(str::to_owned)
-                    .collect();
-                let is_valid = |one: &String| {
-                    let name = one.split_once('=').map_or("", |(name, _)| name);
-                    let is_name = name.bytes().all(|byte| byte.is_ascii_alphabetic());
-                    is_name && !["", "auth"].contains(&name) && !one.contains(char::is_control)
-                };
-                if !self.extensions.iter().all(is_valid) {
-                    return Err(Some(
-                        "expected NAME=VALUE, with a name of letters".to_owned(),
-                    ));
-                }
-            }
-            ("token.file", [text]) => self.token_file = Some(path(text)?),
-            ("token.endpoint.url", [text]) => self.endpoint = Some(Endpoint::parse(text)?),
-            ("client.id", [text]) => self.client_id = Some(clean(text).to_owned()),
-            ("client.secret.file", [text]) => self.secret_file = Some(path(text)?),
-            ("scope", _) => self.scope = Some(values.join(" ")),
-            ("ca.location", [text]) => self.tls_files.apply("ssl.ca.location", text)?,
-            (_, [text]) => self.tls_files.apply(key, text)?,
-            _ => return Err(Some("expected a single value".to_owned())),
-        }
-        Ok(())
-    }
-
     /// `is_used` says whether the mechanism is OAUTHBEARER.
     pub(crate) fn check(&self, is_used: bool) -> Result<(), String> {
         let of_server = [
@@ -179,6 +176,18 @@ impl OAuthConfig {
         };
         source.secret().map(|_| source)
     }
+}
+
+fn extensions(values: &[String]) -> Result<Vec<String>, String> {
+    let parse = |pair: &str| {
+        let name = pair.split_once('=').map_or("", |(name, _)| name);
+        let is_name = name.bytes().all(|byte| byte.is_ascii_alphabetic());
+        match is_name && !["", "auth"].contains(&name) && !pair.contains(char::is_control) {
+            true => Ok(pair.to_owned()),
+            false => Err("expected NAME=VALUE, with a name of letters".to_owned()),
+        }
+    };
+    values.iter().flat_map(|one| list(one)).map(parse).collect()
 }
 
 fn is_token(text: &str) -> bool {

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use crate::HostPort;
 use crate::security::required_password;
-use crate::value::{self, path};
 
 /// `proxy.*` of an uplink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,16 +33,6 @@ impl fmt::Debug for Proxy {
 }
 
 impl ProxyConfig {
-    pub(crate) fn apply(&mut self, key: &str, text: &str) -> Result<(), Option<String>> {
-        match key {
-            "url" => self.address = Some(value::url(text, &["http"])?.remote(80)?),
-            "username" => self.username = Some(text.trim().to_owned()),
-            "password.file" => self.password_file = Some(path(text)?),
-            _ => return Err(None),
-        }
-        Ok(())
-    }
-
     pub(crate) fn check(&self) -> Result<(), String> {
         match (&self.address, &self.username, &self.password_file) {
             (None, Some(_), _) => Err("proxy.url is missing".to_owned()),

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use mirror::schemas::SchemaOptions;
 
 use crate::HostPort;
-use crate::mirror::MirrorConfig;
+use crate::keys::{UNSET, set_some};
+use crate::mirror::{Key, MirrorConfig, each, pattern};
 use crate::route::{Route, SSL_KEYS, TlsKeys};
 use crate::security::required_password;
 use crate::tls_files::TlsFiles;
@@ -18,6 +19,27 @@ const TLS_KEYS: TlsKeys = [
     "schemas.ca.location",
     "schemas.ssl.certificate.location",
     "schemas.ssl.key.location",
+];
+
+/// The keys besides `ssl.*`.
+#[rustfmt::skip]
+pub(crate) const KEYS: &[Key] = &[
+    Key::new("schemas.url", UNSET, "URL",
+        "The centre's schema registry, `http[s]://HOST[:PORT][/PATH]`; needs schemas.listen. It is \
+         reached through the mirror's proxy, and by default with the mirror's TLS files",
+        |mirror, text| set_some(&mut mirror.schemas.url, Url::parse(text))),
+    Key::new("schemas.username", UNSET, "NAME",
+        "User for basic authentication; only with https or on loopback",
+        |mirror, text| set_some(&mut mirror.schemas.username, Ok(clean(text).to_owned()))),
+    Key::new("schemas.password.file", UNSET, "FILE",
+        "File with that user's password",
+        |mirror, text| set_some(&mut mirror.schemas.password_file, path(text))),
+    Key::array("schemas.topics", UNSET, "PATTERNS",
+        "Local topics, in both directions, whose records may carry schema ids; if unset, all",
+        |mirror, values| set_some(&mut mirror.schemas.topics, each(values, pattern))),
+    Key::new("schemas.ca.location", UNSET, "FILE",
+        "Older name of schemas.ssl.ca.location",
+        |mirror, text| set_some(&mut mirror.schemas.tls_files.authorities, path(text))),
 ];
 
 /// The keys as the operator has set them.
@@ -64,17 +86,6 @@ impl Url {
 }
 
 impl RegistryConfig {
-    pub(crate) fn apply(&mut self, key: &str, text: &str) -> Result<(), Option<String>> {
-        match key {
-            "url" => self.url = Some(Url::parse(text)?),
-            "username" => self.username = Some(clean(text).to_owned()),
-            "password.file" => self.password_file = Some(path(text)?),
-            "ca.location" => self.tls_files.apply("ssl.ca.location", text)?,
-            _ => self.tls_files.apply(key, text)?,
-        }
-        Ok(())
-    }
-
     pub(crate) fn check(&self) -> Result<(), String> {
         let reason = match &self.url {
             None if *self != Self::default() => "schemas.url is missing",

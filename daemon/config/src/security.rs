@@ -275,6 +275,7 @@ mod tests {
 
     use super::Security;
     use crate::mirror::MirrorConfig;
+    use crate::tables::Table as _;
 
     fn config(rows: &[(&str, &str)]) -> MirrorConfig {
         let mut config = MirrorConfig::default();

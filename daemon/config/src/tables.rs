@@ -12,22 +12,40 @@ use toml::de::{DeTable, DeValue};
 
 use super::ConfigError;
 use super::hint::{self, Hint};
+use super::keys::{Change, KeyOf};
 use super::load::{Setting, flatten, line_of};
 
 /// A kind of table.
-pub(super) trait Table: Default {
+pub(super) trait Table: Default + 'static {
     /// Its full name.
     const TABLE: &'static str;
     /// One of them, in a sentence.
     const NOUN: &'static str;
-    /// The document that lists its keys.
-    const GUIDE: &'static str;
+    /// Its keys, in groups.
+    const KEYS: &'static [&'static [KeyOf<Self>]];
+    /// Names that other programs use, each with our key for the same purpose and unit.
+    const FOREIGN_KEYS: &'static [(&'static str, &'static str)];
+    /// How a running broker gets a change.
+    const CHANGE: Change;
     /// How many there may be.
     const COUNT_MAX: usize;
 
     /// Takes one key with its values (one, or those of an array). The error says what is expected;
     /// `None` for an unknown key.
-    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>>;
+    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
+        if let Some(result) = Self::keys().find_map(|one| one.take(self, key, values)) {
+            return result.map_err(Some);
+        }
+        let is_secret = key.ends_with("password") || key.ends_with("secret");
+        let file =
+            Self::keys().find(|one| is_secret && one.name.strip_suffix(".file") == Some(key));
+        Err(file.map(|file| format!("put the password in a file and set {}", file.name)))
+    }
+
+    /// All its keys.
+    fn keys() -> impl Iterator<Item = &'static KeyOf<Self>> {
+        Self::KEYS.iter().copied().flatten()
+    }
 
     /// What is missing, once all keys are taken: the key and what is expected of it.
     fn check(&self) -> Result<(), String>;
@@ -36,7 +54,12 @@ pub(super) trait Table: Default {
     fn name(&self) -> &str;
 
     /// The key that an unknown one may stand for.
-    fn suggest(name: &str, value: Option<&str>) -> Option<Hint>;
+    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
+        let names = Self::keys()
+            .filter(|key| !key.is_family())
+            .map(|key| key.name);
+        hint::suggest(name, value, names, Self::FOREIGN_KEYS)
+    }
 
     /// Whether the value of a key, such as `mirror[hq].site`, must not be shown.
     fn is_secret(_key: &str) -> bool {
@@ -162,6 +185,7 @@ fn unknown<T: Table>(name: &str, value: Option<&str>, place: &str) -> String {
         .or_else(|| {
             T::suggest(name, value).map(|hint| hint.ask(&format!("`{table}.{}`", hint.key)))
         });
-    let advice = advice.unwrap_or_else(|| format!("{} lists all keys of a {}", T::GUIDE, T::NOUN));
+    let advice =
+        advice.unwrap_or_else(|| format!("docs/reference/keys.md lists all keys of a {}", T::NOUN));
     format!("unknown key `{table}.{name}` in {place}; {advice}")
 }

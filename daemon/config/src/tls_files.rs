@@ -4,9 +4,6 @@
 
 use std::path::PathBuf;
 
-use crate::mirror::filled_in;
-use crate::value::path;
-
 /// Files of a connection with TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
@@ -21,18 +18,6 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Takes one key; the error is `None` for an unknown one.
-    pub(crate) fn apply(&mut self, key: &str, text: &str) -> Result<(), Option<String>> {
-        match key {
-            "ssl.ca.location" => self.authorities = Some(path(text)?),
-            "ssl.certificate.location" => self.certificate = Some(path(text)?),
-            "ssl.key.location" => self.key = Some(path(text)?),
-            "ssl.server.name" => self.server_name = Some(filled_in(text.trim())?.to_owned()),
-            _ => return Err(None),
-        }
-        Ok(())
-    }
-
     /// Whether certificate and key come together.
     ///
     /// # Errors

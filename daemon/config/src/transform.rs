@@ -9,22 +9,52 @@ use transform::limits::{
 };
 use transform::{Builtin, Definition, MemoryPool, Module, Place, Processor, Progress, Turn};
 
-use super::hint::{self, Hint};
+use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
 use super::tables::Table;
 use super::value::{clean, list, milliseconds, path, size};
 use super::{Config, text_file};
 
-/// Every key of a transform, besides `var.NAME`.
-const KEYS: [&str; 9] = [
-    "name",
-    "file",
-    "builtin",
-    "on",
-    "input.topic",
-    "output.topics",
-    "mirror",
-    "memory",
-    "timeout.ms",
+type Key = KeyOf<TransformConfig>;
+
+/// Every key of a transform.
+#[rustfmt::skip]
+const KEYS: &[Key] = &[
+    Key::new("name", REQUIRED, "NAME",
+        "Up to 64 letters, digits, `.`, `_` and `-`",
+        |table, text| set(&mut table.definition.name, Ok(clean(text).to_owned()))),
+    Key::new("file", UNSET, "FILE",
+        "The WebAssembly module; set this or builtin",
+        |table, text| set(&mut table.file, path(text))),
+    Key::new("builtin", UNSET, "NAME",
+        "A built-in transform",
+        |table, text| set_some(&mut table.definition.builtin, Builtin::parse(clean(text)))),
+    Key::new("on", "topic", "topic|ingest|mirror",
+        "Where it runs: between topics, before records are stored, or before a mirror sends them",
+        |table, text| set(&mut table.definition.on, Place::parse(clean(text)))),
+    Key::new("input.topic", REQUIRED, "TOPIC",
+        "The topic whose records it gets",
+        |table, text| set(&mut table.definition.input_topic, Ok(clean(text).to_owned()))),
+    Key::array("output.topics", UNSET, "TOPICS",
+        "Between topics: 1 to 8 outputs, the default first",
+        |table, values| {
+            let topics = values.iter().flat_map(|value| list(value));
+            set(&mut table.definition.output_topics, Ok(topics.map(str::to_owned).collect()))
+        }),
+    Key::new("mirror", UNSET, "NAME",
+        "On a mirror: its name",
+        |table, text| set_some(&mut table.definition.mirror, Ok(clean(text).to_owned()))),
+    Key::family("var.NAME", UNSET, "TEXT",
+        "A variable of the module or the built-in",
+        |table, name, text| {
+            table.definition.variables.insert(name.to_owned(), text.to_owned());
+            Ok(())
+        }),
+    Key::new("memory", "8Mi", "SIZE",
+        "Memory limit of each instance",
+        |table, text| set(&mut table.definition.memory_bytes, memory_limit(text))),
+    Key::new("timeout.ms", "1s", "DURATION",
+        "Time that a module may compute on one record",
+        |table, text| set(&mut table.definition.timeout_ms, timeout_ms(text))),
 ];
 
 /// Names in Redpanda's `transform.yaml` and on the command line, with our keys.
@@ -35,8 +65,6 @@ const FOREIGN_KEYS: [(&str, &str); 5] = [
     ("module", "file"),
     ("path", "file"),
 ];
-
-const VARIABLE_PREFIX: &str = "var.";
 
 /// What modules and their instances may take together, in per cent of `memory`. Ten stock Rust
 /// modules need about half of it at 130 MB.
@@ -58,38 +86,10 @@ pub struct TransformConfig {
 impl Table for TransformConfig {
     const TABLE: &'static str = "transform";
     const NOUN: &'static str = "transform";
-    const GUIDE: &'static str = "docs/reference/transforms.md";
+    const KEYS: &'static [&'static [KeyOf<Self>]] = &[KEYS];
+    const FOREIGN_KEYS: &'static [(&'static str, &'static str)] = &FOREIGN_KEYS;
+    const CHANGE: Change = Change::Site;
     const COUNT_MAX: usize = TRANSFORMS_MAX;
-
-    fn apply(&mut self, key: &str, values: &[String]) -> Result<(), Option<String>> {
-        let (definition, variable) = (&mut self.definition, key.strip_prefix(VARIABLE_PREFIX));
-        if !KEYS.contains(&key) && variable.is_none() {
-            return Err(None);
-        }
-        if key == "output.topics" {
-            let topics = values.iter().flat_map(|value| list(value));
-            definition.output_topics = topics.map(str::to_owned).collect();
-            return Ok(());
-        }
-        let [value] = values else {
-            return Err(Some("expected a single value".to_owned()));
-        };
-        match key {
-            "name" => definition.name = clean(value).to_owned(),
-            "file" => self.file = path(value)?,
-            "builtin" => definition.builtin = Some(Builtin::parse(clean(value))?),
-            "on" => definition.on = Place::parse(clean(value))?,
-            "input.topic" => definition.input_topic = clean(value).to_owned(),
-            "mirror" => definition.mirror = Some(clean(value).to_owned()),
-            "memory" => definition.memory_bytes = memory_limit(value)?,
-            "timeout.ms" => definition.timeout_ms = timeout_ms(value)?,
-            _ => {
-                let name = variable.unwrap_or_default().to_owned();
-                definition.variables.insert(name, value.clone());
-            }
-        }
-        Ok(())
-    }
 
     fn check(&self) -> Result<(), String> {
         let required = [
@@ -110,10 +110,6 @@ impl Table for TransformConfig {
 
     fn name(&self) -> &str {
         &self.definition.name
-    }
-
-    fn suggest(name: &str, value: Option<&str>) -> Option<Hint> {
-        hint::suggest(name, value, KEYS.into_iter(), &FOREIGN_KEYS)
     }
 
     /// A module may be given a key or a salt.
@@ -268,17 +264,4 @@ pub fn check_modules(config: &Config, memory_bytes: u64) -> Result<(), String> {
         sizes.push((definition, bytes.len()));
     }
     check_memory(&pool_of(memory_bytes), sizes.into_iter())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::KEYS;
-
-    #[test]
-    fn the_guide_lists_every_key() {
-        let guide = include_str!("../../../docs/reference/transforms.md");
-        for key in KEYS.into_iter().chain(["var.NAME"]) {
-            assert!(guide.contains(&format!("| `{key}` |")), "{key}");
-        }
-    }
 }

@@ -107,10 +107,12 @@ impl Reloader {
         fixed.files.clone_from(&at_start.files);
         self.site.reload(Arc::new(config)).await?;
         log::set_level(&level)?;
+        let keys = process_info::keys_needing_restart(&settings).join(", ");
         let level = settings.into_iter().filter(|one| one.key == "log.level");
         level.for_each(process_info::replace_setting);
         if *fixed != *at_start {
             warn!(
+                keys,
                 "the configuration has changes other than log.level and the site settings; they \
                  need a restart"
             );

@@ -53,12 +53,8 @@ fn literals(path: &str) -> Vec<String> {
 
 #[test]
 fn messages_name_only_keys_that_exist() {
-    let tables = ["mirror", "mqtt_bridge", "listener", "transform"];
-    let of_tables = BTreeSet::from_iter(
-        tables
-            .iter()
-            .flat_map(|name| literals(&format!("daemon/config/src/{name}.rs"))),
-    );
+    let of_tables = keys::tables().into_iter().flat_map(|table| table.keys);
+    let of_tables = BTreeSet::from_iter(of_tables.map(|[name, ..]| name));
     let names = keys::all()
         .map(|key| key.name)
         .chain(BROKER_CONFIGS.iter().map(|one| one.name));

@@ -10,113 +10,73 @@ use crate::{Config, HostPort};
 const RACK_BYTES_MAX: usize = 255;
 
 /// In the order of the help.
+#[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
-    Key {
-        name: "cluster.seeds",
-        flag: Some("seeds"),
-        default: "off",
-        value: "ADDRESSES|off",
-        help: "RPC addresses (HOST:PORT) of the nodes that form the cluster, the same list on \
-               every node; off is a single node",
-        apply: |config, text| {
+    Key::new("cluster.seeds", "off", "ADDRESSES|off",
+        "RPC addresses (HOST:PORT) of the nodes that form the cluster, the same list on every \
+         node; off is a single node",
+        |config, text| {
             let parsed = unless("off", text, ClusterConfig::from_seeds);
             set(&mut config.cluster, parsed)
-        },
-    },
-    Key {
-        name: "cluster.secret.file",
-        flag: None,
-        default: "off",
-        value: "FILE|off",
-        help: "File with the secret that all nodes share, at least 16 characters; required unless \
-               every RPC address is loopback",
-        apply: |config, text| {
+        })
+        .with_flag("seeds"),
+    Key::new("cluster.secret.file", "off", "FILE|off",
+        "File with the secret that all nodes share, at least 16 characters; required unless every \
+         RPC address is loopback",
+        |config, text| {
             let file = unless("off", text, path)?;
             change(config, |cluster| cluster.secret_file = file);
             Ok(())
-        },
-    },
-    Key {
-        name: "cluster.secret.accepted.file",
-        flag: None,
-        default: "off",
-        value: "FILE|off",
-        help: "File with a second secret that is accepted from other nodes, to change the secret \
-               one node at a time",
-        apply: |config, text| {
+        }),
+    Key::new("cluster.secret.accepted.file", "off", "FILE|off",
+        "File with a second secret that is accepted from other nodes, to change the secret one \
+         node at a time",
+        |config, text| {
             let file = unless("off", text, path)?;
             change(config, |cluster| cluster.accepted_secret_file = file);
             Ok(())
-        },
-    },
-    Key {
-        name: "cluster.witness",
-        flag: Some("witness"),
-        default: "false",
-        value: "true|false",
-        help: "Be the third voter of two gateways: serve no clients, keep only the records that one \
-               of them lacks, and use 64 MB unless memory is set",
-        apply: |config, text| set(&mut config.is_witness, boolean(text)),
-    },
-    Key {
-        name: "cluster.two.voters",
-        flag: Some("two-voters"),
-        default: "false",
-        value: "true|false",
-        help: "In a cluster of two nodes, acknowledge only what both have; either failure then \
-               stops writes. Otherwise the second node is a standby",
-        apply: |config, text| set(&mut config.has_two_voters, boolean(text)),
-    },
-    Key {
-        name: "cluster.protocol.version",
-        flag: None,
-        default: "auto",
-        value: "NUMBER|auto",
-        help: "Keeps the cluster from raising its protocol version above this, so that an upgrade \
-               can be rolled back; auto raises it when all nodes are upgraded",
-        apply: |config, text| {
+        }),
+    Key::new("cluster.witness", "false", "true|false",
+        "Be the third voter of two gateways: serve no clients, keep only the records that one of \
+         them lacks, and use 64 MB unless memory is set",
+        |config, text| set(&mut config.is_witness, boolean(text)))
+        .with_flag("witness"),
+    Key::new("cluster.two.voters", "false", "true|false",
+        "In a cluster of two nodes, acknowledge only what both have; either failure then stops \
+         writes. Otherwise the second node is a standby",
+        |config, text| set(&mut config.has_two_voters, boolean(text)))
+        .with_flag("two-voters"),
+    Key::new("cluster.protocol.version", "auto", "NUMBER|auto",
+        "Keeps the cluster from raising its protocol version above this, so that an upgrade can be \
+         rolled back; auto raises it when all nodes are upgraded",
+        |config, text| {
             let version = unless("auto", text, |text| number(text, 1, u16::MAX));
             set(&mut config.protocol_version_max, version)
-        },
-    },
-    Key {
-        name: "rpc.listen",
-        flag: None,
-        default: "auto",
-        value: "HOST:PORT",
-        help: "Address of the listener for other nodes; auto is all interfaces with the port of \
-               the first seed. Unless kafka.listen is set, a cluster of several machines serves \
-               Kafka on this host too",
-        apply: |config, text| {
+        }),
+    Key::new("rpc.listen", "auto", "HOST:PORT",
+        "Address of the listener for other nodes; auto is all interfaces with the port of the \
+         first seed. Unless kafka.listen is set, a cluster of several machines serves Kafka on \
+         this host too",
+        |config, text| {
             if let Some(listen) = unless("auto", text, |text| listen_address(text, RPC))? {
                 change(config, |cluster| cluster.listen = listen);
             }
             Ok(())
-        },
-    },
-    Key {
-        name: "rpc.advertise",
-        flag: None,
-        default: "auto",
-        value: "HOST:PORT",
-        help: "Address that other nodes connect to; auto is rpc.listen, with the address from \
-               which this machine reaches the seeds in place of 0.0.0.0",
-        apply: |config, text| {
+        }),
+    Key::new("rpc.advertise", "auto", "HOST:PORT",
+        "Address that other nodes connect to; auto is rpc.listen, with the address from which this \
+         machine reaches the seeds in place of 0.0.0.0",
+        |config, text| {
             let port = config.cluster.as_ref().map(|cluster| cluster.listen.port);
             let parse = |text: &str| advertised(text, port.unwrap_or(RPC.port));
             let advertise = unless("auto", text, parse)?;
             change(config, |cluster| cluster.advertise = advertise);
             Ok(())
-        },
-    },
-    Key {
-        name: "broker.rack",
-        flag: Some("rack"),
-        default: "off",
-        value: "NAME|off",
-        help: "Rack of this node, as clients see it in the cluster's metadata",
-        apply: |config, text| set(&mut config.rack, rack(text)),
-    },
+        }),
+    Key::new("broker.rack", "off", "NAME|off",
+        "Rack of this node, as clients see it in the cluster's metadata",
+        |config, text| set(&mut config.rack, rack(text)))
+        .with_flag("rack"),
 ];
 
 fn change(config: &mut Config, change: impl FnOnce(&mut ClusterConfig)) {

@@ -15,39 +15,25 @@ const SCHEMAS: Protocol = Protocol {
 };
 
 /// In the order of the help.
+#[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
-    Key {
-        name: "http.listen",
-        flag: None,
-        default: "off",
-        value: "HOST:PORT|off",
-        help: "Address at which records are written and read over HTTP, such as 127.0.0.1:8082",
-        apply: |config, text| {
+    Key::new("http.listen", "off", "HOST:PORT|off",
+        "Address at which records are written and read over HTTP, such as 127.0.0.1:8082",
+        |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, INGEST));
             set(&mut config.http_listen, parsed)
-        },
-    },
-    Key {
-        name: "http.connections.max",
-        flag: None,
-        default: "auto",
-        value: "N",
-        help: "Maximum number of connections for HTTP ingest and the schema registry; auto \
-               follows from the memory that MQTT clients leave",
-        apply: |config, text| {
+        }),
+    Key::new("http.connections.max", "auto", "N",
+        "Maximum number of connections for HTTP ingest and the schema registry; auto follows from \
+         the memory that MQTT clients leave",
+        |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.http_connections_max, parsed)
-        },
-    },
-    Key {
-        name: "schemas.listen",
-        flag: None,
-        default: "off",
-        value: "HOST:PORT|off",
-        help: "Address of the schema registry, such as 127.0.0.1:8081",
-        apply: |config, text| {
+        }),
+    Key::new("schemas.listen", "off", "HOST:PORT|off",
+        "Address of the schema registry, such as 127.0.0.1:8081",
+        |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, SCHEMAS));
             set(&mut config.schemas_listen, parsed)
-        },
-    },
+        }),
 ];

@@ -9,15 +9,22 @@
 mod broker;
 mod cluster;
 mod http;
+mod key;
 mod mqtt;
 mod network;
 mod process;
 mod storage;
 mod tier;
+pub(crate) mod uplink;
 mod values;
 
-pub(crate) use self::values::reachable;
-use super::Config;
+pub use self::key::{Change, Key, KeyOf, REQUIRED, UNSET};
+pub(crate) use self::values::{reachable, set, set_some};
+use crate::listener::ListenerConfig;
+use crate::mirror::MirrorConfig;
+use crate::mqtt_bridge::BridgeConfig;
+use crate::tables::Table;
+use crate::transform::TransformConfig;
 
 /// The keys that most installations set, in the order in which the help shows them first.
 pub const COMMON: [&str; 8] = [
@@ -38,48 +45,49 @@ pub const ALIASES: [(&str, &str); 3] = [
     ("connections.per.user.max", "max.connections.per.user"),
 ];
 
-/// One key.
+/// A kind of `[[table]]`, for the help and the reference.
 #[derive(Debug)]
-pub struct Key {
-    /// Name in files, with dots.
+pub struct TableHelp {
+    /// Such as `mqtt.bridge`.
     pub name: &'static str,
-    /// Flag without dashes, where it is not the name with dashes.
-    flag: Option<&'static str>,
-    /// Default as text; `auto` and `off` where the key knows them.
-    pub default: &'static str,
-    /// What a value looks like, for the help.
-    pub value: &'static str,
-    /// What it does, for the help.
-    pub help: &'static str,
-    /// Takes a value as text. The error continues "kafka.listen: ".
-    pub apply: fn(&mut Config, &str) -> Result<(), String>,
+    /// How a running broker gets a change of any of its keys.
+    pub change: Change,
+    /// The name, the default, the form of the value and the help of each key.
+    pub keys: Vec<[&'static str; 4]>,
 }
 
-impl Key {
-    /// The flag without its two dashes.
-    pub fn flag(&self) -> String {
-        self.flag
-            .map_or_else(|| self.name.replace('.', "-"), str::to_owned)
+/// Every kind of `[[table]]`.
+pub fn tables() -> [TableHelp; 4] {
+    fn of<T: Table>() -> TableHelp {
+        let keys = T::keys().map(|key| [key.name, key.default, key.value, key.help]);
+        TableHelp {
+            name: T::TABLE,
+            change: T::CHANGE,
+            keys: keys.collect(),
+        }
     }
+    [
+        of::<ListenerConfig>(),
+        of::<MirrorConfig>(),
+        of::<BridgeConfig>(),
+        of::<TransformConfig>(),
+    ]
+}
 
-    /// Whether the values are true and false.
-    pub fn is_boolean(&self) -> bool {
-        self.value == "true|false"
+/// How a running broker gets a new value of a key such as `memory` or `mirror[hq].topics`.
+pub fn change_of(key: &str) -> Option<Change> {
+    match key.split_once('[') {
+        Some((name, _)) => tables()
+            .iter()
+            .find(|one| one.name == name)
+            .map(|one| one.change),
+        None => find(key).map(Key::change),
     }
+}
 
-    /// Whether a file may give the value as an array.
-    pub fn is_list(&self) -> bool {
-        self.value.starts_with("ADDRESSES")
-            || self.value.starts_with("USERS")
-            || self.value.starts_with("RULES")
-            || self.value.starts_with("ORIGINS")
-    }
-
-    /// The environment variable.
-    pub fn variable(&self) -> String {
-        let name = self.name.replace(['.', '-'], "_");
-        format!("SLUICE_{}", name.to_uppercase())
-    }
+/// The site settings that are not tables.
+pub(crate) fn of_site() -> impl Iterator<Item = &'static Key> {
+    all().filter(|key| key.is_of_site())
 }
 
 /// The keys by area, each area with its heading in the help.
@@ -124,16 +132,31 @@ mod tests {
         let mut config = Config::default();
         let mut names = BTreeSet::new();
         for key in all() {
-            assert_eq!(
-                (key.apply)(&mut config, key.default),
-                Ok(()),
-                "{}",
-                key.name
-            );
+            assert_eq!(key.apply(&mut config, key.default), Ok(()), "{}", key.name);
             assert!(names.insert(key.flag()), "{}", key.name);
             assert!(names.insert(key.variable()), "{}", key.name);
-            assert!((key.apply)(&mut config, "").is_err(), "{}", key.name);
+            assert!(key.apply(&mut config, "").is_err(), "{}", key.name);
         }
+    }
+
+    #[test]
+    fn the_stated_defaults_of_tables_are_the_real_ones() {
+        fn check<T: super::Table + PartialEq + std::fmt::Debug>() {
+            let mut names = BTreeSet::new();
+            for key in T::keys() {
+                assert!(names.insert(key.name), "{}", key.name);
+                if ![super::REQUIRED, super::UNSET].contains(&key.default) {
+                    let mut table = T::default();
+                    table.apply(key.name, &[key.default.to_owned()]).unwrap();
+                    assert_eq!(table, T::default(), "{}", key.name);
+                }
+            }
+            assert!(T::FOREIGN_KEYS.iter().all(|(_, ours)| names.contains(ours)));
+        }
+        check::<super::ListenerConfig>();
+        check::<super::MirrorConfig>();
+        check::<super::BridgeConfig>();
+        check::<super::TransformConfig>();
     }
 
     #[test]
@@ -161,7 +184,7 @@ mod tests {
     fn a_log_filter_that_would_silence_everything_is_refused() {
         let apply = |text: &str| {
             let key = find("log.level").unwrap();
-            (key.apply)(&mut Config::default(), text)
+            key.apply(&mut Config::default(), text)
         };
         for good in [
             "info",
@@ -204,7 +227,7 @@ mod tests {
         for key in all() {
             let read = |text: &str| {
                 let mut config = Config::default();
-                (key.apply)(&mut config, text).map(|()| config)
+                key.apply(&mut config, text).map(|()| config)
             };
             let spellings = if key.name.ends_with(".ms") {
                 ["1000", "1s"]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use mqtt::mapping::{Mapping, Outgoing};
 
-use super::Key;
 use super::values::{boolean, number, set, size, unless};
+use super::{Change, Key};
 use crate::value::{
     MQTT, WEBSOCKET, clean, expected, list, listen_address, milliseconds, one_of, path,
 };
@@ -48,168 +48,100 @@ fn rules<'a>(word: &str, form: &str, text: &'a str) -> Result<&'a str, String> {
 }
 
 /// In the order of the help.
+#[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
-    Key {
-        name: "mqtt.listen",
-        flag: None,
-        default: "127.0.0.1:1883",
-        value: "HOST:PORT|off",
-        help: "Address of the MQTT listener; 0.0.0.0:1883 accepts other machines",
-        apply: |config, text| {
+    Key::new("mqtt.listen", "127.0.0.1:1883", "HOST:PORT|off",
+        "Address of the MQTT listener; 0.0.0.0:1883 accepts other machines",
+        |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, MQTT));
             set(&mut config.mqtt_listen, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.websocket.listen",
-        flag: None,
-        default: "off",
-        value: "HOST:PORT|off",
-        help: "Address of the listener for MQTT over WebSocket, as browsers use it",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.websocket.listen", "off", "HOST:PORT|off",
+        "Address of the listener for MQTT over WebSocket, as browsers use it",
+        |config, text| {
             let parsed = unless("off", text, |text| listen_address(text, WEBSOCKET));
             set(&mut config.mqtt_websocket_listen, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.websocket.origins",
-        flag: None,
-        default: "any",
-        value: "ORIGINS|any",
-        help: "Origins of the web pages that may connect over WebSocket, such as \
-               https://plant.example, separated by commas; clients that are not browsers are \
-               always allowed",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.websocket.origins", "any", "ORIGINS|any",
+        "Origins of the web pages that may connect over WebSocket, such as https://plant.example, \
+         separated by commas; clients that are not browsers are always allowed",
+        |config, text| {
             let parsed = unless("any", text, origins);
             set(&mut config.mqtt_websocket_origins, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.password.file",
-        flag: None,
-        default: "off",
-        value: "FILE|off",
-        help: "File with MQTT users and their password hashes, as written by `sluice mqtt \
-               password` or mosquitto_passwd",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.password.file", "off", "FILE|off",
+        "File with MQTT users and their password hashes, as written by `sluice mqtt password` or \
+         mosquitto_passwd",
+        |config, text| {
             let parsed = unless("off", text, path);
             set(&mut config.mqtt_password_file, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.anonymous",
-        flag: None,
-        default: "auto",
-        value: "auto|true|false",
-        help: "Whether MQTT clients may connect without a user name; auto is yes on the loopback \
-               interface when there is no mqtt.password.file",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.anonymous", "auto", "auto|true|false",
+        "Whether MQTT clients may connect without a user name; auto is yes on the loopback \
+         interface when there is no mqtt.password.file",
+        |config, text| {
             let parsed = unless("auto", text, boolean);
             set(&mut config.mqtt_anonymous, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.rules",
-        flag: None,
-        default: "auto",
-        value: "RULES",
-        help: "Which MQTT topic goes to which Kafka topic: `FILTER -> TOPIC key=TEMPLATE`, one rule per \
-               line; auto sends everything to the topic mqtt",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.rules", "auto", "RULES",
+        "Which MQTT topic goes to which Kafka topic: `FILTER -> TOPIC key=TEMPLATE`, one rule per \
+         line; auto sends everything to the topic mqtt",
+        |config, text| {
             let rules = rules("auto", "a rule `FILTER -> TOPIC`", text)?;
             config.mqtt_rules = Mapping::parse(rules).map_err(|error| error.to_string())?;
             Ok(())
-        },
-    },
-    Key {
-        name: "mqtt.publish.rules",
-        flag: None,
-        default: "off",
-        value: "RULES|off",
-        help: "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC qos=1`, one rule per \
-               line; the MQTT topic may hold {topic} and {key}",
-        apply: |config, text| {
+        })
+        .with_change(Change::Site),
+    Key::new("mqtt.publish.rules", "off", "RULES|off",
+        "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC qos=1`, one rule per \
+         line; the MQTT topic may hold {topic} and {key}",
+        |config, text| {
             let rules = rules("off", "a rule `KAFKA-TOPIC -> MQTT-TOPIC`", text)?;
             let parsed = Outgoing::parse(rules).map_err(|error| error.to_string());
             set(&mut config.mqtt_publish_rules, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.topics.max",
-        flag: None,
-        default: "1000",
-        value: "N",
-        help: "Number of topics from which rules create no more; their messages then go to the \
-               topic mqtt",
-        apply: |config, text| set(&mut config.mqtt_topics_max, number(text, 0, 1_000_000)),
-    },
-    Key {
-        name: "mqtt.when.refused",
-        flag: None,
-        default: "drop",
-        value: "drop|disconnect",
-        help: "What an MQTT 3 client gets for a message that can never be stored: an \
-               acknowledgement, or a disconnect, after which it sends the message again",
-        apply: |config, text| {
+        })
+        .with_change(Change::Site),
+    Key::new("mqtt.topics.max", "1000", "N",
+        "Number of topics from which rules create no more; their messages then go to the topic \
+         mqtt",
+        |config, text| set(&mut config.mqtt_topics_max, number(text, 0, 1_000_000))),
+    Key::new("mqtt.when.refused", "drop", "drop|disconnect",
+        "What an MQTT 3 client gets for a message that can never be stored: an acknowledgement, or \
+         a disconnect, after which it sends the message again",
+        |config, text| {
             let parsed = one_of(text, &[("drop", false), ("disconnect", true)]);
             set(&mut config.mqtt_disconnects_when_refused, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.use.added.partitions",
-        flag: None,
-        default: "false",
-        value: "true|false",
-        help: "Whether MQTT messages also go to partitions that are added to a topic; subscribers \
-               that lag at that moment get messages out of order",
-        apply: |config, text| set(&mut config.mqtt_uses_added_partitions, boolean(text)),
-    },
-    Key {
-        name: "mqtt.will.grace.ms",
-        flag: None,
-        default: "60000",
-        value: "DURATION|off",
-        help: "Time that MQTT clients have to reconnect after a restart or failover, before their \
-               stored wills are published; off stores no wills",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.use.added.partitions", "false", "true|false",
+        "Whether MQTT messages also go to partitions that are added to a topic; subscribers that \
+         lag at that moment get messages out of order",
+        |config, text| set(&mut config.mqtt_uses_added_partitions, boolean(text))),
+    Key::new("mqtt.will.grace.ms", "60000", "DURATION|off",
+        "Time that MQTT clients have to reconnect after a restart or failover, before their stored \
+         wills are published; off stores no wills",
+        |config, text| {
             let parsed = unless("off", text, |text| milliseconds(text, 1000, 86_400_000));
             set(&mut config.mqtt_will_grace_ms, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.packet.max.bytes",
-        flag: None,
-        default: "4194304",
-        value: "SIZE",
-        help: "Largest MQTT packet; a larger one closes the connection",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.packet.max.bytes", "4194304", "SIZE",
+        "Largest MQTT packet; a larger one closes the connection",
+        |config, text| {
             let parsed = size(text, 1024, 7 << 20);
             set(
                 &mut config.mqtt_packet_max_bytes,
                 parsed.and_then(|bytes| u32::try_from(bytes).map_err(|error| error.to_string())),
             )
-        },
-    },
-    Key {
-        name: "mqtt.connections.max",
-        flag: None,
-        default: "auto",
-        value: "N",
-        help: "MQTT connections open at once; auto is what the memory has room for",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.connections.max", "auto", "N",
+        "MQTT connections open at once; auto is what the memory has room for",
+        |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.mqtt_connections_max, parsed)
-        },
-    },
-    Key {
-        name: "mqtt.sessions.per.user.max",
-        flag: None,
-        default: "auto",
-        value: "N",
-        help: "Persistent sessions of one user; auto is nine tenths of what other users leave",
-        apply: |config, text| {
+        }),
+    Key::new("mqtt.sessions.per.user.max", "auto", "N",
+        "Persistent sessions of one user; auto is nine tenths of what other users leave",
+        |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, 1_000_000));
             set(&mut config.mqtt_sessions_per_user_max, parsed)
-        },
-    },
+        }),
 ];

@@ -2,91 +2,54 @@
 
 use tracing_subscriber::EnvFilter;
 
-use super::Key;
 use super::values::{boolean, number, set, size, unless};
+use super::{Change, Key};
 use crate::LogFormat;
 use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, SHARDS_MAX};
 use crate::value::{expected, list, one_of};
 
 /// In the order of the help.
+#[rustfmt::skip]
 pub(super) static KEYS: &[Key] = &[
-    Key {
-        name: "node.id",
-        flag: None,
-        default: "1",
-        value: "N",
-        help: "ID of this broker; with seeds it is optional, and the cluster assigns one",
-        apply: |config, text| set(&mut config.node_id, number(text, 0, 0x7fff_ffff)),
-    },
-    Key {
-        name: "site.files.dir",
-        flag: None,
-        default: "/etc/sluice/site-files",
-        value: "DIR",
-        help: "Directory of the passwords, certificates and modules that `sluice site apply` may name",
-        apply: |config, text| set(&mut config.site_files_dir, crate::value::path(text)),
-    },
-    Key {
-        name: "memory",
-        flag: None,
-        default: "auto",
-        value: "SIZE",
-        help: "Memory limit of the whole process, for example 130M or 2G; auto is a quarter of the \
-               machine's memory, at most four fifths of the cgroup's limit and at most 4 GiB",
-        apply: |config, text| {
+    Key::new("node.id", "1", "N",
+        "ID of this broker; with seeds it is optional, and the cluster assigns one",
+        |config, text| set(&mut config.node_id, number(text, 0, 0x7fff_ffff))),
+    Key::new("site.files.dir", "/etc/sluice/site-files", "DIR",
+        "Directory of the passwords, certificates and modules that `sluice site apply` may name",
+        |config, text| set(&mut config.site_files_dir, crate::value::path(text))),
+    Key::new("memory", "auto", "SIZE",
+        "Memory limit of the whole process, for example 130M or 2G; auto is a quarter of the \
+         machine's memory, at most four fifths of the cgroup's limit and at most 4 GiB",
+        |config, text| {
             let parsed = unless("auto", text, |text| {
                 size(text, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)
             });
             set(&mut config.memory_bytes, parsed)
-        },
-    },
-    Key {
-        name: "shards",
-        flag: None,
-        default: "auto",
-        value: "N",
-        help: "Number of worker threads; auto is one per CPU, but one on a slow disk such as an \
-               SD card, and with less than 512 MiB of memory",
-        apply: |config, text| {
+        }),
+    Key::new("shards", "auto", "N",
+        "Number of worker threads; auto is one per CPU, but one on flash or another slow disk, \
+         and with less than 512 MiB of memory",
+        |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, SHARDS_MAX));
             set(&mut config.shards, parsed)
-        },
-    },
-    Key {
-        name: "threads.pin",
-        flag: None,
-        default: "true",
-        value: "true|false",
-        help: "Pin each shard to one CPU when there are several shards",
-        apply: |config, text| set(&mut config.threads_pin, boolean(text)),
-    },
-    Key {
-        name: "memory.lock",
-        flag: Some("lock-memory"),
-        default: "false",
-        value: "true|false",
-        help: "Lock the memory of the process, so that it is never swapped out",
-        apply: |config, text| set(&mut config.memory_lock, boolean(text)),
-    },
-    Key {
-        name: "log.level",
-        flag: None,
-        default: "info",
-        value: "LEVEL",
-        help: "error, warn, info, debug or trace, or a filter such as info,daemon_kafka=debug",
-        apply: |config, text| set(&mut config.log_level, log_filter(text)),
-    },
-    Key {
-        name: "log.format",
-        flag: None,
-        default: "text",
-        value: "text|json",
-        help: "Format of the log on standard error",
-        apply: |config, text| {
+        }),
+    Key::new("threads.pin", "true", "true|false",
+        "Pin each shard to one CPU when there are several shards",
+        |config, text| set(&mut config.threads_pin, boolean(text))),
+    Key::new("memory.lock", "false", "true|false",
+        "Lock the memory of the process, so that it is never swapped out",
+        |config, text| set(&mut config.memory_lock, boolean(text)))
+        .with_flag("lock-memory"),
+    Key::new("log.level", "info", "LEVEL",
+        "error, warn, info, debug or trace, or a filter such as info,daemon_kafka=debug",
+        |config, text| set(&mut config.log_level, log_filter(text)))
+        .with_change(Change::Reload),
+    Key::new("log.format", "text", "text|json",
+        "Format of the log on standard error",
+        |config, text| {
             let formats = [("text", LogFormat::Text), ("json", LogFormat::Json)];
             set(&mut config.log_format, one_of(text, &formats))
-        },
-    },
+        }),
 ];
 
 /// A word without `=` would be taken for the name of a module and silence all others.

@@ -23,7 +23,12 @@ pub(crate) fn reachable(text: &str, listen_port: u16) -> Result<HostPort, String
 }
 
 /// Stores what was parsed.
-pub(super) fn set<T>(target: &mut T, parsed: Result<T, String>) -> Result<(), String> {
+pub(crate) fn set<T>(target: &mut T, parsed: Result<T, String>) -> Result<(), String> {
     *target = parsed?;
     Ok(())
+}
+
+/// Stores what was parsed for a key without a default.
+pub(crate) fn set_some<T>(target: &mut Option<T>, parsed: Result<T, String>) -> Result<(), String> {
+    set(target, parsed.map(Some))
 }

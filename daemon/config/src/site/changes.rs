@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use transform::Place;
 
-use super::RULE_KEYS;
 use super::text::{BRIDGE, Entry, MIRROR, Section};
 use crate::Config;
 use crate::transform::TransformConfig;
@@ -58,7 +57,7 @@ impl std::fmt::Display for Change {
 
 /// All changes from `old` to `new`.
 pub fn between(old: &Config, new: &Config) -> Vec<Change> {
-    let rules = RULE_KEYS.into_iter();
+    let rules = crate::keys::of_site().map(|key| key.name);
     let mut changes = Vec::from_iter(rules.filter_map(|key| of_rules(key, old, new)));
     let sections = [old, new]
         .into_iter()

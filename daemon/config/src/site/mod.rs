@@ -13,7 +13,6 @@ mod text;
 use transform::ModuleHash;
 
 use self::text::HIDDEN;
-pub(crate) use self::text::RULE_KEYS;
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
 use crate::mqtt_bridge::check_bridges;

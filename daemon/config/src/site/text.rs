@@ -2,6 +2,7 @@
 
 use toml::de::{DeTable, DeValue};
 
+use crate::keys::{self, Change};
 use crate::load::{Setting, single_value};
 use crate::tables::{Source, find};
 use crate::value::printable;
@@ -11,16 +12,13 @@ pub(super) const BRIDGE: &str = "mqtt.bridge";
 pub(super) const TRANSFORM: &str = "transform";
 const TABLES: [&str; 3] = [MIRROR, BRIDGE, TRANSFORM];
 
-/// The site settings that are not tables.
-pub(crate) const RULE_KEYS: [&str; 2] = ["mqtt.rules", "mqtt.publish.rules"];
-
 /// Stands for the value of a module's variable, which may be a key or a salt.
 pub(crate) const HIDDEN: &str = "(hidden)";
 
 /// The site settings as they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SiteText {
-    /// Those of [`RULE_KEYS`] that are set, with one value for each line.
+    /// Those of [`keys::of_site`] that are set, with one value for each line.
     pub(super) rules: Vec<Entry>,
     pub(super) sections: Vec<Section>,
 }
@@ -42,8 +40,7 @@ pub(super) struct Entry {
 
 /// Whether the key of a [`Setting`] belongs to the site settings.
 pub fn is_site_key(key: &str) -> bool {
-    let table = key.split_once('[').map(|(table, _)| table);
-    RULE_KEYS.contains(&key) || table.is_some_and(|table| TABLES.contains(&table))
+    keys::change_of(key) == Some(Change::Site)
 }
 
 impl SiteText {
@@ -137,7 +134,7 @@ impl SiteText {
 
     /// The rows of `sluice config show`.
     pub fn settings(&self) -> Vec<Setting> {
-        let keys = RULE_KEYS.into_iter().filter_map(crate::keys::find);
+        let keys = keys::of_site();
         let mut rows =
             Vec::from_iter(keys.map(
                 |key| match self.rules.iter().find(|one| one.key == key.name) {
