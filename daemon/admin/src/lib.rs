@@ -10,6 +10,7 @@ mod access;
 mod bridges;
 mod cluster;
 pub mod degraded;
+mod flash;
 mod group_lag;
 mod limits;
 mod listener;
@@ -239,6 +240,11 @@ async fn metrics(
     // A silent shard is reported by the other samples.
     let (mut samples, lags) = futures_util::future::join(admin.samples(), lags).await;
     samples.extend(lags.unwrap_or_default());
+    if let Some(life) = page::flash_life(&admin) {
+        let mut collector = Collector::new(None);
+        flash::collect(&life, &mut collector);
+        samples.extend(collector.into_samples());
+    }
     let text = prometheus::render(&samples);
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }

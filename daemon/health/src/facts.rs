@@ -12,6 +12,7 @@ use crate::links::{Mirror, Mqtt, Transforms};
 use crate::node::{Repair, Storage};
 use crate::takeovers::Contest;
 use crate::watch::Watch;
+use crate::wear::{Card, Life};
 
 /// A fact, or why it could not be gathered.
 pub type Known<T> = Result<T, String>;
@@ -58,6 +59,8 @@ pub struct Process {
     pub discards_records: bool,
     /// `io_uring` or `epoll`.
     pub driver: &'static str,
+    /// The flash below the data directory.
+    pub card: Option<Card>,
     /// Resident memory.
     pub resident_bytes: u64,
     /// The password, key and certificate files of each listener and uplink.
@@ -113,6 +116,19 @@ pub struct SiteFacts {
 }
 
 impl Facts {
+    /// The verdict, with the figures that go with it.
+    pub fn report(&self) -> Report {
+        Report {
+            flash: self.flash_life(),
+            ..crate::examine(self).into()
+        }
+    }
+
+    /// `None` unless the data directory is on flash.
+    pub fn flash_life(&self) -> Option<Life> {
+        Some(self.watch.wear.life(self.process.card.as_ref()?))
+    }
+
     /// The sum over the shards.
     pub(crate) fn total(&self, of: fn(&ShardFacts) -> u64) -> u64 {
         self.shards.iter().map(of).fold(0, u64::saturating_add)

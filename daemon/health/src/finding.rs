@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::text::printable;
+use crate::wear::Life;
 
 /// How bad a finding is, ordered by the discriminant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,6 +40,9 @@ pub struct Report {
     pub checks: Vec<Finding>,
     /// The worst status among them.
     pub status: Status,
+    /// Only from a node on flash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flash: Option<Life>,
 }
 
 impl Status {
@@ -61,7 +65,11 @@ impl Status {
 impl From<Vec<Finding>> for Report {
     fn from(checks: Vec<Finding>) -> Self {
         let status = Status::of_all(&checks);
-        Self { checks, status }
+        Self {
+            checks,
+            status,
+            flash: None,
+        }
     }
 }
 

@@ -31,6 +31,7 @@ mod readers;
 pub mod takeovers;
 pub mod text;
 pub mod watch;
+pub mod wear;
 
 pub use self::examine::examine;
 pub use self::facts::{Facts, Known, Process, ShardFacts, SiteFacts};

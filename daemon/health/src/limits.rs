@@ -54,3 +54,13 @@ pub(crate) const DROPPING_CLIENTS_MAX: usize = 64;
 
 /// Characters of a client id that are kept.
 pub(crate) const CLIENT_ID_CHARS_MAX: usize = 128;
+
+/// Years of flash life below which the wear is a warning. It is well under the ten years that a
+/// card should last, because the model may be off by a factor of three.
+pub(crate) const WEAR_WARNING_YEARS: u64 = 3;
+
+/// The same where a change to the producers would avoid the wear.
+pub(crate) const AVOIDABLE_WEAR_YEARS: u64 = 10;
+
+/// eMMC's `life_time` that is a warning: 80 % used, which leaves time for a visit.
+pub(crate) const LIFE_TIME_WARNING: u8 = 9;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::incidents::{Incidents, Reading};
 use crate::links::Mirror;
 use crate::outlook::{self, Month, Trend};
+use crate::wear::Wear;
 use crate::{Facts, Finding};
 
 /// Gives the effect and the remedy of the limit with a name.
@@ -16,6 +17,8 @@ pub type DescribeLimit = fn(&str) -> Option<(&'static str, &'static str)>;
 pub struct Watch {
     /// Refusals and losses. They are also sampled for each verdict, so that they show at once.
     pub incidents: Incidents,
+    /// The writes, if the data directory is on flash.
+    pub wear: Wear,
     describe: DescribeLimit,
     log_bytes: Trend,
     lag_bytes: Trend,
@@ -28,6 +31,7 @@ impl Watch {
     pub fn new(describe: DescribeLimit) -> Self {
         Self {
             incidents: Incidents::default(),
+            wear: Wear::default(),
             describe,
             log_bytes: Trend::default(),
             lag_bytes: Trend::default(),
@@ -52,6 +56,13 @@ impl Watch {
         if let Some(disk) = &facts.disk {
             findings.extend(outlook::of_disk(disk, &self.log_bytes, &self.lag_bytes));
         }
+        findings.extend(
+            facts
+                .process
+                .card
+                .iter()
+                .map(|card| self.wear.examine(card)),
+        );
         findings
     }
 

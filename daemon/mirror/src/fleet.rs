@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use config::mirror::MirrorConfig;
+use health::wear::Life;
 use health::{Finding, Report, Status};
 use mirror::StatusRecord;
 use node::shard::Shard;
@@ -83,6 +84,7 @@ struct Facts {
     health: &'static str,
     /// The first of the worst findings.
     problem: Option<String>,
+    flash: Option<Life>,
     /// Free and all bytes of the data directory's file system.
     space: Option<(u64, u64)>,
     /// Bytes written within [`STARTUP_TIME`].
@@ -91,7 +93,9 @@ struct Facts {
 
 impl Facts {
     async fn collect(shard: &Rc<Shard>, config: &MirrorConfig) -> Self {
-        let (health, problem) = health(verdict::ask(Scope::Site, VERDICT_TIMEOUT).await);
+        let mut verdict = verdict::ask(Scope::Site, VERDICT_TIMEOUT).await;
+        let flash = verdict.as_mut().and_then(|one| one.flash.take());
+        let (health, problem) = health(verdict);
         let mut samples = Vec::new();
         for target in 0..shard.shard_count() {
             samples.extend(shard.call(target, |there| there.samples()).await);
@@ -106,6 +110,7 @@ impl Facts {
             samples,
             health,
             problem,
+            flash,
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
         }
@@ -141,6 +146,7 @@ impl Facts {
             "disk": self.space.map(|(_, all)| all),
             "free": self.space.map(|(free, _)| free),
             "written": self.total(WRITTEN_METRIC).saturating_sub(self.startup_bytes),
+            "flash": self.flash,
             "ntp": runtime::sys::clock::is_synchronized(),
         });
         if let Some(fields) = value.as_object_mut() {

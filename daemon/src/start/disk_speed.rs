@@ -35,7 +35,10 @@ pub(super) fn revise_shards(config: &Config, root: &Path, device: Device, sizes:
     if config.shards.is_some() || most == 1 {
         return;
     }
-    let has_one = has_one_shard(stored_shards(root), device.is_card, || measure(root));
+    // Each shard has its own flush budget, so flash counts as slow whatever its speed.
+    let is_flash = config.storage_flash.unwrap_or(device.is_card);
+    let is_slow = || if is_flash { Some(true) } else { measure(root) };
+    let has_one = has_one_shard(stored_shards(root), device.is_card, is_slow);
     let shards = if has_one { 1 } else { most };
     // The configuration was checked only with the earlier number.
     if shards != sizes.shards && check_memory(config, sizes.memory_bytes, shards).is_ok() {

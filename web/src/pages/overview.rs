@@ -2,6 +2,7 @@
 
 use health::Finding;
 use health::disk::Disk;
+use health::wear::{Life, life_text};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -29,6 +30,8 @@ pub struct Overview {
     pub intake: Intake,
     /// Of this node.
     pub disk: Disk,
+    /// Of this node, if it is on flash.
+    pub flash: Option<Life>,
     /// Each mirror as in `GET /mirrors`, with its `month.bytes.max`.
     pub mirrors: Vec<(Value, Option<u64>)>,
     /// The limit of the process.
@@ -88,9 +91,6 @@ fn figures(overview: &Overview) -> Markup {
         mirrors,
         ..
     } = overview;
-    let wear = overview.history.write_rate();
-    let written = wear.map(|(rate, _)| bytes(rate * 86_400.0));
-    let basis = wear.map(|(_, seconds)| format!("at the rate of the last {}", duration(seconds)));
     let lasts = disk.lasts_seconds(intake.bytes_per_second).map(duration);
     let remaining = bytes(disk.remaining_bytes() as f64);
     let lasts_remark = match (disk.tier, mirrors.is_empty()) {
@@ -106,10 +106,38 @@ fn figures(overview: &Overview) -> Markup {
         (figure("Records in", &format!("{}/s", short(intake.records_per_second)), &per_day))
         (backlog(mirrors))
         (figure("Disk lasts", lasts.as_deref().unwrap_or("–"), &lasts_remark))
-        (figure("Flash writes a day", written.as_deref().unwrap_or("–"),
-            basis.as_deref().unwrap_or("known after two minutes")))
+        (writes(overview))
+        @if let Some(life) = &overview.flash { (flash(life)) }
         @for (mirror, cap) in mirrors { (month(mirror, *cap)) }
     }
+}
+
+fn writes(overview: &Overview) -> Markup {
+    const LABEL: &str = "Flash writes a day";
+    let (unit, rate) = match &overview.flash {
+        Some(Life { estimate, .. }) => (
+            "in whole pages, ",
+            estimate.map(|one| (one.bytes_per_day as f64, one.basis_seconds as f64)),
+        ),
+        None => (
+            "",
+            overview
+                .history
+                .write_rate()
+                .map(|(rate, seconds)| (rate * 86_400.0, seconds)),
+        ),
+    };
+    let Some((per_day, seconds)) = rate else {
+        return figure(LABEL, "–", "known after two minutes");
+    };
+    let basis = format!("{unit}at the rate of the last {}", duration(seconds));
+    figure(LABEL, &bytes(per_day), &basis)
+}
+
+fn flash(Life { card, estimate }: &Life) -> Markup {
+    let lasts = estimate.map(|one| life_text(one.life_seconds));
+    let remark = format!("{}, {}", card.name(), card.assumptions());
+    figure("Flash lasts", lasts.as_deref().unwrap_or("–"), &remark)
 }
 
 fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {

@@ -64,6 +64,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         },
         shares: shares.into_iter().map(|(_, shares)| shares).collect(),
         disk: facts.disk.unwrap_or_default(),
+        flash: facts.flash_life(),
         mirrors,
         memory_bytes: process.memory_bytes + process.config.mqtt_bridge_bytes(),
         uptime_seconds: process_info::uptime().as_secs(),

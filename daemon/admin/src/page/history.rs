@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use health::incidents::Reading;
 use health::watch::Watch;
+use health::wear::{Life, Writes};
 use node::shard::control::NoAnswer;
 use runtime::lock::lock;
 use runtime::metrics::{Sample, Value};
@@ -32,6 +33,12 @@ pub(super) fn watch(admin: &Admin, samples: &[Sample]) -> Watch {
         (watch.incidents).handle_sample(uptime(admin), readings(samples).into_iter());
     }
     watch.clone()
+}
+
+/// `None` unless the data directory is on flash.
+pub(crate) fn flash_life(admin: &Admin) -> Option<Life> {
+    let card = crate::flash::card(&admin.process)?;
+    Some(lock(&WATCH).wear.life(&card))
 }
 
 /// The clock of the health checks.
@@ -66,6 +73,11 @@ pub(super) async fn sample(admin: Arc<Admin>) {
             if total(&samples, "sluice_shards_silent") == 0 {
                 record(started, &samples, disk_bytes);
                 lock(&WATCH).handle_sample(uptime(&admin), &readings(&samples), disk_bytes);
+                if admin.process.flash.is_some() {
+                    lock(&WATCH)
+                        .wear
+                        .handle_sample(writes(uptime(&admin), &samples));
+                }
             }
         }
         sleep(SAMPLE_INTERVAL / divisor).await;
@@ -87,6 +99,15 @@ async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
         bytes += of_shard.await?;
     }
     Ok(bytes)
+}
+
+fn writes(time: Duration, samples: &[Sample]) -> Writes {
+    Writes {
+        time,
+        programmed_bytes: total(samples, "sluice_disk_programmed_bytes_total"),
+        commits: total(samples, "sluice_storage_journal_commits_total"),
+        prompt_commits: total(samples, "sluice_storage_journal_prompt_commits_total"),
+    }
 }
 
 fn record(started: Instant, samples: &[Sample], disk_bytes: u64) {

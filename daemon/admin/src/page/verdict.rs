@@ -12,7 +12,7 @@ use config::Config;
 use futures_util::future::{OptionFuture, join, join_all, join3, join5};
 use health::disk::{Disk, Tier, Volume};
 use health::links::Mirror;
-use health::{Facts, Known, Process, Report, ShardFacts, SiteFacts, examine};
+use health::{Facts, Known, Process, Report, ShardFacts, SiteFacts};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use node::limits::SHARD_ANSWER_TIMEOUT;
 use node::shard::control::NoAnswer;
@@ -45,7 +45,7 @@ pub(crate) async fn status(
 ) -> Response {
     let (mut facts, _) = gather(&admin, Scope::Site).await;
     restrict(&mut facts, &caller);
-    axum_json(&json!(Report::from(examine(&facts))))
+    axum_json(&json!(facts.report()))
 }
 
 /// Removes the settings unless the caller may see them; returns whether it may.
@@ -67,7 +67,7 @@ pub(crate) async fn serve_shards(admin: Arc<Admin>) {
         tokio::spawn(async move {
             let (facts, _) = gather(&admin, scope).await;
             // The shard may have given up.
-            let _gone: Result<(), _> = response.send(examine(&facts).into());
+            let _gone: Result<(), _> = response.send(facts.report());
         });
     }
 }
@@ -149,6 +149,7 @@ fn describe_process(admin: &Admin) -> Process {
         settings_problem: admin.process.settings_problem(),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),
+        card: crate::flash::card(&admin.process),
         resident_bytes: ResidentMemory::default().bytes().unwrap_or(0),
         files: Vec::from_iter(lock(&admin.files).iter().map(|one| lock(one).clone())),
     }

@@ -2,6 +2,7 @@
 //!
 //! Layout            `docs/formats/fleet-status.md`.
 
+use health::wear::Life;
 use kafka_lite::record_batch::Record;
 use serde_json::Value;
 
@@ -58,6 +59,7 @@ pub(super) struct Gateway {
     pub(super) disk_bytes: Option<u64>,
     pub(super) disk_free_bytes: Option<u64>,
     pub(super) written_bytes: Option<u64>,
+    pub(super) flash: Option<Life>,
     /// Positive if its clock is ahead of the centre's.
     pub(super) clock_offset_seconds: Option<i64>,
     pub(super) is_clock_synchronized: Option<bool>,
@@ -73,6 +75,12 @@ pub(super) fn decode_key(key: &[u8]) -> Option<(String, u32)> {
 fn plain(text: &str) -> String {
     let replace = |one: char| if one.is_control() { '\u{fffd}' } else { one };
     text.chars().take(TEXT_CHARS_MAX).map(replace).collect()
+}
+
+fn decode_flash(value: &Value) -> Option<Life> {
+    let mut life: Life = serde_json::from_value(value.clone()).ok()?;
+    life.card.kind = plain(&life.card.kind);
+    Some(life)
 }
 
 impl Gateway {
@@ -111,6 +119,7 @@ impl Gateway {
             disk_bytes: number("disk"),
             disk_free_bytes: number("free"),
             written_bytes: number("written"),
+            flash: value.get("flash").and_then(decode_flash),
             clock_offset_seconds: offset_ms.map(|ms| ms.saturating_add(500).div_euclid(1000)),
             is_clock_synchronized: value.get("ntp").and_then(Value::as_bool),
         })
@@ -145,6 +154,10 @@ impl Gateway {
     pub(super) fn disk_percent(&self) -> Option<u64> {
         let used = self.disk_bytes?.saturating_sub(self.disk_free_bytes?);
         used.saturating_mul(100).checked_div(self.disk_bytes?)
+    }
+
+    pub(super) fn flash_life_seconds(&self) -> Option<u64> {
+        Some(self.flash.as_ref()?.estimate?.life_seconds)
     }
 
     /// The mean since the gateway's process started.

@@ -52,6 +52,7 @@ fn collect(collector: &mut Collector, gateway: &Gateway, now_ms: i64) {
         (&DISK, gateway.disk_bytes),
         (&DISK_FREE, gateway.disk_free_bytes),
         (&WRITTEN, gateway.written_bytes),
+        (&FLASH_LIFE, gateway.flash_life_seconds()),
         (
             &CLOCK_ERROR,
             gateway.clock_offset_seconds.map(i64::unsigned_abs),
@@ -127,6 +128,11 @@ static WRITTEN: Family = Family {
     name: "sluice_fleet_disk_written_bytes_total",
     help: "Bytes that a gateway has written to its data directory.",
     kind: Kind::Counter,
+};
+static FLASH_LIFE: Family = Family {
+    name: "sluice_fleet_flash_life_seconds",
+    help: "Estimated life of the flash of a gateway.",
+    kind: Kind::Gauge,
 };
 static CLOCK_ERROR: Family = Family {
     name: "sluice_fleet_clock_error_seconds",

@@ -41,6 +41,7 @@ const TEXT_COLUMNS: &[&str] = &[
     "LAG-AGE",
     "DISK",
     "WRITTEN/DAY",
+    "FLASH-LIFE",
     "PROBLEM",
 ];
 
@@ -62,6 +63,7 @@ const JSON_COLUMNS: &[&str] = &[
     "written_bytes_per_day",
     "clock_offset_seconds",
     "clock_synchronized",
+    "flash",
 ];
 
 /// The commands on a fleet.
@@ -146,6 +148,7 @@ fn text_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.lag_seconds.map(short)),
         json!(gateway.disk_percent().map(|used| format!("{used}%"))),
         json!(gateway.written_bytes_per_day().map(rounded)),
+        json!(gateway.flash_life_seconds().map(health::wear::life_text)),
         json!(gateway.problem()),
     ]
 }
@@ -169,6 +172,7 @@ fn json_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.written_bytes_per_day()),
         json!(gateway.clock_offset_seconds),
         json!(gateway.is_clock_synchronized),
+        json!(gateway.flash),
     ]
 }
 
