@@ -182,7 +182,9 @@ EXIT_CODES = {
 
 def options(command: str) -> list[tuple[list[str], str | None, str]]:
     """The spellings, the name of the value and the description of each flag of a command."""
-    text = run_sluice(*command.split(), "-h").stdout.partition("\nExamples:")[0]
+    # The short help of `start` has only the common flags.
+    flag = "--help" if command == "start" else "-h"
+    text = run_sluice(*command.split(), flag).stdout.partition("\nExamples:")[0]
     matches = list(OPTION.finditer(text))
     found = []
     for match, end in zip(matches, [one.start() for one in matches[1:]] + [None], strict=True):

@@ -9,13 +9,17 @@
 )]
 
 mod advice;
+mod commands;
+mod keys;
 mod metrics;
 mod verdict;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use health::wear::{CYCLES, Card, life_text};
 use kafka_lite::api::ApiKey;
+use runtime::limits::FLASH_PAGE_BYTES;
 
 const COMMAND: &str = "UPDATE_DOCS=1 cargo test -p sluice --test reference";
 
@@ -111,22 +115,43 @@ fn the_table_of_kafka_apis_is_current() {
 }
 
 #[test]
-fn the_operators_guide_lists_every_key() {
-    let mut lines = header(&["Key", "Default", "Value", "Meaning"]).to_vec();
-    for key in config::keys::all() {
-        let flag = if key.flag() == key.name.replace('.', "-") {
-            String::new()
-        } else {
-            format!(" The flag is `--{}`.", key.flag())
-        };
-        lines.push(row(&[
-            &format!("`{}`", key.name),
-            &format!("`{}`", key.default),
-            &key.value.replace('|', ", "),
-            &format!("{}.{flag}", key.help),
-        ]));
+fn the_table_of_cards_is_current() {
+    let mut lines = header(&[
+        "Load",
+        "Flushes/s",
+        "Programmed a day",
+        "8 GB",
+        "16 GB",
+        "32 GB",
+        "64 GB",
+        "128 GB",
+    ])
+    .to_vec();
+    for (load, bytes_per_second, flushes) in [
+        ("1 reading of 200 B a second", 200_u64, 1),
+        ("100 readings a second", 20_000, 12),
+        ("1,000 readings a second", 200_000, 12),
+        ("1 MB a second", 1_000_000, 12),
+        ("100 readings a second, each flushed alone", 20_000, 100),
+    ] {
+        let journal = bytes_per_second.next_multiple_of(flushes * FLASH_PAGE_BYTES);
+        let per_day = (journal + bytes_per_second) * 86_400;
+        let mut cells = vec![
+            load.to_owned(),
+            flushes.to_string(),
+            health::text::size(per_day),
+        ];
+        cells.extend([8, 16, 32, 64, 128].map(|gigabytes: u64| {
+            let card = Card {
+                capacity_bytes: gigabytes * 1_000_000_000,
+                cycles: CYCLES,
+                ..Card::default()
+            };
+            life_text(card.life_seconds(per_day))
+        }));
+        lines.push(row(&Vec::from_iter(cells.iter().map(String::as_str))));
     }
-    keep_current("docs/reference/configuration.md", "keys", &lines);
+    keep_current("docs/reference/flash-wear.md", "cards", &lines);
 }
 
 fn section_of(metric: &str) -> Option<&'static str> {

@@ -158,7 +158,8 @@ pub fn run(command: &ClientCommand, write_restored: tier::WriteDirectory) -> Exi
     list::run(command, write_restored, tree)
 }
 
-fn tree() -> clap::Command {
+/// All commands with their arguments.
+pub fn tree() -> clap::Command {
     tree_with(&login::Profile::new())
 }
 
@@ -202,13 +203,20 @@ fn ignore_case(command: clap::Command) -> clap::Command {
     flags.mut_subcommands(ignore_case)
 }
 
+const START_SUMMARY: &str = "\
+`sluice start --help` lists all flags and keys.
+
+Examples:
+  sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
+  sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092";
+
 const START_HELP: &str = "\
-Every flag is also a key of the configuration file and an environment variable. Flags override
-variables, and variables override files.
+Every flag is also a key of the configuration file and an environment variable.
+Flags override variables, and variables override files.
 
 Values:
   SIZE        130M, 512Mi, 1.5G; a bare number is bytes
-  DURATION    500ms, 30s, 1h30m, 7d; a bare number has the unit that ends the flag's name
+  DURATION    500ms, 30s, 1h30m, 7d; a bare number has the unit in the name
   HOST:PORT   gateway:9092, PLAINTEXT://10.0.0.7:9092, [::1]:9092
 
 Examples:
@@ -235,16 +243,34 @@ fn start_command() -> clap::Command {
     let common = keys::COMMON.into_iter().filter_map(keys::find);
     let others = keys::areas().flat_map(|(heading, keys)| {
         let rest = keys.iter().filter(|key| !keys::COMMON.contains(&key.name));
-        rest.map(move |key| flag_of(key).help_heading(heading))
+        rest.map(move |key| flag_of(key).help_heading(heading).hide_short_help(true))
     });
     clap::Command::new("start")
         .about("Run the broker")
-        .after_help(START_HELP)
+        .after_help(START_SUMMARY)
+        .after_long_help(format!("{START_HELP}{}", help_of_tables()))
+        .max_term_width(80)
         .disable_help_flag(true)
         .arg(config)
         .args(common.map(|key| flag_of(key).help_heading(COMMON)))
         .arg(help)
         .args(others)
+}
+
+fn help_of_tables() -> String {
+    let mut text = String::new();
+    for table in keys::tables() {
+        text += &format!("\n\nKeys of [[{}]], only in files:", table.name);
+        for [name, default, value, help] in table.keys {
+            let default = match default {
+                keys::UNSET => String::new(),
+                keys::REQUIRED => " [required]".to_owned(),
+                _ => format!(" [default: {default}]"),
+            };
+            text += &format!("\n  {name} = {value}\n          {help}{default}");
+        }
+    }
+    text
 }
 
 fn flag_of(key: &Key) -> Arg {
@@ -263,7 +289,8 @@ fn flag_of(key: &Key) -> Arg {
     let flag = Arg::new(*name)
         .long(key.flag())
         .value_name(*value)
-        .help(format!(
+        .help(format!("{help} [default: {default}]"))
+        .long_help(format!(
             "{help} [default: {default}] [key: {name}]{aliases} [env: {variable}]"
         ));
     if key.is_boolean() {

@@ -11,5 +11,5 @@ pub(super) fn topic_name(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn mirror_name(text: &str) -> Result<String, String> {
-    name(text).map_err(Option::unwrap_or_default)
+    name(text)
 }

@@ -1,0 +1,92 @@
+//! The page of all keys.
+
+use config::keys::{self, Change, Key, REQUIRED, UNSET};
+use kafka_lite::topic_config::{
+    ConfigDefinition, ConfigKind, ConfigRule, TOPIC_CONFIGS, broker_config,
+};
+
+use crate::{header, keep_current, row};
+
+fn section(lines: &mut Vec<String>, heading: &str) {
+    lines.push(format!("\n{heading}\n"));
+    lines.extend(header(&["Key", "Default", "Value", "Change", "Meaning"]));
+}
+
+fn key_row([name, default, value, meaning]: [&str; 4], change: Change) -> String {
+    let default = match default {
+        REQUIRED => "required".to_owned(),
+        UNSET => "unset".to_owned(),
+        text => format!("`{text}`"),
+    };
+    let change = match change {
+        Change::Restart => "restart",
+        Change::Reload => "reload",
+        Change::Site => "reload, site",
+        Change::Live => "live",
+    };
+    let meaning = format!("{}.", meaning.trim_end_matches('.'));
+    row(&[
+        &format!("`{name}`"),
+        &default,
+        &value.replace('|', ", "),
+        change,
+        &meaning,
+    ])
+}
+
+fn broker_row(key: &Key) -> String {
+    let mut meaning = key.help.to_owned();
+    if key.flag() != key.name.replace('.', "-") {
+        meaning += &format!(". The flag is `--{}`", key.flag());
+    }
+    for (alias, _) in keys::ALIASES.iter().filter(|(_, of)| *of == key.name) {
+        meaning += &format!(". Also `{alias}`");
+    }
+    key_row([key.name, key.default, key.value, &meaning], key.change())
+}
+
+fn topic_row(config: &ConfigDefinition) -> String {
+    let value = match (config.rule, config.kind) {
+        (ConfigRule::OneOf(words) | ConfigRule::ListOf(words), _) => &words.join("|"),
+        (ConfigRule::Only { value, .. }, _) => value,
+        _ if config.name.ends_with(".ms") => "DURATION",
+        _ if config.name.ends_with(".bytes") => "SIZE",
+        (_, ConfigKind::Boolean) => "true|false",
+        (_, ConfigKind::Int | ConfigKind::Long) => "N",
+        (_, ConfigKind::Double) => "0 to 1",
+        (_, ConfigKind::String | ConfigKind::List) => "TEXT",
+    };
+    let (mut default, mut meaning) = (
+        config.default.unwrap_or(UNSET),
+        config.documentation.to_owned(),
+    );
+    if let Some(name) = config.synonyms.first().map(|one| one.name) {
+        if let Some(key) = keys::find(name) {
+            default = if key.default == "auto" {
+                key.name
+            } else {
+                key.default
+            };
+            meaning += &format!(" The broker's `{name}` sets the default.");
+        } else if broker_config(name).is_some_and(|one| !one.is_read_only) {
+            meaning += &format!(" An admin client sets the default as `{name}`.");
+        }
+    }
+    key_row([config.name, default, value, &meaning], Change::Live)
+}
+
+#[test]
+fn the_page_of_keys_is_current() {
+    let mut lines = vec!["## Broker".to_owned()];
+    for (area, keys) in keys::areas() {
+        section(&mut lines, &format!("### {area}"));
+        lines.extend(keys.iter().map(broker_row));
+    }
+    for table in keys::tables() {
+        section(&mut lines, &format!("## `[[{}]]`", table.name));
+        lines.extend(table.keys.iter().map(|key| key_row(*key, table.change)));
+    }
+    section(&mut lines, "## Topic");
+    lines.extend(TOPIC_CONFIGS.iter().map(topic_row));
+    keep_current("docs/reference/keys.md", "keys", &lines);
+}
