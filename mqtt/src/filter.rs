@@ -3,12 +3,22 @@
 //! What it is not    the filter of `mqtt-proto`, which accepts `+a`.
 //! Source            MQTT 5.0 §4.7, §4.8.2.
 
+use smallvec::SmallVec;
+
 use crate::limits::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX};
 
 /// Returns whether `name` may be published to.
 #[must_use]
 pub fn is_topic_name(name: &str) -> bool {
-    is_measured(name) && !name.contains(['+', '#']) && is_clean(name)
+    // One pass decides for printable ASCII.
+    let (mut levels, mut is_plain) = (1_usize, true);
+    for byte in name.bytes() {
+        levels += usize::from(byte == b'/');
+        is_plain &= matches!(byte, b' '..=b'~') && byte != b'+' && byte != b'#';
+    }
+    (1..=TOPIC_BYTES_MAX).contains(&name.len())
+        && levels <= TOPIC_LEVELS_MAX
+        && (is_plain || (!name.contains(['+', '#']) && is_clean(name)))
 }
 
 /// Whether a string is free of control characters and Unicode noncharacters (MQTT 5.0 §1.5.4).
@@ -106,11 +116,11 @@ pub fn matches(filter: &str, name: &str) -> bool {
 ///
 /// `None` if the filter does not match.
 #[must_use]
-pub fn captures<'a>(filter: &str, name: &'a str) -> Option<Vec<&'a str>> {
+pub fn captures<'a>(filter: &str, name: &'a str) -> Option<SmallVec<[&'a str; TOPIC_LEVELS_MAX]>> {
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return None;
     }
-    let mut found = Vec::new();
+    let mut found = SmallVec::new();
     let mut rest = Some(name);
     for level in filter.split('/') {
         if level == "#" {
@@ -258,9 +268,12 @@ mod tests {
 
     #[test]
     fn wildcards_are_captured_in_order() {
-        assert_eq!(captures("plant/+/+/t", "plant/a/b/t"), Some(vec!["a", "b"]));
-        assert_eq!(captures("a/#", "a/b/c"), Some(vec!["b/c"]));
-        assert_eq!(captures("a/#", "a"), Some(vec![""]));
+        assert_eq!(
+            captures("plant/+/+/t", "plant/a/b/t").unwrap()[..],
+            ["a", "b"]
+        );
+        assert_eq!(captures("a/#", "a/b/c").unwrap()[..], ["b/c"]);
+        assert_eq!(captures("a/#", "a").unwrap()[..], [""]);
     }
 
     #[test]

@@ -39,5 +39,6 @@ mod simulation;
 pub mod store;
 pub mod subscriptions;
 pub mod sys;
+pub mod view;
 pub mod websocket;
 pub mod will;

@@ -6,14 +6,18 @@
 //! What it is not    the choice of topic and key: that is the mapping's.
 //! Layout            docs/reference/mqtt.md#a-message-as-a-record.
 
+use std::io::{Cursor, Write as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_lite::record_batch::{Record, RecordHeader};
+use kafka_lite::record_batch::{BatchBuilder, BuildError, Record, RecordHeader};
 use kafka_lite::wall_clock::ExpiryClock;
+use smallvec::SmallVec;
 
 use crate::filter::{is_clean, is_topic_name};
+use crate::mapping::Target;
 use crate::message::{Message, MessageProperties, Qos};
+use crate::view::MessageView;
 
 /// Full MQTT topic.
 pub const TOPIC: &[u8] = b"mqtt.topic";
@@ -34,71 +38,106 @@ const UTF8: &[u8] = b"mqtt.utf8";
 /// Names of our own headers begin with this; a user property of such a name is not taken over.
 pub(crate) const RESERVED: &[u8] = b"mqtt.";
 
-/// Headers of a record, each a name and a value that live as long as the message.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Headers {
-    fields: Vec<(Bytes, Bytes)>,
+/// Everything that the record of a message is made of.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordParts<'a> {
+    /// The message.
+    pub message: MessageView<'a>,
+    /// Who has published it.
+    pub client_id: &'a str,
+    /// The key and the headers of its rule. Without one, the key is the topic name.
+    pub target: Option<&'a Target>,
+    /// The record has no value.
+    pub is_tombstone: bool,
+    /// The value of [`DELIVERY`].
+    pub delivery: Option<&'a [u8; 16]>,
+    /// Milliseconds since 1970.
+    pub timestamp_ms: i64,
 }
 
-impl Headers {
-    /// Headers of a message that `client_id` published.
-    #[must_use]
-    pub fn of(message: &Message, client_id: &str) -> Self {
-        let mut headers = Self::default();
-        headers.put(TOPIC, message.topic.as_bytes());
-        headers.put(CLIENT, client_id.as_bytes());
-        headers.put(QOS, &[b'0' + message.qos.level()]);
-        if message.retain {
-            headers.put(RETAIN, b"true");
-        }
-        if let Some(properties) = &message.properties {
-            headers.put_properties(properties);
-        }
-        headers
+impl RecordParts<'_> {
+    /// Adds the record to a batch.
+    ///
+    /// # Errors
+    /// It is too large for the format.
+    pub fn append_to(&self, builder: &mut BatchBuilder) -> Result<(), BuildError> {
+        self.append_within(builder, usize::MAX).map(drop)
     }
 
-    fn put_properties(&mut self, properties: &MessageProperties) {
-        let fields = [
-            (
-                CONTENT_TYPE,
-                properties.content_type.as_deref().map(str::as_bytes),
-            ),
-            (
-                RESPONSE_TOPIC,
-                properties.response_topic.as_deref().map(str::as_bytes),
-            ),
-            (CORRELATION, properties.correlation_data.as_deref()),
-        ];
-        for (name, value) in fields {
-            if let Some(value) = value {
-                self.put(name, value);
-            }
-        }
-        if let Some(seconds) = properties.expiry_seconds {
-            self.put(EXPIRY, seconds.to_string().as_bytes());
-        }
-        if let Some(is_utf8) = properties.payload_is_utf8 {
-            self.put(UTF8, if is_utf8 { b"true" } else { b"false" });
-        }
-        for (name, value) in &properties.user_properties {
-            if !name.as_bytes().starts_with(RESERVED) {
-                self.put(name.as_bytes(), value.as_bytes());
-            }
-        }
-    }
-
-    /// Adds a header behind the others.
-    pub fn put(&mut self, name: &[u8], value: &[u8]) {
-        let field = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
-        self.fields.push(field);
-    }
-
-    /// The headers in the form that a batch is built from.
-    pub fn iter(&self) -> impl Iterator<Item = RecordHeader<'_>> {
-        self.fields.iter().map(|(name, value)| RecordHeader {
-            key: name,
+    /// Adds the record unless the batch might then exceed `bytes_max`. Returns whether it did.
+    ///
+    /// # Errors
+    /// It is too large for the format.
+    pub fn append_within(
+        &self,
+        builder: &mut BatchBuilder,
+        bytes_max: usize,
+    ) -> Result<bool, BuildError> {
+        let header = |key, value| RecordHeader {
+            key,
             value: Some(value),
-        })
+        };
+        let (message, qos) = (&self.message, [b'0' + self.message.qos.level()]);
+        let mut digits = Cursor::new([0; 10]);
+        // Space for the most that a client and a rule can add.
+        let mut headers = SmallVec::<[RecordHeader<'_>; 96]>::new();
+        headers.push(header(TOPIC, message.topic.as_bytes()));
+        headers.push(header(CLIENT, self.client_id.as_bytes()));
+        headers.push(header(QOS, &qos));
+        if message.retain {
+            headers.push(header(RETAIN, b"true"));
+        }
+        if message.may_have_properties() {
+            let start = headers.len();
+            let single = message.properties(&mut |name, value| {
+                if !name.as_bytes().starts_with(RESERVED) {
+                    headers.push(header(name.as_bytes(), value.as_bytes()));
+                }
+            });
+            let written = single
+                .expiry_seconds
+                .map(|seconds| write!(digits, "{seconds}"));
+            let length = written.and(usize::try_from(digits.position()).ok());
+            let is_utf8 = single
+                .payload_is_utf8
+                .map(|is| if is { "true" } else { "false" });
+            let fields = [
+                (CONTENT_TYPE, single.content_type.map(str::as_bytes)),
+                (RESPONSE_TOPIC, single.response_topic.map(str::as_bytes)),
+                (CORRELATION, single.correlation_data),
+                (
+                    EXPIRY,
+                    length.and_then(|length| digits.get_ref().get(..length)),
+                ),
+                (UTF8, is_utf8.map(str::as_bytes)),
+            ];
+            for (key, value) in fields
+                .into_iter()
+                .rev()
+                .filter(|(_, value)| value.is_some())
+            {
+                headers.insert(start, RecordHeader { key, value });
+            }
+        }
+        if let Some(target) = self.target {
+            for (name, value) in target.headers.iter() {
+                headers.push(header(name.as_bytes(), value.as_bytes()));
+            }
+        }
+        if let Some(delivery) = self.delivery {
+            headers.push(header(DELIVERY, delivery));
+        }
+        let key = self.target.map_or(message.topic, |target| &target.key);
+        let sizes = headers
+            .iter()
+            .map(|one| one.key.len() + one.value.map_or(0, <[u8]>::len) + 6);
+        let bytes = key.len() + message.payload.len() + sizes.sum::<usize>() + 32;
+        if builder.uncompressed_bytes() + bytes > bytes_max {
+            return Ok(false);
+        }
+        let value = (!self.is_tombstone).then_some(message.payload);
+        builder.append(self.timestamp_ms, Some(key.as_bytes()), value, &headers)?;
+        Ok(true)
     }
 }
 
@@ -114,6 +153,19 @@ pub struct StoredMessage {
 }
 
 impl StoredMessage {
+    /// Its record in `__mqtt_retained`, where an empty payload deletes.
+    #[must_use]
+    pub fn retained_record(&self) -> RecordParts<'_> {
+        RecordParts {
+            message: self.message.view(),
+            client_id: self.client_id.as_deref().unwrap_or_default(),
+            target: None,
+            is_tombstone: self.message.payload.is_empty(),
+            delivery: None,
+            timestamp_ms: self.timestamp_ms,
+        }
+    }
+
     /// Reads the message of a record that names an MQTT topic; `None` for any other record. MQTT
     /// always says the quality; a Kafka client that does not means QoS 1.
     #[must_use]
@@ -240,17 +292,18 @@ pub struct Expired;
 
 #[cfg(test)]
 mod tests {
-    use super::{Expired, Headers, StoredMessage};
+    use super::{Expired, StoredMessage};
     use crate::message::{Message, MessageProperties, Qos};
     use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, DecompressLimits};
 
     fn stored(message: &Message) -> StoredMessage {
-        let headers = Headers::of(message, "sensor-1");
+        let published = StoredMessage {
+            message: message.clone(),
+            client_id: Some("sensor-1".into()),
+            timestamp_ms: 1_000,
+        };
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        let fields: Vec<_> = headers.iter().collect();
-        builder
-            .append(1_000, Some(b"key"), Some(&message.payload), &fields)
-            .unwrap();
+        published.retained_record().append_to(&mut builder).unwrap();
         let batch = builder.finish().unwrap();
         let (view, _) = BatchView::split_first(&batch).unwrap().unwrap();
         let mut scratch = Vec::new();

@@ -158,6 +158,8 @@ pub enum Bug {
     AbortedOffsetLoaded,
     /// A group coordinator's load skips the markers.
     MarkersNotLoaded,
+    /// A leader appends a forwarded call although an earlier one of its chain is missing.
+    ChainIsNotChecked,
 }
 
 thread_local! {

@@ -7,13 +7,13 @@
 //!                   3. they reach subjects only as [`Access::allows_subject`] lists.
 //! Source            Kafka's `StandardAuthorizer`; Mosquitto's `acl_file` for `%u` and `%c`.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
 use mqtt::filter::{matches, overlap, split_shared};
+use smallvec::SmallVec;
 
 use crate::acl::{
     self, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
@@ -343,8 +343,11 @@ impl Access {
         rules
             .filter(|(acl, _)| acl.permission == Permission::Deny)
             .filter(|(acl, _)| applies(acl, operation, *address))
-            .map(|(_, pattern)| substitute(pattern, user, client_id))
-            .any(|filter| filter.is_none_or(|one| matches(&one, topic)))
+            .any(|(_, pattern)| {
+                let mut buffer = SmallVec::new();
+                substitute(pattern, (user, client_id), &mut buffer)
+                    .is_none_or(|one| matches(one, topic))
+            })
     }
 
     /// Whether an MQTT client may subscribe. An ordinary filter needs some readable topic, and each
@@ -419,10 +422,11 @@ impl Access {
                 if !applies(acl, operation, *address) {
                     continue;
                 }
-                let filter = substitute(pattern, user, client_id);
+                let mut buffer = SmallVec::new();
+                let filter = substitute(pattern, (user, client_id), &mut buffer);
                 match acl.permission {
-                    Permission::Allow => is_allowed |= filter.is_some_and(|one| allows(&one)),
-                    Permission::Deny if filter.is_none_or(|one| denies(&one)) => return false,
+                    Permission::Allow => is_allowed |= filter.is_some_and(&allows),
+                    Permission::Deny if filter.is_none_or(&denies) => return false,
                     Permission::Deny => {}
                 }
             }
@@ -432,9 +436,17 @@ impl Access {
 }
 
 /// Replaces `%u` and `%c`. `None` for a name that would change the shape of the filter.
-fn substitute<'a>(pattern: &'a str, user: &str, client_id: &str) -> Option<Cow<'a, str>> {
+fn substitute<'a>(
+    pattern: &'a str,
+    (user, client_id): (&str, &str),
+    filter: &'a mut SmallVec<[u8; 256]>,
+) -> Option<&'a str> {
+    if !pattern.contains('%') {
+        return Some(pattern);
+    }
     let mut parts = pattern.split('%');
-    let mut filter = Cow::Borrowed(parts.next()?);
+    filter.clear();
+    filter.extend_from_slice(parts.next()?.as_bytes());
     for part in parts {
         let (name, rest) = match part.split_at_checked(1) {
             Some(("u", rest)) => (user, rest),
@@ -445,9 +457,10 @@ fn substitute<'a>(pattern: &'a str, user: &str, client_id: &str) -> Option<Cow<'
         if name.is_empty() || name.contains(['/', '+', '#']) || is_reserved {
             return None;
         }
-        filter.to_mut().extend([name, rest]);
+        filter.extend_from_slice(name.as_bytes());
+        filter.extend_from_slice(rest.as_bytes());
     }
-    Some(filter)
+    std::str::from_utf8(filter).ok()
 }
 
 /// Whether `outer` matches every topic that `inner` matches.

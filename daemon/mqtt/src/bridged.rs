@@ -249,7 +249,7 @@ async fn append_one(
     let Found::Place(place) = find() else {
         return told(shard, &target.topic, (place, 0), &result);
     };
-    if topics::is_limit_too_low(shard, place, message) {
+    if topics::is_limit_too_low(shard, place, &message.payload) {
         topics::raise_limit(shard, place).await;
     }
     let record = OwnRecord::new(shard, place, message, &other, client_id);

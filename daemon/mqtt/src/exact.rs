@@ -13,7 +13,6 @@ use std::rc::Rc;
 
 use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
-use mqtt::record::DELIVERY;
 use mqtt::session::Intent;
 use mqtt::store::Outcome;
 use node::shard::Shard;
@@ -43,7 +42,7 @@ pub(super) fn start(
         let outcome = run(&shard, &connection, packet_id, ready, turn).await;
         drop(appending);
         connection.exact.end();
-        connection.handle_published(&shard, &[token], outcome);
+        connection.handle_published(&shard, [token], outcome);
     });
 }
 
@@ -101,7 +100,7 @@ async fn run(
         settle(Outcome::Absent).await;
         return reason;
     }
-    record.put_header(DELIVERY, &intent.delivery);
+    record.delivery = Some(intent.delivery);
     let appended = append_alone(shard, place, &connection.sequence, &record);
     drop((turn, record));
     let (outcome, reason) = match appended.await {

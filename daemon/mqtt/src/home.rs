@@ -19,7 +19,7 @@ use mqtt::reason::ReasonCode;
 use node::append::{Location, append_request, own_request};
 use node::controller;
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author, Leadership, Partition};
-use node::peers::{FencedWriter, Sequence, append_fenced};
+use node::peers::{FencedWriter, Order, Sequence, append_fenced};
 use node::route::{Route, route};
 use node::shard::Shard;
 use node::state::{self, Acks};
@@ -126,17 +126,38 @@ pub(super) fn append_as(
     if !shard.is_clustered() {
         return node::append::append(shard, place, author, batch, then);
     }
+    forward(
+        shard,
+        place,
+        (author, Order::Sequence(sequence.clone())),
+        batch.into(),
+        then,
+    );
+}
+
+/// Appends in a cluster, under the home's fence. The caller holds an [`Appending`].
+pub(super) fn forward(
+    shard: &Rc<Shard>,
+    place: Location,
+    (author, order): (Author, Order),
+    batch: Bytes,
+    then: impl FnOnce(AppendResult) + 'static,
+) {
     let then = |result: AppendResult| then(result.map_err(as_unknown_if_retriable));
     let Some(term) = term(shard) else {
         return then(Err(AppendFault::code(ErrorCode::NotLeaderOrFollower)));
     };
-    let sequence = sequence.clone();
-    let writer = FencedWriter {
-        term,
-        author,
-        sequence,
-    };
-    append_fenced(shard, place, writer, batch.into(), then);
+    append_fenced(
+        shard,
+        place,
+        FencedWriter {
+            term,
+            author,
+            order,
+        },
+        batch,
+        then,
+    );
 }
 
 /// Appends to this node's replica of `__mqtt_sessions`, only in the term that is loaded.

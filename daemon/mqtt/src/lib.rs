@@ -14,6 +14,7 @@
 //!                   for a cluster [`home`], [`relay`], [`leader_reads`].
 
 mod access;
+mod batcher;
 pub mod bridge;
 pub(crate) mod bridged;
 mod connection;
@@ -110,6 +111,9 @@ pub struct MqttService {
     batch_limits: RefCell<BTreeMap<TopicId, usize>>,
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
+    batcher: batcher::Batcher,
+    /// Lent to the connection that is being read.
+    route_cache: Cell<Option<Box<publish::RouteCache>>>,
     sessions: Sessions,
     retained: RetainedIndex,
     shares: Shares,
@@ -153,6 +157,8 @@ impl MqttService {
             drops: RefCell::default(),
             batch_limits: RefCell::default(),
             ready_topics: RefCell::default(),
+            batcher: batcher::Batcher::default(),
+            route_cache: Cell::new(None),
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
             shares: Shares::default(),
@@ -270,6 +276,7 @@ impl Service for MqttService {
         rules::start(shard);
         refusals::register();
         self.login.start(shard);
+        task::spawn(batcher::run(Rc::clone(shard)));
         task::spawn(timers::run(Rc::clone(shard)));
         task::spawn(wills::run(Rc::clone(shard)));
         task::spawn(expire_sessions(Rc::clone(shard)));

@@ -17,9 +17,19 @@ pub(crate) const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
 pub(crate) const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
 
-/// Bytes of one batch of MQTT messages; the next message begins another one. A message may be
-/// larger alone.
-pub(crate) const MQTT_BATCH_BYTES_MAX: usize = 256 * 1024;
+/// Bytes of one batch of MQTT messages; a larger message is alone. It stays in the journal, and a
+/// subscriber that lags reads no more than this for one message.
+pub(crate) const MQTT_SHARED_BATCH_BYTES: usize = 32 * 1024;
+
+/// Bytes of empty buffers that a shard keeps for the records of its next batches, and again for
+/// their lists of publishers.
+pub(crate) const MQTT_SPARE_BYTES: usize = 256 * 1024;
+
+/// Batches for which a shard keeps its tables after a burst.
+pub(crate) const MQTT_SPARE_BATCHES: usize = 256;
+
+/// A payload up to this size fits every topic whose `max.message.bytes` nobody has chosen.
+pub(crate) const MQTT_ORDINARY_PAYLOAD_BYTES: usize = 256 * 1024;
 
 /// Memory counted per MQTT message in flight beside topic and payload, in bytes.
 pub(crate) const MQTT_MESSAGE_OVERHEAD_BYTES: u64 = 512;

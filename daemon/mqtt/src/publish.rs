@@ -1,8 +1,8 @@
 //! Publishes of one connection on their way into the log.
 //!
-//! What it is        the publishes that are ready in one read become one batch per partition. A
-//!                   publish whose topic has to be made, or whose memory is not there, waits, and
-//!                   everything behind it does.
+//! What it is        rights, routing and memory for each publish, which then goes to
+//!                   [`crate::batcher`]. A publish whose topic has to be made, or whose memory is
+//!                   not there, waits, and everything behind it does.
 //! Invariants        1. messages of one connection to one partition keep their order.
 //!                   2. memory is reserved from the requests budget before a batch is built, and
 //!                      goes back when its outcome is known.
@@ -14,18 +14,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::limits::READ_BUFFER_BYTES;
-use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, RecordHeader};
-use mqtt::connection::Output;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::mapping::{Publisher, Target};
 use runtime::task;
 
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
-use mqtt::record::{Headers, StoredMessage};
+use mqtt::record::{RecordParts, StoredMessage};
 use mqtt::store::Outcome;
+use mqtt::view::MessageView;
 use node::append::Location;
 use node::ingest::{is_name_transformed, judges_records};
 use node::partition::{AppendFault, AppendResult};
@@ -36,11 +35,12 @@ use runtime::promise::{Promise, promise};
 use storage::AppendError;
 use tracing::warn;
 
+use super::batcher::{self, Member};
 use super::connection::MqttConnection;
 use super::exact;
 use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
-use super::unstorable::{drop_message, is_dropped};
+use super::unstorable::drop_message;
 use super::{home, refusals, rules};
 use crate::MqttService;
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
@@ -49,29 +49,30 @@ use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 pub(super) const RULES_POSTPONED: ErrorCode = ErrorCode::ReassignmentInProgress;
 
 /// Whether a publish was taken.
+#[derive(PartialEq, Eq)]
 pub(super) enum Taken {
     /// It is on its way, or dropped.
     Yes,
-    /// It is given back, to be tried again.
-    MustWait(Output),
+    /// It is to be tried again.
+    MustWait,
 }
 
-/// Publishes that are ready, by partition.
-pub(super) struct PublishBatch {
-    now_ms: i64,
-    groups: Vec<Group>,
+/// Takes the publishes of one read. Nothing waits meanwhile, so rights, rules and topics stay.
+pub(super) struct Intake<'a> {
+    shard: &'a Rc<Shard>,
+    pub(super) service: &'a MqttService,
+    connection: &'a Rc<MqttConnection>,
+    client_id: Arc<str>,
+    now_ms: Option<i64>,
+    cache: Option<Box<RouteCache>>,
 }
 
-/// The messages to one partition.
-struct Group {
-    place: Location,
-    /// A transform refuses a batch whole, so each message then has its own.
-    is_judged: bool,
-    builder: BatchBuilder,
-    tokens: Vec<PublishToken>,
-    /// Each with its index in the batch.
-    retained: Vec<(i64, Retaining)>,
-    memory: Vec<Reservation>,
+/// Where the previous message of a read went. Later reads reuse only its memory.
+#[derive(Default)]
+pub(super) struct RouteCache {
+    topic: String,
+    target: Target,
+    place: Option<Location>,
 }
 
 /// A message that can be appended.
@@ -82,92 +83,186 @@ pub(super) struct Ready {
     pub(super) memory: Reservation,
 }
 
-impl PublishBatch {
-    pub(super) fn new(shard: &Shard) -> Self {
+impl Drop for Intake<'_> {
+    fn drop(&mut self) {
+        if let Some(mut cache) = self.cache.take() {
+            cache.place = None;
+            self.service.route_cache.set(Some(cache));
+        }
+    }
+}
+
+impl<'a> Intake<'a> {
+    pub(super) fn new(shard: &'a Rc<Shard>, connection: &'a Rc<MqttConnection>) -> Self {
+        let service: &MqttService = shard.service::<MqttService>();
         Self {
-            now_ms: shard.wall_clock_ms(),
-            groups: Vec::new(),
+            shard,
+            service,
+            connection,
+            client_id: connection.client_id(),
+            now_ms: None,
+            cache: None,
         }
     }
 
-    /// Takes a publish of the core.
+    /// Takes a publish of the core, with its token and, for QoS 2, its packet identifier.
     pub(super) fn take(
         &mut self,
-        shard: &Rc<Shard>,
-        connection: &Rc<MqttConnection>,
-        mut output: Output,
+        (token, exact_id): (Option<PublishToken>, Option<u16>),
+        message: MessageView<'_>,
     ) -> Taken {
-        let service = shard.service::<MqttService>();
-        if let Output::Publish { message, .. } = &mut output {
-            let history = rules::history(shard);
-            history.rules().incoming.remove_forged_properties(message);
-        }
-        let Output::Publish {
-            token,
-            exactly_once_id,
-            message,
-        } = &output
-        else {
-            return Taken::Yes;
-        };
         // A session that ends with its connection has no use for an intent.
-        let exact_id = exactly_once_id.filter(|_| connection.expiry_seconds.get() > 0);
-        if exact_id.is_none() && exact::must_wait(shard, connection) {
-            return Taken::MustWait(output);
+        let exact_id = exact_id.filter(|_| self.connection.expiry_seconds.get() > 0);
+        if exact_id.is_none() && exact::must_wait(self.shard, self.connection) {
+            return Taken::MustWait;
         }
-        let client_id = connection.client_id();
-        let (place, target) = match route(shard, connection, (message, &client_id)) {
-            Route::Place(place, target) => (place, target),
-            Route::Wait => return Taken::MustWait(output),
-            Route::Refused(reason) => {
-                self.refuse(shard, connection, *token, reason);
-                return Taken::Yes;
+        let cleaned = self.without_forged_properties(&message);
+        let message = cleaned.as_ref().map_or(message, Message::view);
+        let cache = self
+            .cache
+            .take()
+            .or_else(|| self.service.route_cache.take());
+        let mut cache = cache.unwrap_or_default();
+        let routed = self.route(&mut cache, &message);
+        let stored =
+            routed.and_then(|place| self.store((token, exact_id), message, (place, &cache.target)));
+        self.cache = Some(cache);
+        match stored {
+            Ok(()) => {}
+            Err(Obstacle::Wait) => return Taken::MustWait,
+            Err(Obstacle::Refused(reason)) => {
+                self.service.metrics.count_refused();
+                if token.is_some() {
+                    self.connection.handle_published(self.shard, token, reason);
+                }
             }
-        };
-        let Some(memory) = self.reserve(shard, connection, message, token.is_some()) else {
-            if token.is_some() {
-                return Taken::MustWait(output);
-            }
-            // At most once: dropped under load, and counted.
-            service.metrics.count_dropped();
-            refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
-            return Taken::Yes;
-        };
-        let Some(admission) = admission(shard, connection, message) else {
-            *connection.granted.borrow_mut() = Some(memory);
-            return Taken::MustWait(output);
-        };
-        let is_refused = match admission {
-            Admission::Admitted(_) | Admission::Unneeded => false,
-            Admission::Full => !connection.core.borrow().drops_unstorable(),
-            Admission::Refused => true,
-        };
-        if token.is_some() && is_refused {
-            self.refuse(shard, connection, *token, ReasonCode::QuotaExceeded);
-            return Taken::Yes;
         }
-        service.metrics.count_publish(message.qos, target.rule);
-        let ready = Ready {
-            place,
-            record: OwnRecord::new(shard, place, message, &target, &client_id),
-            retained: retaining(shard, admission, message, &client_id),
-            memory,
-        };
-        match (*token, exact_id) {
-            (Some(token), Some(id)) => exact::start(shard, connection, (token, id), ready),
-            (token, _) => self.add(shard, connection, token, ready),
-        }
+        self.service
+            .metrics
+            .count_received_publish(message.payload.len());
         Taken::Yes
     }
 
-    /// Reserves memory for a message; if there is none and it may wait, asks to be tried again.
-    fn reserve(
+    /// A copy without them, if the message has any.
+    fn without_forged_properties(&self, message: &MessageView<'_>) -> Option<Message> {
+        let history = message
+            .may_have_properties()
+            .then(|| rules::history(self.shard))?;
+        let mapping = &history.rules().incoming;
+        let mut copy = mapping
+            .has_forged_properties(message)
+            .then(|| message.to_message())?;
+        mapping.remove_forged_properties(&mut copy);
+        Some(copy)
+    }
+
+    fn route(
         &self,
-        shard: &Rc<Shard>,
-        connection: &Rc<MqttConnection>,
-        message: &Message,
-        may_wait: bool,
-    ) -> Option<Reservation> {
+        cache: &mut RouteCache,
+        message: &MessageView<'_>,
+    ) -> Result<Location, Obstacle> {
+        let (shard, connection) = (self.shard, self.connection);
+        let place = if let Some(place) = cache.place.take().filter(|_| cache.topic == message.topic)
+        {
+            place
+        } else {
+            message.topic.clone_into(&mut cache.topic);
+            route(
+                shard,
+                connection,
+                (message, &self.client_id),
+                &mut cache.target,
+            )?
+        };
+        cache.place = Some(place);
+        if !connection.has_raised_limit.replace(false)
+            && topics::is_limit_too_low(shard, place, message.payload)
+        {
+            connection.carry_out_later(shard, async move |shard, connection| {
+                topics::raise_limit(&shard, place).await;
+                connection.has_raised_limit.set(true);
+            });
+            return Err(Obstacle::Wait);
+        }
+        Ok(place)
+    }
+
+    fn store(
+        &mut self,
+        (token, exact_id): (Option<PublishToken>, Option<u16>),
+        message: MessageView<'_>,
+        (place, target): (Location, &Target),
+    ) -> Result<(), Obstacle> {
+        let (shard, connection, client_id) = (self.shard, self.connection, &self.client_id);
+        let Some(memory) = self.reserve(&message, token.is_some()) else {
+            if token.is_some() {
+                return Err(Obstacle::Wait);
+            }
+            // At most once: dropped under load, and counted.
+            self.service.metrics.count_dropped();
+            refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
+            return Ok(());
+        };
+        // Only what outlives its batch, or waits for its intent, is copied.
+        let copy = (message.retain || exact_id.is_some()).then(|| message.to_message());
+        let mut retained = None;
+        if let Some(copy) = &copy {
+            let Some(admission) = admission(shard, connection, copy) else {
+                *connection.granted.borrow_mut() = Some(memory);
+                return Err(Obstacle::Wait);
+            };
+            let is_refused = match admission {
+                Admission::Admitted(_) | Admission::Unneeded => false,
+                Admission::Full => !connection.core.borrow().drops_unstorable(),
+                Admission::Refused => true,
+            };
+            if token.is_some() && is_refused {
+                return Err(Obstacle::Refused(ReasonCode::QuotaExceeded));
+            }
+            retained = retaining(shard, admission, copy, client_id).map(Box::new);
+        }
+        self.service.metrics.count_publish(message.qos, target.rule);
+        if let Some((ids, copy)) = token.zip(exact_id).zip(copy.as_ref()) {
+            let record = OwnRecord::new(shard, place, copy, target, client_id);
+            let retained = retained.map(|boxed| *boxed);
+            exact::start(
+                shard,
+                connection,
+                ids,
+                Ready {
+                    place,
+                    record,
+                    retained,
+                    memory,
+                },
+            );
+            return Ok(());
+        }
+        let record = RecordParts {
+            message,
+            client_id,
+            target: Some(target),
+            is_tombstone: message.payload.is_empty() && topics::is_compacted(shard, place.topic_id),
+            delivery: None,
+            timestamp_ms: *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms()),
+        };
+        let (connection, memory) = (Rc::clone(connection), Some(memory));
+        let member = Member {
+            connection,
+            token,
+            retained,
+            memory,
+        };
+        let added = self.service.batcher.add(shard, place, &record, member);
+        added.map_err(|error| {
+            warn!(%error, "failed to encode an MQTT message as a record");
+            Obstacle::Refused(ReasonCode::ImplementationSpecific)
+        })
+    }
+
+    /// Reserves memory for a message; if there is none and it may wait, asks to be tried again.
+    fn reserve(&self, message: &MessageView<'_>, may_wait: bool) -> Option<Reservation> {
+        let (shard, connection) = (self.shard, self.connection);
         let granted = connection.granted.take();
         if granted.is_some() {
             return granted;
@@ -196,76 +291,6 @@ impl PublishBatch {
         }
         memory
     }
-
-    fn add(
-        &mut self,
-        shard: &Rc<Shard>,
-        connection: &Rc<MqttConnection>,
-        token: Option<PublishToken>,
-        ready: Ready,
-    ) {
-        let Ready {
-            place,
-            record,
-            retained,
-            memory,
-        } = ready;
-        let is_full = |group: &Group| {
-            group.builder.uncompressed_bytes() + record.size_bytes()
-                > topics::batch_bytes_max(shard, place)
-                || group.is_judged
-        };
-        let mut number = self.groups.iter().position(|group| group.place == place);
-        if let Some(full) = number.filter(|number| self.groups.get(*number).is_some_and(is_full)) {
-            let group = self.groups.swap_remove(full);
-            send_group(shard, connection, group);
-            number = None;
-        }
-        let number = number.unwrap_or(self.groups.len());
-        if number == self.groups.len() {
-            self.groups.push(Group {
-                place,
-                is_judged: judges_records(shard, place.topic_id),
-                builder: BatchBuilder::new(BatchOptions::default()),
-                tokens: Vec::new(),
-                retained: Vec::new(),
-                memory: Vec::new(),
-            });
-        }
-        let Some(group) = self.groups.get_mut(number) else {
-            return;
-        };
-        group.tokens.extend(token);
-        let index = i64::from(group.builder.records_count());
-        group
-            .retained
-            .extend(retained.map(|message| (index, message)));
-        group.memory.push(memory);
-        if let Err(error) = record.append_to(&mut group.builder, self.now_ms) {
-            // A packet has less than a batch can say.
-            warn!(%error, "failed to encode an MQTT message as a record");
-        }
-    }
-
-    fn refuse(
-        &self,
-        shard: &Rc<Shard>,
-        connection: &Rc<MqttConnection>,
-        token: Option<PublishToken>,
-        reason: ReasonCode,
-    ) {
-        shard.service::<MqttService>().metrics.count_refused();
-        if let Some(token) = token {
-            connection.handle_published(shard, &[token], reason);
-        }
-    }
-
-    /// Appends what was taken.
-    pub(super) fn send(self, shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
-        for group in self.groups {
-            send_group(shard, connection, group);
-        }
-    }
 }
 
 /// Whether a message may be retained; `None` when the connection has to wait for the answer.
@@ -291,9 +316,8 @@ fn admission(
     admission
 }
 
-/// What the rights, the rules and the topics say of a message.
-enum Route {
-    Place(Location, Target),
+/// Why a message is not appended now.
+enum Obstacle {
     /// The connection tries again by itself.
     Wait,
     /// With this response, which is a success for a message that is dropped.
@@ -304,24 +328,25 @@ enum Route {
 fn route(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
-    (message, client_id): (&Message, &str),
-) -> Route {
-    let topic = &message.topic;
+    (message, client_id): (&MessageView<'_>, &str),
+    target: &mut Target,
+) -> Result<Location, Obstacle> {
+    let topic = message.topic;
     let refuse = |is_final: bool, reason, cause: &str| {
         let is_dropped = is_final
             && message.qos != Qos::AtMostOnce
             && drop_message(shard, connection, format_args!("topic {topic:?}: {cause}"));
-        Route::Refused(if is_dropped {
+        Err(Obstacle::Refused(if is_dropped {
             ReasonCode::Success
         } else {
             reason
-        })
+        }))
     };
     if rules::is_changing(shard) {
         connection.carry_out_later(shard, async |shard, connection| {
             connection.unless_closed(rules::settled(&shard)).await;
         });
-        return Route::Wait;
+        return Err(Obstacle::Wait);
     }
     if !connection.may_publish(shard, "PUBLISH", client_id, topic) {
         // With its new password, the client may send the message after all.
@@ -330,106 +355,26 @@ fn route(
     }
     let user = connection.proven_user(shard);
     let user = user.as_deref();
-    let Some(mut target) = rules::target(shard, topic, Publisher { client_id, user }) else {
+    if !rules::fill_target(shard, target, topic, Publisher { client_id, user }) {
         refusals::APPEND.reached(format_args!("{topic:?}: its new rule is not in force yet"));
-        return Route::Refused(ReasonCode::ServerUnavailable);
-    };
-    let mut found = topics::find(shard, &target);
+        return Err(Obstacle::Refused(ReasonCode::ServerUnavailable));
+    }
+    let mut found = topics::find(shard, target);
     if found == Found::Refused || connection.falls_back.replace(false) {
         if !rules::may_fall_back(shard, &target.topic) {
             let cause = "mqtt.topics.max or memory allows no Kafka topic for it";
             return refuse(found == Found::Refused, ReasonCode::QuotaExceeded, cause);
         }
-        target = target.fall_back();
-        found = topics::find(shard, &target);
+        *target = std::mem::take(target).fall_back();
+        found = topics::find(shard, target);
     }
-    let place = match found {
-        Found::Place(place) => place,
+    match found {
+        Found::Place(place) => Ok(place),
         Found::Missing => {
-            make_topic(shard, connection, target.topic);
-            return Route::Wait;
+            make_topic(shard, connection, target.topic.clone());
+            Err(Obstacle::Wait)
         }
-        Found::Refused => return Route::Refused(ReasonCode::QuotaExceeded),
-    };
-    if !connection.has_raised_limit.replace(false)
-        && topics::is_limit_too_low(shard, place, message)
-    {
-        connection.carry_out_later(shard, async move |shard, connection| {
-            topics::raise_limit(&shard, place).await;
-            connection.has_raised_limit.set(true);
-        });
-        return Route::Wait;
-    }
-    Route::Place(place, target)
-}
-
-fn send_group(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, group: Group) {
-    let Group {
-        place,
-        builder,
-        tokens,
-        retained,
-        memory,
-        ..
-    } = group;
-    connection.appends.begin();
-    let sequence = connection.sequence.clone();
-    let publisher = Rc::clone(connection);
-    let (own, connection) = (Rc::clone(shard), Rc::clone(connection));
-    let finish = move |outcome: ReasonCode| {
-        drop(memory);
-        connection.appends.end();
-        if outcome.is_error() {
-            own.service::<MqttService>().metrics.count_refused();
-        }
-        if !tokens.is_empty() || connection.sequence.is_aborted() {
-            connection.handle_published(&own, &tokens, outcome);
-        }
-    };
-    let is_alone = builder.records_count() == 1;
-    let batch = match builder.finish() {
-        Ok(batch) => Bytes::from(batch),
-        Err(error) => {
-            warn!(%error, "failed to build a batch of MQTT messages");
-            return finish(ReasonCode::ImplementationSpecific);
-        }
-    };
-    let own = Rc::clone(shard);
-    home::append(shard, place, &sequence, batch, move |result| {
-        if let Err(fault) = &result
-            && is_alone
-            && is_dropped(&own, &publisher, place, fault)
-        {
-            return finish(ReasonCode::Success);
-        }
-        if retained.is_empty() {
-            return finish(
-                result.map_or_else(|fault| report(&own, place, &fault), |_| ReasonCode::Success),
-            );
-        }
-        task::spawn_unboxed(async move {
-            finish(retain_all(&own, place, result, retained).await);
-        });
-    });
-}
-
-/// Retains the messages at these indexes of a batch, if it was committed.
-async fn retain_all(
-    shard: &Rc<Shard>,
-    place: Location,
-    result: AppendResult,
-    mut messages: Vec<(i64, Retaining)>,
-) -> ReasonCode {
-    let base_offset = match result {
-        Ok(appended) => appended.base_offset,
-        Err(fault) => return report(shard, place, &fault),
-    };
-    for (offset, _) in &mut messages {
-        *offset += base_offset;
-    }
-    match retained::retain(shard, place, messages).await {
-        Ok(()) => ReasonCode::Success,
-        Err(_logged) => home::failure_reason(shard, ReasonCode::QuotaExceeded),
+        Found::Refused => Err(Obstacle::Refused(ReasonCode::QuotaExceeded)),
     }
 }
 
@@ -447,7 +392,7 @@ pub(super) async fn place_of(
     for is_last in [false, false, true] {
         match topics::find(shard, &target) {
             Found::Place(place) => {
-                if topics::is_limit_too_low(shard, place, message) {
+                if topics::is_limit_too_low(shard, place, &message.payload) {
                     topics::raise_limit(shard, place).await;
                 }
                 return Ok((place, target));
@@ -487,13 +432,14 @@ pub(super) fn retaining(
     Some(Retaining { admitted, message })
 }
 
-/// Appends one record at once; resolves when it is committed or refused.
+/// Appends one record at once, after the open batches; resolves when it is committed or refused.
 pub(super) fn append_alone(
     shard: &Rc<Shard>,
     place: Location,
     sequence: &Sequence,
     record: &OwnRecord,
 ) -> Promise<AppendResult> {
+    batcher::flush(shard);
     let (fulfil, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let built = record.append_to(&mut builder, shard.wall_clock_ms());
@@ -592,9 +538,11 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
 
 /// A message in the form of a record.
 pub(super) struct OwnRecord {
-    key: String,
-    value: Option<Bytes>,
-    headers: Headers,
+    message: Message,
+    target: Target,
+    client_id: String,
+    is_tombstone: bool,
+    pub(super) delivery: Option<[u8; 16]>,
 }
 
 impl OwnRecord {
@@ -611,42 +559,28 @@ impl OwnRecord {
 
     /// With `deletes` it is a tombstone.
     pub(super) fn of(message: &Message, target: &Target, client_id: &str, deletes: bool) -> Self {
-        let mut headers = Headers::of(message, client_id);
-        for (name, value) in &target.headers {
-            headers.put(name.as_bytes(), value.as_bytes());
-        }
         Self {
-            key: target.key.clone(),
-            value: (!deletes).then(|| message.payload.clone()),
-            headers,
+            message: message.clone(),
+            target: target.clone(),
+            client_id: client_id.to_owned(),
+            is_tombstone: deletes,
+            delivery: None,
         }
-    }
-
-    /// Adds a header behind the others.
-    pub(super) fn put_header(&mut self, name: &[u8], value: &[u8]) {
-        self.headers.put(name, value);
-    }
-
-    /// Bytes of the record, roughly.
-    fn size_bytes(&self) -> usize {
-        let headers = self.headers.iter();
-        let headers: usize = headers
-            .map(|one| one.key.len() + one.value.map_or(0, <[u8]>::len) + 4)
-            .sum();
-        self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + headers + 32
     }
 
     pub(super) fn append_to(
         &self,
         builder: &mut BatchBuilder,
         now_ms: i64,
-    ) -> Result<(), kafka_lite::record_batch::BuildError> {
-        let headers: Vec<RecordHeader<'_>> = self.headers.iter().collect();
-        builder.append(
-            now_ms,
-            Some(self.key.as_bytes()),
-            self.value.as_deref(),
-            &headers,
-        )
+    ) -> Result<(), BuildError> {
+        let parts = RecordParts {
+            message: self.message.view(),
+            client_id: &self.client_id,
+            target: Some(&self.target),
+            is_tombstone: self.is_tombstone,
+            delivery: self.delivery.as_ref(),
+            timestamp_ms: now_ms,
+        };
+        parts.append_to(builder)
     }
 }

@@ -73,6 +73,8 @@ async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
 async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: Reader) -> Reader {
     let service = shard.service::<MqttService>();
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
+    // Bytes since the socket was last empty: the short end of a packet is no reason to shrink.
+    let mut burst_bytes = 0_usize;
     while !connection.is_closed() {
         shard.watch_memory();
         connection.wait_for_room(shard).await;
@@ -93,7 +95,9 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         }
         let is_full = buffer.capacity() == count;
         buffer.clear();
-        resize(&mut buffer, is_full, count);
+        burst_bytes = burst_bytes.saturating_add(count);
+        resize(&mut buffer, is_full, burst_bytes);
+        burst_bytes *= usize::from(is_full);
         connection.throttle(shard, count).await;
     }
     half

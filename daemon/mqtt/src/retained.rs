@@ -15,9 +15,9 @@ use std::sync::Arc;
 use cluster::OnCorruption;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record, RecordHeader};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record};
 use mqtt::message::Message;
-use mqtt::record::{Headers, RETAIN, StoredMessage};
+use mqtt::record::{RETAIN, StoredMessage};
 use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket, Tickets};
 use mqtt::session::PartitionName;
 use node::append::Location;
@@ -398,16 +398,7 @@ fn write(
 fn encode(messages: &[StoredMessage]) -> Result<Vec<u8>, BuildError> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for stored in messages {
-        let message = &stored.message;
-        let headers = Headers::of(message, stored.client_id.as_deref().unwrap_or_default());
-        let fields: Vec<RecordHeader<'_>> = headers.iter().collect();
-        let value = Some(&message.payload[..]).filter(|payload| !payload.is_empty());
-        builder.append(
-            stored.timestamp_ms,
-            Some(message.topic.as_bytes()),
-            value,
-            &fields,
-        )?;
+        stored.retained_record().append_to(&mut builder)?;
     }
     builder.finish()
 }

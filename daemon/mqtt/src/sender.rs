@@ -50,7 +50,7 @@ impl Sender {
     }
 
     /// Sends bytes behind those that wait; false when the client is to be given up.
-    pub(super) fn send(&self, shard: &Rc<Shard>, bytes: Vec<u8>) -> bool {
+    pub(super) fn send(&self, shard: &Rc<Shard>, bytes: &[u8]) -> bool {
         let shared = &self.shared;
         if bytes.is_empty() || shared.is_shut_down.get() || shared.descriptor.get().is_none() {
             return true;
@@ -58,7 +58,7 @@ impl Sender {
         let mut kept = shared.half.borrow_mut();
         let Some(half) = kept.as_mut() else {
             let mut waiting = shared.waiting.borrow_mut();
-            waiting.extend_from_slice(&bytes);
+            waiting.extend_from_slice(bytes);
             return waiting.len() <= MQTT_SEND_BYTES_MAX;
         };
         let mut sent = 0;

@@ -10,14 +10,16 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
 use mqtt::limits::PROPERTY_BYTES_MAX;
 use mqtt::mapping::{CATCH_ALL_TOPIC, Target};
-use mqtt::message::Message;
 use node::append::Location;
 use node::controller;
 use node::shard::Shard;
 use node::shard_state::partitions_max;
 use tracing::{info, warn};
 
-use crate::limits::{MQTT_BATCH_BYTES_MAX, MQTT_READY_TOPICS_MAX, MQTT_RECORD_OVERHEAD_BYTES};
+use crate::limits::{
+    MQTT_ORDINARY_PAYLOAD_BYTES, MQTT_READY_TOPICS_MAX, MQTT_RECORD_OVERHEAD_BYTES,
+    MQTT_SHARED_BATCH_BYTES,
+};
 use crate::{MqttService, home, refusals};
 
 /// The topic config that must allow the largest packet.
@@ -157,18 +159,18 @@ pub(super) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
         let catalog = shard.catalog();
         let limit = catalog.topic_by_id(&place.topic_id.0).and_then(|topic| {
             let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
-            usize::try_from(config.max_message_bytes).ok()
+            usize::try_from(config.max_message_bytes.min(config.segment_bytes)).ok()
         });
         // Half, which leaves space for the batch's header and for a codec that expands it.
-        limit.map_or(MQTT_BATCH_BYTES_MAX, |one| {
-            MQTT_BATCH_BYTES_MAX.min(one >> 1)
+        limit.map_or(MQTT_SHARED_BATCH_BYTES, |one| {
+            MQTT_SHARED_BATCH_BYTES.min(one >> 1)
         })
     })
 }
 
 /// Whether a message may be too large for a topic whose limit nobody has chosen.
-pub(super) fn is_limit_too_low(shard: &Shard, place: Location, message: &Message) -> bool {
-    if message.payload.len() <= MQTT_BATCH_BYTES_MAX {
+pub(super) fn is_limit_too_low(shard: &Shard, place: Location, payload: &[u8]) -> bool {
+    if payload.len() <= MQTT_ORDINARY_PAYLOAD_BYTES {
         return false;
     }
     let catalog = shard.catalog();
@@ -177,7 +179,7 @@ pub(super) fn is_limit_too_low(shard: &Shard, place: Location, message: &Message
     };
     let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
     let limit = usize::try_from(config.max_message_bytes).unwrap_or(usize::MAX);
-    let most = message.payload.len() + PROPERTY_BYTES_MAX + 2 * MQTT_RECORD_OVERHEAD_BYTES;
+    let most = payload.len() + PROPERTY_BYTES_MAX + 2 * MQTT_RECORD_OVERHEAD_BYTES;
     most > limit && may_raise_limit(shard, topic)
 }
 

@@ -7,6 +7,7 @@
 
 use std::io;
 
+use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
 use super::compression::{Compression, compress};
@@ -14,7 +15,7 @@ use super::field;
 use super::header::{BatchHeader, BatchProducer, TimestampType};
 use super::patch::recompute_crc;
 use super::record::{Record, RecordHeader};
-use super::varint::put_varlong;
+use super::varint::{put_varlong, varlong_bytes};
 use super::view::BatchError;
 
 /// Header fields that do not follow from the records.
@@ -80,7 +81,6 @@ pub enum BuildError {
 pub struct BatchBuilder {
     options: BatchOptions,
     records: Vec<u8>,
-    body: Vec<u8>,
     base_timestamp: Option<i64>,
     max_timestamp: i64,
     records_count: i32,
@@ -95,7 +95,6 @@ impl BatchBuilder {
         Self {
             options,
             records: Vec::new(),
-            body: Vec::new(),
             base_timestamp: options.delete_horizon,
             max_timestamp: -1,
             records_count: 0,
@@ -190,20 +189,29 @@ impl BatchBuilder {
             return Err(BuildError::OffsetDelta { got, last });
         }
         let base_timestamp = *self.base_timestamp.get_or_insert(timestamp);
-        self.body.clear();
-        self.body.push(0);
-        put_varlong(&mut self.body, timestamp.wrapping_sub(base_timestamp));
-        put_varlong(&mut self.body, i64::from(offset_delta));
-        put_nullable(&mut self.body, key)?;
-        put_nullable(&mut self.body, value)?;
-        let count = i32::try_from(headers.clone().count()).map_err(|_| BuildError::TooLarge)?;
-        put_varlong(&mut self.body, i64::from(count));
-        for header in headers {
-            put_nullable(&mut self.body, Some(header.key))?;
-            put_nullable(&mut self.body, header.value)?;
+        let deltas = [
+            timestamp.wrapping_sub(base_timestamp),
+            i64::from(offset_delta),
+        ];
+        let (mut count, mut length) = (0, 1 + nullable_bytes(key)? + nullable_bytes(value)?);
+        for header in headers.clone() {
+            count += 1;
+            length += nullable_bytes(Some(header.key))? + nullable_bytes(header.value)?;
         }
-        put_varlong(&mut self.records, length_of(&self.body)?);
-        self.records.extend_from_slice(&self.body);
+        length += varlong_bytes(deltas[0]) + varlong_bytes(deltas[1]) + varlong_bytes(count);
+        let prefix = i64::from(i32::try_from(length).map_err(|_| BuildError::TooLarge)?);
+        let out = &mut self.records;
+        out.reserve(varlong_bytes(prefix) + length);
+        for number in [prefix, 0, deltas[0], deltas[1]] {
+            put_varlong(out, number);
+        }
+        put_nullable(out, key)?;
+        put_nullable(out, value)?;
+        put_varlong(out, count);
+        for header in headers {
+            put_nullable(out, Some(header.key))?;
+            put_nullable(out, header.value)?;
+        }
         self.max_timestamp = self.max_timestamp.max(timestamp);
         self.records_count = self
             .records_count
@@ -226,13 +234,33 @@ impl BatchBuilder {
             self.options.compression
         };
         compress(codec, &self.records, &mut out)?;
-        let length = out.len().saturating_sub(field::LOG_OVERHEAD_BYTES);
-        let length = i32::try_from(length).map_err(|_| BuildError::TooLarge)?;
-        if let Some(target) = out.get_mut(field::BATCH_LENGTH) {
-            target.copy_from_slice(&length.to_be_bytes());
-        }
-        recompute_crc(&mut out)?;
+        seal(&mut out)?;
         Ok(out)
+    }
+
+    /// Returns the batch, without compression, in the spare capacity of `buffer`. The builder is
+    /// empty afterwards and keeps its memory.
+    ///
+    /// # Errors
+    /// [`BuildError::TooLarge`].
+    pub fn drain_into(&mut self, buffer: &mut BytesMut) -> Result<Bytes, BuildError> {
+        self.options.compression = Compression::None;
+        buffer.clear();
+        self.put_header(buffer);
+        buffer.extend_from_slice(&self.records);
+        self.records.clear();
+        *self = Self {
+            records: std::mem::take(&mut self.records),
+            ..Self::new(self.options)
+        };
+        seal(buffer)?;
+        Ok(buffer.split().freeze())
+    }
+
+    /// Returns the bytes that it has allocated.
+    #[must_use]
+    pub fn capacity_bytes(&self) -> usize {
+        self.records.capacity()
     }
 
     /// Returns how many records were appended.
@@ -248,29 +276,29 @@ impl BatchBuilder {
     }
 
     /// Writes the header with length and CRC zero.
-    fn put_header(&self, out: &mut Vec<u8>) {
+    fn put_header(&self, out: &mut impl BufMut) {
         let producer = self.options.producer.unwrap_or(BatchProducer {
             id: -1,
             epoch: -1,
             base_sequence: -1,
         });
-        out.extend_from_slice(&self.options.base_offset.to_be_bytes());
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&self.options.partition_leader_epoch.to_be_bytes());
-        out.extend_from_slice(&field::MAGIC_V2.to_be_bytes());
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&self.attributes().to_be_bytes());
+        out.put_slice(&self.options.base_offset.to_be_bytes());
+        out.put_slice(&[0; 4]);
+        out.put_slice(&self.options.partition_leader_epoch.to_be_bytes());
+        out.put_slice(&field::MAGIC_V2.to_be_bytes());
+        out.put_slice(&[0; 4]);
+        out.put_slice(&self.attributes().to_be_bytes());
         let last_offset_delta = self
             .last_offset_delta
             .max(self.last_offset_delta_min)
             .max(0);
-        out.extend_from_slice(&last_offset_delta.to_be_bytes());
-        out.extend_from_slice(&self.base_timestamp.unwrap_or(-1).to_be_bytes());
-        out.extend_from_slice(&self.max_timestamp.to_be_bytes());
-        out.extend_from_slice(&producer.id.to_be_bytes());
-        out.extend_from_slice(&producer.epoch.to_be_bytes());
-        out.extend_from_slice(&producer.base_sequence.to_be_bytes());
-        out.extend_from_slice(&self.records_count.to_be_bytes());
+        out.put_slice(&last_offset_delta.to_be_bytes());
+        out.put_slice(&self.base_timestamp.unwrap_or(-1).to_be_bytes());
+        out.put_slice(&self.max_timestamp.to_be_bytes());
+        out.put_slice(&producer.id.to_be_bytes());
+        out.put_slice(&producer.epoch.to_be_bytes());
+        out.put_slice(&producer.base_sequence.to_be_bytes());
+        out.put_slice(&self.records_count.to_be_bytes());
     }
 
     fn attributes(&self) -> i16 {
@@ -295,6 +323,25 @@ impl BatchBuilder {
     }
 }
 
+/// Sets the length and the CRC of a batch.
+fn seal(batch: &mut [u8]) -> Result<(), BuildError> {
+    let length = batch.len().saturating_sub(field::LOG_OVERHEAD_BYTES);
+    let length = i32::try_from(length).map_err(|_| BuildError::TooLarge)?;
+    if let Some(target) = batch.get_mut(field::BATCH_LENGTH) {
+        target.copy_from_slice(&length.to_be_bytes());
+    }
+    recompute_crc(batch)?;
+    Ok(())
+}
+
+#[inline]
+fn nullable_bytes(slice: Option<&[u8]>) -> Result<usize, BuildError> {
+    slice.map_or(Ok(1), |slice| {
+        Ok(varlong_bytes(length_of(slice)?) + slice.len())
+    })
+}
+
+#[inline]
 fn put_nullable(out: &mut Vec<u8>, slice: Option<&[u8]>) -> Result<(), BuildError> {
     let Some(slice) = slice else {
         put_varlong(out, -1);

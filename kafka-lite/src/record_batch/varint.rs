@@ -69,7 +69,18 @@ fn unzigzag(raw: u64) -> i64 {
     (raw >> 1).cast_signed() ^ -(raw & 1).cast_signed()
 }
 
+/// The number of bytes that [`put_varlong`] appends.
+#[inline]
+pub(super) fn varlong_bytes(value: i64) -> usize {
+    let raw = (value << 1).cast_unsigned() ^ (value >> 63).cast_unsigned();
+    match raw {
+        ..0x80 => 1,
+        _ => (raw.ilog2() + 1).div_ceil(7) as usize,
+    }
+}
+
 /// Appends a varlong (a varint is the same for values that fit).
+#[inline]
 pub(super) fn put_varlong(out: &mut Vec<u8>, value: i64) {
     let mut raw = (value << 1).cast_unsigned() ^ (value >> 63).cast_unsigned();
     while raw >= 0x80 {
@@ -93,6 +104,7 @@ mod tests {
             ] {
                 let mut out = Vec::new();
                 put_varlong(&mut out, value);
+                assert_eq!(varlong_bytes(value), out.len());
                 let mut rest = out.as_slice();
                 assert_eq!(take_varlong(&mut rest), Some(value));
                 assert!(rest.is_empty());

@@ -71,7 +71,7 @@ impl Connection {
     fn finish(&mut self, closing: Closing) {
         if self.state != State::Closed {
             self.state = State::Closed;
-            self.outputs.push_back(Output::Close(closing));
+            self.outputs.push(Output::Close(closing));
         }
     }
 }

@@ -18,9 +18,11 @@ mod publish;
 mod tests;
 mod unstorable;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
+pub use self::publish::Accepted;
 pub use self::unstorable::Dropped;
 use self::unstorable::Skipped;
 use crate::encode::{self, Acknowledgement, Delivery};
@@ -33,6 +35,7 @@ use crate::limits::{CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM};
 use crate::message::{Message, Qos};
 use crate::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
 use crate::reason::ReasonCode;
+use crate::view::PublishView;
 
 /// What a connection may be told once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +139,8 @@ pub struct Connection {
     /// The oversized message that is being discarded.
     skipped: Option<Box<Skipped>>,
     out: Vec<u8>,
-    outputs: VecDeque<Output>,
+    /// A frame seldom has more than one, which then takes no allocation.
+    outputs: SmallVec<[Output; 1]>,
 }
 
 impl Connection {
@@ -159,7 +163,7 @@ impl Connection {
             fault: None,
             skipped: None,
             out: Vec::new(),
-            outputs: VecDeque::new(),
+            outputs: SmallVec::new(),
         }
     }
 
@@ -206,22 +210,25 @@ impl Connection {
             (State::New, Incoming::Connect(connect)) => self.handle_connect(connect),
             (State::New, _) => self.close(ReasonCode::ProtocolError),
             (_, Incoming::Connect(_)) => self.reject("a second CONNECT", ReasonCode::ProtocolError),
-            (_, Incoming::Publish(publish)) => self.handle_publish(publish),
-            (_, Incoming::Puback(id)) => self.outputs.push_back(Output::Delivered(id)),
+            (_, Incoming::Publish(publish)) => {
+                let accepted = self.accept(PublishView::of(&publish));
+                self.outputs.extend(accepted.map(|one| one.to_output()));
+            }
+            (_, Incoming::Puback(id)) => self.outputs.push(Output::Delivered(id)),
             (_, Incoming::Pubrel(id)) => self.handle_pubrel(id),
             (_, Incoming::Subscribe(mut subscribe)) => {
                 if self.is_bridge {
                     subscribe.take_as_bridge();
                 }
-                self.outputs.push_back(Output::Subscribe(subscribe));
+                self.outputs.push(Output::Subscribe(subscribe));
             }
             (_, Incoming::Unsubscribe(unsubscribe)) => {
-                self.outputs.push_back(Output::Unsubscribe(unsubscribe));
+                self.outputs.push(Output::Unsubscribe(unsubscribe));
             }
             (_, Incoming::Pingreq) => encode::pingresp(&mut self.out),
             (_, Incoming::Disconnect(disconnect)) => self.handle_disconnect(disconnect),
-            (_, Incoming::Pubrec(id)) => self.outputs.push_back(Output::Received(id)),
-            (_, Incoming::Pubcomp(id)) => self.outputs.push_back(Output::Completed(id)),
+            (_, Incoming::Pubrec(id)) => self.outputs.push(Output::Received(id)),
+            (_, Incoming::Pubcomp(id)) => self.outputs.push(Output::Completed(id)),
             (_, Incoming::Auth) => self.reject("unexpected AUTH", ReasonCode::ProtocolError),
         }
     }
@@ -321,17 +328,24 @@ impl Connection {
 
     /// The next thing to do.
     pub fn poll_output(&mut self) -> Option<Output> {
-        let next = self.outputs.pop_front();
-        if next.is_none() {
-            // A client that is quiet keeps no memory for orders.
-            self.outputs = VecDeque::new();
+        (!self.outputs.is_empty()).then(|| self.outputs.remove(0))
+    }
+
+    /// Takes back the buffer of [`Connection::poll_send`], if it is no larger than a window of
+    /// acknowledgements.
+    pub fn reuse_send_buffer(&mut self, mut buffer: Vec<u8>) {
+        if self.out.is_empty() && buffer.capacity() <= 4 * usize::from(RECEIVE_MAXIMUM) {
+            buffer.clear();
+            self.out = buffer;
         }
-        next
     }
 
     /// Bytes for the client; empty when there are none.
     pub fn poll_send(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.out)
+        match self.out.is_empty() {
+            true => Vec::new(),
+            false => std::mem::take(&mut self.out),
+        }
     }
 
     /// When [`Connection::handle_timeout`] is due at the earliest, ms.

@@ -52,7 +52,7 @@ impl Connection {
         self.keeps_session = connect.session_expiry_seconds > 0;
         self.keep_alive_ms = u64::from(self.keep_alive_of(&connect)) * 1500;
         self.state = State::Opening;
-        self.outputs.push_back(Output::Open(connect));
+        self.outputs.push(Output::Open(connect));
     }
 
     fn reject_connect(&mut self, text: &'static str, reason: ReasonCode) {

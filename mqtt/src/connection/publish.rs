@@ -13,68 +13,118 @@ use crate::encode::{self, Acknowledgement};
 use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
 use crate::limits::{RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX};
-use crate::message::{Message, Qos};
-use crate::packet::{Publish, Version};
+use crate::message::Qos;
+use crate::packet::Version;
 use crate::reason::ReasonCode;
 use crate::sys::is_reserved;
+use crate::view::{MessageView, PublishView};
+
+/// An [`Output::Publish`] that borrows from its frame.
+#[derive(Debug)]
+pub struct Accepted<'a> {
+    /// `None` with QoS 0.
+    pub token: Option<PublishToken>,
+    /// Packet identifier with QoS 2.
+    pub exactly_once_id: Option<u16>,
+    message: MessageView<'a>,
+    /// The topic, if the packet has an alias.
+    aliased: Option<Arc<str>>,
+}
+
+impl Accepted<'_> {
+    /// The message.
+    #[must_use]
+    pub fn message(&self) -> MessageView<'_> {
+        let mut message = self.message;
+        message.topic = self.aliased.as_deref().unwrap_or(message.topic);
+        message
+    }
+
+    /// Copies the message, for an owner that has to wait.
+    #[must_use]
+    pub fn to_output(&self) -> Output {
+        Output::Publish {
+            token: self.token,
+            exactly_once_id: self.exactly_once_id,
+            message: self.message().to_message(),
+        }
+    }
+}
 
 impl Connection {
-    pub(super) fn handle_publish(&mut self, publish: Publish) {
-        if self.is_overrun {
-            return;
+    /// As [`Connection::handle_frame`], but a message is returned instead of being copied, unless
+    /// other outputs precede it.
+    pub fn accept_frame<'a>(&mut self, now_ms: u64, frame: &'a [u8]) -> Option<Accepted<'a>> {
+        if self.state == State::Open
+            && self.outputs.is_empty()
+            && let Some(publish) = PublishView::parse(self.version, frame)
+        {
+            self.last_heard_ms = now_ms;
+            return self.accept(publish);
         }
-        let Publish {
-            mut message,
+        self.handle_frame(now_ms, frame);
+        None
+    }
+
+    pub(super) fn accept<'a>(&mut self, publish: PublishView<'a>) -> Option<Accepted<'a>> {
+        if self.is_overrun {
+            return None;
+        }
+        let PublishView {
+            message,
             dup,
             packet_id,
             topic_alias,
         } = publish;
-        if let Some(alias) = topic_alias
-            && let Err(reason) = self.resolve_alias(alias, &mut message)
-        {
-            return self.reject("the topic alias is not set or above the limit of 8", reason);
-        }
+        let aliased = topic_alias.map(|alias| self.resolve_alias(alias, message.topic));
+        let text = "the topic alias is not set or above the limit of 8";
+        let mut accepted = Accepted {
+            token: None,
+            exactly_once_id: packet_id.filter(|_| message.qos == Qos::ExactlyOnce),
+            message,
+            aliased: aliased
+                .transpose()
+                .map_err(|reason| self.reject(text, reason))
+                .ok()?,
+        };
+        let message = accepted.message();
         if message.qos > self.options.qos_max {
-            return self.disconnect(ReasonCode::QosNotSupported);
+            self.disconnect(ReasonCode::QosNotSupported);
+            return None;
         }
-        let is_denied = is_reserved(&message.topic);
+        let is_denied = is_reserved(message.topic);
         if is_denied {
             let (text, reason) = ("clients cannot publish to $SYS", ReasonCode::NotAuthorized);
             if let Some(packet_id) = packet_id.filter(|_| self.drops_unstorable()) {
-                let (topic, fault) = (message.topic.to_string(), FramingError::Rule(text, reason));
-                return self.drop_publish((message.qos, packet_id), topic, fault);
+                let (topic, fault) = (message.topic.to_owned(), FramingError::Rule(text, reason));
+                self.drop_publish((message.qos, packet_id), topic, fault);
+                return None;
             }
             self.note(text, reason);
         }
-        match packet_id {
-            Some(packet_id) => self.admit(message, packet_id, dup),
-            None if is_denied => {}
-            None => self.outputs.push_back(Output::Publish {
-                token: None,
-                exactly_once_id: None,
-                message,
-            }),
+        if let Some(packet_id) = packet_id {
+            let token = self.admit(&message, packet_id, dup)?;
+            if is_denied {
+                self.handle_published(token, ReasonCode::NotAuthorized);
+            }
+            accepted.token = Some(token);
         }
+        (!is_denied).then_some(accepted)
     }
 
     /// Takes a publish that is to be acknowledged, if it is new and not one too many.
-    fn admit(&mut self, message: Message, packet_id: u16, dup: bool) {
-        let is_exact = message.qos == Qos::ExactlyOnce;
+    fn admit(
+        &mut self,
+        message: &MessageView<'_>,
+        packet_id: u16,
+        dup: bool,
+    ) -> Option<PublishToken> {
         let is_beyond = self.inbound.unfinished() >= usize::from(RECEIVE_MAXIMUM);
         if self.version == Version::V5 && is_beyond && !self.inbound.knows(packet_id) {
-            return self.handle_overrun();
+            self.handle_overrun();
+            return None;
         }
-        match self.take_token((message.qos, packet_id), dup, digest(&message)) {
-            Some(token) if is_reserved(&message.topic) => {
-                self.handle_published(token, ReasonCode::NotAuthorized);
-            }
-            Some(token) => self.outputs.push_back(Output::Publish {
-                token: Some(token),
-                exactly_once_id: is_exact.then_some(packet_id),
-                message,
-            }),
-            None => {}
-        }
+        self.take_token((message.qos, packet_id), dup, digest(message))
     }
 
     /// `None` for a retransmission or a publish beyond the limit, which are handled here.
@@ -93,7 +143,7 @@ impl Connection {
         None
     }
 
-    fn resolve_alias(&mut self, alias: u16, message: &mut Message) -> Result<(), ReasonCode> {
+    fn resolve_alias(&mut self, alias: u16, topic: &str) -> Result<Arc<str>, ReasonCode> {
         if alias == 0 || alias > TOPIC_ALIAS_MAX {
             return Err(ReasonCode::TopicAliasInvalid);
         }
@@ -105,13 +155,11 @@ impl Connection {
             .aliases
             .get_mut(place)
             .ok_or(ReasonCode::TopicAliasInvalid)?;
-        if message.topic.is_empty() {
-            // An alias that was never set [MQTT 5.0 §3.3.2.3.4].
-            message.topic = slot.clone().ok_or(ReasonCode::ProtocolError)?;
-        } else {
-            *slot = Some(Arc::clone(&message.topic));
+        if !topic.is_empty() && slot.as_deref() != Some(topic) {
+            *slot = Some(topic.into());
         }
-        Ok(())
+        // An alias that was never set [MQTT 5.0 §3.3.2.3.4].
+        slot.clone().ok_or(ReasonCode::ProtocolError)
     }
 
     /// The message is committed, or refused. A client before MQTT 5 cannot hear of a refusal: it is
@@ -141,7 +189,7 @@ impl Connection {
 
     pub(super) fn handle_pubrel(&mut self, packet_id: u16) {
         match self.inbound.handle_pubrel(packet_id) {
-            Some(true) => self.outputs.push_back(Output::Release(packet_id)),
+            Some(true) => self.outputs.push(Output::Release(packet_id)),
             Some(false) => {}
             None => self.complete(packet_id, ReasonCode::PacketIdentifierNotFound),
         }
@@ -183,6 +231,6 @@ impl Connection {
 }
 
 /// Tells publishes with the same identifier apart.
-fn digest(message: &Message) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(message.topic.as_bytes()), &message.payload)
+fn digest(message: &MessageView<'_>) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(message.topic.as_bytes()), message.payload)
 }

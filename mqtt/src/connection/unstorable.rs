@@ -155,7 +155,7 @@ impl Connection {
             && let Some(token) = self.take_token((qos, packet_id), false, 0)
         {
             let dropped = Box::new(Dropped { topic, fault });
-            self.outputs.push_back(Output::Dropped(dropped));
+            self.outputs.push(Output::Dropped(dropped));
             self.handle_published(token, ReasonCode::Success);
         }
     }

@@ -17,6 +17,7 @@ mod template;
 use crate::filter::overlap;
 use crate::limits::RULES_MAX;
 use crate::message::Message;
+use crate::view::MessageView;
 
 pub use self::compare::Diversion;
 pub use self::outgoing::{Outgoing, OutgoingRule};
@@ -38,7 +39,7 @@ pub struct Publisher<'a> {
 }
 
 /// Where a message goes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
     /// Number of the rule; `None` for the catch-all.
     pub rule: Option<usize>,
@@ -46,38 +47,69 @@ pub struct Target {
     pub topic: String,
     /// Record key.
     pub key: String,
-    /// What chooses the partition, if that is not the key.
-    pub partition_key: Option<String>,
+    /// What chooses the partition; empty if the key does.
+    partition_key: String,
     /// Headers that the rule adds.
-    pub headers: Vec<(String, String)>,
+    pub headers: RuleHeaders,
+}
+
+/// Names and values, in one buffer that the next message can reuse.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RuleHeaders {
+    text: String,
+    /// The start of the name, the start of the value, and its end.
+    bounds: Vec<[usize; 3]>,
+}
+
+impl RuleHeaders {
+    fn push<'a>(&mut self, name: &str, value: impl Iterator<Item = &'a str>) {
+        let start = self.text.len();
+        self.text.push_str(name);
+        self.text.extend(value);
+        self.bounds
+            .push([start, start + name.len(), self.text.len()]);
+    }
+
+    /// The names and values, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let bounds = self.bounds.iter();
+        bounds.filter_map(|&[name, value, end]| {
+            self.text.get(name..value).zip(self.text.get(value..end))
+        })
+    }
 }
 
 impl Target {
     /// The bytes whose hash chooses the partition.
     #[must_use]
     pub fn hashed(&self) -> &[u8] {
-        self.partition_key.as_ref().unwrap_or(&self.key).as_bytes()
+        match self.partition_key.is_empty() {
+            true => self.key.as_bytes(),
+            false => self.partition_key.as_bytes(),
+        }
     }
 
     /// Where the message goes when its topic cannot be made or does not take it: to the catch-all,
     /// with the key and headers of its rule, and counted there.
     #[must_use]
-    pub fn fall_back(self) -> Self {
-        Self {
-            rule: None,
-            topic: CATCH_ALL_TOPIC.to_owned(),
-            ..self
-        }
+    pub fn fall_back(mut self) -> Self {
+        self.rule = None;
+        CATCH_ALL_TOPIC.clone_into(&mut self.topic);
+        self
     }
 }
 
 /// `GROUP/NODE` of `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`. Sparkplug numbers the messages of an edge
 /// node across all its topics, so they have to share a partition.
-fn sparkplug_node(topic: &str) -> Option<String> {
+fn sparkplug_node(topic: &str) -> Option<[&str; 4]> {
+    // Much faster than the search below.
+    if !topic.contains(SPARKPLUG_PREFIX) {
+        return None;
+    }
     // A bridge may have put a prefix in front.
     let (prefix, levels) = topic.split_once(SPARKPLUG_PREFIX)?;
     let mut levels = levels.split('/');
-    Some(format!("{prefix}{}/{}", levels.next()?, levels.nth(1)?))
+    Some([prefix, levels.next()?, "/", levels.nth(1)?])
 }
 
 /// All rules.
@@ -107,11 +139,39 @@ impl Mapping {
     /// Where a message of this topic and client goes.
     #[must_use]
     pub fn target(&self, topic: &str, publisher: Publisher<'_>) -> Target {
-        let mut rules = self.rules.iter().enumerate();
-        let found = rules.find_map(|(number, rule)| rule.target(number, topic, publisher));
-        let mut target = found.unwrap_or_else(|| Self::catch_all(topic));
-        target.partition_key = sparkplug_node(topic).filter(|_| target.key == topic);
+        let mut target = Target::default();
+        self.fill(&mut target, topic, publisher);
         target
+    }
+
+    /// As [`Mapping::target`], in the memory of an earlier target.
+    pub fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>) {
+        target.topic.clear();
+        target.key.clear();
+        target.partition_key.clear();
+        target.headers.text.clear();
+        target.headers.bounds.clear();
+        target.rule = self
+            .rules
+            .iter()
+            .position(|rule| rule.fill(target, topic, publisher));
+        if target.rule.is_none() {
+            target.topic.push_str(CATCH_ALL_TOPIC);
+            target.key.push_str(topic);
+        }
+        if let Some(node) = sparkplug_node(topic).filter(|_| target.key == topic) {
+            target.partition_key.extend(node);
+        }
+    }
+
+    /// Whether [`Mapping::remove_forged_properties`] would remove any.
+    #[must_use]
+    pub fn has_forged_properties(&self, message: &MessageView<'_>) -> bool {
+        let mut is_found = false;
+        for header in self.rules.iter().flat_map(Rule::user_headers) {
+            message.properties(&mut |name, _| is_found |= name.eq_ignore_ascii_case(header));
+        }
+        is_found
     }
 
     /// Removes the user properties that could pass for a header with `{user}`. The headers of all
@@ -123,17 +183,6 @@ impl Mapping {
         for header in self.rules.iter().flat_map(Rule::user_headers) {
             let pairs = &mut properties.user_properties;
             pairs.retain(|(name, _)| !name.eq_ignore_ascii_case(header));
-        }
-    }
-
-    /// Where a message goes that no rule matches.
-    fn catch_all(topic: &str) -> Target {
-        Target {
-            rule: None,
-            topic: CATCH_ALL_TOPIC.to_owned(),
-            key: topic.to_owned(),
-            partition_key: None,
-            headers: Vec::new(),
         }
     }
 
@@ -194,7 +243,7 @@ mod tests {
         ] {
             let target = mapping.target(topic, C1);
             assert_eq!((&*target.topic, &*target.key), (kafka_topic, key));
-            let found: Vec<_> = target.headers.iter().map(|(n, v)| (&**n, &**v)).collect();
+            let found: Vec<_> = target.headers.iter().collect();
             assert_eq!(found, headers, "{topic}");
         }
     }
@@ -247,7 +296,7 @@ mod tests {
         let mapping = Mapping::parse("a -> t header.by={user} header.site=1").unwrap();
         for (user, value) in [(Some("ada"), "ada"), (None, "")] {
             let target = mapping.target("a", Publisher { user, ..C1 });
-            assert_eq!(target.headers[0], ("by".to_owned(), value.to_owned()));
+            assert_eq!(target.headers.iter().next(), Some(("by", value)));
         }
         let with = |names: &[&str]| Message {
             topic: "other".into(),

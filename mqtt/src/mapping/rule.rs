@@ -97,29 +97,22 @@ impl Rule {
         })
     }
 
-    /// Where a message goes, if the rule matches it.
-    pub(super) fn target(
-        &self,
-        number: usize,
-        topic: &str,
-        publisher: Publisher<'_>,
-    ) -> Option<Target> {
-        let wildcards = captures(&self.filter, topic)?;
+    /// Fills an empty target if the rule matches the message, and returns whether it does.
+    pub(super) fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>) -> bool {
+        let Some(wildcards) = &captures(&self.filter, topic) else {
+            return false;
+        };
         let filling = Filling {
             topic,
             publisher,
-            wildcards: &wildcards,
+            wildcards,
         };
-        let headers = self.headers.iter();
-        Some(Target {
-            rule: Some(number),
-            topic: valid_name(self.topic.fill(&filling)),
-            key: self.key.fill(&filling),
-            partition_key: None,
-            headers: headers
-                .map(|(name, template)| (name.clone(), template.fill(&filling)))
-                .collect(),
-        })
+        put_valid_name(&mut target.topic, self.topic.fill(&filling));
+        target.key.extend(self.key.fill(&filling));
+        for (name, template) in &self.headers {
+            target.headers.push(name, template.fill(&filling));
+        }
+        true
     }
 
     /// The names of its headers that contain `{user}`.
@@ -172,15 +165,14 @@ fn read_topic(text: &str, wildcards: usize) -> Result<Template, String> {
 
 /// A name that Kafka accepts: `/` becomes `.`, any other foreign sign `_`; what is still no name
 /// becomes the catch-all.
-fn valid_name(name: String) -> String {
+fn put_valid_name<'a>(name: &mut String, pieces: impl Iterator<Item = &'a str>) {
     let sign = |sign: char| match sign {
         '/' => '.',
         sign if sign.is_ascii_alphanumeric() || matches!(sign, '.' | '_' | '-') => sign,
         _ => '_',
     };
-    let name: String = name.chars().map(sign).take(NAME_BYTES_MAX).collect();
-    if check_topic_name(&name).is_err() || name.starts_with("__") {
-        return CATCH_ALL_TOPIC.to_owned();
+    name.extend(pieces.flat_map(str::chars).map(sign).take(NAME_BYTES_MAX));
+    if check_topic_name(name).is_err() || name.starts_with("__") {
+        CATCH_ALL_TOPIC.clone_into(name);
     }
-    name
 }

@@ -48,19 +48,15 @@ impl Template {
         Ok(Self { parts })
     }
 
-    /// The text of one message.
-    pub(super) fn fill(&self, filling: &Filling<'_>) -> String {
-        let mut text = String::new();
-        for part in &self.parts {
-            text.push_str(match part {
-                Part::Text(text) => text,
-                Part::Topic => filling.topic,
-                Part::Client => filling.publisher.client_id,
-                Part::User => filling.publisher.user.unwrap_or_default(),
-                Part::Wildcard(number) => filling.wildcards.get(*number).copied().unwrap_or(""),
-            });
-        }
-        text
+    /// The text of one message, in pieces.
+    pub(super) fn fill<'a>(&'a self, filling: &'a Filling<'a>) -> impl Iterator<Item = &'a str> {
+        self.parts.iter().map(|part| match part {
+            Part::Text(text) => text,
+            Part::Topic => filling.topic,
+            Part::Client => filling.publisher.client_id,
+            Part::User => filling.publisher.user.unwrap_or_default(),
+            Part::Wildcard(number) => filling.wildcards.get(*number).copied().unwrap_or(""),
+        })
     }
 
     /// Whether `text` could come out, whatever fills the places; `fixed` changes the fixed text as

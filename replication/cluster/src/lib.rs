@@ -7,6 +7,7 @@ mod batch_file;
 pub mod control;
 pub mod controller;
 pub mod disk_health;
+pub mod forward;
 mod groups;
 mod host;
 pub mod leaders;

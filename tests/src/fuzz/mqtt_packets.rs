@@ -12,7 +12,9 @@ use mqtt::framing::FrameStatus;
 use mqtt::inbound::PublishToken;
 use mqtt::limits::RECEIVED_IDS_MAX;
 use mqtt::message::Qos;
+use mqtt::packet::Incoming;
 use mqtt::reason::ReasonCode;
+use mqtt::view::PublishView;
 
 const OPTIONS: ConnectionOptions = ConnectionOptions {
     packet_bytes_max: 1024,
@@ -34,7 +36,12 @@ pub fn check(input: &[u8]) {
     while !is_closed {
         match connection.poll_frame(rest) {
             Ok(FrameStatus::Complete { end }) if connection.can_take(rest[0]) => {
-                connection.handle_frame(1, &rest[..end]);
+                let (version, frame) = (connection.version(), &rest[..end]);
+                if let Some(view) = PublishView::parse(version, frame) {
+                    let decoded = mqtt::framing::decode(version, frame);
+                    assert_eq!(decoded, Ok(Incoming::Publish(view.to_publish())));
+                }
+                open.extend(connection.accept_frame(1, frame).and_then(|one| one.token));
                 rest = &rest[end..];
             }
             Ok(FrameStatus::Complete { .. }) if !open.is_empty() => {}

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::limits::EOF_GRACE;
-use mqtt::connection::{Closing, Connection, Output};
+use mqtt::connection::{Accepted, Closing, Connection, Output};
 use mqtt::framing::FrameStatus;
 use mqtt::inbound::PublishToken;
 use mqtt::packet::Connect;
@@ -33,7 +33,7 @@ use tracing::debug;
 use self::pacing::PacketMemory;
 use super::deliver::Deliveries;
 use super::messages::Tail;
-use super::publish::{PublishBatch, Taken};
+use super::publish::{Intake, Taken};
 use super::reader::Framing;
 use super::registry::{Holder, user_key};
 use super::retained::Admission;
@@ -202,18 +202,15 @@ impl MqttConnection {
 
     /// Takes bytes of the client; false when nothing more is to be read.
     pub(super) fn handle_bytes(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &[u8]) -> bool {
-        let goes_on = match &self.websocket {
-            None => {
-                self.pending.borrow_mut().extend_from_slice(bytes);
-                true
-            }
-            Some(websocket) => self.handle_framed(shard, websocket, bytes),
+        let (goes_on, fresh) = match &self.websocket {
+            None => (true, bytes),
+            Some(websocket) => (self.handle_framed(shard, websocket, bytes), &[][..]),
         };
         if self.packet_memory.borrow().is_some() {
             self.core.borrow_mut().handle_progress(now_ms(shard));
         }
         // What came before the end is still taken.
-        self.resume(shard);
+        self.resume_with(shard, fresh);
         goes_on
     }
 
@@ -230,25 +227,35 @@ impl MqttConnection {
         if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
             refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
         }
-        self.sender.send(shard, answer) && taken.is_ok()
+        self.sender.send(shard, &answer) && taken.is_ok()
     }
 
     /// Takes as many frames as may be taken now.
     pub(super) fn resume(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.resume_with(shard, &[]);
+    }
+
+    /// Whole frames of `fresh` are taken without a copy, unless earlier bytes are pending.
+    fn resume_with(self: &Rc<Self>, shard: &Rc<Shard>, mut fresh: &[u8]) {
         self.again.set(true);
         if self.is_busy.replace(true) {
+            debug_assert!(fresh.is_empty(), "only the reader's task brings bytes");
             return;
         }
         while self.again.replace(false) {
-            let mut bytes = self.pending.take();
-            let used = self.take_frames(shard, &bytes);
-            if used == bytes.len() {
-                bytes = Vec::new();
-            } else if used > MQTT_READ_AHEAD_BYTES {
-                // Frees the buffer of a large packet.
-                bytes = bytes.split_off(used);
+            let (mut bytes, fresh) = (self.pending.take(), std::mem::take(&mut fresh));
+            if bytes.is_empty() {
+                let used = self.take_frames(shard, fresh);
+                bytes = fresh.get(used..).unwrap_or_default().to_vec();
             } else {
-                bytes.drain(..used);
+                bytes.extend_from_slice(fresh);
+                let used = self.take_frames(shard, &bytes);
+                if used == bytes.len() || used > MQTT_READ_AHEAD_BYTES {
+                    // Frees the buffer of a large packet.
+                    bytes = bytes.split_off(used);
+                } else {
+                    bytes.drain(..used);
+                }
             }
             self.answer_early_pings(shard, &mut bytes);
             *self.pending.borrow_mut() = bytes;
@@ -262,38 +269,50 @@ impl MqttConnection {
     }
 
     fn take_frames(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &[u8]) -> usize {
-        let mut batch = PublishBatch::new(shard);
-        let mut used = 0;
+        let mut intake = Intake::new(shard, self);
+        let (mut used, mut read_ms) = (0, None);
         self.needed_bytes.set(0);
         loop {
-            self.carry_out(shard, &mut batch);
-            let is_stopping = shard.service::<MqttService>().stopping.get();
-            if self.waits.get() || self.is_closed() || is_stopping {
+            self.carry_out(shard, &mut intake);
+            if self.waits.get() || self.is_closed() || intake.service.stopping.get() {
                 break;
             }
             // What the last publish did not use, if it was refused or a duplicate.
             self.granted.take();
             self.admission.take();
-            let rest = bytes.get(used..).unwrap_or_default();
-            match self.take_frame(shard, rest) {
-                Some(0) | None => break,
-                Some(taken) => used += taken,
+            let Some(rest @ [_, ..]) = bytes.get(used..) else {
+                break;
+            };
+            let now_ms = *read_ms.get_or_insert_with(|| now_ms(shard));
+            let Some((taken @ 1.., accepted)) = self.take_frame(intake.service, now_ms, rest)
+            else {
+                break;
+            };
+            used += taken;
+            if let Some(one) = accepted
+                && intake.take((one.token, one.exactly_once_id), one.message()) == Taken::MustWait
+            {
+                *self.held.borrow_mut() = Some(one.to_output());
             }
         }
-        batch.send(shard, self);
         if self.is_closed() { bytes.len() } else { used }
     }
 
-    /// Gives one frame to the core and returns its length; `None` when there is none to give.
-    fn take_frame(&self, shard: &Rc<Shard>, rest: &[u8]) -> Option<usize> {
+    /// Gives one frame to the core and returns its length, with its message if it has one; `None`
+    /// when there is none to give.
+    fn take_frame<'a>(
+        &self,
+        service: &MqttService,
+        now_ms: u64,
+        rest: &'a [u8],
+    ) -> Option<(usize, Option<Accepted<'a>>)> {
         let mut core = self.core.borrow_mut();
         if core.is_opening() {
             // Not even looked at: the bound of its size is still that of a CONNECT.
             return None;
         }
-        let now_ms = now_ms(shard);
         if let Some(skipped) = core.skip_oversized(now_ms, rest) {
-            return Some(skipped);
+            return Some((skipped, None));
         }
         match core.poll_frame(rest) {
             Ok(FrameStatus::Complete { end }) => {
@@ -301,15 +320,12 @@ impl MqttConnection {
                 if !core.can_take(*frame.first()?) {
                     return None;
                 }
-                core.handle_frame(now_ms, frame);
-                shard
-                    .service::<MqttService>()
-                    .metrics
-                    .count_received_packet(end);
+                let accepted = core.accept_frame(now_ms, frame);
+                service.metrics.count_received_packet(end);
                 // The message keeps the memory of its packet, so that it never waits uncounted.
                 let memory = self.packet_memory.take();
                 *self.granted.borrow_mut() = memory.map(|memory| memory.reservation);
-                Some(end)
+                Some((end, accepted))
             }
             Ok(FrameStatus::BodyMissing { end }) => {
                 self.needed_bytes.set(end);
@@ -318,25 +334,26 @@ impl MqttConnection {
             Ok(FrameStatus::HeaderMissing) => None,
             Err(error) => {
                 core.handle_framing_error(&error);
-                Some(rest.len())
+                Some((rest.len(), None))
             }
         }
     }
 
     /// Carries out the orders of the core, until there is none or one has to wait.
-    fn carry_out(self: &Rc<Self>, shard: &Rc<Shard>, batch: &mut PublishBatch) {
+    fn carry_out(self: &Rc<Self>, shard: &Rc<Shard>, intake: &mut Intake<'_>) {
         while !self.waits.get() {
             let held = self.held.take();
             let Some(output) = held.or_else(|| self.core.borrow_mut().poll_output()) else {
                 return;
             };
             match output {
-                Output::Publish { ref message, .. } => {
-                    let payload_bytes = message.payload.len();
-                    let metrics = &shard.service::<MqttService>().metrics;
-                    match batch.take(shard, self, output) {
-                        Taken::MustWait(output) => *self.held.borrow_mut() = Some(output),
-                        Taken::Yes => metrics.count_received_publish(payload_bytes),
+                Output::Publish {
+                    token,
+                    exactly_once_id,
+                    ref message,
+                } => {
+                    if intake.take((token, exactly_once_id), message.view()) == Taken::MustWait {
+                        *self.held.borrow_mut() = Some(output);
                     }
                 }
                 Output::Dropped(dropped) => {
@@ -479,13 +496,13 @@ impl MqttConnection {
     pub(super) fn handle_published(
         self: &Rc<Self>,
         shard: &Rc<Shard>,
-        tokens: &[PublishToken],
+        tokens: impl IntoIterator<Item = PublishToken>,
         outcome: ReasonCode,
     ) {
         {
             let mut core = self.core.borrow_mut();
             for token in tokens {
-                core.handle_published(*token, outcome);
+                core.handle_published(token, outcome);
             }
         }
         if outcome == ReasonCode::ServerUnavailable && shard.is_clustered() {
@@ -522,7 +539,7 @@ impl MqttConnection {
         if let Some(websocket) = &self.websocket {
             let last = websocket.borrow_mut().close();
             // It is over anyway.
-            let _sent: bool = self.sender.send(shard, last);
+            let _sent: bool = self.sender.send(shard, &last);
         }
         self.sender.shut_down();
         self.room.notify();
@@ -609,7 +626,9 @@ impl MqttConnection {
         }
         if tail.is_some() {
             self.sender.start_writing(shard, bytes, tail);
-        } else if !self.sender.send(shard, bytes) {
+        } else if self.sender.send(shard, &bytes) {
+            self.core.borrow_mut().reuse_send_buffer(bytes);
+        } else {
             if self.sender.is_behind() {
                 let (client_id, peer) = (self.client_id(), self.peer());
                 refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));

@@ -156,12 +156,29 @@ pub(crate) async fn enter(shard: &Rc<Shard>) -> Appending {
 /// Where a message goes. `None` if a postponed change would give it to a transform on ingest, which
 /// may already have left its old topic.
 pub(crate) fn target(shard: &Rc<Shard>, topic: &str, publisher: Publisher<'_>) -> Option<Target> {
-    let target = history(shard).rules().incoming.target(topic, publisher);
-    if state(shard).is_due.get() && deployment(shard, &target.topic).is_none() {
+    let mut target = Target::default();
+    fill_target(shard, &mut target, topic, publisher).then_some(target)
+}
+
+/// As [`target`], in the memory of an earlier one.
+pub(crate) fn fill_target(
+    shard: &Rc<Shard>,
+    target: &mut Target,
+    topic: &str,
+    publisher: Publisher<'_>,
+) -> bool {
+    let state = refreshed(shard);
+    state
+        .history
+        .borrow()
+        .rules()
+        .incoming
+        .fill(target, topic, publisher);
+    if state.is_due.get() && deployment(shard, &target.topic).is_none() {
         let wanted = shard.settings().mqtt_rules.target(topic, publisher);
-        return deployment(shard, &wanted.topic).is_none().then_some(target);
+        return deployment(shard, &wanted.topic).is_none();
     }
-    Some(target)
+    true
 }
 
 /// How a producer's records may reach subscribers, by the rules in force or the wanted ones.

@@ -151,7 +151,7 @@ fn batch_of(
     let transformed = will.transformed.as_deref();
     let Some(record) = transformed.filter(|one| Some(one.deployment) == deployment) else {
         let mut record = OwnRecord::new(shard, place, &will.message, target, client_id);
-        record.put_header(DELIVERY, &intent.delivery);
+        record.delivery = Some(intent.delivery);
         record.append_to(&mut builder, now_ms)?;
         return Ok((Author::MqttClient, builder.finish()?));
     };

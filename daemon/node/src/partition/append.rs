@@ -162,7 +162,11 @@ impl Partition {
     #[must_use]
     pub(super) fn append_now(&self, append: QueuedAppend) -> Option<QueuedAppend> {
         self.stays_full.set(None);
-        match self.check(&append.request) {
+        let checked = match append.observer.is_aborted() {
+            true => Err(AppendFault::code(ErrorCode::NotLeaderOrFollower)),
+            false => self.check(&append.request),
+        };
+        match checked {
             Err(fault) => append.observer.handle_append(append.place, Err(fault)),
             Ok(Checked::Duplicate(appended, last_index)) => {
                 self.answer_when_committed(last_index, appended, append);

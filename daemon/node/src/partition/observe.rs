@@ -35,6 +35,11 @@ pub type AppendResult = Result<AppendedBatch, AppendFault>;
 pub trait AppendObserver {
     /// The append at `place` of the request is committed, or refused.
     fn handle_append(&self, place: usize, result: AppendResult);
+
+    /// Whether a batch that is about to be appended would overtake one that has failed.
+    fn is_aborted(&self) -> bool {
+        false
+    }
 }
 
 impl AppendFault {

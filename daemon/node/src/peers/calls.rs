@@ -116,7 +116,7 @@ pub(crate) async fn lacks_call<C: Call>(
 }
 
 /// `None` if the node has not served the call.
-async fn exchange<C: Call>(
+pub(super) async fn exchange<C: Call>(
     shard: &Rc<Shard>,
     node: i32,
     request: C,

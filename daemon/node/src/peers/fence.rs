@@ -4,39 +4,31 @@
 //! its process has seen. A partition refuses batches below the fence in its log. So once the
 //! current fence is committed there, no earlier batch with an unknown outcome can still arrive.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+pub use cluster::forward::Sequence;
 
 use crate::partition::Author;
 use crate::shard::Shard;
 
-/// Batches that must be stored in their order, such as those of one connection. After the first one
-/// that found no leader or has an unknown outcome, the others are refused.
-#[derive(Clone, Debug, Default)]
-pub struct Sequence(Rc<Cell<bool>>);
-
-impl Sequence {
-    /// Refuses all batches that have not been sent yet, and all later ones.
-    pub fn abort(&self) {
-        self.0.set(true);
-    }
-
-    /// Whether it takes no more batches.
-    pub fn is_aborted(&self) -> bool {
-        self.0.get()
-    }
+/// The batches that a batch must not overtake.
+pub enum Order {
+    /// Those of one sequence.
+    Sequence(Sequence),
+    /// Its records belong to several sequences, which the writer aborts. Before each attempt, the
+    /// function removes the records of aborted ones, and returns whether any record is left.
+    Shared(Box<dyn Fn(&mut Bytes) -> bool>),
 }
 
 /// Whose batch it is.
-#[derive(Clone, Debug)]
 pub struct FencedWriter {
     /// The term of the leadership that makes this node the writer.
     pub term: u32,
     /// `Broker` for a batch that a transform on ingest has already seen.
     pub author: Author,
     /// The batches that it must not overtake.
-    pub sequence: Sequence,
+    pub order: Order,
 }
 
 /// The fence that the batches of `term` carry from now on.

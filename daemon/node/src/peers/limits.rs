@@ -82,9 +82,6 @@ pub(super) const FRAME_OVERHEAD_BYTES: usize = 512;
 /// silent node.
 pub(super) const LEADER_WAIT: Duration = Duration::from_secs(5);
 
-/// Pause before a forwarded append looks for the leader again.
-pub(super) const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(20);
-
 /// Time after which the outcome of a forwarded append is unknown; Kafka's `request.timeout.ms`.
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -50,7 +50,7 @@ pub(crate) use self::calls::{lacks_call, serve_if};
 use self::claimants::FirstClaims;
 pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_rejected};
 pub use self::endpoint::Endpoint;
-pub use self::fence::{FencedWriter, Sequence, current_fence};
+pub use self::fence::{FencedWriter, Order, Sequence, current_fence};
 use self::forward::Forwards;
 pub use self::forward::{append_fenced, append_to_leader};
 use self::inbound::ReceiveBudget;

@@ -28,6 +28,8 @@ pub(super) struct Session {
     pub(super) card: NodeCard,
     /// Its replicas respond to suspect ones.
     pub(super) reports_logs: bool,
+    /// It runs a release that does not serve chained appends.
+    pub(super) lacks_chains: Cell<bool>,
     pub(super) closed: Step,
     pub(super) is_draining: Cell<bool>,
     /// Present while all links to the node work.
@@ -69,6 +71,7 @@ pub(super) fn open(shard: &Rc<Shard>, card: NodeCard, reports_logs: bool) {
     let session = Rc::new(Session {
         card,
         reports_logs,
+        lacks_chains: Cell::new(false),
         closed: Step::default(),
         is_draining: Cell::new(false),
         outbound: RefCell::default(),

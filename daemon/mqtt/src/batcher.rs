@@ -1,0 +1,372 @@
+//! Joins the messages that a shard has read in one round of its tasks into one batch per partition.
+//!
+//! No timer is involved: the task that appends them is queued after the readers that are ready.
+//! Its buffers are reused, so a message allocates nothing here.
+//!
+//! Invariants:
+//! 1. Batches are appended in the order in which they were opened.
+//! 2. A message that a schema or a transform may reject has a batch of its own.
+//! 3. A connection that has failed takes its messages out of unsent batches, and no others.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
+
+use bytes::{Bytes, BytesMut};
+use kafka_lite::catalog::TopicId;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
+use mqtt::inbound::PublishToken;
+use mqtt::reason::ReasonCode;
+use mqtt::record::RecordParts;
+use node::append::{Appends, Location, own_request};
+use node::ingest::judges_records;
+use node::partition::{AppendFault, AppendObserver, AppendResult, Author};
+use node::peers::Order;
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+use runtime::task;
+
+use crate::connection::MqttConnection;
+use crate::fetch::for_each_record;
+use crate::limits::{MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES, MQTT_SPARE_BYTES};
+use crate::publish::report;
+use crate::retained::{self, Retaining};
+use crate::rules::Appending;
+use crate::unstorable::is_dropped;
+use crate::{MqttService, home, topics};
+
+/// The batches of one shard.
+#[derive(Default)]
+pub(super) struct Batcher {
+    state: RefCell<State>,
+    opened: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    open: VecDeque<OpenBatch>,
+    /// The newest of `open` for each partition, sorted by partition.
+    newest: Vec<((TopicId, i32), usize)>,
+    /// The batches that wait for their result, by the number of their append.
+    sent: Vec<Option<Batch>>,
+    free_numbers: Vec<usize>,
+    spare_builders: Spares<BatchBuilder>,
+    spare_members: Spares<Vec<Member>>,
+    /// Reused when the log has copied the last batch.
+    encoded: BytesMut,
+    observer: Option<Rc<Observer>>,
+}
+
+struct OpenBatch {
+    builder: BatchBuilder,
+    bytes_max: usize,
+    batch: Batch,
+}
+
+struct Batch {
+    place: Location,
+    /// One for each record.
+    members: Vec<Member>,
+    /// Those that were taken out again.
+    withdrawn: Vec<Member>,
+    appending: Appending,
+}
+
+/// A message in a batch.
+pub(super) struct Member {
+    pub(super) connection: Rc<MqttConnection>,
+    pub(super) token: Option<PublishToken>,
+    pub(super) retained: Option<Box<Retaining>>,
+    pub(super) memory: Option<Reservation>,
+}
+
+/// Empty buffers with their sizes, up to [`MQTT_SPARE_BYTES`] in all.
+struct Spares<T>(Vec<(T, usize)>, usize);
+
+impl<T> Default for Spares<T> {
+    fn default() -> Self {
+        Self(Vec::new(), 0)
+    }
+}
+
+impl<T> Spares<T> {
+    fn take(&mut self) -> Option<T> {
+        let (spare, bytes) = self.0.pop()?;
+        self.1 -= bytes;
+        Some(spare)
+    }
+
+    fn keep(&mut self, spare: T, heap_bytes: usize) {
+        let bytes = size_of::<T>() + heap_bytes;
+        if self.1 + bytes <= MQTT_SPARE_BYTES {
+            self.1 += bytes;
+            self.0.push((spare, bytes));
+        }
+    }
+}
+
+fn state(shard: &Shard) -> &RefCell<State> {
+    &shard.service::<MqttService>().batcher.state
+}
+
+impl Batcher {
+    /// Adds a message after the others of its partition. Its connection gets the outcome later.
+    pub(super) fn add(
+        &self,
+        shard: &Rc<Shard>,
+        place: Location,
+        record: &RecordParts<'_>,
+        member: Member,
+    ) -> Result<(), BuildError> {
+        let state = &mut *self.state.borrow_mut();
+        let key = (place.topic_id.0, place.index);
+        let found = state.newest.binary_search_by_key(&key, |(key, _)| *key);
+        let newest = found.ok().and_then(|at| state.newest.get_mut(at));
+        if let Some(open) = newest
+            .as_ref()
+            .and_then(|(_, index)| state.open.get_mut(*index))
+            && record.append_within(&mut open.builder, open.bytes_max)?
+        {
+            member.connection.appends.begin();
+            open.batch.members.push(member);
+            return Ok(());
+        }
+        let spare = state.spare_builders.take();
+        let mut builder = spare.unwrap_or_else(|| BatchBuilder::new(BatchOptions::default()));
+        record.append_to(&mut builder)?;
+        if let Some((_, index)) = newest {
+            *index = state.open.len();
+        } else if let Err(at) = found {
+            state.newest.insert(at, (key, state.open.len()));
+        }
+        let mut members = state.spare_members.take().unwrap_or_default();
+        member.connection.appends.begin();
+        members.push(member);
+        let bytes_max = match judges_records(shard, place.topic_id) {
+            true => 0,
+            false => topics::batch_bytes_max(shard, place),
+        };
+        let batch = Batch {
+            place,
+            members,
+            withdrawn: Vec::new(),
+            appending: Appending::new(shard),
+        };
+        state.open.push_back(OpenBatch {
+            builder,
+            bytes_max,
+            batch,
+        });
+        self.opened.notify();
+        Ok(())
+    }
+}
+
+impl State {
+    fn encode(&mut self, mut builder: BatchBuilder) -> Result<Bytes, BuildError> {
+        let length = builder.uncompressed_bytes();
+        if length > MQTT_SHARED_BATCH_BYTES {
+            return builder.finish().map(Bytes::from);
+        }
+        if !self.encoded.try_reclaim(length) {
+            self.encoded = BytesMut::with_capacity(length);
+        }
+        let encoded = builder.drain_into(&mut self.encoded);
+        let heap_bytes = builder.capacity_bytes();
+        self.spare_builders.keep(builder, heap_bytes);
+        encoded
+    }
+
+    fn insert_sent(&mut self, batch: Batch) -> usize {
+        let number = self.free_numbers.pop().unwrap_or(self.sent.len());
+        match self.sent.get_mut(number) {
+            Some(slot) => *slot = Some(batch),
+            None => self.sent.push(Some(batch)),
+        }
+        number
+    }
+
+    fn remove_sent(&mut self, number: usize) -> Option<Batch> {
+        let batch = self.sent.get_mut(number)?.take()?;
+        self.free_numbers.push(number);
+        if self.free_numbers.len() == self.sent.len() && self.sent.len() > MQTT_SPARE_BATCHES {
+            (self.sent, self.free_numbers) = Default::default();
+        }
+        Some(batch)
+    }
+}
+
+/// Appends the batches of each round, for ever.
+pub(super) async fn run(shard: Rc<Shard>) {
+    loop {
+        shard.service::<MqttService>().batcher.opened.wait().await;
+        flush(&shard);
+    }
+}
+
+/// Appends all open batches now.
+pub(super) fn flush(shard: &Rc<Shard>) {
+    loop {
+        // An append that is refused at once lets its connections add messages.
+        let mut state = state(shard).borrow_mut();
+        state.newest.clear();
+        let Some(OpenBatch { builder, batch, .. }) = state.open.pop_front() else {
+            state.newest.shrink_to(MQTT_SPARE_BATCHES);
+            return state.open.shrink_to(MQTT_SPARE_BATCHES);
+        };
+        let (place, encoded) = (batch.place, state.encode(builder));
+        let number = state.insert_sent(batch);
+        let new_observer = || Rc::new(Observer(Rc::downgrade(shard)));
+        let observer = Rc::clone(state.observer.get_or_insert_with(new_observer));
+        drop(state);
+        match encoded {
+            Ok(bytes) if shard.is_clustered() => {
+                let own = Rc::clone(shard);
+                let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
+                home::forward(
+                    shard,
+                    place,
+                    (Author::MqttClient, order),
+                    bytes,
+                    move |result| {
+                        observer.handle_append(number, result);
+                    },
+                );
+            }
+            Ok(bytes) => {
+                let mut appends = Appends::new(shard, observer);
+                appends.add(number, place, own_request(shard, Author::MqttClient, bytes));
+                appends.send();
+            }
+            Err(error) => {
+                let code = ErrorCode::RecordListTooLarge;
+                let fault = AppendFault::with_message(code, error.to_string());
+                observer.handle_append(number, Err(fault));
+            }
+        }
+    }
+}
+
+/// Removes the messages of failed connections from an unsent batch. False if none is left.
+fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
+    let mut state = state(shard).borrow_mut();
+    let Some(Some(batch)) = state.sent.get_mut(number) else {
+        return false;
+    };
+    let has_failed = |member: &Member| member.connection.sequence.is_aborted();
+    if !batch.members.iter().any(has_failed) {
+        return true;
+    }
+    let (mut builder, mut built) = (BatchBuilder::new(BatchOptions::default()), true);
+    let mut members = batch.members.iter();
+    for_each_record(vec![bytes.clone()], 0, |record| {
+        if !members.next().is_some_and(has_failed) {
+            let headers = Vec::from_iter(record.headers);
+            built &= builder
+                .append(record.timestamp, record.key, record.value, &headers)
+                .is_ok();
+        }
+    });
+    batch
+        .withdrawn
+        .extend(batch.members.extract_if(.., |one| has_failed(one)));
+    let is_whole = built && usize::try_from(builder.records_count()) == Ok(batch.members.len());
+    let rebuilt = builder.finish().map(|rebuilt| *bytes = rebuilt.into());
+    rebuilt.is_ok() && is_whole && !batch.members.is_empty()
+}
+
+struct Observer(Weak<Shard>);
+
+impl AppendObserver for Observer {
+    fn handle_append(&self, number: usize, result: AppendResult) {
+        let Some(shard) = &self.0.upgrade() else {
+            return;
+        };
+        let Some(mut batch) = state(shard).borrow_mut().remove_sent(number) else {
+            return;
+        };
+        drop(batch.appending);
+        let members = &mut batch.members;
+        match result {
+            Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
+            Err(fault) => handle_failed(shard, batch.place, &fault, members),
+        }
+        respond(shard, &mut batch.withdrawn, ReasonCode::ServerUnavailable);
+        let heap_bytes = members.capacity() * size_of::<Member>();
+        state(shard)
+            .borrow_mut()
+            .spare_members
+            .keep(batch.members, heap_bytes);
+    }
+}
+
+fn handle_committed(
+    shard: &Rc<Shard>,
+    (place, offset): (Location, i64),
+    members: &mut Vec<Member>,
+) {
+    let (mut messages, mut offsets) = (Vec::new(), offset..);
+    let retaining = members.extract_if(.., |member| {
+        let message = offsets.next().zip(member.retained.take());
+        message
+            .map(|(offset, message)| messages.push((offset, *message)))
+            .is_some()
+    });
+    let mut retaining = Vec::from_iter(retaining);
+    if !retaining.is_empty() {
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            let outcome = match retained::retain(&shard, place, messages).await {
+                Ok(()) => ReasonCode::Success,
+                Err(_logged) => home::failure_reason(&shard, ReasonCode::QuotaExceeded),
+            };
+            respond(&shard, &mut retaining, outcome);
+        });
+    }
+    respond(shard, members, ReasonCode::Success);
+}
+
+fn handle_failed(
+    shard: &Rc<Shard>,
+    place: Location,
+    fault: &AppendFault,
+    members: &mut Vec<Member>,
+) {
+    if fault.is_unknown && shard.is_clustered() {
+        members
+            .iter()
+            .for_each(|one| one.connection.sequence.abort());
+    }
+    // Any other fault may be that of another message.
+    if members.len() == 1 || fault.error == ErrorCode::InvalidTopicException {
+        let dropped =
+            members.extract_if(.., |one| is_dropped(shard, &one.connection, place, fault));
+        respond(shard, &mut dropped.collect(), ReasonCode::Success);
+    }
+    if !members.is_empty() {
+        respond(shard, members, report(shard, place, fault));
+    }
+}
+
+/// Gives each connection the outcome of its messages, and empties `members`.
+fn respond(shard: &Rc<Shard>, members: &mut Vec<Member>, outcome: ReasonCode) {
+    // First, because the connections read on.
+    for member in &mut *members {
+        (member.memory, member.retained) = (None, None);
+        member.connection.appends.end();
+    }
+    for run in members.chunk_by(|one, next| Rc::ptr_eq(&one.connection, &next.connection)) {
+        if outcome.is_error() {
+            shard.service::<MqttService>().metrics.count_refused();
+        }
+        let mut tokens = run.iter().filter_map(|member| member.token).peekable();
+        if let Some(Member { connection, .. }) = run.first()
+            && (tokens.peek().is_some() || connection.sequence.is_aborted())
+        {
+            connection.handle_published(shard, tokens, outcome);
+        }
+    }
+    members.clear();
+}

@@ -1,0 +1,209 @@
+//! Forwarded batches at their leader, and the calls that bring them.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use cluster::forward::{ChainPosition, Sequence};
+use kafka_lite::error_code::ErrorCode;
+use runtime::promise::Promise;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+
+use super::{not_leader, verdict};
+use crate::append::{Appends, Location, own_request};
+use crate::partition::{
+    AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
+};
+use crate::peers::{Call, serve};
+use crate::shard::{CallAnswer, Shard, ShardId};
+
+/// A node and one of its shards.
+pub(super) type Sender = (i32, ShardId);
+
+/// The author of a batch, and its fence if it has one.
+pub(super) type Origin = (Author, Option<u64>);
+
+/// Batches for one partition; the payload holds them one after the other.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ForwardedAppend {
+    pub(super) key: LogKey,
+    /// Author, fence and size of each.
+    pub(super) batches: Vec<(Origin, usize)>,
+}
+
+impl Call for ForwardedAppend {
+    const ID: u16 = 1;
+    type Response = Vec<Outcome>;
+}
+
+/// A [`ForwardedAppend`] that may be sent before the previous one has its response.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ChainedAppend {
+    pub(super) append: ForwardedAppend,
+    pub(super) shard: ShardId,
+    pub(super) position: ChainPosition,
+}
+
+impl Call for ChainedAppend {
+    const ID: u16 = 2;
+    type Response = Vec<Outcome>;
+}
+
+/// An [`AppendResult`] on the wire.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Outcome {
+    Committed {
+        base_offset: i64,
+        log_append_time_ms: Option<i64>,
+        log_start_offset: i64,
+    },
+    Failed {
+        error: i16,
+        message: Option<String>,
+        is_unknown: bool,
+    },
+}
+
+/// Serves the forwarded appends of other nodes.
+pub(in crate::peers) fn register(shard: &Shard) {
+    serve(shard, |shard, _from, request: ForwardedAppend, payload| {
+        respond(request.append(&shard, None, payload))
+    });
+    serve(shard, |shard, from, request: ChainedAppend, payload| {
+        let chain = ((from, request.shard), request.position);
+        respond(request.append.append(&shard, Some(chain), payload))
+    });
+}
+
+async fn respond(results: Promise<Vec<AppendResult>>) -> (Vec<Outcome>, Bytes) {
+    (
+        results.await.into_iter().map(Outcome::of).collect(),
+        Bytes::new(),
+    )
+}
+
+impl ForwardedAppend {
+    fn append(
+        self,
+        shard: &Rc<Shard>,
+        chain: Option<(Sender, ChainPosition)>,
+        mut payload: Bytes,
+    ) -> Promise<Vec<AppendResult>> {
+        let batches = self.batches.into_iter();
+        let batches =
+            batches.map(|(origin, size)| (origin, payload.split_to(size.min(payload.len()))));
+        append_all(shard, self.key, chain, batches.collect())
+    }
+}
+
+/// Appends to this node's replica, in the order of the calls.
+pub(super) fn append_all(
+    shard: &Rc<Shard>,
+    key: LogKey,
+    chain: Option<(Sender, ChainPosition)>,
+    batches: Vec<(Origin, Bytes)>,
+) -> Promise<Vec<AppendResult>> {
+    let location = shard.state().try_catalog().and_then(|catalog| {
+        Location::find(shard, catalog.topic_by_id(&key.topic_id)?, key.partition)
+    });
+    let location = location.filter(|_| !batches.is_empty());
+    shard.call_with(
+        location.map_or(shard.id(), |one| one.shard),
+        move |owner, answer| {
+            let results = vec![Err(not_leader()); batches.len()];
+            let chains = &owner.peers().forwards.chains;
+            let sequence = location.and_then(|_| match chain {
+                Some((sender, position)) => chains.borrow_mut().admit((sender, key), position),
+                None => Some(Sequence::default()),
+            });
+            let Some((location, sequence)) = location.zip(sequence) else {
+                return answer.send(owner, results);
+            };
+            let collector = Rc::new(Collector {
+                shard: Rc::clone(owner),
+                sequence,
+                missing: Cell::new(batches.len()),
+                results: RefCell::new(results),
+                answer: Cell::new(Some(answer)),
+            });
+            let mut appends = Appends::new(owner, collector);
+            for (number, ((author, fence), batch)) in batches.into_iter().enumerate() {
+                let request = AppendRequest {
+                    fence,
+                    ..own_request(owner, author, batch)
+                };
+                appends.add(number, location, request);
+            }
+            appends.send();
+        },
+    )
+}
+
+/// Collects the results of one call. It runs on the partition's shard, so that a failure aborts the
+/// chain before the next batch is appended.
+struct Collector {
+    shard: Rc<Shard>,
+    sequence: Sequence,
+    missing: Cell<usize>,
+    results: RefCell<Vec<AppendResult>>,
+    answer: Cell<Option<CallAnswer<Vec<AppendResult>>>>,
+}
+
+impl AppendObserver for Collector {
+    fn handle_append(&self, number: usize, result: AppendResult) {
+        self.sequence.handle_verdict(verdict(&result));
+        if let Some(slot) = self.results.borrow_mut().get_mut(number) {
+            *slot = result;
+        }
+        if self.missing.replace(self.missing.get() - 1) == 1
+            && let Some(answer) = self.answer.take()
+        {
+            answer.send(&self.shard, self.results.take());
+        }
+    }
+
+    fn is_aborted(&self) -> bool {
+        self.sequence.is_aborted()
+    }
+}
+
+impl Outcome {
+    fn of(result: AppendResult) -> Self {
+        match result {
+            Ok(appended) => Self::Committed {
+                base_offset: appended.base_offset,
+                log_append_time_ms: appended.log_append_time_ms,
+                log_start_offset: appended.log_start_offset,
+            },
+            Err(fault) => Self::Failed {
+                error: fault.error.code(),
+                message: fault.message,
+                is_unknown: fault.is_unknown,
+            },
+        }
+    }
+
+    pub(super) fn into_result(self) -> AppendResult {
+        match self {
+            Self::Committed {
+                base_offset,
+                log_append_time_ms,
+                log_start_offset,
+            } => Ok(AppendedBatch {
+                base_offset,
+                log_append_time_ms,
+                log_start_offset,
+            }),
+            Self::Failed {
+                error,
+                message,
+                is_unknown,
+            } => Err(AppendFault {
+                message,
+                is_unknown,
+                ..AppendFault::code(ErrorCode::from_code(error))
+            }),
+        }
+    }
+}

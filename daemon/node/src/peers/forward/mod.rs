@@ -1,0 +1,317 @@
+//! Appends to a partition's leader, whichever node that is: the tasks and calls around
+//! [`cluster::forward`], which keeps their order.
+
+mod leader;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster::forward::{ChainPosition, Chains, Destination, Forwarded, Pipeline, Step, Verdict};
+use kafka_lite::catalog::Topic;
+use kafka_lite::error_code::ErrorCode;
+use runtime::notify::Notify;
+use runtime::promise::{Promise, promise};
+use runtime::task;
+use storage::LogKey;
+use storage::disk::Clock;
+
+pub(super) use self::leader::register;
+use self::leader::{ChainedAppend, ForwardedAppend, Origin, Outcome, Sender, append_all};
+use super::CallError;
+use super::calls::exchange;
+use super::fence::{FencedWriter, Order, count_unknown_outcome, current_fence};
+use super::limits::{FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, LEADER_WAIT};
+use crate::append::{Location, append};
+use crate::partition::{AppendFault, AppendResult, Author};
+use crate::route::{Route, route};
+use crate::shard::Shard;
+
+/// What one shard forwards, and what is forwarded to its partitions.
+#[derive(Default)]
+pub(super) struct Forwards {
+    /// A partition is listed while its task runs.
+    queues: RefCell<BTreeMap<LogKey, Rc<Queue>>>,
+    last_chain: Cell<Option<u64>>,
+    chains: RefCell<Chains<(Sender, LogKey)>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    pipeline: RefCell<Pipeline<Waiting>>,
+    changed: Notify,
+}
+
+struct Waiting {
+    shard: Rc<Shard>,
+    author: Author,
+    batch: Bytes,
+    /// Until when it waits for a leader.
+    deadline: Duration,
+    writer: Option<FencedWriter>,
+    then: Box<dyn FnOnce(AppendResult)>,
+}
+
+impl Forwards {
+    fn new_chain(&self) -> u64 {
+        let random = || uuid::Uuid::new_v4().as_u64_pair().1;
+        let chain = self
+            .last_chain
+            .get()
+            .map_or_else(random, |last| last.wrapping_add(1));
+        self.last_chain.set(Some(chain));
+        chain
+    }
+}
+
+impl Forwarded for Waiting {
+    type Result = AppendResult;
+
+    fn verdict(result: &AppendResult) -> Verdict {
+        verdict(result)
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.batch.len() + FRAME_OVERHEAD_BYTES
+    }
+
+    fn may_retry(&self, now: Duration) -> bool {
+        now < self.deadline && !self.shard.is_stopping()
+    }
+
+    fn prepare(&mut self) -> bool {
+        self.writer
+            .as_ref()
+            .is_none_or(|writer| match &writer.order {
+                Order::Sequence(sequence) => !sequence.is_aborted(),
+                Order::Shared(withdraw) => withdraw(&mut self.batch),
+            })
+    }
+}
+
+impl Waiting {
+    fn origin(&self) -> Origin {
+        let writer = self.writer.as_ref();
+        (
+            self.author,
+            writer.map(|one| current_fence(&self.shard, one.term)),
+        )
+    }
+
+    fn finish(self, result: AppendResult) {
+        if let Some(writer) = &self.writer {
+            if verdict(&result) == Verdict::Unknown {
+                count_unknown_outcome(&self.shard);
+            }
+            if let Order::Sequence(sequence) = &writer.order {
+                sequence.handle_verdict(verdict(&result));
+            }
+        }
+        (self.then)(result);
+    }
+}
+
+fn verdict(result: &AppendResult) -> Verdict {
+    match result {
+        Err(fault) if fault.is_unknown => Verdict::Unknown,
+        Err(fault) if fault.error == ErrorCode::NotLeaderOrFollower => Verdict::Refused,
+        Ok(_) | Err(_) => Verdict::Final,
+    }
+}
+
+fn not_leader() -> AppendFault {
+    AppendFault::code(ErrorCode::NotLeaderOrFollower)
+}
+
+/// Appends a batch that the broker has built for `author`. The batch takes its turn at the call,
+/// not when the result is awaited. Without a leader it is refused after a few seconds with
+/// `NOT_LEADER_OR_FOLLOWER`. The caller bounds the memory of its waiting batches.
+pub fn append_to_leader(
+    shard: &Rc<Shard>,
+    topic: &Topic,
+    index: i32,
+    author: Author,
+    batch: impl Into<Bytes>,
+) -> Promise<AppendResult> {
+    let (result, awaited) = promise();
+    if !shard.is_clustered() {
+        match Location::find(shard, topic, index) {
+            Some(location) => append(shard, location, author, batch, |one| result.fulfil(one)),
+            None => result.fulfil(Err(not_leader())),
+        }
+        return awaited;
+    }
+    let key = LogKey {
+        topic_id: topic.topic_id,
+        partition: index,
+    };
+    let waiting = Waiting {
+        shard: Rc::clone(shard),
+        author,
+        batch: batch.into(),
+        deadline: shard.clock().now() + LEADER_WAIT,
+        writer: None,
+        then: Box::new(|one| result.fulfil(one)),
+    };
+    enqueue(shard, key, waiting);
+    awaited
+}
+
+/// Like [`append_to_leader`], for MQTT messages in a cluster. The results of one partition arrive
+/// in the order of its log.
+pub fn append_fenced(
+    shard: &Rc<Shard>,
+    location: Location,
+    writer: FencedWriter,
+    batch: Bytes,
+    then: impl FnOnce(AppendResult) + 'static,
+) {
+    let key = LogKey {
+        topic_id: location.topic_id.0,
+        partition: location.index,
+    };
+    let waiting = Waiting {
+        shard: Rc::clone(shard),
+        author: writer.author,
+        batch,
+        deadline: shard.clock().now() + LEADER_WAIT,
+        writer: Some(writer),
+        then: Box::new(then),
+    };
+    enqueue(shard, key, waiting);
+}
+
+fn enqueue(shard: &Rc<Shard>, key: LogKey, waiting: Waiting) {
+    let mut queues = shard.peers().forwards.queues.borrow_mut();
+    let queue = queues.entry(key).or_insert_with(|| {
+        let queue = Rc::default();
+        task::spawn_unboxed(forward_all(Rc::clone(shard), key, Rc::clone(&queue)));
+        queue
+    });
+    queue.pipeline.borrow_mut().push(waiting);
+    queue.changed.notify();
+}
+
+/// Works on the queue of a partition until it is empty.
+async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
+    let forwards = &shard.peers().forwards;
+    loop {
+        let (route, destination) = find_leader(&shard, key);
+        let (now, new_chain) = (shard.clock().now(), || forwards.new_chain());
+        let step = queue
+            .pipeline
+            .borrow_mut()
+            .poll(now, destination, new_chain);
+        match step {
+            Step::Finish(waiting, result) => waiting.finish(result),
+            Step::Withdraw(waiting) => waiting.finish(Err(not_leader())),
+            Step::Send(position) => {
+                let pipeline = queue.pipeline.borrow();
+                let batches = pipeline.last_call().iter();
+                let batches = batches
+                    .map(|one| (one.origin(), one.batch.clone()))
+                    .collect();
+                let (shard, queue) = (Rc::clone(&shard), Rc::clone(&queue));
+                // Tasks start in order. Otherwise the leader would refuse the call.
+                task::spawn_unboxed(async move {
+                    let chained = destination.checks_chains.then_some(position);
+                    let results = attempt(&shard, (key, route), chained, batches).await;
+                    queue
+                        .pipeline
+                        .borrow_mut()
+                        .handle_results(position, results);
+                    queue.changed.notify();
+                });
+            }
+            Step::Wait(pause) => queue.changed.wait_at_most(pause).await,
+            Step::Idle => break,
+        }
+    }
+    forwards.queues.borrow_mut().remove(&key);
+}
+
+fn find_leader(shard: &Shard, key: LogKey) -> (Route, Destination) {
+    let catalog = shard.catalog();
+    let topic = catalog.topic_by_id(&key.topic_id);
+    let route = topic.map_or(Route::Absent, |topic| route(shard, topic, key.partition));
+    let (node, checks_chains) = match route {
+        Route::Absent | Route::NoLeader => (None, false),
+        Route::Here(_) => (Some(shard.node_id()), true),
+        Route::At(node) => {
+            let session = shard.peers().session(node);
+            (
+                Some(node),
+                session.is_some_and(|one| !one.lacks_chains.get()),
+            )
+        }
+    };
+    (
+        route,
+        Destination {
+            node,
+            checks_chains,
+        },
+    )
+}
+
+/// Sends batches to the leader; returns one result for each.
+async fn attempt(
+    shard: &Rc<Shard>,
+    (key, route): (LogKey, Route),
+    position: Option<ChainPosition>,
+    batches: Vec<(Origin, Bytes)>,
+) -> Vec<AppendResult> {
+    let fault = match route {
+        Route::Absent => AppendFault::code(ErrorCode::UnknownTopicOrPartition),
+        Route::NoLeader => not_leader(),
+        Route::Here(_) => {
+            let chain = position.map(|position| ((shard.node_id(), shard.id()), position));
+            return append_all(shard, key, chain, batches).await;
+        }
+        Route::At(node) => match send(shard, (key, node), position, &batches).await {
+            Ok(Some((outcomes, _))) if outcomes.len() == batches.len() => {
+                return outcomes.into_iter().map(Outcome::into_result).collect();
+            }
+            Ok(None) | Err(CallError::NotSent) => not_leader(),
+            Ok(Some(_)) | Err(CallError::Unknown) => AppendFault {
+                is_unknown: true,
+                ..AppendFault::code(ErrorCode::RequestTimedOut)
+            },
+        },
+    };
+    vec![Err(fault); batches.len()]
+}
+
+/// `None` if the node does not serve the call.
+async fn send(
+    shard: &Rc<Shard>,
+    (key, node): (LogKey, i32),
+    position: Option<ChainPosition>,
+    batches: &[(Origin, Bytes)],
+) -> Result<Option<(Vec<Outcome>, Bytes)>, CallError> {
+    let sizes = batches.iter().map(|(origin, batch)| (*origin, batch.len()));
+    let append = ForwardedAppend {
+        key,
+        batches: sizes.collect(),
+    };
+    let payload = match batches {
+        [(_, only)] => only.clone(),
+        _ => Vec::from_iter(batches.iter().map(|(_, batch)| &batch[..]))
+            .concat()
+            .into(),
+    };
+    let Some(position) = position else {
+        return exchange(shard, node, append, payload, FORWARD_TIMEOUT).await;
+    };
+    let session = shard.peers().session(node).ok_or(CallError::NotSent)?;
+    let request = ChainedAppend {
+        append,
+        shard: shard.id(),
+        position,
+    };
+    let response = exchange(shard, node, request, payload, FORWARD_TIMEOUT).await?;
+    session.lacks_chains.set(response.is_none());
+    Ok(response)
+}

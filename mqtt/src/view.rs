@@ -1,0 +1,248 @@
+//! Messages that borrow their bytes, so that a publish reaches its batch without an allocation.
+//!
+//! [`PublishView::parse`] only recognises valid packets. Everything else goes to
+//! [`crate::framing::decode`], which names the fault. The fuzzer checks that the two agree.
+//!
+//! Source: MQTT 5.0 §3.3.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::filter::is_topic_name;
+use crate::framing::header_bytes;
+use crate::limits::{PROPERTY_BYTES_MAX, USER_PROPERTIES_MAX};
+use crate::message::{Message, MessageProperties, Qos};
+use crate::packet::{Publish, Version};
+
+/// A borrowed [`Message`].
+#[derive(Clone, Copy, Debug)]
+pub struct MessageView<'a> {
+    /// Topic name.
+    pub topic: &'a str,
+    /// Payload.
+    pub payload: &'a [u8],
+    /// The QoS of the publish.
+    pub qos: Qos,
+    /// Retain flag.
+    pub retain: bool,
+    properties: Properties<'a>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Properties<'a> {
+    /// Valid properties, as in a packet.
+    Encoded(&'a [u8]),
+    Decoded(&'a MessageProperties),
+}
+
+/// The properties that a message has at most once.
+#[derive(Default)]
+pub(crate) struct SingleProperties<'a> {
+    pub(crate) payload_is_utf8: Option<bool>,
+    pub(crate) expiry_seconds: Option<u32>,
+    pub(crate) content_type: Option<&'a str>,
+    pub(crate) response_topic: Option<&'a str>,
+    pub(crate) correlation_data: Option<&'a [u8]>,
+    topic_alias: Option<u16>,
+}
+
+/// A borrowed [`Publish`].
+#[derive(Clone, Copy, Debug)]
+pub struct PublishView<'a> {
+    pub(crate) message: MessageView<'a>,
+    pub(crate) dup: bool,
+    pub(crate) packet_id: Option<u16>,
+    pub(crate) topic_alias: Option<u16>,
+}
+
+impl Message {
+    /// Borrows the message.
+    #[must_use]
+    pub fn view(&self) -> MessageView<'_> {
+        let properties = self.properties.as_deref();
+        MessageView {
+            topic: &self.topic,
+            payload: &self.payload,
+            qos: self.qos,
+            retain: self.retain,
+            properties: properties.map_or(Properties::Encoded(&[]), Properties::Decoded),
+        }
+    }
+}
+
+impl<'a> MessageView<'a> {
+    /// Copies the message.
+    #[must_use]
+    pub fn to_message(&self) -> Message {
+        let mut user_properties = Vec::new();
+        let single =
+            self.properties(&mut |name, value| user_properties.push((name.into(), value.into())));
+        let properties = MessageProperties {
+            payload_is_utf8: single.payload_is_utf8,
+            expiry_seconds: single.expiry_seconds,
+            content_type: single.content_type.map(Arc::from),
+            response_topic: single.response_topic.map(Arc::from),
+            correlation_data: single.correlation_data.map(Bytes::copy_from_slice),
+            user_properties,
+        };
+        Message {
+            topic: self.topic.into(),
+            payload: Bytes::copy_from_slice(self.payload),
+            qos: self.qos,
+            retain: self.retain,
+            properties: properties.boxed(),
+        }
+    }
+
+    /// False if it has no MQTT 5 properties.
+    #[must_use]
+    pub fn may_have_properties(&self) -> bool {
+        !matches!(self.properties, Properties::Encoded([]))
+    }
+
+    /// Visits the user properties in order, and returns the others.
+    pub(crate) fn properties(
+        &self,
+        visit: &mut dyn FnMut(&'a str, &'a str),
+    ) -> SingleProperties<'a> {
+        let all = match self.properties {
+            Properties::Encoded(bytes) => return read_properties(bytes, visit).unwrap_or_default(),
+            Properties::Decoded(all) => all,
+        };
+        for (name, value) in &all.user_properties {
+            visit(name, value);
+        }
+        SingleProperties {
+            payload_is_utf8: all.payload_is_utf8,
+            expiry_seconds: all.expiry_seconds,
+            content_type: all.content_type.as_deref(),
+            response_topic: all.response_topic.as_deref(),
+            correlation_data: all.correlation_data.as_deref(),
+            topic_alias: None,
+        }
+    }
+}
+
+impl<'a> PublishView<'a> {
+    /// Reads a complete frame. `None` unless it is a valid PUBLISH.
+    #[must_use]
+    pub fn parse(version: Version, frame: &'a [u8]) -> Option<Self> {
+        let flags = *frame.first().filter(|first| *first & 0xf0 == 0x30)?;
+        let (qos, dup) = (Qos::from_level((flags >> 1) & 3)?, flags & 8 != 0);
+        let mut rest = frame.get(header_bytes(frame)..)?;
+        let topic = std::str::from_utf8(take_binary(&mut rest)?).ok()?;
+        let packet_id = match qos {
+            Qos::AtMostOnce => None,
+            Qos::AtLeastOnce | Qos::ExactlyOnce => Some(u16::from_be_bytes(take(&mut rest)?)),
+        };
+        let (mut properties, mut topic_alias) = (&[][..], None);
+        if version == Version::V5 {
+            let length = take_length(&mut rest).filter(|length| *length <= PROPERTY_BYTES_MAX)?;
+            (properties, rest) = rest.split_at_checked(length)?;
+            let mut count = 0;
+            let single = read_properties(properties, &mut |_, _| count += 1)?;
+            if count > USER_PROPERTIES_MAX
+                || !single.response_topic.is_none_or(is_topic_name)
+                || (single.payload_is_utf8 == Some(true) && std::str::from_utf8(rest).is_err())
+            {
+                return None;
+            }
+            topic_alias = single.topic_alias;
+        }
+        let is_named = is_topic_name(topic) || (topic.is_empty() && topic_alias.is_some());
+        let is_valid = is_named && packet_id.map_or(!dup, |id| id != 0);
+        is_valid.then_some(Self {
+            message: MessageView {
+                topic,
+                payload: rest,
+                qos,
+                retain: flags & 1 != 0,
+                properties: Properties::Encoded(properties),
+            },
+            dup,
+            packet_id,
+            topic_alias,
+        })
+    }
+
+    pub(crate) fn of(publish: &'a Publish) -> Self {
+        Self {
+            message: publish.message.view(),
+            dup: publish.dup,
+            packet_id: publish.packet_id,
+            topic_alias: publish.topic_alias,
+        }
+    }
+
+    /// Copies the packet.
+    #[must_use]
+    pub fn to_publish(&self) -> Publish {
+        Publish {
+            message: self.message.to_message(),
+            dup: self.dup,
+            packet_id: self.packet_id,
+            topic_alias: self.topic_alias,
+        }
+    }
+}
+
+/// `None` if a property is malformed, repeated or not allowed in a client's PUBLISH.
+fn read_properties<'a>(
+    mut bytes: &'a [u8],
+    visit: &mut dyn FnMut(&'a str, &'a str),
+) -> Option<SingleProperties<'a>> {
+    let (mut found, rest) = (SingleProperties::default(), &mut bytes);
+    while let Some([identifier]) = take(rest) {
+        match identifier {
+            0x01 => {
+                let [format] = take(rest).filter(|[format]| *format <= 1)?;
+                set_once(&mut found.payload_is_utf8, format == 1)?;
+            }
+            0x02 => set_once(&mut found.expiry_seconds, u32::from_be_bytes(take(rest)?))?,
+            0x03 => set_once(&mut found.content_type, take_string(rest)?)?,
+            0x08 => set_once(&mut found.response_topic, take_string(rest)?)?,
+            0x09 => set_once(&mut found.correlation_data, take_binary(rest)?)?,
+            0x23 => set_once(&mut found.topic_alias, u16::from_be_bytes(take(rest)?))?,
+            0x26 => visit(take_string(rest)?, take_string(rest)?),
+            _ => return None,
+        }
+    }
+    Some(found)
+}
+
+fn set_once<T>(slot: &mut Option<T>, value: T) -> Option<()> {
+    slot.replace(value).is_none().then_some(())
+}
+
+fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, after) = rest.split_first_chunk()?;
+    *rest = after;
+    Some(*first)
+}
+
+fn take_binary<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::from(u16::from_be_bytes(take(rest)?));
+    rest.split_off(..length)
+}
+
+fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
+    let bytes = take_binary(rest).filter(|bytes| !bytes.contains(&0))?;
+    std::str::from_utf8(bytes).ok()
+}
+
+/// A Variable Byte Integer in its shortest form [MQTT-1.5.5-1].
+fn take_length(rest: &mut &[u8]) -> Option<usize> {
+    let mut length = 0;
+    for shift in [0, 7, 14, 21] {
+        let [byte] = take(rest)?;
+        length |= usize::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return (byte > 0 || shift == 0).then_some(length);
+        }
+    }
+    None
+}

@@ -1,0 +1,39 @@
+use super::PublishView;
+use crate::framing::decode;
+use crate::packet::{Incoming, Version};
+
+fn frame(first: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    [&[first, u8::try_from(body.len()).unwrap()], &body[..]].concat()
+}
+
+#[test]
+fn every_change_of_one_byte_is_judged_as_the_full_decoder_judges_it() {
+    let properties = b"\x01\x01\x02\0\0\0\x09\x03\0\x01t\x08\0\x01r\x09\0\x01c\x23\0\x02\
+        \x26\0\x01k\0\x01v\x26\0\x01k\0\0";
+    let length = [u8::try_from(properties.len()).unwrap()];
+    let samples = [
+        (Version::V31, frame(0x30, &[b"\0\x03a/b", b"21.5"])),
+        (Version::V311, frame(0x3b, &[b"\0\x04\xc3\x84/b\0\x07"])),
+        (Version::V5, frame(0x32, &[b"\0\0\0\x07\x03\x23\0\x01\0"])),
+        (
+            Version::V5,
+            frame(0x34, &[b"\0\x01a\0\x07", &length, properties, b"on"]),
+        ),
+    ];
+    for (version, sample) in samples {
+        assert!(PublishView::parse(version, &sample).is_some());
+        // Byte 1 is the length of the frame.
+        for position in (0..sample.len()).filter(|position| *position != 1) {
+            for byte in 0..=u8::MAX {
+                let mut changed = sample.clone();
+                changed[position] = byte;
+                let parsed = PublishView::parse(version, &changed);
+                let parsed = parsed.map(|view| Incoming::Publish(view.to_publish()));
+                let decoded = decode(version, &changed).ok();
+                let decoded = decoded.filter(|one| matches!(one, Incoming::Publish(_)));
+                assert_eq!(parsed, decoded, "{changed:?}");
+            }
+        }
+    }
+}
