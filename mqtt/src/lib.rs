@@ -11,8 +11,25 @@
 //! Source            MQTT 3.1.1 and MQTT 5.0 (OASIS); numbers in brackets are its statements.
 //! Reading order     [`framing`], [`packet`], [`connection`], then [`filter`], [`mapping`],
 //!                   [`record`]; [`store`], [`outbound`] and [`retained`] for state that lasts;
-//!                   [`routing`] for which subscriber gets which record.
+//!                   [`routing`] for which subscriber gets which record; [`ordering`] for the order
+//!                   of writes.
 #![forbid(unsafe_code)]
+
+/// Whether a test has planted the named bug.
+#[cfg(feature = "planted-bugs")]
+macro_rules! planted {
+    ($bug:ident) => {
+        $crate::planted::is_planted($crate::planted::Bug::$bug)
+    };
+}
+
+/// Whether a test has planted the named bug: never, in a build without the feature `planted-bugs`.
+#[cfg(not(feature = "planted-bugs"))]
+macro_rules! planted {
+    ($bug:ident) => {
+        false
+    };
+}
 
 pub mod bridge;
 pub mod connection;
@@ -25,9 +42,12 @@ pub mod inbound;
 pub mod limits;
 pub mod mapping;
 pub mod message;
+pub mod ordering;
 pub mod outbound;
 pub mod packet;
 pub mod password;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 pub mod reason;
 pub mod record;
 pub mod retained;

@@ -26,6 +26,11 @@ pub const PUBLISHED_WILL_KEPT_MS: u64 = 1_000;
 /// Pause in ms after the first failure to publish a will, and the longest that doubling gives.
 pub const WILL_RETRY_MS: (u64, u64) = (100, 5_000);
 
+/// Time that a client which is back waits in a cluster while its previous will fails to be
+/// published: more than one failover. Then the will is dropped, so that it cannot follow newer
+/// messages. A single node drops it at the first failure.
+pub(crate) const WILL_PATIENCE_MS: u64 = 8_000;
+
 /// Persistent sessions of one shard. More are refused in CONNACK.
 pub const SESSIONS_MAX: usize = 10_000;
 

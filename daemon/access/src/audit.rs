@@ -121,7 +121,15 @@ async fn store(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorCode> {
     controller::ensure_internal_topic(shard, AUDIT_TOPIC).await?;
     let topic = shard.catalog().topic(AUDIT_TOPIC).cloned();
     let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let appended = peers::append_to_leader(shard, &topic, 0, Author::Broker, batch).await;
+    let appended = peers::append_to_leader(
+        shard,
+        &topic,
+        0,
+        Author::Broker,
+        batch,
+        storage::Urgency::Prompt,
+    )
+    .await;
     appended.map(drop).map_err(|fault| fault.error)
 }
 

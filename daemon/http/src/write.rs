@@ -276,7 +276,14 @@ async fn store(
 async fn append(shard: &Rc<Shard>, topic: &Topic, partition: i32, batch: Bytes) -> Outcome {
     let deadline = shard.clock().now() + LEADER_TIMEOUT;
     loop {
-        let appended = append_to_leader(shard, topic, partition, Author::HttpClient, batch.clone());
+        let appended = append_to_leader(
+            shard,
+            topic,
+            partition,
+            Author::HttpClient,
+            batch.clone(),
+            storage::Urgency::Prompt,
+        );
         let outcome = outcome_of(appended.await);
         // On a single node a new topic is visible before its partitions take records.
         if !is_not_leader(&outcome) || shard.is_stopping() || shard.clock().now() >= deadline {

@@ -21,12 +21,13 @@ use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use node::append::{Appends, Location, own_request};
 use node::ingest::judges_records;
-use node::partition::{AppendFault, AppendObserver, AppendResult, Author};
+use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult, Author};
 use node::peers::Order;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::task;
+use storage::Urgency;
 
 use crate::connection::MqttConnection;
 use crate::fetch::for_each_record;
@@ -62,6 +63,7 @@ struct State {
 struct OpenBatch {
     builder: BatchBuilder,
     bytes_max: usize,
+    urgency: Urgency,
     batch: Batch,
 }
 
@@ -80,6 +82,18 @@ pub(super) struct Member {
     pub(super) token: Option<PublishToken>,
     pub(super) retained: Option<Box<Retaining>>,
     pub(super) memory: Option<Reservation>,
+}
+
+impl Member {
+    /// Counts it as under way for its connection, until [`respond`].
+    fn begin(&self, shard: &Shard) -> Urgency {
+        let connection = &self.connection;
+        connection.appends.begin();
+        match self.token {
+            Some(_) => connection.cadence.begin(shard, connection.peer().ip()),
+            None => Urgency::Steady,
+        }
+    }
 }
 
 /// Empty buffers with their sizes, up to [`MQTT_SPARE_BYTES`] in all.
@@ -129,7 +143,7 @@ impl Batcher {
             .and_then(|(_, index)| state.open.get_mut(*index))
             && record.append_within(&mut open.builder, open.bytes_max)?
         {
-            member.connection.appends.begin();
+            open.urgency = open.urgency.max(member.begin(shard));
             open.batch.members.push(member);
             return Ok(());
         }
@@ -142,7 +156,7 @@ impl Batcher {
             state.newest.insert(at, (key, state.open.len()));
         }
         let mut members = state.spare_members.take().unwrap_or_default();
-        member.connection.appends.begin();
+        let urgency = member.begin(shard);
         members.push(member);
         let bytes_max = match judges_records(shard, place.topic_id) {
             true => 0,
@@ -157,6 +171,7 @@ impl Batcher {
         state.open.push_back(OpenBatch {
             builder,
             bytes_max,
+            urgency,
             batch,
         });
         self.opened.notify();
@@ -212,7 +227,13 @@ pub(super) fn flush(shard: &Rc<Shard>) {
         // An append that is refused at once lets its connections add messages.
         let mut state = state(shard).borrow_mut();
         state.newest.clear();
-        let Some(OpenBatch { builder, batch, .. }) = state.open.pop_front() else {
+        let Some(OpenBatch {
+            builder,
+            urgency,
+            batch,
+            ..
+        }) = state.open.pop_front()
+        else {
             state.newest.shrink_to(MQTT_SPARE_BATCHES);
             return state.open.shrink_to(MQTT_SPARE_BATCHES);
         };
@@ -230,6 +251,7 @@ pub(super) fn flush(shard: &Rc<Shard>) {
                     place,
                     (Author::MqttClient, order),
                     bytes,
+                    urgency,
                     move |result| {
                         observer.handle_append(number, result);
                     },
@@ -237,7 +259,8 @@ pub(super) fn flush(shard: &Rc<Shard>) {
             }
             Ok(bytes) => {
                 let mut appends = Appends::new(shard, observer);
-                appends.add(number, place, own_request(shard, Author::MqttClient, bytes));
+                let request = own_request(shard, Author::MqttClient, bytes);
+                appends.add(number, place, AppendRequest { urgency, ..request });
                 appends.send();
             }
             Err(error) => {
@@ -361,10 +384,12 @@ fn respond(shard: &Rc<Shard>, members: &mut Vec<Member>, outcome: ReasonCode) {
         if outcome.is_error() {
             shard.service::<MqttService>().metrics.count_refused();
         }
-        let mut tokens = run.iter().filter_map(|member| member.token).peekable();
+        let tokens = run.iter().filter_map(|member| member.token);
+        let count = tokens.clone().count();
         if let Some(Member { connection, .. }) = run.first()
-            && (tokens.peek().is_some() || connection.sequence.is_aborted())
+            && (count > 0 || connection.sequence.is_aborted())
         {
+            connection.cadence.end(shard, count);
             connection.handle_published(shard, tokens, outcome);
         }
     }

@@ -181,9 +181,16 @@ fn start(
         built = built.and_then(|()| record.append_to(&mut builder, now_ms));
     }
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => home::append(shard, place, sequence, Bytes::from(batch), move |result| {
-            told.fulfil(Ok(result));
-        }),
+        Ok(batch) => home::append(
+            shard,
+            place,
+            sequence,
+            Bytes::from(batch),
+            storage::Urgency::Prompt,
+            move |result| {
+                told.fulfil(Ok(result));
+            },
+        ),
         Err(error) => told.fulfil(Err(error.to_string())),
     }
     result

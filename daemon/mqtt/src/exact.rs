@@ -1,146 +1,178 @@
-//! Publishes with QoS 2 of sessions that outlive their connection.
-//!
-//! What it is        the order of an intent, its record and its release; see
-//!                   docs/internals/decisions/mqtt.md#sessions-and-exactly-once.
-//! Invariants        1. a message is appended only when its intent is committed. 2. an intent whose
-//!                      message was refused is removed before the client hears of it; after an
-//!                      unknown outcome it is kept, and the connection closes. 3. the
-//!                      messages of a connection are appended in the order in which they came
-//!                      [MQTT-4.6.0-2], whatever order their intents are committed in; those with
-//!                      QoS 0 and 1 wait for the ones with QoS 2 before them.
+//! QoS 2 publishes of persistent sessions: the tasks and appends of [`mqtt::ordering::exact`].
 
 use std::rc::Rc;
 
 use mqtt::inbound::PublishToken;
+use mqtt::ordering::exact::{self, Publisher};
+use mqtt::ordering::{Appended, Publication};
 use mqtt::reason::ReasonCode;
-use mqtt::session::Intent;
-use mqtt::store::Outcome;
+use mqtt::session::PartitionName;
+use mqtt::store::{Change, Outcome, SessionStore};
+use node::append::Location;
+use node::partition::AppendResult;
 use node::shard::Shard;
+use runtime::promise::Promise;
 use runtime::task;
+use storage::Urgency;
 
 use super::connection::MqttConnection;
-use super::fetch::end_offset;
-use super::publish::{Ready, append_alone, outcome_of, report};
+use super::host::ShardHost;
+use super::publish::{OwnRecord, Ready, append_alone, outcome_of, report};
+use super::retained::{self, Retaining};
 use super::rules::Appending;
 use super::sessions::{self, name_of};
-use super::turn::Turn;
 use super::unstorable::is_dropped;
-use super::{home, retained};
 
-/// Appends the message exactly once; the connection hears of it.
+/// A connection during one publish or release.
+struct Client {
+    host: ShardHost,
+    connection: Rc<MqttConnection>,
+    urgency: Urgency,
+}
+
+struct ExactMessage<'a> {
+    client: &'a Client,
+    place: Location,
+    record: Option<OwnRecord>,
+    retained: Option<Retaining>,
+    result: Option<Promise<AppendResult>>,
+}
+
+/// Appends the message exactly once; the connection gets the outcome.
 pub(super) fn start(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     (token, packet_id): (PublishToken, u16),
-    ready: Ready,
+    Ready {
+        place,
+        record,
+        retained,
+        memory,
+    }: Ready,
 ) {
-    connection.exact.begin();
-    let appending = Appending::new(shard);
-    let turn = Turn::behind(&connection.last_exact);
-    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    let (appending, turn) = (Appending::new(shard), connection.exact_turns.take());
+    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    let client = Client::begin(shard, connection, urgency);
     task::spawn_unboxed(async move {
-        let outcome = run(&shard, &connection, packet_id, ready, turn).await;
-        drop(appending);
+        let Client {
+            host, connection, ..
+        } = &client;
+        let message = ExactMessage {
+            client: &client,
+            place,
+            record: Some(record),
+            retained,
+            result: None,
+        };
+        let outcome = exact::publish(host, &client, (packet_id, turn), message).await;
+        drop((appending, memory));
+        connection.cadence.end(&host.0, 1);
         connection.exact.end();
-        connection.handle_published(&shard, [token], outcome);
+        connection.handle_published(&host.0, [token], outcome);
     });
 }
 
-/// Whether the order at hand has to wait because a message with QoS 2 that came before it is not
-/// appended yet; the connection goes on by itself then.
-pub(super) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
-    let last = connection.last_exact.borrow_mut().take();
-    let Some(last) = last.filter(|last| !last.is_fulfilled()) else {
-        return false;
-    };
-    connection.wait();
-    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+/// Frees a packet identifier; the connection sends PUBCOMP, or closes.
+pub(super) fn release(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet_id: u16) {
+    if connection.expiry_seconds.get() == 0 {
+        return connection.core.borrow_mut().handle_released(packet_id);
+    }
+    let client = Client::begin(shard, connection, connection.cadence.resume());
     task::spawn_unboxed(async move {
-        last.await;
-        connection.go_on(&shard);
+        let Client {
+            host, connection, ..
+        } = &client;
+        let released = exact::release(host, &client, packet_id).await;
+        connection.cadence.end(&host.0, 1);
+        if let Err(reason) = released {
+            connection.end(&host.0, reason);
+        } else {
+            connection.core.borrow_mut().handle_released(packet_id);
+            connection.resume(&host.0);
+        }
+        connection.exact.end();
+    });
+}
+
+/// Whether a publish has to wait because an earlier one with QoS 2 is not appended yet. The
+/// connection then continues by itself.
+pub(super) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    if connection.exact_turns.is_idle() {
+        return false;
+    }
+    let turn = connection.exact_turns.take();
+    connection.carry_out_later(shard, async move |_, _| {
+        turn.wait().await;
+        drop(turn);
     });
     true
 }
 
-async fn run(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    packet_id: u16,
-    ready: Ready,
-    mut turn: Turn,
-) -> ReasonCode {
-    let Ready {
-        place,
-        mut record,
-        retained,
-        memory,
-    } = ready;
-    let Ok(offset) = end_offset(shard, place).await else {
-        return fail(shard, connection, ReasonCode::ImplementationSpecific);
-    };
-    let intent = Intent {
-        name: name_of(place),
-        offset,
-        delivery: uuid::Uuid::new_v4().into_bytes(),
-    };
-    let client_id = connection.client_id();
-    let settle = |outcome| {
-        sessions::change(shard, connection.client_id(), move |store, client_id| {
-            store.settle(client_id, (packet_id, intent), outcome)
-        })
-    };
-    let intended = sessions::change(shard, client_id, move |store, client_id| {
-        store.intend(client_id, packet_id, &intent)
-    });
-    let is_intended = intended.await;
-    // After a failure too, so that the next message does not overtake the previous one.
-    turn.come().await;
-    if !is_intended {
-        let reason = fail(shard, connection, ReasonCode::QuotaExceeded);
-        settle(Outcome::Absent).await;
-        return reason;
-    }
-    record.delivery = Some(intent.delivery);
-    let appended = append_alone(shard, place, &connection.sequence, &record);
-    drop((turn, record));
-    let (outcome, reason) = match appended.await {
-        Ok(appended) => {
-            let retained = retained.map(|message| (appended.base_offset, message));
-            match retained::retain(shard, place, retained.into_iter().collect()).await {
-                Ok(()) => return ReasonCode::Success,
-                // Settling the intent at the next CONNECT retains the message.
-                Err(_logged) => (Outcome::Unknown, ReasonCode::ServerUnavailable),
-            }
+impl Client {
+    fn begin(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, urgency: Urgency) -> Self {
+        connection.exact.begin();
+        Self {
+            host: ShardHost::new(shard),
+            connection: Rc::clone(connection),
+            urgency,
         }
-        Err(fault) if is_dropped(shard, connection, place, &fault) => return ReasonCode::Success,
-        Err(fault) => (outcome_of(&fault), report(shard, place, &fault)),
-    };
-    drop(memory);
-    // If this is not stored, the intent is settled after the next start.
-    settle(outcome).await;
-    match outcome {
-        Outcome::Unknown => ReasonCode::ServerUnavailable,
-        Outcome::Stored | Outcome::Absent => reason,
     }
 }
 
-/// The reason for a message that is not appended. In a cluster its client will send it again, so
-/// no later one may be appended.
-fn fail(shard: &Shard, connection: &MqttConnection, on_single_node: ReasonCode) -> ReasonCode {
-    if shard.is_clustered() {
-        connection.sequence.abort();
+impl Publisher for Client {
+    fn change(
+        &self,
+        make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
+    ) -> impl Future<Output = bool> {
+        sessions::change_with(
+            &self.host.0,
+            self.connection.client_id(),
+            self.urgency,
+            make,
+        )
     }
-    home::failure_reason(shard, on_single_node)
+
+    fn abort(&self) {
+        self.connection.sequence.abort();
+    }
 }
 
-/// Frees a packet identifier, durably; false when that could not be stored.
-pub(super) async fn release(
-    shard: &Rc<Shard>,
-    connection: &MqttConnection,
-    packet_id: u16,
-) -> bool {
-    let released = sessions::change(shard, connection.client_id(), move |store, client_id| {
-        store.release(client_id, packet_id)
-    });
-    released.await
+impl Publication for ExactMessage<'_> {
+    type Refusal = ReasonCode;
+
+    fn partition(&self) -> PartitionName {
+        name_of(self.place)
+    }
+
+    fn append(&mut self, delivery: [u8; 16]) {
+        let (shard, sequence) = (&self.client.host.0, &self.client.connection.sequence);
+        self.result = self.record.take().map(|mut record| {
+            record.delivery = Some(delivery);
+            append_alone(shard, self.place, sequence, &record, self.client.urgency)
+        });
+    }
+
+    async fn appended(&mut self) -> Appended<ReasonCode> {
+        let (shard, connection) = (&self.client.host.0, &self.client.connection);
+        let Some(result) = self.result.take() else {
+            return Appended::Unknown;
+        };
+        match result.await {
+            Ok(appended) => Appended::At(appended.base_offset),
+            Err(fault) if is_dropped(shard, connection, self.place, &fault) => {
+                Appended::Refused(ReasonCode::Success)
+            }
+            Err(fault) => match (report(shard, self.place, &fault), outcome_of(&fault)) {
+                (reason, Outcome::Absent) => Appended::Refused(reason),
+                (_, Outcome::Unknown | Outcome::Stored) => Appended::Unknown,
+            },
+        }
+    }
+
+    async fn retain(&mut self, offset: i64) -> bool {
+        let messages = Vec::from_iter(self.retained.take().map(|message| (offset, message)));
+        retained::retain(&self.client.host.0, self.place, messages)
+            .await
+            .is_ok()
+    }
 }

@@ -79,13 +79,13 @@ async fn fetch_with(
 }
 
 /// Visits the records from `offset` to the present high watermark, until `visit` returns true.
-/// Those of transactions are left out.
+/// Those of transactions are left out. Returns the lowest high watermark that it has read.
 pub(super) async fn scan(
     shard: &Rc<Shard>,
     place: Location,
     mut offset: i64,
     mut visit: impl FnMut(&Record<'_>) -> bool,
-) -> Result<(), Unreadable> {
+) -> Result<i64, Unreadable> {
     let (mut end, mut is_done) = (i64::MAX, false);
     while offset < end && !is_done {
         let isolation = Isolation::ReadUncommitted;
@@ -98,7 +98,7 @@ pub(super) async fn scan(
         is_done |= next <= offset;
         offset = next;
     }
-    Ok(())
+    Ok(end)
 }
 
 /// The last stable offset.

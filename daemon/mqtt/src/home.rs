@@ -1,20 +1,20 @@
 //! The home node: in a cluster, the leader of `__mqtt_sessions` serves all MQTT clients.
 //!
-//! What it is        loading the state when this node becomes the home, dropping it when it stops
-//!                   being that, and appends that name the home's term.
+//! What it is        the steps of [`mqtt::ordering::home`] on shards, and appends that name the
+//!                   home's term.
 //! What it is not    active on a single node, which always serves.
-//! Invariants        1. no client is admitted before every shard has loaded and knows the term.
-//!                   2. state is dropped only after the connections of the last term are gone.
-//!                   3. a batch that found no leader counts as unknown, like one that may still be
-//!                      committed: its connection closes and the client sends it again.
+//! Invariant         a batch that found no leader counts as unknown, like one that may still be
+//!                   committed: its connection closes and the client sends it again.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use mqtt::ordering::home::{Role, Shards, Tenure};
+use mqtt::ordering::{self, Turns};
 use mqtt::reason::ReasonCode;
 use node::append::{Location, append_request, own_request};
 use node::controller;
@@ -23,42 +23,47 @@ use node::peers::{FencedWriter, Order, Sequence, append_fenced};
 use node::route::{Route, route};
 use node::shard::Shard;
 use node::state::{self, Acks};
-use runtime::promise::Promise;
 use runtime::task;
+use storage::Urgency;
 use tracing::info;
 
+use super::host::ShardHost;
 use super::limits::{MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
 use super::rules::Appending;
-use super::turn::Turn;
 use super::{MqttService, refusals, retained, sessions, shares, wills};
 
 /// What one shard knows of this node's role.
 #[derive(Default)]
 pub(super) struct Home {
-    /// The term of `__mqtt_sessions` whose state is loaded.
-    term: Cell<Option<u32>>,
-    admits_clients: Cell<bool>,
+    role: Cell<Role>,
     /// Orders loading and dropping, on the shard of `__mqtt_sessions`.
-    last_change: RefCell<Option<Promise<()>>>,
+    changes: Turns,
 }
 
 fn home(shard: &Shard) -> &Home {
     &shard.service::<MqttService>().home
 }
 
+pub(super) fn role(shard: &Shard) -> Role {
+    match shard.is_clustered() {
+        true => home(shard).role.get(),
+        false => Role::Single,
+    }
+}
+
 /// The term in which this node is the home; `None` on a single node too.
 pub(super) fn term(shard: &Shard) -> Option<u32> {
-    home(shard).term.get()
+    role(shard).term()
 }
 
 /// Whether this shard's sessions and retained messages are the current ones.
 pub(super) fn is_loaded(shard: &Shard) -> bool {
-    !shard.is_clustered() || term(shard).is_some()
+    role(shard).is_loaded()
 }
 
 /// Whether this node serves clients and runs the bridges.
 pub fn is_here(shard: &Shard) -> bool {
-    !shard.is_clustered() || home(shard).admits_clients.get()
+    role(shard).admits_clients()
 }
 
 /// The node that is the home, or is about to be.
@@ -78,13 +83,9 @@ pub(crate) async fn establish(shard: &Rc<Shard>) {
     }
 }
 
-/// The reason for a client whose message or session could not be stored for a cause that is not
-/// known. In a cluster it may be stored after all, so the connection closes.
+/// See [`Role::failure_reason`].
 pub(super) fn failure_reason(shard: &Shard, on_single_node: ReasonCode) -> ReasonCode {
-    match shard.is_clustered() {
-        true => ReasonCode::ServerUnavailable,
-        false => on_single_node,
-    }
+    role(shard).failure_reason(on_single_node)
 }
 
 /// Finds a partition. In a cluster each access finds the leader anew, so the shard is always 0.
@@ -105,9 +106,17 @@ pub(super) fn append(
     place: Location,
     sequence: &Sequence,
     batch: impl Into<Bytes>,
+    urgency: Urgency,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
-    append_as(shard, place, (Author::MqttClient, sequence), batch, then);
+    append_as(
+        shard,
+        place,
+        (Author::MqttClient, sequence),
+        batch,
+        urgency,
+        then,
+    );
 }
 
 /// As [`append`]. A transform on ingest does not see the batches of [`Author::Broker`].
@@ -116,6 +125,7 @@ pub(super) fn append_as(
     place: Location,
     (author, sequence): (Author, &Sequence),
     batch: impl Into<Bytes>,
+    urgency: Urgency,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
     let appending = Appending::new(shard);
@@ -124,13 +134,18 @@ pub(super) fn append_as(
         then(result);
     };
     if !shard.is_clustered() {
-        return node::append::append(shard, place, author, batch, then);
+        let request = AppendRequest {
+            urgency,
+            ..own_request(shard, author, batch)
+        };
+        return append_request(shard, place, request, then);
     }
     forward(
         shard,
         place,
         (author, Order::Sequence(sequence.clone())),
         batch.into(),
+        urgency,
         then,
     );
 }
@@ -141,6 +156,7 @@ pub(super) fn forward(
     place: Location,
     (author, order): (Author, Order),
     batch: Bytes,
+    urgency: Urgency,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
     let then = |result: AppendResult| then(result.map_err(as_unknown_if_retriable));
@@ -156,6 +172,7 @@ pub(super) fn forward(
             order,
         },
         batch,
+        urgency,
         then,
     );
 }
@@ -164,7 +181,7 @@ pub(super) fn forward(
 pub(super) fn append_sessions(
     shard: &Rc<Shard>,
     place: Option<Location>,
-    (batch, urgency): (Vec<u8>, storage::Urgency),
+    (batch, urgency): (Vec<u8>, Urgency),
     then: impl FnOnce(AppendResult) + 'static,
 ) {
     let Some(place) = place.filter(|_| is_loaded(shard)) else {
@@ -191,61 +208,17 @@ fn as_unknown_if_retriable(fault: AppendFault) -> AppendFault {
 
 /// This shard leads `__mqtt_sessions`: loads everything, then admits clients.
 pub(super) fn take_over(shard: &Rc<Shard>, partition: &Rc<Partition>, leadership: Leadership) {
-    let mut turn = Turn::behind(&home(shard).last_change);
-    let (shard, partition) = (Rc::clone(shard), Rc::clone(partition));
+    let turn = home(shard).changes.take();
+    let tenure = SessionsLeader {
+        shard: Rc::clone(shard),
+        partition: Rc::clone(partition),
+        leadership,
+    };
     task::spawn(async move {
-        turn.come().await;
-        let (term, leads) = (leadership.term, || {
-            partition.leadership() == Some(leadership)
-        });
-        while leads()
-            && let Err(cause) = load(&shard, &partition, leadership).await
-        {
-            if leads() {
-                refusals::NO_HOME.reached(cause);
-            }
-            task::sleep(MQTT_HOME_RETRY_PAUSE).await;
+        if ordering::home::take_over(&ShardHost::new(&tenure.shard), &tenure, turn).await {
+            info!(term = leadership.term, "this node is the MQTT home");
         }
-        for admits_clients in [false, true] {
-            for id in 0..shard.shard_count() {
-                if !leads() {
-                    return;
-                }
-                let told = shard.call(id, move |there| {
-                    home(there).term.set(Some(term));
-                    home(there).admits_clients.set(admits_clients);
-                    there.service::<MqttService>().rules.changed.notify();
-                    if admits_clients {
-                        wills::begin_grace(there);
-                    }
-                });
-                told.await;
-            }
-        }
-        info!(term, "this node is the MQTT home");
     });
-}
-
-async fn load(
-    shard: &Rc<Shard>,
-    partition: &Partition,
-    leadership: Leadership,
-) -> Result<(), String> {
-    let term = leadership.term;
-    let of_controller = |code: ErrorCode| format!("reading the catalog: {}", code.name());
-    // Sessions name topics, and a missing one counts as deleted.
-    controller::catch_up(shard).await.map_err(of_controller)?;
-    let created = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
-    created.map_err(|code| format!("creating {MQTT_RETAINED_TOPIC}: {}", code.name()))?;
-    unload(shard).await;
-    let retained = shard.call_async(0, move |zero| retained::load_as_home(zero, term));
-    let log = state::open(shard, partition, leadership, Acks::All);
-    let has_sessions = sessions::load(Rc::clone(shard), log).await;
-    match (has_sessions, retained.await) {
-        (true, true) => Ok(()),
-        (false, _) => Err(format!("failed to read {MQTT_SESSIONS_TOPIC}")),
-        (_, false) => Err(format!("failed to read {MQTT_RETAINED_TOPIC}")),
-    }
 }
 
 /// This shard no longer leads `__mqtt_sessions`: closes all connections and frees the state.
@@ -254,36 +227,85 @@ pub(super) fn resign(shard: &Rc<Shard>) {
         info!("this node is no longer the MQTT home; its clients have to reconnect");
     }
     shard.service::<MqttService>().sessions.log.take();
-    for id in 0..shard.shard_count() {
-        shard.send(id, |there| {
-            home(there).term.set(None);
-            home(there).admits_clients.set(false);
-            there.service::<MqttService>().rules.changed.notify();
-            wills::resign(there);
-            for connection in there.service::<MqttService>().connections() {
-                connection.give_up(there);
-            }
-        });
-    }
-    let mut turn = Turn::behind(&home(shard).last_change);
-    let shard = Rc::clone(shard);
-    task::spawn(async move {
-        turn.come().await;
-        unload(&shard).await;
-    });
+    let turn = home(shard).changes.take();
+    task::spawn(ordering::home::resign(ShardHost::new(shard), turn));
 }
 
-async fn unload(shard: &Rc<Shard>) {
-    for id in 0..shard.shard_count() {
-        let drained = shard.call_async(id, |there| async move {
+struct SessionsLeader {
+    shard: Rc<Shard>,
+    partition: Rc<Partition>,
+    leadership: Leadership,
+}
+
+impl Tenure for SessionsLeader {
+    fn term(&self) -> u32 {
+        self.leadership.term
+    }
+
+    fn lasts(&self) -> bool {
+        self.partition.leadership() == Some(self.leadership)
+    }
+
+    async fn catch_up(&self) -> Result<(), String> {
+        let caught_up = controller::catch_up(&self.shard).await;
+        caught_up.map_err(|code| format!("reading the catalog: {}", code.name()))?;
+        let created = controller::ensure_internal_topic(&self.shard, MQTT_RETAINED_TOPIC).await;
+        created.map_err(|code| format!("creating {MQTT_RETAINED_TOPIC}: {}", code.name()))?;
+        Ok(())
+    }
+
+    async fn load(&self) -> Result<(), String> {
+        let (shard, term) = (&self.shard, self.term());
+        let retained = shard.call_async(0, move |zero| retained::load_as_home(zero, term));
+        let log = state::open(shard, &self.partition, self.leadership, Acks::All);
+        let has_sessions = sessions::load(Rc::clone(shard), log).await;
+        match (has_sessions, retained.await) {
+            (true, true) => Ok(()),
+            (false, _) => Err(format!("failed to read {MQTT_SESSIONS_TOPIC}")),
+            (_, false) => Err(format!("failed to read {MQTT_RETAINED_TOPIC}")),
+        }
+    }
+
+    async fn pause(&self, cause: String) {
+        if self.lasts() {
+            refusals::NO_HOME.reached(cause);
+        }
+        task::sleep(MQTT_HOME_RETRY_PAUSE).await;
+    }
+}
+
+impl Shards for ShardHost {
+    fn count(&self) -> u16 {
+        self.0.shard_count()
+    }
+
+    fn set_role(&self, shard: u16, role: Role) -> impl Future<Output = ()> {
+        self.0.call(shard, move |there| {
+            let service = there.service::<MqttService>();
+            service.home.role.set(role);
+            service.rules.changed.notify();
+            if role.admits_clients() {
+                wills::begin_grace(there);
+            } else if role == Role::Away {
+                wills::resign(there);
+                for connection in service.connections() {
+                    connection.give_up(there);
+                }
+            }
+        })
+    }
+
+    async fn drained(&self, shard: u16) {
+        let drained = self.0.call_async(shard, |there| async move {
             while !there.service::<MqttService>().is_empty() {
                 task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
             }
         });
         drained.await;
     }
-    for id in 0..shard.shard_count() {
-        let unloaded = shard.call(id, |there| {
+
+    async fn unload(&self, shard: u16) {
+        let unloaded = self.0.call(shard, |there| {
             sessions::unload(there);
             shares::unload(there);
             retained::unload(there);

@@ -152,10 +152,17 @@ pub(super) async fn ask(
 }
 
 /// Returns when every batch that an earlier home has sent to a partition, and every batch of this
-/// one whose outcome is unknown, is either committed there or never will be.
-pub(super) async fn fence(shard: &Rc<Shard>, place: Location, term: u32) -> Result<(), Unreadable> {
+/// one whose outcome is unknown, is either committed there or never will be. The result is the
+/// high watermark.
+pub(super) async fn fence(
+    shard: &Rc<Shard>,
+    place: Location,
+    term: u32,
+) -> Result<i64, Unreadable> {
     let query = Query::Fence(peers::current_fence(shard, term));
-    ask(shard, place, query).await.map(drop)
+    ask(shard, place, query)
+        .await
+        .map(|read| read.high_watermark)
 }
 
 async fn answer(
@@ -245,7 +252,7 @@ pub(super) async fn fence_if_clustered(
     place: Location,
 ) -> Result<(), Unreadable> {
     match home::term(shard) {
-        Some(term) => fence(shard, place, term).await,
+        Some(term) => fence(shard, place, term).await.map(drop),
         None if shard.is_clustered() => Err(Unreadable),
         None => Ok(()),
     }

@@ -22,6 +22,7 @@ mod deliver;
 mod exact;
 mod fetch;
 pub mod home;
+mod host;
 mod leader_reads;
 pub mod limits;
 mod login;

@@ -230,11 +230,6 @@ pub(crate) const MQTT_BRIDGE_RECEIVE_MAX: u16 = 128;
 /// Time between a bridge's checks whether its node is the home. It delays a move by that much.
 pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time that a client which is back waits in a cluster while its previous will fails to be
-/// published: more than one failover. Then the will is dropped, so that it cannot follow newer
-/// messages. A single node drops it at the first failure.
-pub(crate) const MQTT_WILL_PATIENCE_MS: u64 = 8_000;
-
 /// Wills that one shard publishes or deletes at once, some 8 KiB each. The others wait their turn.
 pub(crate) const MQTT_WILLS_AT_ONCE: usize = 512;
 

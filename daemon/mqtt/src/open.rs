@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mqtt::connection::OpenedSession;
+use mqtt::ordering::closing::{self, Closed};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
@@ -48,24 +49,21 @@ pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect:
 /// The client is gone before its session was open.
 async fn abandon(
     shard: &Rc<Shard>,
-    connection: &MqttConnection,
+    connection: &Rc<MqttConnection>,
     connect: &Connect,
     opened: Opened,
 ) {
-    let mut session = opened.session;
-    if connect.session_expiry_seconds > 0 {
-        session.ended_at_ms = Some(shard.wall_clock_ms());
-        if connection.session.is_disconnected(shard) {
-            session.expiry_seconds = 0;
-        }
-        // If it cannot be stored, the session has no end until its client comes again.
-        let _saved: bool = save_session(shard, &opened.client_id, session).await;
-    }
     connection
         .expiry_seconds
         .set(connect.session_expiry_seconds);
-    wills::disconnect(shard, connection, &opened.client_id).await;
-    release(shard, connection, opened.client_id);
+    let (client_id, unused) = (opened.client_id, Some(opened.session));
+    Box::pin(closing::finish(Ended {
+        shard,
+        connection,
+        client_id,
+        unused,
+    }))
+    .await;
 }
 
 async fn open(
@@ -264,7 +262,69 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     if let Some(deliveries) = connection.deliveries_if_any() {
         deliveries.end();
     }
-    connection.exact.ended().await;
+    closing::finish(Ended {
+        shard,
+        connection,
+        client_id,
+        unused: None,
+    })
+    .await;
+}
+
+struct Ended<'a> {
+    shard: &'a Rc<Shard>,
+    connection: &'a Rc<MqttConnection>,
+    client_id: Arc<str>,
+    /// The session of a client that has left before its CONNACK.
+    unused: Option<Session>,
+}
+
+impl Closed for Ended<'_> {
+    async fn exact_steps_ended(&self) {
+        self.connection.exact.ended().await;
+    }
+
+    async fn save_session(&mut self) {
+        let (shard, connection) = (self.shard, self.connection);
+        let Some(mut session) = self.unused.take() else {
+            return save_at_end(shard, connection, &self.client_id).await;
+        };
+        if connection.expiry_seconds.get() > 0 {
+            session.ended_at_ms = Some(shard.wall_clock_ms());
+            if connection.session.is_disconnected(shard) {
+                session.expiry_seconds = 0;
+            }
+            // If it cannot be stored, the session has no end until its client comes again.
+            let _saved: bool = save_session(shard, &self.client_id, session).await;
+        }
+    }
+
+    fn take_will(&self) -> Option<bool> {
+        let (connection, topic) = (self.connection, self.connection.will_topic.take()?);
+        Some(
+            connection.leaves_will()
+                && connection.may_publish(self.shard, "will", &self.client_id, &topic),
+        )
+    }
+
+    async fn appends_ended(&self) {
+        self.connection.appends.ended().await;
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.shard.is_stopping()
+    }
+
+    async fn end_will(&self, is_due: bool) {
+        wills::disconnect(self.shard, self.connection, &self.client_id, is_due).await;
+    }
+
+    fn release(self) {
+        release(self.shard, self.connection, self.client_id);
+    }
+}
+
+async fn save_at_end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, client_id: &str) {
     let kept = connection.expiry_seconds.get();
     let expiry = connection.closing_expiry().unwrap_or(kept);
     if let Some(deliveries) = connection.deliveries_if_any() {
@@ -276,8 +336,6 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         let is_saved = save(shard, connection, Some(now_ms)).await;
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
-    wills::disconnect(shard, connection, &client_id).await;
-    release(shard, connection, client_id);
 }
 
 fn release(shard: &Rc<Shard>, connection: &MqttConnection, client_id: Arc<str>) {

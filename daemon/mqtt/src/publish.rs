@@ -32,7 +32,7 @@ use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::promise::{Promise, promise};
-use storage::AppendError;
+use storage::{AppendError, Urgency};
 use tracing::warn;
 
 use super::batcher::{self, Member};
@@ -438,13 +438,14 @@ pub(super) fn append_alone(
     place: Location,
     sequence: &Sequence,
     record: &OwnRecord,
+    urgency: Urgency,
 ) -> Promise<AppendResult> {
     batcher::flush(shard);
     let (fulfil, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let built = record.append_to(&mut builder, shard.wall_clock_ms());
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => home::append(shard, place, sequence, batch, |result| {
+        Ok(batch) => home::append(shard, place, sequence, batch, urgency, |result| {
             fulfil.fulfil(result)
         }),
         Err(_too_large) => fulfil.fulfil(Err(AppendFault::code(ErrorCode::RecordListTooLarge))),

@@ -161,7 +161,7 @@ pub(super) async fn load_as_home(shard: Rc<Shard>, term: u32) -> bool {
         };
         scan(&shard, place, start, visit).await
     };
-    loading.await.map(|()| finish_loading(&shard)).is_ok()
+    loading.await.map(|_| finish_loading(&shard)).is_ok()
 }
 
 fn apply(shard: &Shard, record: &Record<'_>) {
@@ -383,15 +383,22 @@ fn write(
         return result;
     };
     let (own, term) = (Rc::clone(shard), home::term(shard));
-    home::append(shard, place, &Sequence::default(), batch, move |result| {
-        if let Some(appended) = result.as_ref().ok().filter(|_| home::term(&own) == term) {
-            let mut core = index(&own).core();
-            for (offset, stored) in (appended.base_offset..).zip(&messages) {
-                core.handle_written(stored, offset);
+    home::append(
+        shard,
+        place,
+        &Sequence::default(),
+        batch,
+        storage::Urgency::Prompt,
+        move |result| {
+            if let Some(appended) = result.as_ref().ok().filter(|_| home::term(&own) == term) {
+                let mut core = index(&own).core();
+                for (offset, stored) in (appended.base_offset..).zip(&messages) {
+                    core.handle_written(stored, offset);
+                }
             }
-        }
-        fulfil.fulfil(result.map(drop).map_err(|fault| fault.error));
-    });
+            fulfil.fulfil(result.map(drop).map_err(|fault| fault.error));
+        },
+    );
     result
 }
 

@@ -18,9 +18,9 @@ use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::limits::SESSIONS_MAX;
-use mqtt::record::{DELIVERY, StoredMessage};
-use mqtt::session::{Intent, PartitionName, SessionKey};
-use mqtt::store::{Change, Outcome, Resumed, SessionStore, TooManySessions};
+use mqtt::ordering::recovery;
+use mqtt::session::{PartitionName, SessionKey};
+use mqtt::store::{Change, Resumed, SessionStore, TooManySessions};
 use node::append::Location;
 use node::shard::{Shard, ShardId};
 use node::state::StateLog;
@@ -31,10 +31,11 @@ use security::revocation::is_disconnected;
 use storage::Urgency;
 use tracing::{info, warn};
 
-use super::fetch::{CORRUPT_STATE, Unreadable, scan};
+use super::fetch::CORRUPT_STATE;
+use super::host::ShardHost;
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
-use super::{MqttService, bridge, home, leader_reads, refusals, retained, shares, wills};
+use super::{MqttService, bridge, home, refusals, shares, wills};
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (SessionKey, Option<Vec<u8>>);
@@ -221,77 +222,33 @@ pub(super) async fn open(
     clean_start: bool,
     expiry_seconds: u32,
 ) -> Result<Resumed, ErrorCode> {
-    let Sessions { store, loaded, .. } = sessions(shard);
-    loaded.taken().await;
+    sessions(shard).loaded.taken().await;
     if sessions(shard).is_corrupt.get() && (!clean_start || expiry_seconds > 0) {
         return Err(ErrorCode::KafkaStorageError);
     }
-    let term = home::term(shard);
-    let check_term = || match home::is_loaded(shard) && home::term(shard) == term {
-        true => Ok(()),
-        false => Err(ErrorCode::NotLeaderOrFollower),
+    let open = |store: &mut SessionStore| {
+        let opened = store.open(
+            (client_id, user),
+            clean_start,
+            expiry_seconds,
+            shard.expiry_clock(),
+        );
+        let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
+            let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
+            refusals::SESSIONS.reached(detail);
+            ErrorCode::PolicyViolation
+        })?;
+        // Without the present version, a new session counts as older than its user's disconnect.
+        let (session, catalog) = (&mut resumed.session, shard.catalog());
+        let is_outdated = |user| is_disconnected(&catalog, user, session.catalog_version);
+        if expiry_seconds > 0 && session.subscriptions.is_empty() && user.is_some_and(is_outdated) {
+            session.catalog_version = catalog.version();
+            let saved = store.save(client_id, session.clone());
+            change.records.extend(saved.records);
+        }
+        Ok((resumed, change))
     };
-    if !clean_start {
-        let unsettled = store.borrow().unsettled(client_id);
-        for (packet_id, intent) in unsettled {
-            let outcome = recover(shard, &intent).await?;
-            check_term()?;
-            let change = store
-                .borrow_mut()
-                .settle(client_id, (packet_id, intent), outcome);
-            commit(shard, change).await?;
-        }
-    }
-    check_term()?;
-    let clock = shard.expiry_clock();
-    let opened = store
-        .borrow_mut()
-        .open((client_id, user), clean_start, expiry_seconds, clock);
-    let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
-        let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
-        refusals::SESSIONS.reached(detail);
-        ErrorCode::PolicyViolation
-    })?;
-    // Without the present version, a new session would count as older than its user's disconnect.
-    let (session, catalog) = (&mut resumed.session, shard.catalog());
-    let is_outdated = |user| is_disconnected(&catalog, user, session.catalog_version);
-    if expiry_seconds > 0 && session.subscriptions.is_empty() && user.is_some_and(is_outdated) {
-        session.catalog_version = catalog.version();
-        let saved = store.borrow_mut().save(client_id, session.clone());
-        change.records.extend(saved.records);
-    }
-    commit(shard, change).await?;
-    Ok(resumed)
-}
-
-/// Searches the log for the message of an intent, and retains it if that was still to be done.
-pub(super) async fn recover(shard: &Rc<Shard>, intent: &Intent) -> Result<Outcome, ErrorCode> {
-    let catalog = shard.catalog();
-    let topic = catalog.topic_by_id(&intent.name.topic_id);
-    let Some(place) = topic.and_then(|one| home::locate(shard, one, intent.name.partition)) else {
-        return Ok(Outcome::Absent);
-    };
-    let fenced = leader_reads::fence_if_clustered(shard, place).await;
-    fenced.map_err(|Unreadable| ErrorCode::LeaderNotAvailable)?;
-    let mut found = None;
-    let scanned = scan(shard, place, intent.offset, |record| {
-        let mut headers = record.headers;
-        if headers.any(|one| one.key == DELIVERY && one.value == Some(&intent.delivery[..])) {
-            found = Some((record.offset, StoredMessage::read(record)));
-        }
-        found.is_some()
-    });
-    scanned
-        .await
-        .map_err(|Unreadable| ErrorCode::KafkaStorageError)?;
-    match found {
-        None => return Ok(Outcome::Absent),
-        Some((offset, Some(stored))) if stored.message.retain => {
-            retained::restore(shard, place, (offset, stored)).await?;
-        }
-        Some(_) => {}
-    }
-    Ok(Outcome::Stored)
+    recovery::open_session(&ShardHost::new(shard), (client_id, clean_start), open).await
 }
 
 /// Changes a client's state on its owner shard, in the order of the calls. Resolves to whether the
@@ -324,7 +281,7 @@ pub(super) fn change_with(
 }
 
 /// Appends the records of a change at once; the future does the rest.
-fn commit(
+pub(super) fn commit(
     shard: &Rc<Shard>,
     change: Change,
 ) -> impl Future<Output = Result<(), ErrorCode>> + use<> {

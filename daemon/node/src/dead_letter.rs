@@ -25,7 +25,14 @@ pub fn append_to(shard: &Rc<Shard>, name: String, batch: Bytes) -> impl Future<O
         let catalog = shard.catalog();
         let topic = catalog.topic(&name);
         let Some(topic) = topic else { return false };
-        let appended = peers::append_to_leader(shard, topic, 0, Author::Broker, batch);
+        let appended = peers::append_to_leader(
+            shard,
+            topic,
+            0,
+            Author::Broker,
+            batch,
+            storage::Urgency::Prompt,
+        );
         appended.await.is_ok()
     })
 }

@@ -30,6 +30,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Idle chains that a leader remembers. One that it forgets too early costs a retry.
 const IDLE_CHAINS_MAX: usize = 1024;
 
+/// The fence of a writer's batches: its term, and below it the unknown outcomes of its process.
+#[must_use]
+pub fn fence(term: u32, unknown_outcomes: u32) -> u64 {
+    (u64::from(term) << u32::BITS) | u64::from(unknown_outcomes)
+}
+
 /// Batches that must be stored in their order, such as those of one connection or one chain. After
 /// the first one that found no leader or has an unknown outcome, the others are refused.
 #[derive(Clone, Debug, Default)]

@@ -130,7 +130,16 @@ async fn append(
     topic
         .partition(partition)
         .ok_or_else(|| not_found("partition", &format!("{name}-{partition}")))?;
-    match peers::append_to_leader(&asker.shard, topic, partition, Author::Producer, batch).await {
+    match peers::append_to_leader(
+        &asker.shard,
+        topic,
+        partition,
+        Author::Producer,
+        batch,
+        storage::Urgency::Prompt,
+    )
+    .await
+    {
         Ok(appended) if appended.base_offset == DISCARDED_OFFSET => {
             Ok("The record was accepted, and discarded on ingest.".to_owned())
         }

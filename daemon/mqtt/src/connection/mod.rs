@@ -18,15 +18,16 @@ use access::limits::EOF_GRACE;
 use mqtt::connection::{Accepted, Closing, Connection, Output};
 use mqtt::framing::FrameStatus;
 use mqtt::inbound::PublishToken;
+use mqtt::ordering::Turns;
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::websocket::{WebSocket, WebSocketError};
+use node::cadence::WriteCadence;
 use node::peers::Sequence;
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
-use runtime::promise::Promise;
 use runtime::task;
 use tracing::debug;
 
@@ -39,7 +40,7 @@ use super::registry::{Holder, user_key};
 use super::retained::Admission;
 use super::sender::Sender;
 use super::turn::UnderWay;
-use super::{deliver, exact, home, now_ms, open, refusals, subscribe, unstorable};
+use super::{deliver, exact, now_ms, open, refusals, subscribe, unstorable};
 use crate::MqttService;
 use crate::limits::MQTT_READ_AHEAD_BYTES;
 
@@ -63,12 +64,14 @@ pub(super) struct MqttConnection {
     deliveries: RefCell<Option<Rc<Deliveries>>>,
     /// Steps of publishes with QoS 2 that are under way.
     pub(super) exact: UnderWay,
-    /// When the last publish with QoS 2 that came is appended.
-    pub(super) last_exact: RefCell<Option<Promise<()>>>,
-    /// Batches of other publishes whose outcome is not known yet.
+    /// Orders the appends of publishes with QoS 2.
+    pub(super) exact_turns: Turns,
+    /// Other publishes whose outcome is not known yet.
     pub(super) appends: UnderWay,
     /// In a cluster, keeps its messages from overtaking one whose outcome is unknown.
     pub(super) sequence: Sequence,
+    /// How long its writes may wait for others on flash.
+    pub(super) cadence: WriteCadence,
     /// Bytes that were read and not taken yet.
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
@@ -116,9 +119,10 @@ impl MqttConnection {
             expiry_seconds: Cell::new(0),
             deliveries: RefCell::default(),
             exact: UnderWay::default(),
-            last_exact: RefCell::default(),
+            exact_turns: Turns::default(),
             appends: UnderWay::default(),
             sequence: Sequence::default(),
+            cadence: WriteCadence::default(),
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
@@ -363,7 +367,7 @@ impl MqttConnection {
                 }
                 Output::Open(connect) => open::start(shard, self, connect),
                 Output::Close(closing) => self.handle_close(shard, closing),
-                Output::Release(packet_id) => self.release(shard, packet_id),
+                Output::Release(packet_id) => exact::release(shard, self, packet_id),
                 Output::Subscribe(packet) => {
                     self.carry_out_later(shard, async move |shard, this| {
                         subscribe::subscribe(&shard, &this, packet).await;
@@ -399,27 +403,6 @@ impl MqttConnection {
         task::spawn(async move {
             work(Rc::clone(&shard), Rc::clone(&this)).await;
             this.go_on(&shard);
-        });
-    }
-
-    /// Frees the identifier of a publish with QoS 2.
-    fn release(self: &Rc<Self>, shard: &Rc<Shard>, packet_id: u16) {
-        if self.expiry_seconds.get() == 0 {
-            return self.core.borrow_mut().handle_released(packet_id);
-        }
-        let (shard, this) = (Rc::clone(shard), Rc::clone(self));
-        this.exact.begin();
-        task::spawn_unboxed(async move {
-            if exact::release(&shard, &this, packet_id).await {
-                this.core.borrow_mut().handle_released(packet_id);
-                this.resume(&shard);
-            } else {
-                this.end(
-                    &shard,
-                    home::failure_reason(&shard, ReasonCode::QuotaExceeded),
-                );
-            }
-            this.exact.end();
         });
     }
 

@@ -1,11 +1,7 @@
 //! Last wills: the calls between shards, the writes and the timer around [`Wills`].
 //!
 //! The shard that owns a client identifier keeps its will, and stores it in `__mqtt_sessions`.
-//!
-//! Invariants        1. CONNACK follows the commit of the client's previous will, if that was due,
-//!                      and of the record of its new one.
-//!                   2. a will follows all messages of its connection.
-//!                   3. a connection that ends with the broker or the home leaves its will stored.
+//! The order of the writes is that of [`mqtt::ordering::wills`].
 
 mod publish;
 mod stored;
@@ -15,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mqtt::ordering::wills::{Connecting, WillHost, replace};
 use mqtt::packet::Connect;
 use mqtt::session::SessionFormatError;
 use mqtt::store::{Change, WillTask, Wills};
@@ -26,9 +23,10 @@ use runtime::task;
 use security::revocation;
 
 use crate::connection::MqttConnection;
-use crate::limits::{MQTT_WILL_PATIENCE_MS, MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
+use crate::host::ShardHost;
+use crate::limits::{MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
 use crate::registry::owner_of;
-use crate::{MqttService, home, now_ms, refusals, sessions};
+use crate::{MqttService, now_ms, refusals, sessions};
 
 /// The wills of one owner shard.
 pub(super) struct WillService {
@@ -122,9 +120,15 @@ pub(super) async fn connect(
             Some(will) => Box::pin(stored::form_of(&there, &name, will)).await,
             None => None,
         };
-        wait_for_previous(&there, (&name, user.as_deref()), resumes_session).await;
-        if home::is_loaded(&there) {
-            replace(&there, &name, will, stored).await;
+        let client = Connecting {
+            client_id: &name,
+            user: user.as_deref(),
+            resumes_session,
+            will,
+            stored,
+        };
+        if let Err(code) = replace(&ShardHost(there), client).await {
+            refusals::WILL_UNSTORED.reached(format_args!("client {name:?}: {}", code.name()));
         }
     });
     replaced.await;
@@ -165,39 +169,26 @@ fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> O
     })
 }
 
-async fn wait_for_previous(shard: &Shard, client: (&str, Option<&str>), resumes_session: bool) {
-    let now_ms = now_ms(shard);
-    let deadline_ms = now_ms + u64::from(shard.is_clustered()) * MQTT_WILL_PATIENCE_MS;
-    update(shard, |table| {
-        table.handle_return(client, resumes_session, now_ms, deadline_ms);
-    });
-    let WillService { table, changed, .. } = wills(shard);
-    changed.until(|| !table.borrow().is_due(client.0)).await;
-}
+impl WillHost for ShardHost {
+    fn now_ms(&self) -> u64 {
+        now_ms(&self.0)
+    }
 
-async fn replace(
-    shard: &Rc<Shard>,
-    client_id: &Arc<str>,
-    will: Option<Arc<LastWill>>,
-    stored: Option<Arc<LastWill>>,
-) {
-    let (may_be_renamed, change) = update(shard, |table| {
-        let may_be_renamed = table.may_be_renamed(client_id, now_ms(shard));
-        let change = table.handle_connected(client_id, will, stored.clone());
-        (may_be_renamed, change)
-    });
-    if change.records.is_empty() {
-        return;
+    fn update_wills<T>(&self, change: impl FnOnce(&mut Wills) -> T) -> T {
+        update(&self.0, change)
     }
-    let written = sessions::write(shard, &change.records);
-    if let Some(stored) = stored.filter(|_| may_be_renamed) {
-        cancel_renamed(shard, stored).await;
+
+    async fn until_wills(&self, condition: impl Fn(&Wills) -> bool) {
+        let WillService { table, changed, .. } = wills(&self.0);
+        changed.until(|| condition(&table.borrow())).await;
     }
-    if let Err(code) = written.await
-        && home::is_loaded(shard)
-    {
-        update(shard, |table| table.handle_write_failed(client_id));
-        refusals::WILL_UNSTORED.reached(format_args!("client {client_id:?}: {}", code.name()));
+
+    async fn cancel_renamed(&self, will: Arc<LastWill>) {
+        cancel_renamed(&self.0, will).await;
+    }
+
+    async fn search_permit(&self) -> impl Sized {
+        wills(&self.0).searches.reserve(1).await
     }
 }
 
@@ -233,18 +224,8 @@ pub(super) async fn disconnect(
     shard: &Rc<Shard>,
     connection: &MqttConnection,
     client_id: &Arc<str>,
+    is_due: bool,
 ) {
-    let Some(topic) = connection.will_topic.take() else {
-        return;
-    };
-    let is_due =
-        connection.leaves_will() && connection.may_publish(shard, "will", client_id, &topic);
-    if is_due {
-        connection.appends.ended().await;
-        if shard.is_stopping() {
-            return;
-        }
-    }
     let (name, expiry_seconds) = (Arc::clone(client_id), connection.expiry_seconds.get());
     let handled = shard.call(owner_of(shard, client_id), move |there| {
         if is_due {

@@ -1,9 +1,4 @@
-//! One attempt to publish a will that is due.
-//!
-//! Invariants        1. a majority confirms the home before each append. A home that is cut off
-//!                      loses its relayed clients, which may be connected to its successor.
-//!                   2. after an unknown outcome the log is searched, as for QoS 2, before the will
-//!                      is appended again.
+//! The rights, the record and the append of a will that is due.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -15,8 +10,10 @@ use config::listener::Authentication;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
 use mqtt::mapping::{Publisher, Target};
+use mqtt::ordering::wills::{self, WillPublication};
+use mqtt::ordering::{Appended, Publication};
 use mqtt::record::DELIVERY;
-use mqtt::session::Intent;
+use mqtt::session::{Intent, PartitionName};
 use mqtt::store::{Attempt, Outcome};
 use mqtt::will::{LastWill, LoginKind};
 use node::append::Location;
@@ -27,12 +24,11 @@ use runtime::promise::{Promise, promise};
 use security::acl::Operation;
 use security::revocation;
 
-use super::wills;
-use crate::fetch::end_offset;
+use crate::host::ShardHost;
 use crate::publish::{
     OwnRecord, RULES_POSTPONED, is_without_controller, outcome_of, place_of, report, retaining,
 };
-use crate::retained::{self, Admission};
+use crate::retained::{self, Retaining};
 use crate::{MqttService, home, refusals, rules, sessions};
 
 /// Publishes the will, unless the `unsettled` attempt has done so or its user may no longer.
@@ -42,25 +38,28 @@ pub(super) async fn attempt(
     will: &LastWill,
     unsettled: Option<Intent>,
 ) -> Attempt {
-    if let Some(intent) = &unsettled {
-        let _turn = wills(shard).searches.reserve(1).await;
-        match Box::pin(sessions::recover(shard, intent)).await {
-            Ok(Outcome::Stored) => return Attempt::Finished,
-            Ok(Outcome::Absent) => {}
-            Ok(Outcome::Unknown) | Err(_) => return Attempt::Failed(unsettled),
+    let route = async || {
+        if !is_allowed(shard, client_id, will).await {
+            return Err(Attempt::Finished);
         }
-    }
-    if !is_allowed(shard, client_id, will).await {
-        return Attempt::Finished;
-    }
-    let user = will.user_name();
-    let _appending = rules::enter(shard).await;
-    match place_of(shard, Publisher { client_id, user }, &will.message).await {
-        Ok((place, target)) => publish(shard, client_id, will, (place, &target)).await,
-        Err(RULES_POSTPONED) => Attempt::Failed(None),
-        Err(code) if is_without_controller(shard, code) => Attempt::Failed(None),
-        Err(code) => refused(client_id, code),
-    }
+        let (user, appending) = (will.user_name(), rules::enter(shard).await);
+        match place_of(shard, Publisher { client_id, user }, &will.message).await {
+            Ok((place, target)) => Ok(RoutedWill {
+                shard,
+                client_id,
+                will,
+                place,
+                target,
+                retained: None,
+                result: None,
+                _appending: appending,
+            }),
+            Err(RULES_POSTPONED) => Err(Attempt::Failed(None)),
+            Err(code) if is_without_controller(shard, code) => Err(Attempt::Failed(None)),
+            Err(code) => Err(refused(client_id, code)),
+        }
+    };
+    wills::attempt(&ShardHost::new(shard), unsettled, route).await
 }
 
 /// Whether the will's login is still valid, and its user may write its topic.
@@ -95,43 +94,68 @@ async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool
     is_allowed
 }
 
-async fn publish(
-    shard: &Rc<Shard>,
-    client_id: &Arc<str>,
-    will: &LastWill,
-    (place, target): (Location, &Target),
-) -> Attempt {
-    let Ok(offset) = end_offset(shard, place).await else {
-        return Attempt::Failed(None);
-    };
-    let intent = Intent {
-        name: sessions::name_of(place),
-        offset,
-        delivery: uuid::Uuid::new_v4().into_bytes(),
-    };
-    if !sessions::confirm(shard).await {
-        return Attempt::Failed(None);
+struct RoutedWill<'a> {
+    shard: &'a Rc<Shard>,
+    client_id: &'a Arc<str>,
+    will: &'a LastWill,
+    place: Location,
+    target: Target,
+    retained: Option<Retaining>,
+    /// Absent if no batch could be built.
+    result: Option<Promise<AppendResult>>,
+    _appending: rules::Appending,
+}
+
+impl WillPublication for RoutedWill<'_> {
+    async fn admit(&mut self) {
+        let message = &self.will.message;
+        if message.retain {
+            let admission = retained::admit(self.shard, message).await;
+            self.retained = retaining(self.shard, admission, message, self.client_id);
+        }
     }
-    let message = &will.message;
-    let admission = match message.retain {
-        true => retained::admit(shard, message).await,
-        false => Admission::Unneeded,
-    };
-    let retained = retaining(shard, admission, message, client_id);
-    let Ok((author, batch)) = batch_of(shard, client_id, will, (place, target), &intent) else {
-        return refused(client_id, ErrorCode::RecordListTooLarge);
-    };
-    let offset = match append(shard, place, author, batch).await {
-        Ok(appended) => appended.base_offset,
-        Err(fault) => return failed(shard, client_id, place, (&fault, intent)),
-    };
-    let metrics = &shard.service::<MqttService>().metrics;
-    metrics.count_publish(message.qos, target.rule);
-    let retained = retained.map(|message| (offset, message));
-    match retained::retain(shard, place, retained.into_iter().collect()).await {
-        Ok(()) => Attempt::Finished,
-        // The search finds the message and retains it.
-        Err(_logged) => Attempt::Failed(Some(intent)),
+}
+
+impl Publication for RoutedWill<'_> {
+    type Refusal = Attempt;
+
+    fn partition(&self) -> PartitionName {
+        sessions::name_of(self.place)
+    }
+
+    fn append(&mut self, delivery: [u8; 16]) {
+        let (shard, place) = (self.shard, self.place);
+        let built = batch_of(
+            shard,
+            self.client_id,
+            self.will,
+            (place, &self.target),
+            delivery,
+        );
+        if let Ok((author, batch)) = built {
+            self.result = Some(append(shard, place, author, batch));
+        }
+    }
+
+    async fn appended(&mut self) -> Appended<Attempt> {
+        let Some(result) = self.result.take() else {
+            return Appended::Refused(refused(self.client_id, ErrorCode::RecordListTooLarge));
+        };
+        match result.await {
+            Ok(appended) => {
+                let metrics = &self.shard.service::<MqttService>().metrics;
+                metrics.count_publish(self.will.message.qos, self.target.rule);
+                Appended::At(appended.base_offset)
+            }
+            Err(fault) => failed(self.shard, self.client_id, self.place, &fault),
+        }
+    }
+
+    async fn retain(&mut self, offset: i64) -> bool {
+        let messages = Vec::from_iter(self.retained.take().map(|message| (offset, message)));
+        retained::retain(self.shard, self.place, messages)
+            .await
+            .is_ok()
     }
 }
 
@@ -141,7 +165,7 @@ fn batch_of(
     client_id: &str,
     will: &LastWill,
     (place, target): (Location, &Target),
-    intent: &Intent,
+    delivery: [u8; 16],
 ) -> Result<(Author, Vec<u8>), BuildError> {
     let (mut builder, now_ms) = (
         BatchBuilder::new(BatchOptions::default()),
@@ -151,13 +175,13 @@ fn batch_of(
     let transformed = will.transformed.as_deref();
     let Some(record) = transformed.filter(|one| Some(one.deployment) == deployment) else {
         let mut record = OwnRecord::new(shard, place, &will.message, target, client_id);
-        record.delivery = Some(intent.delivery);
+        record.delivery = Some(delivery);
         record.append_to(&mut builder, now_ms)?;
         return Ok((Author::MqttClient, builder.finish()?));
     };
     let headers = record.headers.iter();
     let headers = headers.map(|(key, value)| (key.as_slice(), value.as_deref()));
-    let headers = headers.chain([(DELIVERY, Some(&intent.delivery[..]))]);
+    let headers = headers.chain([(DELIVERY, Some(&delivery[..]))]);
     let headers: Vec<_> = headers
         .map(|(key, value)| RecordHeader { key, value })
         .collect();
@@ -174,7 +198,9 @@ fn append(
 ) -> Promise<AppendResult> {
     let (fulfil, result) = promise();
     let writer = (author, &Sequence::default());
-    home::append_as(shard, place, writer, batch, |one| fulfil.fulfil(one));
+    home::append_as(shard, place, writer, batch, storage::Urgency::Lone, |one| {
+        fulfil.fulfil(one)
+    });
     result
 }
 
@@ -182,8 +208,8 @@ fn failed(
     shard: &Rc<Shard>,
     client_id: &str,
     place: Location,
-    (fault, intent): (&AppendFault, Intent),
-) -> Attempt {
+    fault: &AppendFault,
+) -> Appended<Attempt> {
     report(shard, place, fault);
     let is_retriable = matches!(
         fault.error,
@@ -192,11 +218,11 @@ fn failed(
             | ErrorCode::UnknownTopicOrPartition
     );
     if outcome_of(fault) == Outcome::Unknown {
-        Attempt::Failed(Some(intent))
+        Appended::Unknown
     } else if is_retriable {
-        Attempt::Failed(None)
+        Appended::Refused(Attempt::Failed(None))
     } else {
-        refused(client_id, fault.error)
+        Appended::Refused(refused(client_id, fault.error))
     }
 }
 

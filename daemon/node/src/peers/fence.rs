@@ -35,7 +35,7 @@ pub struct FencedWriter {
 pub fn current_fence(shard: &Shard, term: u32) -> u64 {
     let endpoint = shard.process().endpoint.as_ref();
     let count = endpoint.map_or(0, |one| one.unknown_outcomes.load(Ordering::SeqCst));
-    (u64::from(term) << u32::BITS) | u64::from(count)
+    cluster::forward::fence(term, count)
 }
 
 /// To be called before the writer hears of an unknown outcome.

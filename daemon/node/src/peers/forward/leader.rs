@@ -8,7 +8,7 @@ use cluster::forward::{ChainPosition, Sequence};
 use kafka_lite::error_code::ErrorCode;
 use runtime::promise::Promise;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
+use storage::{LogKey, Urgency};
 
 use super::{not_leader, verdict};
 use crate::append::{Appends, Location, own_request};
@@ -43,6 +43,7 @@ pub(super) struct ChainedAppend {
     pub(super) append: ForwardedAppend,
     pub(super) shard: ShardId,
     pub(super) position: ChainPosition,
+    pub(super) urgency: Urgency,
 }
 
 impl Call for ChainedAppend {
@@ -68,11 +69,15 @@ pub(super) enum Outcome {
 /// Serves the forwarded appends of other nodes.
 pub(in crate::peers) fn register(shard: &Shard) {
     serve(shard, |shard, _from, request: ForwardedAppend, payload| {
-        respond(request.append(&shard, None, payload))
+        respond(request.append(&shard, None, payload, Urgency::Prompt))
     });
     serve(shard, |shard, from, request: ChainedAppend, payload| {
         let chain = ((from, request.shard), request.position);
-        respond(request.append.append(&shard, Some(chain), payload))
+        respond(
+            request
+                .append
+                .append(&shard, Some(chain), payload, request.urgency),
+        )
     });
 }
 
@@ -89,11 +94,12 @@ impl ForwardedAppend {
         shard: &Rc<Shard>,
         chain: Option<(Sender, ChainPosition)>,
         mut payload: Bytes,
+        urgency: Urgency,
     ) -> Promise<Vec<AppendResult>> {
         let batches = self.batches.into_iter();
         let batches =
             batches.map(|(origin, size)| (origin, payload.split_to(size.min(payload.len()))));
-        append_all(shard, self.key, chain, batches.collect())
+        append_all(shard, self.key, chain, batches.collect(), urgency)
     }
 }
 
@@ -103,6 +109,7 @@ pub(super) fn append_all(
     key: LogKey,
     chain: Option<(Sender, ChainPosition)>,
     batches: Vec<(Origin, Bytes)>,
+    urgency: Urgency,
 ) -> Promise<Vec<AppendResult>> {
     let location = shard.state().try_catalog().and_then(|catalog| {
         Location::find(shard, catalog.topic_by_id(&key.topic_id)?, key.partition)
@@ -131,6 +138,7 @@ pub(super) fn append_all(
             for (number, ((author, fence), batch)) in batches.into_iter().enumerate() {
                 let request = AppendRequest {
                     fence,
+                    urgency,
                     ..own_request(owner, author, batch)
                 };
                 appends.add(number, location, request);

@@ -15,8 +15,8 @@ use kafka_lite::error_code::ErrorCode;
 use runtime::notify::Notify;
 use runtime::promise::{Promise, promise};
 use runtime::task;
-use storage::LogKey;
 use storage::disk::Clock;
+use storage::{LogKey, Urgency};
 
 pub(super) use self::leader::register;
 use self::leader::{ChainedAppend, ForwardedAppend, Origin, Outcome, Sender, append_all};
@@ -24,8 +24,8 @@ use super::CallError;
 use super::calls::exchange;
 use super::fence::{FencedWriter, Order, count_unknown_outcome, current_fence};
 use super::limits::{FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, LEADER_WAIT};
-use crate::append::{Location, append};
-use crate::partition::{AppendFault, AppendResult, Author};
+use crate::append::{Location, append_request, own_request};
+use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use crate::route::{Route, route};
 use crate::shard::Shard;
 
@@ -48,6 +48,7 @@ struct Waiting {
     shard: Rc<Shard>,
     author: Author,
     batch: Bytes,
+    urgency: Urgency,
     /// Until when it waits for a leader.
     deadline: Duration,
     writer: Option<FencedWriter>,
@@ -134,11 +135,18 @@ pub fn append_to_leader(
     index: i32,
     author: Author,
     batch: impl Into<Bytes>,
+    urgency: Urgency,
 ) -> Promise<AppendResult> {
     let (result, awaited) = promise();
     if !shard.is_clustered() {
         match Location::find(shard, topic, index) {
-            Some(location) => append(shard, location, author, batch, |one| result.fulfil(one)),
+            Some(location) => {
+                let request = AppendRequest {
+                    urgency,
+                    ..own_request(shard, author, batch)
+                };
+                append_request(shard, location, request, |one| result.fulfil(one));
+            }
             None => result.fulfil(Err(not_leader())),
         }
         return awaited;
@@ -151,6 +159,7 @@ pub fn append_to_leader(
         shard: Rc::clone(shard),
         author,
         batch: batch.into(),
+        urgency,
         deadline: shard.clock().now() + LEADER_WAIT,
         writer: None,
         then: Box::new(|one| result.fulfil(one)),
@@ -166,6 +175,7 @@ pub fn append_fenced(
     location: Location,
     writer: FencedWriter,
     batch: Bytes,
+    urgency: Urgency,
     then: impl FnOnce(AppendResult) + 'static,
 ) {
     let key = LogKey {
@@ -176,6 +186,7 @@ pub fn append_fenced(
         shard: Rc::clone(shard),
         author: writer.author,
         batch,
+        urgency,
         deadline: shard.clock().now() + LEADER_WAIT,
         writer: Some(writer),
         then: Box::new(then),
@@ -213,6 +224,12 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
                 let batches = batches
                     .map(|one| (one.origin(), one.batch.clone()))
                     .collect();
+                // A full window must not wait for other appends.
+                let urgencies = pipeline.last_call().iter().map(|one| one.urgency);
+                let urgency = urgencies
+                    .reduce(Urgency::max)
+                    .filter(|_| !pipeline.is_full());
+                let batches = (batches, urgency.unwrap_or_default());
                 let (shard, queue) = (Rc::clone(&shard), Rc::clone(&queue));
                 // Tasks start in order. Otherwise the leader would refuse the call.
                 task::spawn_unboxed(async move {
@@ -261,16 +278,16 @@ async fn attempt(
     shard: &Rc<Shard>,
     (key, route): (LogKey, Route),
     position: Option<ChainPosition>,
-    batches: Vec<(Origin, Bytes)>,
+    (batches, urgency): (Vec<(Origin, Bytes)>, Urgency),
 ) -> Vec<AppendResult> {
     let fault = match route {
         Route::Absent => AppendFault::code(ErrorCode::UnknownTopicOrPartition),
         Route::NoLeader => not_leader(),
         Route::Here(_) => {
             let chain = position.map(|position| ((shard.node_id(), shard.id()), position));
-            return append_all(shard, key, chain, batches).await;
+            return append_all(shard, key, chain, batches, urgency).await;
         }
-        Route::At(node) => match send(shard, (key, node), position, &batches).await {
+        Route::At(node) => match send(shard, (key, node), position, &batches, urgency).await {
             Ok(Some((outcomes, _))) if outcomes.len() == batches.len() => {
                 return outcomes.into_iter().map(Outcome::into_result).collect();
             }
@@ -290,6 +307,7 @@ async fn send(
     (key, node): (LogKey, i32),
     position: Option<ChainPosition>,
     batches: &[(Origin, Bytes)],
+    urgency: Urgency,
 ) -> Result<Option<(Vec<Outcome>, Bytes)>, CallError> {
     let sizes = batches.iter().map(|(origin, batch)| (*origin, batch.len()));
     let append = ForwardedAppend {
@@ -310,6 +328,7 @@ async fn send(
         append,
         shard: shard.id(),
         position,
+        urgency,
     };
     let response = exchange(shard, node, request, payload, FORWARD_TIMEOUT).await?;
     session.lacks_chains.set(response.is_none());

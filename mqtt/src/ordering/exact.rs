@@ -1,0 +1,93 @@
+//! QoS 2 publishes of persistent sessions: an intent, then its record, then its release.
+//!
+//! Invariants:
+//! 1. A message is appended only when its intent is committed.
+//! 2. The intent of a refused message is deleted before the client gets the refusal. After an
+//!    unknown outcome it stays, and the connection closes.
+//! 3. The messages of a connection are appended in the order of their arrival [MQTT-4.6.0-2],
+//!    whatever order their intents are committed in. Those with QoS 0 and 1 wait until the
+//!    connection's [`Turns`](super::Turns) are idle.
+
+use super::home::Role;
+use super::{Appended, Host, Publication, Turn, complete, new_intent};
+use crate::reason::ReasonCode;
+use crate::store::{Change, Outcome, SessionStore};
+
+/// The connection of a persistent session.
+pub trait Publisher {
+    /// Changes its session on the shard that owns it, in the order of the calls. Resolves to
+    /// whether the change is committed.
+    fn change(
+        &self,
+        make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
+    ) -> impl Future<Output = bool>;
+    /// Refuses its messages that have not been sent yet, and all later ones.
+    fn abort(&self);
+}
+
+/// Stores a message exactly once, and returns the reason for its PUBREC.
+/// [`ReasonCode::ServerUnavailable`] closes the connection instead. A message that is refused with
+/// [`ReasonCode::Success`] is dropped on purpose, and its identifier waits for PUBREL.
+pub async fn publish(
+    host: &impl Host,
+    publisher: &impl Publisher,
+    (packet_id, turn): (u16, Turn),
+    mut publication: impl Publication<Refusal = ReasonCode>,
+) -> ReasonCode {
+    let Some(intent) = new_intent(host, publication.partition()).await else {
+        turn.wait().await;
+        return fail(host, publisher, ReasonCode::ImplementationSpecific);
+    };
+    // If this is not committed, the intent is settled after the next load.
+    let settle =
+        |outcome| publisher.change(move |store, id| store.settle(id, (packet_id, intent), outcome));
+    let intended = publisher.change(move |store, id| store.intend(id, packet_id, &intent));
+    let is_intended = planted!(AppendsBeforeIntent) || intended.await;
+    if !planted!(AppendsOutOfTurn) {
+        turn.wait().await;
+    }
+    if !is_intended {
+        let reason = fail(host, publisher, ReasonCode::QuotaExceeded);
+        settle(Outcome::Absent).await;
+        return reason;
+    }
+    publication.append(intent.delivery);
+    drop(turn);
+    let (outcome, reason) = match complete(&mut publication).await {
+        Appended::At(_) | Appended::Refused(ReasonCode::Success) => return ReasonCode::Success,
+        Appended::Refused(reason) => (Outcome::Absent, reason),
+        Appended::Unknown if planted!(UnknownCountsAsAbsent) => {
+            (Outcome::Absent, ReasonCode::ServerUnavailable)
+        }
+        Appended::Unknown => (Outcome::Unknown, ReasonCode::ServerUnavailable),
+    };
+    drop(publication);
+    settle(outcome).await;
+    reason
+}
+
+/// In a cluster the client will send the message again, so no later one may be appended.
+fn fail(host: &impl Host, publisher: &impl Publisher, on_single_node: ReasonCode) -> ReasonCode {
+    if host.role() != Role::Single {
+        publisher.abort();
+    }
+    host.role().failure_reason(on_single_node)
+}
+
+/// Frees a packet identifier after PUBREL. PUBCOMP may follow.
+///
+/// # Errors
+/// That was not committed: the reason with which the connection closes.
+pub async fn release(
+    host: &impl Host,
+    publisher: &impl Publisher,
+    packet_id: u16,
+) -> Result<(), ReasonCode> {
+    match publisher
+        .change(move |store, id| store.release(id, packet_id))
+        .await
+    {
+        true => Ok(()),
+        false => Err(host.role().failure_reason(ReasonCode::QuotaExceeded)),
+    }
+}
