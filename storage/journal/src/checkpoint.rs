@@ -249,9 +249,21 @@ pub(crate) fn encode(
     version: u32,
     value: &impl Serialize,
 ) -> postcard::Result<AlignedBuffer> {
+    encode_into(None, magic, version, value)
+}
+
+/// As [`encode`], in the buffer `spare` if that is large enough.
+pub(crate) fn encode_into(
+    spare: Option<AlignedBuffer>,
+    magic: [u8; 8],
+    version: u32,
+    value: &impl Serialize,
+) -> postcard::Result<AlignedBuffer> {
     let counter = postcard::ser_flavors::Size::default();
     let body_bytes = postcard::serialize_with_flavor(value, counter)?;
-    let mut buffer = AlignedBuffer::with_capacity(HEADER_BYTES + body_bytes);
+    let spare = spare.filter(|spare| spare.capacity() >= HEADER_BYTES + body_bytes);
+    let mut buffer =
+        spare.unwrap_or_else(|| AlignedBuffer::with_capacity(HEADER_BYTES + body_bytes));
     buffer.set_len(HEADER_BYTES + body_bytes);
     let (header, body) = buffer.as_mut_slice().split_at_mut(HEADER_BYTES);
     let crc = crc32c::crc32c(postcard::to_slice(value, body)?);
@@ -261,7 +273,9 @@ pub(crate) fn encode(
         &crc.to_le_bytes(),
         &(body_bytes as u64).to_le_bytes(),
     ];
-    header.copy_from_slice(&fields.concat());
+    for (target, byte) in header.iter_mut().zip(fields.into_iter().flatten()) {
+        *target = *byte;
+    }
     Ok(buffer)
 }
 

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Clock, Disk, DiskError, OpenMode};
 use crate::engine::{Engine, EngineState};
 use crate::journal::head::{CheckpointId, Head, LogEnd, LogSummary, Summary, head_path};
-use crate::journal::ring::Ring;
 use crate::limits;
 use crate::notify::{Changes, Gate};
 use crate::partition::state::Log;
@@ -36,6 +36,8 @@ pub(crate) struct HeadWriter<D: Disk> {
     slots: RefCell<BTreeSet<u32>>,
     file: RefCell<Option<D::File>>,
     written: RefCell<Head>,
+    /// Memory for the next head, if heads are small and therefore frequent.
+    spare: Cell<(Head, Option<AlignedBuffer>)>,
     gate: Rc<Gate>,
 }
 
@@ -48,6 +50,7 @@ impl<D: Disk> Default for HeadWriter<D> {
             slots: RefCell::default(),
             file: RefCell::default(),
             written: RefCell::default(),
+            spare: Cell::default(),
             gate: Rc::default(),
         }
     }
@@ -72,7 +75,7 @@ impl<D: Disk> HeadWriter<D> {
 impl<D: Disk, C: Clock> Engine<D, C> {
     /// Whether the head covers everything that has been acknowledged.
     pub fn is_head_current(&self) -> bool {
-        *self.shared.head.written.borrow() == self.shared.build_head()
+        *self.shared.head.written.borrow() == self.shared.build_head(Head::default())
     }
 }
 
@@ -115,12 +118,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             return Ok(());
         }
         let _turn = self.head.gate.enter().await;
-        let head = self.build_head();
+        let (spare, buffer) = self.head.spare.take();
+        let head = self.build_head(spare);
         if !is_last && *self.head.written.borrow() == head {
+            self.head.keep_spare(head, buffer);
             return Ok(());
         }
         let path = || head_path(self.options.shard);
-        let buffer = head.encode().map_err(|error| DiskError::Io {
+        let buffer = head.encode(buffer).map_err(|error| DiskError::Io {
             operation: "encode",
             path: path(),
             reason: error.to_string(),
@@ -132,10 +137,11 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             self.disk.write(&file, 0, buffer).await.0?;
             self.disk.sync(&file).await?;
             self.disk.rename(&temporary, &path()).await?;
-            self.head.keep(file, head);
+            self.head.keep(file, head, None);
             return Ok(());
         };
-        self.disk.write(&file, 0, buffer).await.0?;
+        let (written, buffer) = self.disk.write(&file, 0, buffer).await;
+        written?;
         let is_flush_due = {
             let written = self.head.written.borrow();
             let next_slot = |head: &Head| head.summary.as_ref().map(|one| one.next_slot);
@@ -146,7 +152,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if is_last || is_flush_due {
             self.disk.sync(&file).await?;
         }
-        self.head.keep(file, head);
+        self.head.keep(file, head, Some(buffer));
         Ok(())
     }
 
@@ -164,25 +170,33 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         self.head.changed.notify();
     }
 
-    fn build_head(&self) -> Head {
+    /// The present head, in the memory of `spare`.
+    fn build_head(&self, mut spare: Head) -> Head {
         let slots = self.head.slots.borrow();
         let logs = slots.iter().filter_map(|slot| self.log(*slot));
+        spare.logs.clear();
+        spare.logs.extend(logs.map(|log| log_end(&log)));
+        spare.ring.clear();
+        self.journal
+            .with_ring(|ring| spare.ring.extend(ring.lengths()));
+        let encoded = spare.summary.unwrap_or_default().encoded;
         Head {
             incarnation: self.journal.incarnation(),
             acknowledged: self.journal.acknowledged(),
             checkpoint: self.head.checkpoint.get(),
-            ring: self.journal.with_ring(Ring::lengths),
-            logs: logs.map(|log| log_end(&log)).collect(),
+            ring: spare.ring,
+            logs: spare.logs,
             summary: self
                 .options
                 .salvages()
-                .then(|| self.build_summary())
+                .then(|| self.build_summary(encoded))
                 .flatten(),
         }
     }
 
-    fn build_summary(&self) -> Option<Summary> {
-        let mut encoded = Vec::with_capacity(self.head.summary_bytes());
+    fn build_summary(&self, mut encoded: Vec<u8>) -> Option<Summary> {
+        encoded.clear();
+        encoded.reserve_exact(self.head.summary_bytes());
         for log in self.logs.borrow().values() {
             let state = log.state.borrow();
             let is_new = log.slot >= self.head.checkpoint_slots.get();
@@ -215,9 +229,16 @@ impl<D: Disk> HeadWriter<D> {
         limits::HEAD_INTERVAL * u32::try_from(count).unwrap_or(u32::MAX)
     }
 
-    fn keep(&self, file: D::File, written: Head) {
+    fn keep(&self, file: D::File, written: Head, buffer: Option<AlignedBuffer>) {
         self.file.replace(Some(file));
-        self.written.replace(written);
+        self.keep_spare(self.written.replace(written), buffer);
+    }
+
+    fn keep_spare(&self, head: Head, buffer: Option<AlignedBuffer>) {
+        let summary_bytes = head.summary.as_ref().map_or(0, |one| one.encoded.len());
+        if summary_bytes <= limits::HEAD_BYTES_PER_INTERVAL {
+            self.spare.set((head, buffer));
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::aligned_buffer::AlignedBuffer;
-use crate::checkpoint::{Checkpoint, Framed, decode_padded, encode, read_whole};
+use crate::checkpoint::{Checkpoint, Framed, decode_padded, encode_into, read_whole};
 use crate::disk::{Disk, DiskError};
 use crate::log_key::LogKey;
 
@@ -118,11 +118,11 @@ pub fn head_path(shard: u32) -> String {
 }
 
 impl Head {
-    /// The bytes that overwrite the start of the file.
-    pub fn encode(&self) -> postcard::Result<AlignedBuffer> {
+    /// The bytes that overwrite the start of the file, in `spare` if they fit.
+    pub fn encode(&self, spare: Option<AlignedBuffer>) -> postcard::Result<AlignedBuffer> {
         match &self.summary {
-            Some(summary) => encode(MAGIC, 1, &(self, summary)),
-            None => encode(MAGIC, 1, self),
+            Some(summary) => encode_into(spare, MAGIC, 1, &(self, summary)),
+            None => encode_into(spare, MAGIC, 1, self),
         }
     }
 

@@ -246,9 +246,9 @@ impl<F: Clone> Ring<F> {
     }
 
     /// Number and length of each file.
-    pub fn lengths(&self) -> Vec<(u32, u64)> {
+    pub fn lengths(&self) -> impl Iterator<Item = (u32, u64)> {
         let files = self.files.iter();
-        files.map(|file| (file.index, file.bytes)).collect()
+        files.map(|file| (file.index, file.bytes))
     }
 
     /// Number of the current file and the position in it.
