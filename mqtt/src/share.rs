@@ -18,6 +18,8 @@ use crate::session::{Cursor, PartitionName};
 pub struct ShareGroup<M> {
     partitions: BTreeMap<PartitionName, Progress<M>>,
     ready: VecDeque<M>,
+    /// The same members, for lookups.
+    is_ready: BTreeSet<M>,
 }
 
 /// How far a partition was read for the group.
@@ -33,7 +35,7 @@ struct Progress<M> {
     is_readable: bool,
 }
 
-impl<M: Copy + Eq> ShareGroup<M> {
+impl<M: Copy + Ord> ShareGroup<M> {
     /// A group that goes on at these cursors.
     #[must_use]
     pub fn new(cursors: impl IntoIterator<Item = Cursor>) -> Self {
@@ -43,6 +45,7 @@ impl<M: Copy + Eq> ShareGroup<M> {
                 .map(|cursor| (cursor.name, Progress::at(cursor.offset)))
                 .collect(),
             ready: VecDeque::new(),
+            is_ready: BTreeSet::new(),
         }
     }
 
@@ -68,7 +71,7 @@ impl<M: Copy + Eq> ShareGroup<M> {
 
     /// A member takes a message, unless it waits already.
     pub fn handle_ready(&mut self, member: M) {
-        if !self.ready.contains(&member) {
+        if self.is_ready.insert(member) {
             self.ready.push_back(member);
         }
     }
@@ -83,6 +86,7 @@ impl<M: Copy + Eq> ShareGroup<M> {
     pub fn give(&mut self, name: PartitionName, offset: i64) -> Option<M> {
         let progress = self.partitions.get_mut(&name)?;
         let member = self.ready.pop_front()?;
+        self.is_ready.remove(&member);
         progress.returned.remove(&offset);
         progress.held.insert(offset, member);
         progress.next = progress.next.max(offset + 1);
@@ -117,6 +121,7 @@ impl<M: Copy + Eq> ShareGroup<M> {
 
     /// The member takes no further message; what it has stays with it.
     pub fn handle_left(&mut self, member: M) {
+        self.is_ready.remove(&member);
         self.ready.retain(|other| *other != member);
     }
 

@@ -234,9 +234,9 @@ async fn run(
             return;
         }
         let (owner, holder) = (owner_of(shard, group), membership.joining.holder);
-        let name = Arc::clone(group);
+        let (name, client_id) = (Arc::clone(group), Arc::clone(&membership.joining.client_id));
         let given = shard.call_with(owner, move |there, answer| {
-            shares::take(there, &name, holder, answer);
+            shares::take(there, &name, (&client_id, holder), answer);
         });
         let Some(given) = given.await else {
             return;

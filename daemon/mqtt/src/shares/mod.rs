@@ -297,21 +297,28 @@ pub(super) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), Reas
 pub(super) fn take(
     shard: &Rc<Shard>,
     group: &str,
-    holder: Holder,
+    (client_id, holder): (&str, Holder),
     answer: CallAnswer<Option<Given>>,
 ) {
     let group = shard.service::<MqttService>().shares.group(group);
     let is_member = |group: &Rc<Group>| {
         let members = group.members.borrow();
-        members.values().any(|one| one.holder == Some(holder))
+        members
+            .get(client_id)
+            .is_some_and(|one| one.holder == Some(holder))
     };
     let Some(group) = group.filter(is_member) else {
         return answer.send(shard, None);
     };
-    group.turn_away(shard, holder);
-    group.questions.borrow_mut().insert(holder, answer);
+    let earlier = group.questions.borrow_mut().insert(holder, answer);
+    if let Some(earlier) = earlier {
+        earlier.send(shard, None);
+    }
+    let is_first = !group.rules.borrow().has_ready();
     group.rules.borrow_mut().handle_ready(holder);
-    group.wake();
+    if is_first {
+        group.wake();
+    }
 }
 
 /// A member has a message.
