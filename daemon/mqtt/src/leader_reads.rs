@@ -21,7 +21,7 @@ use storage::LogKey;
 use super::fetch::{self, Fetched, Unreadable};
 use super::limits::{
     MQTT_CALL_TIMEOUT, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT, MQTT_UNREADABLE_PAUSE,
-    MQTT_WATCH_WAIT,
+    MQTT_WATCH_BYTES_MAX, MQTT_WATCH_RECORDS_MAX, MQTT_WATCH_WAIT,
 };
 use super::{MqttService, home};
 
@@ -35,7 +35,8 @@ pub(super) enum Query {
     Records { offset: i64, bytes_max: usize },
     /// The high watermark, once what is appended now is committed.
     Start,
-    /// The last stable offset, once it is above this offset or some time has passed.
+    /// The last stable offset, once it is above this offset or some time has passed. A few new
+    /// records come with it, except from releases before 0.3.0.
     Above(i64),
     /// The high watermark, once this fence is committed.
     Fence(u64),
@@ -118,6 +119,8 @@ pub(super) struct Watches(RefCell<BTreeMap<LogKey, Rc<Watch>>>);
 struct Watch {
     high_watermark: Cell<i64>,
     is_deleted: Cell<bool>,
+    /// The records that came with the last response, and the offset from which they were read.
+    records: RefCell<Option<(i64, Fetched)>>,
     readers: RefCell<Vec<Weak<ReadSignal>>>,
 }
 
@@ -140,6 +143,12 @@ pub(super) async fn ask(
     query: Query,
 ) -> Result<Fetched, Unreadable> {
     let key = key_of(place);
+    if let Query::Records { offset, .. } = query
+        && let Some(watch) = shard.service::<MqttService>().watches.0.borrow().get(&key)
+        && let Some((_, fetched)) = watch.records.borrow_mut().take_if(|one| one.0 == offset)
+    {
+        return Ok(fetched);
+    }
     let called = read_at_leader(shard, key, query);
     let Ok((Ok((high_watermark, log_start_offset)), pieces)) = called.await else {
         return Err(Unreadable);
@@ -176,7 +185,11 @@ async fn answer(
             (from, wanted_bytes) = (offset, bytes_max);
         }
         Query::Start => fetch::wait_for_commit(partition).await,
-        Query::Above(_) => {}
+        Query::Above(offset) => {
+            if let Some(read) = read_few(shard, partition, offset).await {
+                return Ok(read);
+            }
+        }
         Query::Fence(fence) => {
             let raised = partition.raise_fence(fence).await;
             raised.map_err(|_| Failure::NotLeader)?;
@@ -187,6 +200,24 @@ async fn answer(
     }
     let read = fetch::read(shard, partition, query.isolation(), from, wanted_bytes).await;
     read.map_err(|Unreadable| Failure::Unreadable)
+}
+
+/// The records from `offset` on, if they are few and small. A watch asks for 0 to learn the end.
+async fn read_few(shard: &Rc<Shard>, partition: &Rc<Partition>, offset: i64) -> Option<Fetched> {
+    let count = partition.last_stable_offset().saturating_sub(offset);
+    if offset == 0 || !(1..=MQTT_WATCH_RECORDS_MAX).contains(&count) || !partition.is_ready() {
+        return None;
+    }
+    let read = fetch::read(
+        shard,
+        partition,
+        Isolation::ReadCommitted,
+        offset,
+        MQTT_WATCH_BYTES_MAX,
+    );
+    let read = read.await.ok()?;
+    let bytes: usize = read.pieces.iter().map(|piece| piece.len()).sum();
+    (1..=MQTT_WATCH_BYTES_MAX).contains(&bytes).then_some(read)
 }
 
 /// Waits until a partition has a committed record at `offset` or above, or is deleted.
@@ -215,7 +246,13 @@ async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
     loop {
         let known = watch.high_watermark.get();
         match ask(&shard, place, Query::Above(known)).await {
-            Ok(fetched) => watch.high_watermark.set(known.max(fetched.high_watermark)),
+            Ok(fetched) => {
+                watch.high_watermark.set(known.max(fetched.high_watermark));
+                let has_records = !fetched.pieces.is_empty();
+                watch
+                    .records
+                    .replace(has_records.then_some((known, fetched)));
+            }
             Err(Unreadable) if shard.catalog().topic_by_id(&place.topic_id.0).is_none() => {
                 watch.is_deleted.set(true);
             }

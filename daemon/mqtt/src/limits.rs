@@ -200,6 +200,12 @@ pub(crate) const MQTT_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25)
 /// Longest time that a leader holds a wait for new records, so that unused waits end.
 pub(crate) const MQTT_WATCH_WAIT: Duration = Duration::from_secs(20);
 
+/// New records that a leader sends with the response to such a wait. More need a further call.
+pub(crate) const MQTT_WATCH_RECORDS_MAX: i64 = 32;
+
+/// The same in bytes. They are outside the budgets, and at most one response per partition is kept.
+pub(crate) const MQTT_WATCH_BYTES_MAX: usize = 4096;
+
 /// Time for another node to respond to a read; above [`MQTT_WATCH_WAIT`].
 pub(crate) const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -11,6 +11,7 @@
 
 use std::cell::Cell;
 use std::future::ready;
+use std::io::{ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::pin::pin;
@@ -185,8 +186,13 @@ async fn copy(reader: &mut Reader, writer: &mut Writer, watched: Option<(RawFd, 
         let Ok(count @ 1..) = result else { return };
         let is_full = buffer.capacity() == count;
         while !buffer.is_empty() {
-            let result;
-            (result, buffer) = Box::pin(write(writer, buffer, watched)).await;
+            let mut result = writer.try_send(&[IoSlice::new(&buffer)]);
+            if result
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+            {
+                (result, buffer) = Box::pin(write(writer, buffer, watched)).await;
+            }
             let Ok(written @ 1..) = result else { return };
             buffer.drain(..written.min(buffer.len()));
         }
