@@ -263,7 +263,9 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
     let process = Process {
         memory_bytes: sizes.shards_memory_bytes,
         disk_bytes: prepared.disk_bytes,
-        is_on_flash: config.storage_flash.unwrap_or(prepared.flash.is_some()),
+        is_on_flash: config
+            .storage_flash
+            .unwrap_or_else(|| prepared.flash.is_some()),
         flash: prepared.flash.clone(),
         disk_use: DiskUse::default(),
         shared_disk: storage::SharedDisk::default(),
