@@ -119,7 +119,7 @@ pub const SLOW_FILL_TIME: Duration = Duration::from_secs(10);
 pub const COMMIT_BYTES_MINIMUM: u32 = 16 * 1024;
 
 /// Commits that may wait behind the ones in flight; beyond it appends are refused
-/// ([`crate::AppendError::NoRoom`]) and the caller stops reading its sockets.
+/// (`storage::AppendError::NoRoom`) and the caller stops reading its sockets.
 pub const COMMITS_SEALED_MAXIMUM: usize = 4;
 
 /// Commits in flight at once; more gains nothing measurable and costs buffers.

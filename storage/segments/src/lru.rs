@@ -100,7 +100,7 @@ impl<K: Ord + Clone, V> Lru<K, V> {
         self.shrink_to(limit, 0);
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 

@@ -274,7 +274,7 @@ impl<D: Disk> Segment<D> {
     }
 
     /// Whether appends may take space that the disk keeps in reserve, see
-    /// [`crate::LogConfig::uses_reserve`].
+    /// `storage::LogConfig::uses_reserve`.
     pub fn set_uses_reserve(&self, uses_reserve: bool) {
         self.uses_reserve.set(uses_reserve);
     }
