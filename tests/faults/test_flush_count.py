@@ -28,7 +28,9 @@ def test_each_acknowledgement_takes_one_durable_write(start_broker, acks):
         before = [broker.metrics().total(name) for name in COUNTERS]
         for _ in range(REQUESTS):
             produce()
-        commits, writes = (broker.metrics().total(name) - before[i] for i, name in enumerate(COUNTERS))
+        commits, writes = (
+            broker.metrics().total(name) - before[i] for i, name in enumerate(COUNTERS)
+        )
     # The broker adds a commit of its own now and then, and fills the next journal file with zeros.
     assert REQUESTS <= commits <= 1.05 * REQUESTS
     assert REQUESTS <= writes < 1.5 * REQUESTS

@@ -102,7 +102,11 @@ def test_a_windows_configuration_with_units_is_in_force_and_in_the_banner(start_
     (topic,) = json.loads(run("topic", "describe", "t", "--format", "JSON").stdout)
     configs = {row["name"]: row["value"] for row in topic["configs"]}
     assert (configs["retention.ms"], configs["retention.bytes"]) == ("2592000000", "1500000000")
-    for line in [f"sent to localhost:{broker.kafka_port}", f"Config  {file}", "WARNING: storage.discard"]:
+    for line in [
+        f"sent to localhost:{broker.kafka_port}",
+        f"Config  {file}",
+        "WARNING: storage.discard",
+    ]:
         assert line in broker.log()
     assert broker.metrics().total("sluice_storage_discard") == 1
 

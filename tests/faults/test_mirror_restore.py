@@ -93,7 +93,8 @@ def test_gateways_from_one_image_forward_their_own_records_and_the_backlog_once(
     pair.gateway.stop()
     with contextlib.ExitStack() as stack:
         copies = {
-            name: broker_with_flags(tmp_path / name, tmp_path / f"{name}.out", pair.flags) for name in "abc"
+            name: broker_with_flags(tmp_path / name, tmp_path / f"{name}.out", pair.flags)
+            for name in "abc"
         }
         for copy in copies.values():
             shutil.copytree(pair.gateway.data_dir, copy.data_dir)

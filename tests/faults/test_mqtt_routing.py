@@ -42,7 +42,9 @@ def round_trip(client):
 def leave(broker, clients):
     for client in clients:
         client.disconnect()
-    wait_until(lambda: broker.metrics().total("sluice_mqtt_connections") == 0, "all connections to end")
+    wait_until(
+        lambda: broker.metrics().total("sluice_mqtt_connections") == 0, "all connections to end"
+    )
 
 
 def session_records(broker, key):

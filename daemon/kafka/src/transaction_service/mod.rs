@@ -1,6 +1,6 @@
 //! Runs the transaction coordinators and the verifier of a shard.
 //!
-//! What it is not    a rule of transactions: see `kafka_coordinator::transaction` and `cluster::Verifier`.
+//! What it is not    a rule of transactions: see `kafka_coordinator` and `cluster::Verifier`.
 //! Reading order     this file, `calls`, `host`.
 
 mod calls;

@@ -37,7 +37,7 @@ pub const REJOIN_TIMEOUT_MS: u64 = 5_000;
 pub const OFFSETS_PER_GROUP_MAX: usize = 50_000;
 
 /// Bytes of the names and metadata in the records of one commit: what a batch of the broker's own
-/// may always have ([`INTERNAL_BATCH_BYTES_MAX`](kafka_lite::limits::INTERNAL_BATCH_BYTES_MAX)). Each
+/// may always have ([`kafka_lite::limits::INTERNAL_BATCH_BYTES_MAX`]). Each
 /// record names the group anew, so that a short request can ask for large ones. A larger commit is
 /// answered INVALID_COMMIT_OFFSET_SIZE before its records are built.
 pub const COMMIT_BYTES_MAX: usize = 8 << 20;
