@@ -17,6 +17,7 @@ pub mod fetch_session;
 pub mod frame;
 pub mod header;
 pub mod limits;
+pub mod order;
 pub mod partitioner;
 pub mod primitive;
 pub mod producer;

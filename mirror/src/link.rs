@@ -15,6 +15,7 @@ use kafka_lite::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_lite::api::{ApiKey, RequestMessage, ResponseMessage, decode_body, encode_request};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::header::decode_response_header;
+use kafka_lite::order::CollectByInsert;
 
 use crate::backoff::Backoff;
 use crate::limits::{
@@ -424,7 +425,7 @@ impl Link {
         let ranges = response.api_keys.iter();
         let versions = ranges
             .map(|range| (range.api_key, (range.min_version, range.max_version)))
-            .collect();
+            .collect_by_insert();
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.versions = versions;
         }
@@ -652,7 +653,7 @@ impl Link {
 
     /// Every connection.
     pub(crate) fn ids(&self) -> BTreeSet<ConnectionId> {
-        self.connections.keys().copied().collect()
+        self.connections.keys().copied().collect_by_insert()
     }
 
     /// Whether a broker has said what it speaks.

@@ -12,6 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::limits::{ACKNOWLEDGED_IDS_KEPT, RECEIVED_IDS_MAX};
 use crate::message::Qos;
 use crate::reason::ReasonCode;
@@ -75,9 +77,9 @@ impl Inbound {
     /// The state of a session that is continued: identifiers that wait for their PUBREL.
     #[must_use]
     pub fn with_received(ids: impl IntoIterator<Item = u16>) -> Self {
-        let inherited: BTreeSet<u16> = ids.into_iter().collect();
+        let inherited: BTreeSet<u16> = ids.into_iter().collect_by_insert();
         Self {
-            received: inherited.iter().map(|id| (*id, false)).collect(),
+            received: inherited.iter().map(|id| (*id, false)).collect_by_insert(),
             inherited,
             ..Self::default()
         }

@@ -10,6 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::limits::SEND_WINDOW_MAX;
 use crate::message::Qos;
 use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
@@ -40,7 +42,7 @@ impl Outbound {
             window: usize::from(receive_maximum).clamp(1, SEND_WINDOW_MAX),
             again: again
                 .map(|one| ((one.name, one.offset), one.packet_id))
-                .collect(),
+                .collect_by_insert(),
             ..Self::default()
         }
     }
@@ -54,9 +56,16 @@ impl Outbound {
         };
         let sent = session.exact.sent.iter().filter(|sent| !is_passed(sent));
         Self {
-            awaiting_pubrec: session.exact.awaiting_pubrec.iter().copied().collect(),
+            awaiting_pubrec: session
+                .exact
+                .awaiting_pubrec
+                .iter()
+                .copied()
+                .collect_by_insert(),
             awaiting_pubcomp: session.exact.awaiting_pubcomp.clone(),
-            sent: sent.map(|sent| (sent.name, sent.offset)).collect(),
+            sent: sent
+                .map(|sent| (sent.name, sent.offset))
+                .collect_by_insert(),
             ..Self::new(receive_maximum, session.in_flight.iter().copied())
         }
     }

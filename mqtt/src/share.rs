@@ -11,6 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::session::{Cursor, PartitionName};
 
 /// A group; `M` names a member.
@@ -43,7 +45,7 @@ impl<M: Copy + Ord> ShareGroup<M> {
         Self {
             partitions: cursors
                 .map(|cursor| (cursor.name, Progress::at(cursor.offset)))
-                .collect(),
+                .collect_by_insert(),
             ready: VecDeque::new(),
             is_ready: BTreeSet::new(),
         }

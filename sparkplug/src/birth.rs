@@ -1,5 +1,6 @@
 //! What a birth message declares: the name and the type of each metric, and its alias.
 
+use kafka_lite::order::StableSort;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -93,7 +94,7 @@ impl From<Vec<Stored>> for Birth {
             data_type,
         };
         let mut metrics: Vec<Declared> = stored.into_iter().map(declare).collect();
-        metrics.sort_by(|left, right| left.path.cmp(&right.path));
+        metrics.stable_sort_by(|left, right| left.path.cmp(&right.path));
         metrics.shrink_to_fit();
         let indexed = metrics.iter().enumerate();
         let mut all = Vec::from_iter(indexed.filter_map(|(index, one)| Some((one.alias?, index))));

@@ -19,6 +19,7 @@ use kafka_lite::catalog::{
     CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC,
     TRANSFORMS_TOPIC,
 };
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchView, DecompressLimits, Record, RecordHeader,
 };
@@ -449,7 +450,7 @@ impl Backup {
         let mut upload = Upload {
             store,
             prefix: writer.prefix(),
-            listed: listed.into_iter().collect(),
+            listed: listed.into_iter().collect_by_insert(),
             audit: if reads_all {
                 (0, usize::MAX)
             } else {
@@ -486,7 +487,7 @@ impl Backup {
             .iter()
             .map(|part| part.key(prefix))
             .chain([key])
-            .collect();
+            .collect_by_insert();
         let is_dead =
             |key: &str| writer.may_delete(key) && !live.contains(key.trim_end_matches(COPY));
         let mut saved = Saved {

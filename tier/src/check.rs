@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::State;
 use crate::backup::list_all;
 use crate::footer::{ObjectRef, Run};
@@ -101,7 +103,7 @@ pub async fn check_log(
             footers,
             prefix,
         },
-        listed: objects.collect(),
+        listed: objects.collect_by_insert(),
         downloads,
         report: LogReport::default(),
     };

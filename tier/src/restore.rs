@@ -15,6 +15,7 @@ use kafka_lite::catalog::{
     Catalog, CatalogSnapshot, Command, OFFSETS_TOPIC, TIER_CLAIM_KEY, TIER_NAMES_KEY,
     TIER_NEXT_KEY, TIER_SPACE, TRANSFORMS_TOPIC,
 };
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record};
 use storage::LogKey;
 
@@ -234,7 +235,7 @@ impl Restored {
     /// A mirror's cursors need nothing: it compares their terms with the log's.
     fn clamp_positions(&mut self, catalog: &CatalogSnapshot) -> Result<(), TierError> {
         let ends = self.logs.iter().map(|log| (log.key, log.local_start()));
-        let ends: BTreeMap<LogKey, i64> = ends.collect();
+        let ends: BTreeMap<LogKey, i64> = ends.collect_by_insert();
         let mut consumed = BTreeMap::new();
         for log in &mut self.logs {
             self.clamped_count += match log.topic.as_str() {

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::BatchHeader;
 
 use crate::footer::{ObjectRef, Run};
@@ -321,7 +322,7 @@ impl Verifier {
         let mut page = store.list(&reader.prefix, after, LISTING_KEYS_MAX).await?;
         let keys = page.keys.iter();
         let objects = keys.filter_map(|(key, size)| Some((ObjectId::parse(key)?, *size)));
-        let listed: BTreeMap<ObjectId, u64> = objects.collect();
+        let listed: BTreeMap<ObjectId, u64> = objects.collect_by_insert();
         let (facts, end) = (log.facts(), end.unwrap_or(tip.id.end_offset));
         // Of two neighbours, at most one is a repair, which ends too early for its place.
         let oldest_end = listed.keys().take(2).map(|id| id.end_offset).max();

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::{Builtin, Definition, Place};
 
 /// The end of the name of every dead-letter topic.
@@ -51,7 +53,9 @@ impl Definition {
     fn fields(&self) -> BTreeSet<&str> {
         let list = self.variables.get("FIELDS").into_iter();
         let fields = list.flat_map(|list| list.split(','));
-        fields.map(|one| one.trim().trim_end_matches('?')).collect()
+        fields
+            .map(|one| one.trim().trim_end_matches('?'))
+            .collect_by_insert()
     }
 }
 
@@ -194,7 +198,7 @@ impl<'a> Lineage<'a> {
         let sources = self.reach(redaction, false);
         let inputs = self.all.iter().map(|one| one.input_topic.as_str());
         let letters = inputs.filter(|topic| sources.iter().any(|one| has_letters_of(topic, one)));
-        let topics = BTreeSet::from_iter(letters.chain(sources.iter().copied()));
+        let topics: BTreeSet<_> = letters.chain(sources.iter().copied()).collect_by_insert();
         let exposed = |topic: &'a str| match self.on_mirror((mirror, topic), false) {
             Ok(chosen) => (!chosen.is_some_and(Definition::is_redaction)).then_some((topic, false)),
             Err(skipped) => (skipped == redaction).then_some((topic, true)),

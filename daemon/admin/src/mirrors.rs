@@ -10,6 +10,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use kafka_lite::order::StableSort;
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror_service::control::{self, Retry};
 use mirror_service::retry::{Queued, Retried};
@@ -80,7 +81,7 @@ async fn queue_retry(control: &Control, name: &str, topic: Option<String>, uri: 
         Ok(Ok(retried)) => (retried.queued, retried.refused),
     };
     if !refused.is_empty() {
-        refused.sort();
+        refused.stable_sort();
         let others: i64 = topics.iter().map(|(_, records)| records).sum();
         let line = format!(
             "dead letters of compacted topics were not queued, because they would overwrite newer \
@@ -90,7 +91,7 @@ async fn queue_retry(control: &Control, name: &str, topic: Option<String>, uri: 
         );
         return (StatusCode::CONFLICT, line).into_response();
     }
-    topics.sort();
+    topics.stable_sort();
     let row = |(topic, records): Queued| json!({ "topic": topic, "records": records });
     let topics: Vec<Value> = topics.into_iter().map(row).collect();
     axum_json(&json!({ "name": name, "topics": topics }))

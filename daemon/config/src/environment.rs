@@ -9,6 +9,7 @@
 
 use std::ffi::OsString;
 
+use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::broker_config;
 
 use super::ConfigError;
@@ -75,7 +76,7 @@ pub fn unknown_variables(names: impl Iterator<Item = String>) -> Option<String> 
     let mut names: Vec<String> = names
         .filter(|name| name.to_uppercase().starts_with(VARIABLE_PREFIX) || is_of_kafka(name))
         .collect();
-    names.sort();
+    names.stable_sort();
     let services = names
         .iter()
         .filter_map(|name| name.strip_suffix(SERVICE_HOST));

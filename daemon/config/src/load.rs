@@ -12,6 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use kafka_lite::order::StableSort;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -253,7 +254,7 @@ pub fn default_files(main: &Path) -> Result<Vec<PathBuf>, ConfigError> {
             parts.push(path);
         }
     }
-    parts.sort();
+    parts.stable_sort();
     files.append(&mut parts);
     Ok(files)
 }
@@ -330,7 +331,7 @@ impl Values {
         text: &str,
         mut found: Vec<Found>,
     ) -> Result<(), ConfigError> {
-        found.sort_by_key(|(_, _, span)| span.start);
+        found.stable_sort_by_key(|(_, _, span)| span.start);
         let mut seen = BTreeMap::new();
         for (name, value, span) in found {
             let line = line_of(text, &span);

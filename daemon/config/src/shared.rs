@@ -1,5 +1,6 @@
 //! What the nodes of a cluster have in common: the site's name, and settings that must be equal.
 
+use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::broker_config;
 
 use crate::downlink::settle_directions;
@@ -118,6 +119,6 @@ impl Config {
 
 fn sorted(texts: impl Iterator<Item = String>) -> String {
     let mut texts: Vec<String> = texts.collect();
-    texts.sort();
+    texts.stable_sort();
     texts.concat()
 }

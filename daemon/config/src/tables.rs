@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use kafka_lite::order::StableSort;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -114,7 +115,7 @@ impl Source<'_> {
             }
             let mut found = Vec::new();
             flatten(&format!("{name}[{}]", one.name()), keys, &mut found);
-            found.sort_by_key(|(_, _, span)| span.start);
+            found.stable_sort_by_key(|(_, _, span)| span.start);
             settings.extend(found.into_iter().map(|(key, values, span)| {
                 let value = match T::is_secret(&key) {
                     true => "(hidden)".to_owned(),

@@ -22,6 +22,7 @@ use access::ticket::ConnectionTicket;
 use access::{Client, Listener, Session};
 use bytes::Bytes;
 use config::HostPort;
+use kafka_lite::order::CollectByInsert;
 use node::peers::{self, Tunnel, TunnelKind};
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::lock::lock;
@@ -217,7 +218,7 @@ impl RelayedClient {
         let entry = |id| local_address(shard, id).map(|address| (id, (address.host, address.port)));
         Self {
             address: peer.to_string(),
-            nodes: ids.filter_map(entry).collect(),
+            nodes: ids.filter_map(entry).collect_by_insert(),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 use mirror::Mirror;
 use mirror::handover::{Step, Uplink};
 use mirror::limits::LINK_CHECK_TIME;
@@ -95,7 +96,12 @@ fn is_cut_off(runner: &Runner, downlink: Option<&DownlinkRunner>) -> bool {
 fn possible_heirs(shard: &Shard, partitions: &[Rc<Partition>]) -> BTreeSet<i32> {
     let could_lead = |node: &i32| partitions.iter().any(|one| one.can_hand_over_to(*node));
     let catalog = shard.catalog();
-    catalog.nodes().keys().copied().filter(could_lead).collect()
+    catalog
+        .nodes()
+        .keys()
+        .copied()
+        .filter(could_lead)
+        .collect_by_insert()
 }
 
 async fn ask(runner: Rc<Runner>, node: i32) {

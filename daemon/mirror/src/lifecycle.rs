@@ -15,6 +15,7 @@ use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use config::security::{Security, pending_login};
 use kafka_lite::catalog::MIRROR_TOPIC;
+use kafka_lite::order::StableSort;
 use mirror::downlink::DownlinkOptions;
 use mirror::limits::{BATCH_BYTES_DEFAULT, DOWNLINK_APPENDS_MAX};
 use mirror::{
@@ -227,7 +228,7 @@ impl MirrorService {
     /// Puts the mirrors in the order of the settings, and divides the memory among them.
     fn share_memory(&self, shard: &Shard) {
         let (settings, mut runners) = (shard.settings(), self.runners.borrow_mut());
-        runners.sort_by_key(|one| {
+        runners.stable_sort_by_key(|one| {
             settings
                 .mirrors
                 .iter()

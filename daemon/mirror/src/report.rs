@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use kafka_lite::order::StableSort;
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, LinkState, MirrorStatus};
 use node::shard::Shard;
@@ -179,7 +180,7 @@ fn mirror_json(name: &str, parts: &[MirrorReport], lanes_max: usize) -> Value {
     let held_back = || parts.iter().map(|report| &report.held_back);
     let mut listed = Vec::from_iter(lanes.clone());
     if listed.len() > lanes_max {
-        listed.sort_by_key(|lane| {
+        listed.stable_sort_by_key(|lane| {
             (
                 lane.fault.is_none() && lane.centre_lost.is_none(),
                 std::cmp::Reverse(lane.lag_records()),
@@ -237,7 +238,9 @@ fn downlink_json(parts: &[DownlinkStatus], lanes_max: usize) -> Value {
     let last_ms = lanes.clone().filter_map(|lane| lane.last_success_ms).max();
     let mut listed = Vec::from_iter(lanes.clone());
     if listed.len() > lanes_max {
-        listed.sort_by_key(|lane| (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records())));
+        listed.stable_sort_by_key(|lane| {
+            (lane.fault.is_none(), std::cmp::Reverse(lane.lag_records()))
+        });
         listed.truncate(lanes_max);
     }
     let totals = json!({

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 use mirror::refusal::Streak;
 use mirror::schemas::{Binary, Ids, Part, SchemaOutput, Wanted, ids_in, numeric_keys};
 use mirror::{StateRequest, StateResponse};
@@ -301,7 +302,10 @@ impl Runner {
         let offsets =
             schema_service::unrecognized(self.shard(), place, local.bundle.clone(), pieces);
         let offsets = offsets.await.map_err(|failure| failure.to_string())?;
-        let mut binary: Binary = offsets.into_iter().map(|offset| (offset, id.0)).collect();
+        let mut binary: Binary = offsets
+            .into_iter()
+            .map(|offset| (offset, id.0))
+            .collect_by_insert();
         // Three bytes of a number fit many schemas, so keys that do not fit speak for the others.
         let has_binary = !binary.is_empty()
             || self

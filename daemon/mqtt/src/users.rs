@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use access::{Client, Listener};
 use config::listener::Authentication;
+use kafka_lite::order::CollectByInsert;
 use mqtt::limits::SESSIONS_MAX;
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
@@ -133,7 +134,7 @@ pub(super) async fn sweep(shard: &Rc<Shard>) {
     let mut found: BTreeSet<String> = {
         let store = service.sessions.store.borrow();
         let users = store.sessions().filter_map(|(_, one)| one.user.as_deref());
-        let users: BTreeSet<&str> = users.collect();
+        let users: BTreeSet<&str> = users.collect_by_insert();
         users.into_iter().map(str::to_owned).collect()
     };
     found.retain(|user| lacks_rights(shard, user));

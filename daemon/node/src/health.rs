@@ -9,6 +9,7 @@ use health::ShardFacts;
 use health::cluster::Cluster;
 use health::damage::Damage;
 use health::node::{Repair, Storage};
+use kafka_lite::order::{CollectByInsert, StableSort};
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::task;
 use storage::disk::Shortage;
@@ -86,7 +87,7 @@ fn storage_facts(shard: &Shard) -> Storage {
 
 fn damage_facts(shard: &Shard) -> Damage {
     let mut losses = shard.state().engine().losses();
-    losses.sort_by_key(|one| one.age);
+    losses.stable_sort_by_key(|one| one.age);
     let recent = losses.iter().filter(|one| one.age < RECENT_LOSS_AGE_MAX);
     let recent = recent.take(RECENT_LOSSES_MAX).map(|one| {
         let offsets = crate::loss_metrics::describe(&one.ranges);
@@ -122,7 +123,9 @@ fn cluster_facts(report: ClusterReport) -> Cluster {
     Cluster {
         node_id,
         is_standby: (members.clone()).any(|one| one.node_id == node_id && one.role == "standby"),
-        hosts: members.map(|one| (one.node_id, one.host.clone())).collect(),
+        hosts: members
+            .map(|one| (one.node_id, one.host.clone()))
+            .collect_by_insert(),
         has_quorum: health.has_quorum,
         partitions: health.partitions as u64,
         leaderless: health.leaderless as u64,

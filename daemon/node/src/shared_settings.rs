@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use kafka_lite::order::StableSort;
 
 use crate::controller;
 use crate::shard::Shard;
@@ -112,7 +113,7 @@ pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = Str
             }
         }
         let mut groups: Vec<String> = by_checksum.values().map(|one| one.join(", ")).collect();
-        groups.sort();
+        groups.stable_sort();
         (groups.len() > 1).then(|| {
             let groups = groups.join(" against ");
             format!("the {part} settings differ ({groups}); give all nodes the same ones")

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard};
 
+use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
 use runtime::lock::lock;
 use runtime::task;
@@ -32,7 +33,7 @@ impl Suspects {
             .values()
             .flat_map(|one| &one.waits_for)
             .copied()
-            .collect()
+            .collect_by_insert()
     }
 }
 
@@ -63,7 +64,10 @@ pub(crate) fn problem(count: usize, listed: &[SuspectReplica]) -> Option<String>
     let SuspectReplica {
         partition, reason, ..
     } = listed.first()?;
-    let nodes: BTreeSet<_> = listed.iter().flat_map(|one| &one.waits_for).collect();
+    let nodes: BTreeSet<_> = listed
+        .iter()
+        .flat_map(|one| &one.waits_for)
+        .collect_by_insert();
     let nodes: Vec<String> = nodes.iter().map(|id| format!("node {id}")).collect();
     let awaited = match nodes.is_empty() {
         true => "a leader".to_owned(),

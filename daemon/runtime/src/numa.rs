@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use kafka_lite::order::StableSort;
+
 use crate::sys::process::allowed_processors;
 
 const NODES: &str = "/sys/devices/system/node";
@@ -90,7 +92,7 @@ pub fn place_shards(nodes: &[Node], shard_count: usize) -> Vec<Place> {
             (rank, place)
         }));
     }
-    ranked.sort_by_key(|(rank, place)| (place.has_remote_memory, *rank));
+    ranked.stable_sort_by_key(|(rank, place)| (place.has_remote_memory, *rank));
     let places = ranked.iter().map(|(_, place)| *place).cycle();
     let pinned = places.take(if is_numa { shard_count } else { ranked.len() });
     let unpinned = std::iter::repeat(Place::default());

@@ -10,6 +10,7 @@ use admin::process_info::{self, Layout};
 use config::Config;
 use config::limits::SMALL_MEMORY_BYTES;
 use config::value::format_size;
+use kafka_lite::order::CollectByInsert;
 use runtime::numa::{self, Place};
 use runtime::sys::{allocator, memory};
 use tracing::{info, warn};
@@ -33,7 +34,11 @@ pub(super) fn prepare(config: &Config, sizes: &Sizes, is_memory_locked: bool) ->
         },
         ..Layout::default()
     };
-    let nodes: BTreeSet<usize> = layout.places.iter().filter_map(|one| one.node).collect();
+    let nodes: BTreeSet<usize> = layout
+        .places
+        .iter()
+        .filter_map(|one| one.node)
+        .collect_by_insert();
     let is_large =
         sizes.shards > SHARED_ARENA_SHARDS_MAX && sizes.memory_bytes > SMALL_MEMORY_BYTES;
     if nodes.len() > 1 || is_large {

@@ -11,6 +11,7 @@ use config::transform::check_modules;
 use config::uplink::Uplink;
 use config::warnings::warnings;
 use config::{Config, load};
+use kafka_lite::order::StableSort;
 use node::shard::{Process, Shard};
 use node::site::apply::PROBE_TIMEOUT;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -110,7 +111,7 @@ pub(super) async fn try_uplinks(
         });
     }
     let mut failures = Vec::from_iter(probes.join_all().await.into_iter().flatten());
-    failures.sort();
+    failures.stable_sort();
     failures
 }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_lite::order::StableSort;
 use node::shard::Shard;
 use outbound::bucket::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
@@ -205,7 +206,8 @@ pub async fn status(shard: &Rc<Shard>) -> TierStatus {
         status.late = status.late.max(part.late);
         status.partitions.append(&mut part.partitions);
     }
-    (status.partitions).sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    (status.partitions)
+        .stable_sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     status
 }
 

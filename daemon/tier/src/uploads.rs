@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::TIER_SPACE;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::topic_config::Tiering;
 use node::housekeeping::{check_interval, evictable_end, keep_from};
 use node::losses::{Cause, Recipient, RecipientKind};
@@ -251,7 +252,7 @@ impl Uploads {
             lanes.entry(lane.led.log).or_insert(lane);
         }
         let led = lanes.iter().map(|(log, lane)| (*log, Rc::clone(&lane.led)));
-        service.led.replace(led.collect());
+        service.led.replace(led.collect_by_insert());
     }
 
     /// The claim, if it was verified recently and the store has not failed since.

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
 use node::peers::{self, Call};
 use node::readers::{Reader, ReaderKind};
@@ -112,7 +113,7 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
             })
             .collect();
     let lag_records = partitions.iter().map(|one| one.lag_records).sum();
-    partitions.sort_by_key(|one| one.fault.is_none());
+    partitions.stable_sort_by_key(|one| one.fault.is_none());
     partitions.truncate(STATUS_PARTITIONS_MAX);
     let of_lane = || partitions.first().and_then(|first| first.fault.clone());
     let counted = running.with_processor(|one| (*one.counters(), one.memory_bytes()));
@@ -271,7 +272,7 @@ async fn check_topic(shard: &Rc<Shard>, transform: &str, name: &str) -> Result<(
     };
     let wanted = version(shard);
     let (shards, _silent) = of_cluster(shard, call).await;
-    let mut current: BTreeSet<i32> = shards.iter().map(|one| one.node).collect();
+    let mut current: BTreeSet<i32> = shards.iter().map(|one| one.node).collect_by_insert();
     for lagging in shards.iter().filter(|one| one.version < wanted) {
         current.remove(&lagging.node);
     }
@@ -330,7 +331,7 @@ fn transform_json(
             .iter()
             .map(move |partition| (node, partition))
     }));
-    partitions.sort_by_key(|(_, one)| one.partition);
+    partitions.stable_sort_by_key(|(_, one)| one.partition);
     let lag_records: u64 = parts.clone().map(|(_, part)| part.lag_records).sum();
     let partitions = partitions.into_iter().map(|(node, one)| {
         json!({"partition": one.partition, "node": node, "offset": one.offset,
@@ -383,7 +384,7 @@ pub async fn logs(shard: &Rc<Shard>, name: String) -> Value {
             lines.extend(part.lines.iter().map(|line| (shard, part.log_id, line)));
         }
     }
-    lines.sort_by_key(|(_, _, line)| line.time_ms);
+    lines.stable_sort_by_key(|(_, _, line)| line.time_ms);
     let lines = lines.into_iter().map(|(shard, log_id, line)| {
         json!({"time_ms": line.time_ms, "level": if line.is_error { "error" } else { "info" },
             "text": line.text, "node": shard.node, "shard": shard.shard,

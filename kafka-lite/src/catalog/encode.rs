@@ -21,6 +21,7 @@ use super::entries::{Entries, SpaceImage};
 use super::moves::Moves;
 use super::snapshot::{CatalogSnapshot, Topic};
 use super::state::Catalog;
+use crate::order::CollectByInsert;
 use crate::topic_config::ConfigMap;
 
 /// A command starts with the protocol version that introduced it, so that an older release can
@@ -219,7 +220,7 @@ impl Additions {
             removed_nodes: BTreeSet::clone(&view.removed_nodes),
             founders: changed
                 .map(|topic| (topic.topic_id, BTreeMap::clone(&topic.founders)))
-                .collect(),
+                .collect_by_insert(),
         }
     }
 }
@@ -236,7 +237,7 @@ impl MovesImage {
         let moves = |topic: &Arc<Topic>| Some((topic.topic_id, topic.moves.as_deref()?.clone()));
         Self {
             availabilities: BTreeMap::clone(&view.availabilities),
-            topics: view.topics().filter_map(moves).collect(),
+            topics: view.topics().filter_map(moves).collect_by_insert(),
         }
     }
 }
@@ -277,7 +278,7 @@ impl Image {
             self.nodes
                 .into_iter()
                 .map(|node| (node.node_id, node))
-                .collect(),
+                .collect_by_insert(),
         );
         view.broker_configs = Arc::new(self.broker_configs);
         for topic in self.topics {

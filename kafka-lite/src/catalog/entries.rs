@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::limits;
+use crate::order::CollectByInsert;
 
 /// The entries of all spaces.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +64,11 @@ impl Entries {
         let image = |name: &Arc<str>| {
             let values = self.iter(name);
             let values = values.map(|(key, value)| (key.to_owned(), value.to_vec()));
-            (name.to_string(), self.changed_at(name), values.collect())
+            (
+                name.to_string(),
+                self.changed_at(name),
+                values.collect_by_insert(),
+            )
         };
         self.spaces.keys().map(image).collect()
     }

@@ -5,6 +5,7 @@
 
 use super::command::{Command, TopicId};
 use super::snapshot::CatalogSnapshot;
+use crate::order::CollectByInsert;
 use crate::topic_config::is_tiered;
 
 /// The space of the site's claim.
@@ -39,7 +40,7 @@ impl Command {
         let set = edits
             .iter()
             .filter_map(|one| Some((one.name.clone(), one.value.clone()?)));
-        is_tiered(&set.collect())
+        is_tiered(&set.collect_by_insert())
     }
 }
 

@@ -19,6 +19,7 @@ use super::layers::ConfigLayers;
 use super::topic_table::topic_config;
 use crate::error_code::ErrorCode;
 use crate::limits;
+use crate::order::CollectByInsert;
 
 /// What an incremental change does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -324,10 +325,10 @@ fn edit_of(
 fn changed_list(effective: &str, given: &str, operation: ConfigOperation) -> String {
     let mut words: Vec<&str> = words_of(effective).collect();
     if operation == ConfigOperation::Subtract {
-        let gone: BTreeSet<&str> = words_of(given).collect();
+        let gone: BTreeSet<&str> = words_of(given).collect_by_insert();
         words.retain(|word| !gone.contains(word));
     } else {
-        let mut known: BTreeSet<&str> = words.iter().copied().collect();
+        let mut known: BTreeSet<&str> = words.iter().copied().collect_by_insert();
         words.extend(words_of(given).filter(|word| known.insert(word)));
     }
     words.join(",")

@@ -9,6 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
+
 const VERSION: u8 = 1;
 
 /// The hash of an MQTT topic.
@@ -152,7 +154,7 @@ impl Deferred {
         Some(Self {
             front: i64::from_be_bytes(*front),
             retry_end: Some(i64::from_be_bytes(*retry_end)).filter(|end| *end >= 0),
-            topics: topics.collect(),
+            topics: topics.collect_by_insert(),
         })
     }
 }

@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kafka_lite::api::fetch::AbortedTransaction;
+use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchError, BatchHeader, BatchOptions, BatchReadError, BatchView,
     DecompressLimits, Record, RecordHeader,
@@ -86,7 +87,7 @@ impl Fetched {
     /// What came: whole batches, of which the last may be cut, and the transactions that do not
     /// count.
     pub(super) fn new(batches: Bytes, mut aborted: Vec<AbortedTransaction>) -> Self {
-        aborted.sort_by_key(|one| one.first_offset);
+        aborted.stable_sort_by_key(|one| one.first_offset);
         Self {
             rest: batches,
             aborted: aborted.into(),

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +56,7 @@ pub(super) fn find(batches: &[u8], site: &Site) -> BTreeMap<SourceKey, Vec<Retur
         }
     });
     for records in found.values_mut() {
-        records.sort_by_key(|record| record.offset);
+        records.stable_sort_by_key(|record| record.offset);
     }
     found
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use kafka_lite::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 
 use super::creation::Creation;
@@ -256,7 +257,7 @@ impl Metadata {
                 let host = broker.host.to_string();
                 Some((broker.node_id, Address { host, port }))
             })
-            .collect();
+            .collect_by_insert();
         self.cluster_id = response
             .cluster_id
             .as_deref()
@@ -332,7 +333,9 @@ impl Metadata {
             return;
         }
         let listed = response.topics.iter();
-        let listed: BTreeSet<&str> = listed.filter_map(|one| one.name.as_deref()).collect();
+        let listed: BTreeSet<&str> = listed
+            .filter_map(|one| one.name.as_deref())
+            .collect_by_insert();
         self.topics.retain(|name, _| listed.contains(name.as_str()));
         for name in self.wanted.keys() {
             if !listed.contains(name.as_str()) {
@@ -490,7 +493,7 @@ impl Metadata {
             .keys()
             .map(String::as_str)
             .chain(selected)
-            .collect();
+            .collect_by_insert();
         let topics = names.into_iter().map(|name| MetadataRequestTopic {
             topic_id: Uuid::ZERO,
             name: Some(name.to_owned().into()),

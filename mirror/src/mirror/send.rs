@@ -11,6 +11,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kafka_lite::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 
@@ -137,10 +138,12 @@ impl Mirror {
         let mut order = self.candidates();
         let last = self.last_sent;
         // Within one priority those behind the last one come first.
-        order.sort_by_key(|(priority, key)| (*priority, last.is_some_and(|last| *key <= last)));
+        order.stable_sort_by_key(|(priority, key)| {
+            (*priority, last.is_some_and(|last| *key <= last))
+        });
         if self.turns.wrapping_add(1).checked_rem(LOWEST_PRIORITY_TURN) == Some(0) {
             let lowest = order.last().map(|(priority, _)| *priority);
-            order.sort_by_key(|(priority, _)| Some(*priority) != lowest);
+            order.stable_sort_by_key(|(priority, _)| Some(*priority) != lowest);
         }
         for (_, key) in order {
             let address = self.lanes.get(&key).and_then(|lane| self.leader_of(lane));

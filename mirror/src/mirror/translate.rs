@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 
 use super::Mirror;
 use crate::backoff::Backoff;
@@ -115,8 +116,11 @@ impl Mirror {
             self.schemas.waiting.insert(lane.key);
             if self.schemas.listing.is_none() {
                 let lanes = self.lanes.values().chain([&*lane]);
-                self.schemas.listing =
-                    Some(lanes.map(|one| (one.key, one.high_watermark)).collect());
+                self.schemas.listing = Some(
+                    lanes
+                        .map(|one| (one.key, one.high_watermark))
+                        .collect_by_insert(),
+                );
                 self.schemas.outputs.push_back(SchemaOutput::ListLocal);
             }
             return;

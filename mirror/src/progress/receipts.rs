@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use kafka_lite::order::StableSort;
 use serde::{Deserialize, Serialize};
 
 use super::{Destination, ProgressError, Reader, Target, VERSION, Writer};
@@ -198,7 +199,7 @@ impl Receipts {
 /// Sorts ranges and joins those that touch. Above `count_max`, the closest ones are joined too.
 pub(crate) fn merge_ranges(ranges: &mut Vec<Range<i64>>, count_max: usize) {
     ranges.retain(|one| !one.is_empty());
-    ranges.sort_by_key(|one| one.start);
+    ranges.stable_sort_by_key(|one| one.start);
     loop {
         let pairs = ranges.iter().zip(ranges.iter().skip(1));
         let gaps = pairs.map(|(one, next)| next.start.saturating_sub(one.end));

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use kafka_lite::order::CollectByInsert;
+
 use super::{Class, Conclusion, LanePlan, Origins, Plan, SourceId};
 use crate::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_PASS_OFFSETS};
 use crate::progress::merge_ranges;
@@ -145,7 +147,7 @@ impl Comparison {
             (plan.source, source)
         };
         Self {
-            sources: pass.iter().map(source).collect(),
+            sources: pass.iter().map(source).collect_by_insert(),
             targets: BTreeMap::new(),
         }
     }

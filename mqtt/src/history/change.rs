@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::catalog::TopicId;
+use kafka_lite::order::CollectByInsert;
 
 use super::{Basis, History, Rules, Span};
 use crate::mapping::CATCH_ALL_TOPIC;
@@ -92,7 +93,7 @@ impl History {
                 .topics
                 .values()
                 .flat_map(|one| one.iter().rev().skip(1));
-            let versions = BTreeSet::from_iter(earlier.map(|span| span.closed_at));
+            let versions: BTreeSet<_> = earlier.map(|span| span.closed_at).collect_by_insert();
             // An eighth at once, so that most changes rewrite nothing.
             let Some(&last) = versions.iter().nth(versions.len() >> 3) else {
                 break;

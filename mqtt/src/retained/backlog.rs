@@ -10,6 +10,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kafka_lite::order::CollectByInsert;
+
 use super::Missing;
 use crate::filter::matches;
 
@@ -31,7 +33,7 @@ impl Backlog {
             (filter.as_str().into(), Missing { from, end: 0 })
         });
         Self {
-            missing: missing.collect(),
+            missing: missing.collect_by_insert(),
             in_flight: BTreeMap::new(),
         }
     }
@@ -42,7 +44,7 @@ impl Backlog {
         let missing = self.missing.iter();
         let mut saved: BTreeMap<&str, &str> = missing
             .map(|(filter, one)| (&**filter, &*one.from))
-            .collect();
+            .collect_by_insert();
         for (filter, topic) in self.in_flight.values() {
             let from = saved.entry(filter).or_insert(topic);
             *from = (*from).min(topic);

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use kafka_lite::order::StableSort;
+
 /// Entries of a book: many times the nodes and listeners of a site. Above it, one is evicted.
 pub const ENTRIES_MAX: usize = 128;
 
@@ -88,7 +90,7 @@ impl AddressBook {
                 candidates.push(*address);
             }
         }
-        candidates.sort_by_key(|address| !is_routable(address));
+        candidates.stable_sort_by_key(|address| !is_routable(address));
         candidates
     }
 

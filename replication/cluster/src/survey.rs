@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
 use replication::quorum::{VoteResult, vote_result};
 use replication::{EntryId, LogIndex, NodeId, Term, VoterSet, planted};
 use storage::NodeSet;
@@ -71,7 +72,7 @@ impl Survey {
         let nodes = group.others.iter().filter(|node| up.contains(node.0));
         let reporters: BTreeMap<NodeId, &Reporter> = nodes
             .filter_map(|node| Some((*node, self.reports.get(node)?.reporter.as_deref()?)))
-            .collect();
+            .collect_by_insert();
         group.is_quorum_with(|node| reporters.contains_key(&node))
             && (have_all_exposed_reported(group, exposed, &reporters)
                 || self.has_intact_majority(group, &reporters) && !planted!(IntactMajorityIgnored))

@@ -10,6 +10,7 @@ use kafka_lite::api::alter_user_scram_credentials::AlterUserScramCredentialsRequ
 use kafka_lite::api::{ApiKey, Request, Response};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 
 use super::management::{acls, quotas};
@@ -328,7 +329,7 @@ pub fn settle(changes: &mut Vec<Change>, response: &Response<'_>) {
         }),
         _ => return settle_in_order(changes, response),
     };
-    let results: BTreeMap<String, ErrorCode> = results.into_iter().collect();
+    let results: BTreeMap<String, ErrorCode> = results.into_iter().collect_by_insert();
     for change in changes {
         change.result = results
             .get(&change.resource)

@@ -10,6 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::cache::LogSlot;
 use crate::disk_budget::RoomWanted;
 use crate::retention::{LogFacts, count_deletable, log_start_after};
@@ -123,7 +125,7 @@ fn plan_budget(logs: &[BudgetLog<'_>], bytes: u64) -> BudgetPlan {
         .iter()
         .filter_map(held_priority)
         .chain([u8::MAX])
-        .collect();
+        .collect_by_insert();
     let held = priorities.into_iter().rev().map(Some);
     let classes = std::iter::once(None).chain(held).map(|held| (held, false));
     for (held, is_lossless) in std::iter::once((None, true)).chain(classes) {
@@ -157,7 +159,7 @@ impl Planning<'_> {
     fn take_oldest(&mut self, turn: Turn) {
         let mut queue: BTreeSet<(i64, usize)> = (0..self.logs.len())
             .filter_map(|number| Some((self.candidate(turn, number)?.0, number)))
-            .collect();
+            .collect_by_insert();
         while self.plan.unmet_bytes > 0 {
             let Some((_, number)) = queue.pop_first() else {
                 return;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::producer::SnapshotError;
 use kafka_lite::record_batch::ControlRecord;
 
@@ -108,7 +109,7 @@ async fn remove_obsolete<D: Disk>(disk: &D, replay: &Replay) -> Result<(), DiskE
         .values()
         .flat_map(ReplayedLog::other_directories);
     // A key is created again only after its earlier files are gone, and then has the same paths.
-    let mut obsolete: BTreeSet<String> = replay.obsolete.iter().cloned().collect();
+    let mut obsolete: BTreeSet<String> = replay.obsolete.iter().cloned().collect_by_insert();
     for log in replay.logs.values() {
         obsolete.remove(&log.directory());
     }

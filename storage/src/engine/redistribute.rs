@@ -18,6 +18,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use kafka_lite::order::CollectByInsert;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::{Checkpoint, CheckpointError, Framed, checkpoint_path, temporary_path};
@@ -277,8 +278,9 @@ fn distribute(old: Vec<Checkpoint>, shards: u32) -> Vec<Checkpoint> {
         clean,
         ..empty(shard, after + 1, incarnation.saturating_add(1), time_ms)
     };
-    let mut new: BTreeMap<u32, Checkpoint> =
-        (0..shards).map(|shard| (shard, begin(shard))).collect();
+    let mut new: BTreeMap<u32, Checkpoint> = (0..shards)
+        .map(|shard| (shard, begin(shard)))
+        .collect_by_insert();
     for checkpoint in old {
         let owner = checkpoint.shard.checked_rem(shards).unwrap_or(0);
         for target in new.values_mut() {

@@ -11,6 +11,7 @@ mod gaps;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::BatchHeader;
 
 use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
@@ -113,9 +114,9 @@ impl Replay {
         let logs = checkpoint.logs.into_iter();
         let logs = logs.map(|log| (log.slot, ReplayedLog::new(log)));
         Self {
-            logs: logs.collect(),
+            logs: logs.collect_by_insert(),
             obsolete: Vec::new(),
-            cursors: checkpoint.cursors.into_iter().collect(),
+            cursors: checkpoint.cursors.into_iter().collect_by_insert(),
             next_slot: checkpoint.next_slot,
             producer_time_ms: checkpoint.producer_time_ms,
             is_clean: checkpoint.clean,

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
+use kafka_lite::order::CollectByInsert;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Clock, Disk};
@@ -175,7 +176,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
         // A change of the number of shards gives every shard all marks.
         let slots = self.slots.borrow();
-        let names: BTreeSet<_> = slots.keys().copied().map(name_of).collect();
+        let names: BTreeSet<_> = slots.keys().copied().map(name_of).collect_by_insert();
         self.cursors.borrow_mut().retain(|name, _| {
             !name.starts_with(PREFIX) || name.as_slice() == PREFIX || names.contains(name)
         });

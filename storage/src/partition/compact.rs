@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::producer::ProducerTable;
 
 use crate::compaction::{
@@ -164,7 +165,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     async fn last_committed_offsets(&self, end: i64) -> Result<BTreeMap<i64, i64>, ChangeError> {
         if self.log.state.borrow().replica.commit_index == 0 {
             // Without peers nothing is truncated.
-            return Ok(self.with_producers(|table| table.last_offsets().collect()));
+            return Ok(self.with_producers(|table| table.last_offsets().collect_by_insert()));
         }
         self.log.wait_for_rewrite().await;
         let (seen, next_index) = (self.log.rewrites(), self.commit_index() + 1);
@@ -178,7 +179,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         }
         let found = found?.into_iter();
         let found = found.map(|header| (header.producer_id, header.last_offset()));
-        Ok(producers.last_offsets().chain(found).collect())
+        Ok(producers.last_offsets().chain(found).collect_by_insert())
     }
 }
 

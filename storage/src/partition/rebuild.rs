@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use kafka_lite::limits::PRODUCER_BATCHES;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::BatchHeader;
 
 use crate::disk::{Clock, Disk};
@@ -92,7 +93,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             found: producers
                 .into_iter()
                 .map(|id| (id, VecDeque::new()))
-                .collect(),
+                .collect_by_insert(),
             step: BTreeMap::new(),
             start_offset: end_offset,
             bytes: 0,

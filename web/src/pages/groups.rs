@@ -1,5 +1,6 @@
 //! Consumer groups and their lag.
 
+use kafka_lite::order::StableSort;
 use maud::html;
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +96,7 @@ pub fn list(context: &Context, groups: &[Group], next: Option<&str>) -> String {
 #[must_use]
 pub fn detail(context: &Context, group: &Group) -> String {
     let mut commits = Vec::from_iter(group.commits());
-    commits.sort_by_key(|(_, commit)| std::cmp::Reverse(commit.lag()));
+    commits.stable_sort_by_key(|(_, commit)| std::cmp::Reverse(commit.lag()));
     let rows = html! {
         @for (topic, commit) in commits.iter().take(ROWS_MAX) {
             tr {

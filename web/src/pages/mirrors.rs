@@ -1,5 +1,6 @@
 //! Mirrors, their partitions and their dead letters.
 
+use kafka_lite::order::StableSort;
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -100,7 +101,7 @@ fn fault(status: &Value) -> Markup {
 /// Those with a fault first, then by lag.
 fn lanes(status: &Value, other_topic: &str, title: &str) -> Markup {
     let mut lanes = Vec::from_iter(status.items("lanes"));
-    lanes.sort_by_key(|lane| {
+    lanes.stable_sort_by_key(|lane| {
         let lag = std::cmp::Reverse(lane.number("lag_records"));
         (
             lane.text("fault").is_empty(),

@@ -18,6 +18,7 @@ pub mod topics;
 pub mod transforms;
 
 use health::Finding;
+use kafka_lite::order::StableSort;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
@@ -224,7 +225,7 @@ fn topic_link(topic: &str) -> Markup {
 /// The worst first.
 fn findings(findings: &[Finding]) -> Markup {
     let mut sorted = Vec::from_iter(findings);
-    sorted.sort_by_key(|one| std::cmp::Reverse(one.status));
+    sorted.stable_sort_by_key(|one| std::cmp::Reverse(one.status));
     html! {
         ul.findings {
             @for one in sorted {

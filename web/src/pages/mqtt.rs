@@ -1,5 +1,6 @@
 //! MQTT clients, bridges and retained topics.
 
+use kafka_lite::order::StableSort;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -75,7 +76,7 @@ fn clients(status: &Value) -> Markup {
             &html! { "Sensors that connect only to publish may not be seen here." },
         );
     }
-    clients.sort_by_key(|client| client.text("client_id"));
+    clients.stable_sort_by_key(|client| client.text("client_id"));
     html! {
         (table(&["Client id", "User", "Address", "Version", "Connected", "#Subscriptions", "#Unacknowledged"], &html! {
             @for client in clients.iter().take(ROWS_MAX) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_lite::order::{CollectByInsert, StableSort};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -355,7 +356,7 @@ fn plot(field: &str, results: &Results) -> Markup {
             row.key.as_ref(),
         ))
     }));
-    points.sort_by_key(|(time_ms, ..)| *time_ms);
+    points.stable_sort_by_key(|(time_ms, ..)| *time_ms);
     let Some(((first, ..), (last, ..))) = points.first().zip(points.last()) else {
         return html! { p.banner.warning { "No record that was searched has a number in “" (shortened(field)) "”." } };
     };
@@ -373,7 +374,10 @@ fn plot(field: &str, results: &Results) -> Markup {
     let bottom = (low / step).floor() * step;
     let height = 2.0 * step * ((high - bottom) / step / 2.0).ceil().max(1.0);
     let span_ms = last.saturating_sub(*first).max(1);
-    let keys = BTreeSet::from_iter(points.iter().map(|(.., key)| key.map(|key| &key.bytes)));
+    let keys: BTreeSet<_> = points
+        .iter()
+        .map(|(.., key)| key.map(|key| &key.bytes))
+        .collect_by_insert();
     let mut lines: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
     for (time_ms, number, key) in &points {
         let name = match key {

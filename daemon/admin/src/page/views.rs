@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use kafka_lite::order::{CollectByInsert, StableSort};
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror_service::report;
 use mqtt_server::home;
@@ -35,7 +36,7 @@ async fn extents(asker: &Asker, question: Extents) -> BTreeMap<(usize, i32), Ext
     answers
         .into_iter()
         .flat_map(|(_, extents)| extents)
-        .collect()
+        .collect_by_insert()
 }
 
 /// The last stable offsets of all partitions of these topics, by topic position and partition.
@@ -76,7 +77,7 @@ async fn topic_rows(
             .topics()
             .filter(|one| is_wanted(&one.name) && (one.is_internal(), &*one.name) > start),
     );
-    topics.sort_by(|one, other| {
+    topics.stable_sort_by(|one, other| {
         (one.is_internal(), &one.name).cmp(&(other.is_internal(), &other.name))
     });
     let visible = topics
@@ -171,7 +172,7 @@ async fn describe_topic(
         name: one.name,
         value: one.value.unwrap_or_default(),
     }));
-    settings.sort_by_key(|one| (!one.is_own, one.name));
+    settings.stable_sort_by_key(|one| (!one.is_own, one.name));
     Ok((rows, settings))
 }
 
@@ -184,7 +185,7 @@ async fn find_groups(
 ) -> (Vec<Group>, Option<String>) {
     let answers = asker.ask_all(question).await;
     let mut groups = Vec::from_iter(answers.into_iter().flat_map(|(_, groups)| groups));
-    groups.sort_by(|one, other| one.name.cmp(&other.name));
+    groups.stable_sort_by(|one, other| one.name.cmp(&other.name));
     let next = paginate(&mut groups, |group| group.name.clone());
     groups.retain(|group| access.allows(Operation::Describe, Resource::group(&group.name)));
     let mut names: Vec<String> = Vec::new();

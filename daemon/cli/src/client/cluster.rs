@@ -14,6 +14,7 @@ use kafka_lite::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 
 use super::connection::Connection;
@@ -137,7 +138,7 @@ impl Cluster {
             self.topic_ids.insert(name.to_owned(), topic.topic_id);
         }
         let mut topics: Vec<Topic> = response.topics.iter().map(topic_of).collect();
-        topics.sort_by(|one, other| one.name.cmp(&other.name));
+        topics.stable_sort_by(|one, other| one.name.cmp(&other.name));
         Ok(topics)
     }
 
@@ -244,7 +245,7 @@ impl Cluster {
             let told = told.filter(|address| !self.seeds.contains(address));
             // The one that failed comes last: if it is silent, it costs a timeout.
             let mut addresses: Vec<&Address> = self.seeds.iter().chain(told).collect();
-            addresses.sort_by_key(|address| *address == self.first.address());
+            addresses.stable_sort_by_key(|address| *address == self.first.address());
             self.first = dial_any(addresses)?;
         }
         Ok(&mut self.first)
@@ -389,7 +390,7 @@ impl Cluster {
                 rack: broker.rack.as_deref().map(str::to_owned),
             });
         }
-        self.brokers.sort_by_key(|broker| broker.id);
+        self.brokers.stable_sort_by_key(|broker| broker.id);
         self.controller = response.controller_id;
         self.cluster_id = response.cluster_id.as_deref().map(str::to_owned);
         Ok(())
@@ -433,7 +434,7 @@ fn topic_of(topic: &MetadataResponseTopic<'_>) -> Topic {
         in_sync_replicas: one.isr_nodes.clone(),
     };
     let mut partitions: Vec<Partition> = topic.partitions.iter().map(partition_of).collect();
-    partitions.sort_by_key(|partition| partition.id);
+    partitions.stable_sort_by_key(|partition| partition.id);
     Topic {
         name: topic.name.as_deref().unwrap_or_default().to_owned(),
         is_internal: topic.is_internal,

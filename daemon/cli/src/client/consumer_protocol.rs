@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_lite::order::CollectByInsert;
+
 use super::offsets::TopicPartition;
 
 /// The protocol type of consumers.
@@ -73,8 +75,8 @@ pub fn assign_ranges(
     let mut assigned: BTreeMap<String, Vec<TopicPartition>> = members
         .keys()
         .map(|member| (member.clone(), Vec::new()))
-        .collect();
-    let topics: BTreeSet<&String> = members.values().flatten().collect();
+        .collect_by_insert();
+    let topics: BTreeSet<&String> = members.values().flatten().collect_by_insert();
     for topic in topics {
         let readers = members.iter().filter(|(_, topics)| topics.contains(topic));
         let readers: Vec<&String> = readers.map(|(member, _)| member).collect();

@@ -15,6 +15,7 @@ use kafka_lite::api::sync_group::{
     SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::{CollectByInsert, StableSort};
 
 use super::cluster::Cluster;
 use super::committed::{Committer, commit_offsets};
@@ -246,7 +247,7 @@ impl Member {
                     .to_owned(),
                 members: members
                     .map(|one| (one.member_id.to_string(), subscribed_topics(&one.metadata)))
-                    .collect(),
+                    .collect_by_insert(),
             };
             let id = response.member_id.to_string();
             Ok((id, response.generation_id, Some(joined)))
@@ -301,7 +302,7 @@ impl Member {
             return Ok(BTreeMap::new());
         }
         let mut names: Vec<String> = members.values().flatten().cloned().collect();
-        names.sort();
+        names.stable_sort();
         names.dedup();
         self.shared_out = partition_counts(cluster, &names)?;
         self.counted_at = Instant::now();
@@ -316,7 +317,7 @@ fn partition_counts(
     let topics = cluster.topics(Some(names), false)?;
     let counts = topics.iter();
     let counts = counts.map(|topic| (topic.name.clone(), topic.partition_count()));
-    Ok(counts.collect())
+    Ok(counts.collect_by_insert())
 }
 
 fn standing(done: Result<(), ClientError>) -> Result<Standing, ClientError> {

@@ -9,6 +9,7 @@ use std::fmt;
 use kafka_lite::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
+use kafka_lite::order::CollectByInsert;
 
 use super::cluster::{Cluster, missing_topic};
 use super::error::{ClientError, check};
@@ -92,7 +93,12 @@ pub fn list_same(
     partitions: &[TopicPartition],
     wanted: Wanted,
 ) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
-    let all = |wanted| partitions.iter().map(|one| (one.clone(), wanted)).collect();
+    let all = |wanted| {
+        partitions
+            .iter()
+            .map(|one| (one.clone(), wanted))
+            .collect_by_insert()
+    };
     let mut ends = match wanted {
         Wanted::Time(_) => list_offsets(cluster, &all(Wanted::End))?,
         Wanted::Start | Wanted::End | Wanted::StableEnd => BTreeMap::new(),
@@ -104,7 +110,7 @@ pub fn list_same(
             let end = ends.remove(&one).flatten();
             (one, offset.or(end).unwrap_or(0))
         })
-        .collect())
+        .collect_by_insert())
 }
 
 /// Groups partitions by the node that leads them.

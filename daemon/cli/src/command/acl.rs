@@ -10,6 +10,7 @@ use kafka_lite::api::create_acls::{AclCreation, CreateAclsRequest, CreateAclsRes
 use kafka_lite::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest, DeleteAclsResponse};
 use kafka_lite::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::{CollectByInsert, StableSort};
 use security::acl::{
     ANY, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
     SUBJECT_PREFIX, USER_PREFIX, WILDCARD,
@@ -178,7 +179,7 @@ impl AclCommand {
 
 /// Earlier releases stored such rules, which apply to no certificate.
 fn warn_of_distinguished_names(rules: &[Acl]) {
-    let users: BTreeSet<&str> = rules.iter().map(|rule| &*rule.user).collect();
+    let users: BTreeSet<&str> = rules.iter().map(|rule| &*rule.user).collect_by_insert();
     for reason in users.into_iter().filter_map(|user| check_user(user).err()) {
         complain(format_args!(
             "unless it is a user with a password: {reason}"
@@ -298,7 +299,7 @@ impl RuleArguments {
         }
         // Permissions first: if this is interrupted, no denial is gone before what it restricts.
         let mut ordered: Vec<&Acl> = rules.iter().collect();
-        ordered.sort_by_key(|rule| rule.permission == Permission::Deny);
+        ordered.stable_sort_by_key(|rule| rule.permission == Permission::Deny);
         for part in ordered.chunks(RULES_PER_REQUEST) {
             let filters = part.iter().map(|rule| DeleteAclsFilter {
                 resource_type_filter: rule.resource_type.code(),
@@ -353,8 +354,10 @@ fn check_result(code: ErrorCode, message: Option<&str>) -> Result<(), ClientErro
 
 fn create(cluster: &mut Cluster, rules: &[Acl]) -> Result<(), ClientError> {
     // Denials first: if this is interrupted, no permission stands without its restrictions.
-    let ordered: BTreeSet<(Permission, &Acl)> =
-        rules.iter().map(|one| (one.permission, one)).collect();
+    let ordered: BTreeSet<(Permission, &Acl)> = rules
+        .iter()
+        .map(|one| (one.permission, one))
+        .collect_by_insert();
     for part in Vec::from_iter(ordered).chunks(RULES_PER_REQUEST) {
         let creations = part.iter().map(|(_, rule)| AclCreation {
             resource_type: rule.resource_type.code(),
@@ -401,6 +404,6 @@ fn describe(cluster: &mut Cluster) -> Result<Vec<Acl>, ClientError> {
         })
     });
     let mut rules: Vec<Acl> = rules.collect();
-    rules.sort();
+    rules.stable_sort();
     Ok(rules)
 }

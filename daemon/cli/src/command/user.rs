@@ -16,6 +16,7 @@ use kafka_lite::api::describe_user_scram_credentials::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, UserName,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use security::imported;
 use security::limits::ITERATIONS;
 use security::user::{DISCONNECT_CODE, Hash, IMPORTED_CODE, UNKNOWN_CODE};
@@ -170,7 +171,7 @@ impl ImportArguments {
         }
         let mut cluster = self.options.connect()?;
         let existing = describe(&mut cluster, None)?.into_iter();
-        let existing: BTreeSet<String> = existing.map(|(name, _)| name).collect();
+        let existing: BTreeSet<String> = existing.map(|(name, _)| name).collect_by_insert();
         let (mut table, mut errors) = (Table::new(COLUMNS), Vec::new());
         for part in users.chunks(USERS_PER_REQUEST) {
             let failures = match self.dry_run {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kafka_lite::order::CollectByInsert;
 use serde::{Deserialize, Serialize};
 use transform::Place;
 
@@ -62,7 +63,9 @@ pub fn between(old: &Config, new: &Config) -> Vec<Change> {
     let sections = [old, new]
         .into_iter()
         .flat_map(|one| &one.site_text.sections);
-    let names = BTreeSet::from_iter(sections.map(|one| (one.table, one.noun(), one.name())));
+    let names: BTreeSet<_> = sections
+        .map(|one| (one.table, one.noun(), one.name()))
+        .collect_by_insert();
     for (table, kind, name) in names {
         let [before, after] = [old, new].map(|one| one.site_text.section(table, name));
         let mut lines = Vec::from_iter(only_in(before, after).map(|line| format!("- {line}")));

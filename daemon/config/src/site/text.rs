@@ -1,5 +1,6 @@
 //! The site settings as they were written: keys, values and their places.
 
+use kafka_lite::order::StableSort;
 use toml::de::{DeTable, DeValue};
 
 use crate::keys::{self, Change};
@@ -55,14 +56,14 @@ impl SiteText {
                 collect(source, "", keys, &mut found);
                 // A key that is written twice, with and without quotes, has its last value.
                 found.reverse();
-                found.sort_by(|(_, one), (_, other)| one.key.cmp(&other.key));
+                found.stable_sort_by(|(_, one), (_, other)| one.key.cmp(&other.key));
                 found.dedup_by(|(_, one), (_, other)| one.key == other.key);
-                found.sort_by_key(|(position, _)| *position);
+                found.stable_sort_by_key(|(position, _)| *position);
                 let entries = found.into_iter().map(|(_, entry)| entry).collect();
                 self.sections.push(Section { table, entries });
             }
         }
-        self.sections.sort_by_key(|one| one.table);
+        self.sections.stable_sort_by_key(|one| one.table);
     }
 
     pub(crate) fn add_rules(&mut self, key: &str, value: &str, place: &str) {

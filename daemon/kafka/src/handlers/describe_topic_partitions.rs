@@ -15,6 +15,7 @@ use kafka_lite::api::describe_topic_partitions::{
 };
 use kafka_lite::catalog::{CatalogSnapshot, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use node::route::Leader;
 use node::shard::Shard;
@@ -96,12 +97,15 @@ fn entries(catalog: &CatalogSnapshot, body: &DescribeTopicPartitionsRequest<'_>)
         .as_ref()
         .map_or("", |cursor| cursor.topic_name.as_ref());
     let names: BTreeSet<&str> = if body.topics.is_empty() {
-        catalog.topics().map(|topic| topic.name.as_ref()).collect()
+        catalog
+            .topics()
+            .map(|topic| topic.name.as_ref())
+            .collect_by_insert()
     } else {
         body.topics
             .iter()
             .map(|topic| topic.name.as_ref())
-            .collect()
+            .collect_by_insert()
     };
     let from_cursor = names.into_iter().filter(|name| *name >= from);
     from_cursor

@@ -16,6 +16,7 @@ use kafka_lite::api::list_offsets::{
     ListOffsetsTopicResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use node::partition::{Isolation, Partition, SearchError};
 use node::shard::Shard;
 use node::shard::service::TimeSearch;
@@ -120,7 +121,7 @@ fn repeated<'a>(body: &'a ListOffsetsRequest<'_>) -> BTreeSet<(&'a str, i32)> {
             .iter()
             .map(|partition| (topic.name.as_ref(), partition.partition_index))
     });
-    all.filter(|key| !seen.insert(*key)).collect()
+    all.filter(|key| !seen.insert(*key)).collect_by_insert()
 }
 
 fn search(

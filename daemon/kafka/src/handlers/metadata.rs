@@ -17,6 +17,7 @@ use kafka_lite::api::metadata::{
 };
 use kafka_lite::catalog::{CatalogSnapshot, Command, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::route::Leader;
@@ -265,7 +266,10 @@ async fn create_missing(shard: &Rc<Shard>, question: &Question) -> Faults {
             } else {
                 code
             };
-            names.into_iter().map(|name| (name, code)).collect()
+            names
+                .into_iter()
+                .map(|name| (name, code))
+                .collect_by_insert()
         }
     }
 }

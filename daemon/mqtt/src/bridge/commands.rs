@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use mirror::bridge::{RETRY_PARTITION, StateRecord, StoredCursor};
 use mirror::{DEAD_LETTER_SUFFIX, Now, SourceKey};
@@ -212,7 +213,8 @@ impl Resend {
             Some(start) => self.plan_replay(shard, &stored, start, &now).await?,
             None => self.plan_retry(shard, &stored, &now).await?,
         };
-        plan.0.sort_by_key(|one| (one.topic.clone(), one.partition));
+        plan.0
+            .stable_sort_by_key(|one| (one.topic.clone(), one.partition));
         Ok(plan)
     }
 

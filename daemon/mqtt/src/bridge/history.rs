@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use mirror::bridge::StoredCursor;
 use mirror::{Now, SourceKey};
@@ -88,7 +89,11 @@ pub(super) async fn adopt(
         prefix: selection.prefix.clone(),
     };
     let mut routes = before.clone();
-    let change = routes.adopt(&destination, &selection.filters, &offsets.collect());
+    let change = routes.adopt(
+        &destination,
+        &selection.filters,
+        &offsets.collect_by_insert(),
+    );
     if routes == before {
         return Ok((stored, None));
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use config::mqtt_bridge::Protocol;
 use config::security::BridgeSecurity;
+use kafka_lite::order::StableSort;
 use mirror::refusal::Streak;
 use mqtt::bridge::Setup;
 use mqtt::bridge::history::{RemoteSession, encode};
@@ -116,7 +117,7 @@ impl BridgeTask {
                 .chain(latest)
                 .flat_map(|one| one.filters.clone()),
         );
-        subscribed.sort();
+        subscribed.stable_sort();
         subscribed.dedup();
         let has_retained = known.is_some_and(|one| one.prefix == session.prefix);
         let setup = Setup::new(

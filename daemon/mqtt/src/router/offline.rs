@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
+use kafka_lite::order::CollectByInsert;
 use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
@@ -65,7 +66,10 @@ impl OfflineSessions {
         let entry = self.entries.borrow_mut().remove(client_id)?;
         self.client_ids.borrow_mut().remove(&entry.registration.id);
         self.used_bytes.set(self.used_bytes.get() - entry.bytes);
-        Some((entry.starts, entry.registration.end().into_iter().collect()))
+        Some((
+            entry.starts,
+            entry.registration.end().into_iter().collect_by_insert(),
+        ))
     }
 }
 
@@ -170,7 +174,9 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Sessi
         return Known::new();
     }
     let cursors = session.cursors.iter();
-    let cursors: BTreeMap<_, _> = cursors.map(|one| (one.name, one.offset)).collect();
+    let cursors: BTreeMap<_, _> = cursors
+        .map(|one| (one.name, one.offset))
+        .collect_by_insert();
     for start in starts {
         if start.offset > cursors.get(&start.name).copied().unwrap_or(0) {
             known.remove(&start.name);

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
 use storage::{DiskError, LogKey};
 
 use crate::partition::Log;
@@ -74,7 +75,7 @@ impl LogCursors {
         let ours = cursors
             .iter()
             .filter_map(|(name, value)| Some((self.key_of(name)?, Cursor::decode(value)?)));
-        ours.collect()
+        ours.collect_by_insert()
     }
 
     /// Keeps the offset of a log, or none; durable when it returns without an error.

@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use config::PackMode;
+use kafka_lite::order::StableSort;
 use runtime::metrics::{Collector, Family, Kind};
 use storage::disk_budget::DiskBudget;
 use storage::notify::Changes;
@@ -141,7 +142,7 @@ async fn round(shard: &Shard) -> bool {
             }
             has_closed = true;
         }
-        oldest.sort_by_key(|(age, _)| *age);
+        oldest.stable_sort_by_key(|(age, _)| *age);
         for (_, partition) in oldest {
             let Some(segment) = next_segment(&partition).filter(|_| is_due(shard)) else {
                 continue;
@@ -202,7 +203,7 @@ async fn close_active_segments(shard: &Shard, partitions: &[Rc<Partition>]) -> b
         .map(|one| (one.log().packable_active_bytes(), one))
         .filter(|(bytes, _)| *bytes >= PACK_ACTIVE_BYTES_MIN)
         .collect();
-    active.sort_by_key(|(bytes, _)| *bytes);
+    active.stable_sort_by_key(|(bytes, _)| *bytes);
     let mut active_bytes: u64 = active.iter().map(|(bytes, _)| bytes).sum();
     let (bytes_max, mut has_closed) = (budget(shard).used_bytes() >> 3, false);
     while active_bytes > bytes_max

@@ -38,6 +38,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
 use runtime::notify::Step;
 use runtime::task;
@@ -131,7 +132,7 @@ pub(crate) fn offered_versions(shard: &Shard) -> BTreeMap<i32, u16> {
     let members = catalog.iter().flat_map(|one| one.nodes().keys().copied());
     members
         .filter_map(|node| Some((node, offered_version(shard, node)?)))
-        .collect()
+        .collect_by_insert()
 }
 
 /// Starts the links of a shard whose log engine is open. The node meets the others once all its

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use config::HostPort;
 use kafka_lite::catalog::{Availability, CatalogSnapshot, NodeRole};
+use kafka_lite::order::CollectByInsert;
 use serde::Serialize;
 use storage::disk::Clock;
 
@@ -277,7 +278,7 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> BTreeMap<i32, Member> {
         };
         (*id, member)
     });
-    members.collect()
+    members.collect_by_insert()
 }
 
 /// Counts the partitions by their state, and those of each member.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use config::site::changes::Change;
 use config::site::history::{FILES_KEY, History, Step};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
+use kafka_lite::order::{CollectByInsert, StableSort};
 use runtime::task;
 use serde::Serialize;
 
@@ -83,7 +84,7 @@ fn members(shard: &Shard, catalog: &CatalogSnapshot) -> (Vec<i32>, Vec<i32>) {
     }
     let mut nodes = Vec::from_iter(catalog.nodes().keys().copied());
     nodes.retain(|node| !catalog.is_removed(*node));
-    nodes.sort_by_key(|node| (catalog.is_witness(*node), *node != shard.node_id()));
+    nodes.stable_sort_by_key(|node| (catalog.is_witness(*node), *node != shard.node_id()));
     nodes
         .into_iter()
         .partition(|node| peers::is_up(shard, *node))
@@ -167,7 +168,10 @@ pub fn change(
         let history = History::of(&catalog).map_err(Refusal::Invalid)?;
         let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
         let responses = ask_data_nodes(shard, &nodes, &request).await?;
-        let files = BTreeSet::from_iter(responses.iter().map(|(_, one)| one.own_checksum));
+        let files: BTreeSet<_> = responses
+            .iter()
+            .map(|(_, one)| one.own_checksum)
+            .collect_by_insert();
         let files = Vec::from_iter(files.into_iter().flatten());
         let (mut outcome, text) = merge(shard, responses);
         (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);

@@ -17,6 +17,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
+use kafka_lite::order::StableSort;
 use rustix::fs::{FallocateFlags, FlockOperation, OFlags, fallocate, flock};
 use rustix::io::Errno;
 use storage::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
@@ -310,7 +311,7 @@ pub fn list(root: &Path, directory: &str) -> io::Result<Vec<DirectoryEntry>> {
             is_directory,
         });
     }
-    all.sort();
+    all.stable_sort();
     Ok(all)
 }
 

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 
 use super::effects::{Change, Context};
 use super::error::GroupError;
@@ -198,7 +199,7 @@ impl Group {
             }
             Self::reset_session(member, context);
         }
-        self.pending_sync = member_ids.into_iter().collect();
+        self.pending_sync = member_ids.into_iter().collect_by_insert();
         let timeout_ms = self.rebalance_timeout_ms();
         self.sync_deadline_ms = Some(context.now.monotonic_ms.saturating_add(timeout_ms));
     }

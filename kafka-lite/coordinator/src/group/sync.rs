@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 
 use super::effects::{Change, Context};
 use super::error::GroupError;
@@ -103,7 +104,7 @@ impl Group {
             .iter()
             .filter(|(member_id, _)| self.members.contains_key(member_id))
             .map(|(member_id, bytes)| (member_id.clone(), Bytes::copy_from_slice(bytes)))
-            .collect();
+            .collect_by_insert();
         let record = self.to_record(Some(&assignments));
         self.recorded = true;
         let change = Change::Assignment { assignments };

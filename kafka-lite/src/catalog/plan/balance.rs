@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::Planner;
 use crate::catalog::command::{Availability, Command, PartitionAssignment, Replica, TopicId};
 use crate::catalog::snapshot::{Node, Topic};
+use crate::order::StableSort;
 
 /// One partition while its target is being chosen.
 struct Draft<'a> {
@@ -45,7 +46,7 @@ impl<'a> Planner<'a> {
                 None => staying.push((Arc::clone(&draft.topic.name), draft.index)),
             }
         }
-        staying.sort();
+        staying.stable_sort();
         let commands = commands(drafts);
         Evacuation { commands, staying }
     }
@@ -89,7 +90,7 @@ impl<'a> Planner<'a> {
                 target,
             }));
         }
-        drafts.sort_by_key(|draft| {
+        drafts.stable_sort_by_key(|draft| {
             let position = u64::from(draft.index.unsigned_abs()) << 16;
             position.checked_div(draft.topic.partitions.len() as u64)
         });

@@ -29,6 +29,7 @@ use super::topic_name::{
 };
 use crate::error_code::ErrorCode;
 use crate::limits;
+use crate::order::CollectByInsert;
 use crate::topic_config::{
     ConfigEdit, ConfigLayers, ConfigMap, apply_edits, replace_topic_configs,
 };
@@ -572,5 +573,5 @@ fn partitions_to_add(current: usize, request: &NewPartitions<'_>) -> Result<usiz
 /// The names that stand more than once.
 fn repeated<'n>(names: impl Iterator<Item = &'n str>) -> BTreeSet<&'n str> {
     let mut seen = BTreeSet::new();
-    names.filter(|name| !seen.insert(*name)).collect()
+    names.filter(|name| !seen.insert(*name)).collect_by_insert()
 }

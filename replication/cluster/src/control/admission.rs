@@ -6,6 +6,7 @@ use kafka_lite::catalog::{
     Planner, Topic,
 };
 use kafka_lite::limits::CLUSTER_REPLICATION_FACTOR;
+use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::ConfigMap;
 use replication::planted;
 use thiserror::Error;
@@ -249,7 +250,7 @@ pub(super) fn grow(mut catalog: Catalog, static_configs: &ConfigMap, admission: 
     let admitted = catalog.snapshot();
     let layers = admitted.layers(admission.node_id, static_configs);
     let mut topics = admitted.topics_by_name();
-    topics.sort_by_key(|topic| !topic.is_internal());
+    topics.stable_sort_by_key(|topic| !topic.is_internal());
     for topic in topics {
         let mut planner = Planner::new(&catalog, layers);
         if !topic.is_internal() {

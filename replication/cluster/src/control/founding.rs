@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use kafka_lite::order::CollectByInsert;
 use replication::planted;
 
 use super::visit::VisitResponse;
@@ -135,11 +136,11 @@ fn among_empty_seeds(own: Token, seeds: &[Seed]) -> NextStep {
             missing.join(", ")
         ));
     }
-    let own_list: BTreeSet<&String> = seeds.iter().map(|seed| &seed.address).collect();
+    let own_list: BTreeSet<&String> = seeds.iter().map(|seed| &seed.address).collect_by_insert();
     let mut is_same_order = true;
     for seed in seeds {
         let list = seed.as_empty().map_or(&[][..], |(_, list)| list);
-        if list.iter().collect::<BTreeSet<_>>() != own_list {
+        if list.iter().collect_by_insert::<BTreeSet<_>>() != own_list {
             return NextStep::Wait(format!(
                 "all seeds to have the same --seeds: {} has {}",
                 seed.address,

@@ -6,6 +6,7 @@
 use kafka_lite::catalog::{
     Availability, Catalog, CatalogSnapshot, Command, PartitionAssignment, Planner,
 };
+use kafka_lite::order::StableSort;
 use kafka_lite::topic_config::ConfigMap;
 
 use super::voters::controller_members;
@@ -286,7 +287,7 @@ impl Draft<'_> {
             if let Some(count) = self.missing_majority(&node_ids, false) {
                 return Err(format!("partition {name}-{index} has no majority: {count}"));
             }
-            target.replicas.sort_by_key(|one| one.node_id != to);
+            target.replicas.stable_sort_by_key(|one| one.node_id != to);
             partitions.push((index.unsigned_abs(), target));
         }
         self.push(vec![Command::MoveReplicas {

@@ -1,6 +1,7 @@
 //! Which nodes vote in the controller's group. All others are learners.
 
 use kafka_lite::catalog::{CatalogSnapshot, NodeRole};
+use kafka_lite::order::StableSort;
 use replication::limits::LEARNERS_MAX;
 
 /// Voters of the controller's group in a large cluster: it survives two failures.
@@ -28,7 +29,7 @@ pub fn controller_members(catalog: &CatalogSnapshot, founder: i32) -> Controller
     if voters.is_empty() {
         voters.push(founder);
     }
-    voters.sort_by_key(|node_id| {
+    voters.stable_sort_by_key(|node_id| {
         let (role, availability) = (catalog.role(*node_id), catalog.availability(*node_id));
         let is_standby = role == Some(NodeRole::Standby);
         (

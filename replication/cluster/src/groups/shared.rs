@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
 use storage::NodeSet;
 use storage::disk::Clock;
@@ -124,7 +125,7 @@ impl<H: Host> Shared<H> {
     pub(crate) fn nodes_up(&self) -> NodeSet {
         let peers = self.peers.borrow();
         let up = peers.keys().filter(|node| self.is_up(**node));
-        NodeSet::Only(up.map(|node| node.0).collect())
+        NodeSet::Only(up.map(|node| node.0).collect_by_insert())
     }
 
     pub(crate) fn is_contact(&self, node: NodeId) -> bool {

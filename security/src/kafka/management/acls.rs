@@ -15,6 +15,7 @@ use kafka_lite::api::describe_acls::{
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 
 use super::{Edits, invalid, outcome};
 use crate::acl::{Acl, AclFields, SPACE};
@@ -139,7 +140,7 @@ pub(super) fn create(body: &CreateAclsRequest<'_>, edits: &mut Edits<'_, '_>) ->
 
 /// A rule that several filters match is reported for the first, which bounds the response.
 pub(super) fn delete(body: &DeleteAclsRequest<'_>, edits: &mut Edits<'_, '_>) -> Response<'static> {
-    let mut remaining: BTreeSet<Acl> = stored(edits.catalog).collect();
+    let mut remaining: BTreeSet<Acl> = stored(edits.catalog).collect_by_insert();
     let results = body.filters.iter().map(deletion).map(|filter| {
         let mut result = DeleteAclsFilterResult::default();
         if !filter.is_valid_filter() {

@@ -13,6 +13,7 @@ use kafka_lite::api::describe_client_quotas::{
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::{Float64, Text};
 
 use super::{Edits, Fault, invalid, outcome};
@@ -171,7 +172,8 @@ pub(super) fn alter<'a>(
     for change in &body.entries {
         let planned = entity_of(&change.entity).and_then(|entity| {
             let values: Vec<_> = change.ops.iter().map(edit_of).collect::<Result<_, _>>()?;
-            let directions: BTreeSet<Direction> = values.iter().map(|(one, _)| *one).collect();
+            let directions: BTreeSet<Direction> =
+                values.iter().map(|(one, _)| *one).collect_by_insert();
             if !seen.insert(entity) || directions.len() < values.len() {
                 return Err(invalid("Duplicate entity or quota key"));
             }

@@ -17,6 +17,7 @@ use kafka_lite::api::describe_user_scram_credentials::{
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::StableSort;
 
 use super::{Edits, Fault, Node, outcome};
 use crate::acl::WILDCARD;
@@ -224,7 +225,7 @@ fn edited(stored: &[u8], changes: &[Edit<'_, '_>]) -> Result<Option<Vec<u8>>, Fa
         credentials.retain(|one| one.hash != hash);
         added.extend(upsertion.map(|new| credential(hash, new)).transpose()?);
     }
-    added.sort_by_key(|one| one.hash);
+    added.stable_sort_by_key(|one| one.hash);
     if !is_new_password {
         added.append(&mut credentials);
     }

@@ -8,6 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
+
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
 use crate::error::Corrupt;
@@ -142,7 +144,7 @@ impl<D: Disk> DamagedRing<D> {
     /// The bytes that are unreadable or missing where commits after `end` would be. `lengths` are
     /// those that the files are known to have had.
     pub fn hidden_bytes(&self, end: Location, lengths: &[(u32, u64)], commit_bytes: u64) -> u64 {
-        let mut lengths: BTreeMap<u32, u64> = lengths.iter().copied().collect();
+        let mut lengths: BTreeMap<u32, u64> = lengths.iter().copied().collect_by_insert();
         for (index, file) in &self.files {
             let length = lengths.entry(*index).or_default();
             *length = file.length_bytes().max(*length);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::StableSort;
+
 use super::{Arrivals, ClockHistory};
 use crate::LogKey;
 
@@ -43,7 +45,7 @@ impl Ages {
     /// The latest valid state in the copies of the file.
     pub fn decode<'a>(copies: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let mut valid: Vec<Self> = copies.filter_map(Self::decode_copy).collect();
-        valid.sort_by_key(|one| one.history.running_ms());
+        valid.stable_sort_by_key(|one| one.history.running_ms());
         let mut latest = valid.pop()?;
         if let Some(other) = valid.pop().filter(|_| latest.logs.is_empty()) {
             latest.logs = other.logs;

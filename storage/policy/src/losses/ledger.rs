@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use kafka_lite::order::{CollectByInsert, StableSort};
+
 use super::entry::{Cause, Loss, Recipient, RecipientKind, intersection, length};
 use super::list::{List, sort};
 use crate::limits::{LOSS_LISTS_MAX, LOSS_NAME_BYTES_MAX};
@@ -236,7 +238,7 @@ impl Ledger {
         let lists = self.lists.iter();
         lists
             .map(|(author, list)| (*author, list.version))
-            .collect()
+            .collect_by_insert()
     }
 
     /// One list, for another node's [`Self::import`].
@@ -310,7 +312,7 @@ fn fits_cursor(loss: &Loss) -> bool {
 fn combine(entries: Vec<(u64, &Loss)>) -> Vec<Loss> {
     let (withdrawals, mut entries): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|(_, one)| one.is_withdrawal);
-    entries.sort_by_key(|(_, one)| (one.cause == Cause::Unknown, one.recorded_ms.0));
+    entries.stable_sort_by_key(|(_, one)| (one.cause == Cause::Unknown, one.recorded_ms.0));
     let mut combined: Vec<Loss> = Vec::new();
     for (author, entry) in entries {
         let withdrawn = withdrawals

@@ -2,6 +2,8 @@
 //!
 //! Invariant         merging and summarising keep the sum of the records.
 
+use kafka_lite::order::StableSort;
+
 use super::entry::{Loss, RecipientKind};
 use crate::limits::{
     LOSS_CAUSES_MAX, LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_SUMMARIES_MAX,
@@ -26,7 +28,8 @@ pub(super) fn sort(entries: &mut Vec<Loss>) {
             one.certainty,
         )
     };
-    entries.sort_by(|one, other| (one.stream(), rank(one)).cmp(&(other.stream(), rank(other))));
+    entries
+        .stable_sort_by(|one, other| (one.stream(), rank(one)).cmp(&(other.stream(), rank(other))));
     entries.dedup_by(|next, one| {
         let touches = one.can_merge(next) && one.offsets.end == next.offsets.start;
         if touches {

@@ -1,5 +1,6 @@
 //! The loss list as `GET /losses` shows it. Field names are part of the admin interface.
 
+use kafka_lite::order::StableSort;
 use serde::{Deserialize, Serialize};
 
 use super::entry::{Cause, Certainty, Loss, Recipient, RecipientKind, intersection, length};
@@ -55,7 +56,7 @@ impl Report {
     /// The report of a node whose total uptime is `uptime_ms`.
     pub fn new(ledger: &Ledger, uptime_ms: i64) -> Self {
         let mut losses = ledger.select(|_| true);
-        losses.sort_by_key(|one| one.recorded_ms.1);
+        losses.stable_sort_by_key(|one| one.recorded_ms.1);
         Self {
             lost_records: count_distinct(&losses, Certainty::Lost),
             possibly_lost_records: count_distinct(&losses, Certainty::Possible),
@@ -83,7 +84,7 @@ fn count_distinct(losses: &[Loss], certainty: Certainty) -> u64 {
         .iter()
         .filter(|one| one.certainty == certainty)
         .collect();
-    losses.sort_by_key(|one| (log(one), one.offsets.start));
+    losses.stable_sort_by_key(|one| (log(one), one.offsets.start));
     let mut total: u64 = 0;
     for of_log in losses.chunk_by(|one, next| log(one) == log(next)) {
         let mut counted = 0..0;

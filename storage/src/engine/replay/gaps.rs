@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use kafka_lite::order::CollectByInsert;
+
 use super::{Replay, ReplayedLog};
 use crate::error::Corrupt;
 use crate::journal::head::Summary;
@@ -59,7 +61,7 @@ impl Replay {
             .logs
             .iter()
             .map(|(slot, log)| (log.checkpoint.key, *slot));
-        let newest: BTreeMap<_, _> = slots.collect();
+        let newest: BTreeMap<_, _> = slots.collect_by_insert();
         self.logs
             .retain(|slot, log| newest.get(&log.checkpoint.key) == Some(slot));
         // Each lost commit may have begun a term.
@@ -76,7 +78,7 @@ impl Replay {
         let bounds = summary
             .logs()
             .map(|log| (log.slot, (log.start_offset, log.end_offset)));
-        let bounds: BTreeMap<_, _> = bounds.collect();
+        let bounds: BTreeMap<_, _> = bounds.collect_by_insert();
         self.next_slot = self.next_slot.max(summary.next_slot);
         self.logs.retain(|slot, log| {
             let Some((start_offset, end_offset)) = bounds.get(slot).copied() else {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use config::value::{LogEnd, clean, log_end, number};
+use kafka_lite::order::CollectByInsert;
 
 use crate::client::fetch::Position;
 use crate::client::isolation::Isolation;
@@ -140,7 +141,7 @@ impl OffsetRange {
         let stop_time = if let StopAt::Time(time) = self.stop {
             let wanted = partitions.iter();
             let wanted = wanted.map(|one| (one.clone(), Wanted::Time(time)));
-            list_offsets(cluster, &wanted.collect())?
+            list_offsets(cluster, &wanted.collect_by_insert())?
         } else {
             BTreeMap::new()
         };
@@ -170,7 +171,7 @@ impl OffsetRange {
             };
             (one.clone(), position)
         });
-        Ok(positions.collect())
+        Ok(positions.collect_by_insert())
     }
 }
 

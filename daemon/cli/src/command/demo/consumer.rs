@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::Record;
 
 use super::TOPIC;
@@ -77,7 +78,7 @@ fn consume<J>(
     let partitions = topic.partitions.iter();
     let positions: BTreeMap<_, _> = partitions
         .map(|partition| (TopicPartition::new(TOPIC, partition.id), start))
-        .collect();
+        .collect_by_insert();
     let mut fetcher = Fetcher::new(false);
     fetcher.assign(positions);
     loop {

@@ -9,6 +9,8 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kafka_lite::order::CollectByInsert;
+
 use super::TOPIC;
 use super::sensors::{MACHINES, reading};
 use crate::client::ClientError;
@@ -63,7 +65,9 @@ impl Publisher {
 
     /// Stores the readings with these numbers, at most [`WINDOW`].
     pub(super) fn publish(&mut self, numbers: std::ops::Range<u64>) -> Result<(), ClientError> {
-        let mut unfinished = (1..=u16::MAX).zip(numbers.map(Step::New)).collect();
+        let mut unfinished = (1..=u16::MAX)
+            .zip(numbers.map(Step::New))
+            .collect_by_insert();
         let deadline = Instant::now() + STORE_TIMEOUT;
         while let Err(error) = self.exchange(&mut unfinished) {
             if Instant::now() >= deadline {

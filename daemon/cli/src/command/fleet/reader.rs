@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
 
 use super::gateway::{Gateway, decode_key};
@@ -64,7 +65,7 @@ impl Fleet {
             (partition, position)
         });
         let mut fetcher = Fetcher::new(true);
-        fetcher.assign(positions.collect());
+        fetcher.assign(positions.collect_by_insert());
         while !fetcher.is_done() {
             fetcher.poll::<ClientError>(cluster, &mut |_, delivery| {
                 self.take(delivery);
@@ -99,7 +100,7 @@ impl Fleet {
     /// By state, then by lag, then by name.
     pub(super) fn worst_first(&self, now_ms: i64) -> Vec<&Gateway> {
         let mut all = Vec::from_iter(self.gateways.values().map(|(_, gateway)| gateway));
-        all.sort_by_key(|one| {
+        all.stable_sort_by_key(|one| {
             (
                 one.state(now_ms),
                 Reverse((one.lag_seconds, one.lag_records)),

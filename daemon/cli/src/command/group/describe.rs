@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use kafka_lite::order::CollectByInsert;
 use serde_json::json;
 
 use super::lookup::{Group, GroupMember};
@@ -82,8 +83,11 @@ fn partitions(
     let owners = group.members.iter();
     let owners: BTreeMap<&TopicPartition, &GroupMember> = owners
         .flat_map(|member| member.partitions.iter().map(move |one| (one, member)))
-        .collect();
-    let all: BTreeSet<&TopicPartition> = committed.keys().chain(owners.keys().copied()).collect();
+        .collect_by_insert();
+    let all: BTreeSet<&TopicPartition> = committed
+        .keys()
+        .chain(owners.keys().copied())
+        .collect_by_insert();
     let all: Vec<TopicPartition> = all.into_iter().cloned().collect();
     let there = existing(cluster, &all)?;
     let starts = list_same(cluster, &there, Wanted::Start)?;

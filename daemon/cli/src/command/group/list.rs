@@ -2,6 +2,7 @@
 
 use clap::Args;
 use kafka_lite::api::list_groups::{ListGroupsRequest, ListGroupsResponse};
+use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
 use crate::client::error::check;
@@ -43,7 +44,7 @@ impl ListArguments {
             }));
             Ok(())
         })?;
-        groups.sort();
+        groups.stable_sort();
         let mut table = Table::new(&["GROUP", "STATE", "PROTOCOL", "COORDINATOR"]);
         for (name, state, protocol, coordinator) in groups {
             table.push(vec![

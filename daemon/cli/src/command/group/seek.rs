@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use config::value::{LogEnd, clean, log_end};
+use kafka_lite::order::CollectByInsert;
 use serde_json::json;
 
 use super::lookup::Group;
@@ -157,7 +158,10 @@ fn check_exist(
     cluster: &mut Cluster,
     offsets: &BTreeMap<TopicPartition, i64>,
 ) -> Result<(), ClientError> {
-    let names: BTreeSet<&str> = offsets.keys().map(|one| one.topic.as_str()).collect();
+    let names: BTreeSet<&str> = offsets
+        .keys()
+        .map(|one| one.topic.as_str())
+        .collect_by_insert();
     for name in names {
         let topic = cluster.topic(name, false)?;
         let mut wanted = offsets.keys().filter(|one| one.topic == name);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use kafka_lite::order::StableSort;
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror::limits::{TAIL_FETCH_BYTES, VERIFY_FETCH_BYTES};
 use mirror::verify::{
@@ -167,7 +168,7 @@ impl<'a> Run<'a> {
         }
         self.show_progress();
         let mut results = Vec::from_iter(std::mem::take(&mut self.sources).into_values());
-        results.sort_by(|one, other| one.0.cmp(&other.0));
+        results.stable_sort_by(|one, other| one.0.cmp(&other.0));
         Ok(results)
     }
 

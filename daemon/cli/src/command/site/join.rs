@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use config::load::{check_contents, default_files};
 use config::{Config, machine_name, text_file};
+use kafka_lite::order::StableSort;
 use runtime::data_directory::{DataDirectoryError, inspect};
 
 use super::bundle::{
@@ -180,7 +181,7 @@ fn files_with(bundle: &Bundle, directory: &Path) -> Result<Vec<(PathBuf, Vec<u8>
             files.push((file, bytes));
         }
     }
-    files.sort_by_key(|(file, _)| (*file != main, file.clone()));
+    files.stable_sort_by_key(|(file, _)| (*file != main, file.clone()));
     Ok(files)
 }
 

@@ -8,6 +8,7 @@ use config::load::{self, Flags, Setting};
 use config::site::{confine, is_site_key};
 use config::{Config, keys};
 use health::Finding;
+use kafka_lite::order::CollectByInsert;
 use rustix::process::geteuid;
 
 use super::Target;
@@ -137,10 +138,16 @@ fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option
     let in_force: BTreeMap<&str, &str> = reported
         .filter(|setting| text(setting, "origin") != Some("default"))
         .filter_map(|setting| text(setting, "key").zip(text(setting, "value")))
-        .collect();
+        .collect_by_insert();
     let loaded = loaded.iter().filter(|setting| setting.origin != "default");
-    let loaded: BTreeMap<&str, String> = loaded.map(|one| (&*one.key, one.shown_value())).collect();
-    let keys: BTreeSet<&str> = in_force.keys().chain(loaded.keys()).copied().collect();
+    let loaded: BTreeMap<&str, String> = loaded
+        .map(|one| (&*one.key, one.shown_value()))
+        .collect_by_insert();
+    let keys: BTreeSet<&str> = in_force
+        .keys()
+        .chain(loaded.keys())
+        .copied()
+        .collect_by_insert();
     let is_changed = |key: &&str| {
         in_force.get(key).copied() != loaded.get(key).map(String::as_str)
             && !overridden.contains(key)

@@ -4,6 +4,7 @@ use clap::Args;
 use config::value::printable;
 use health::text::duration;
 use health::{Finding, Status};
+use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
 use super::broker::{Snapshot, number, text};
@@ -92,7 +93,7 @@ fn heading(broker: Option<&Snapshot>, checks: &[Finding]) -> String {
 /// The worst findings come first. Only those that need no attention may be left out.
 fn screen(heading: &str, checks: &[Finding]) -> String {
     let mut sorted: Vec<&Finding> = checks.iter().collect();
-    sorted.sort_by_key(|check| std::cmp::Reverse(check.status));
+    sorted.stable_sort_by_key(|check| std::cmp::Reverse(check.status));
     let name_width = check::name_width(checks);
     let mut lines = Vec::new();
     for (index, check) in sorted.iter().enumerate() {

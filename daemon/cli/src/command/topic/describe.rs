@@ -10,6 +10,7 @@ use kafka_lite::api::describe_configs::{
 use kafka_lite::api::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResponse,
 };
+use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
 use crate::client::cluster::RESOURCE_TOPIC;
@@ -83,7 +84,7 @@ fn configs(cluster: &mut Cluster, topic: &str) -> Result<Table, ClientError> {
             format!("topic {topic}, configs")
         })?;
         let mut configs: Vec<&DescribeConfigsResourceResult<'_>> = result.configs.iter().collect();
-        configs.sort_by(|one, other| one.name.cmp(&other.name));
+        configs.stable_sort_by(|one, other| one.name.cmp(&other.name));
         for config in configs {
             let source = config_source(config.config_source);
             table.push(vec![json!(config.name), json!(config.value), json!(source)]);

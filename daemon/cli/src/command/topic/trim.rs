@@ -7,6 +7,7 @@ use config::value::{LogEnd, clean, expected, log_end, number};
 use kafka_lite::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
 };
+use kafka_lite::order::CollectByInsert;
 use serde_json::json;
 
 use crate::client::error::{check, internal_topic_words};
@@ -94,7 +95,10 @@ impl TrimArguments {
             Some(time) => list_same(cluster, partitions, Wanted::Time(time)),
             None => {
                 let offset = self.offset.unwrap_or(0);
-                Ok(partitions.iter().map(|one| (one.clone(), offset)).collect())
+                Ok(partitions
+                    .iter()
+                    .map(|one| (one.clone(), offset))
+                    .collect_by_insert())
             }
         }
     }

@@ -13,6 +13,7 @@ use kafka_lite::api::consumer_group_describe::{
     Member, TopicPartitions,
 };
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::order::CollectByInsert;
 use node::shard::Shard;
 
 use super::look::GROUP_OPERATIONS;
@@ -43,7 +44,7 @@ async fn build(shard: &Rc<Shard>, request: &RequestContext) -> Built {
         }
     }
     let found = gather(shard, by_owner, describe_all).await;
-    let found: BTreeMap<String, Found> = found.into_iter().flatten().collect();
+    let found: BTreeMap<String, Found> = found.into_iter().flatten().collect_by_insert();
     let (catalog, unowned) = (shard.catalog(), Err(without_owner(shard)));
     let groups = names.into_iter().map(|name| {
         let mut group = described(&catalog, name, found.get(name).unwrap_or(&unowned));

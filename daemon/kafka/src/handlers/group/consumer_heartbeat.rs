@@ -13,6 +13,7 @@ use kafka_lite::api::consumer_group_heartbeat::{
 };
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::{Text, Uuid};
 use node::shard::Shard;
 use security::access::{Access, Resource};
@@ -115,7 +116,7 @@ fn convert(
         let all = topics
             .iter()
             .flat_map(|topic| (topic.partitions.iter()).map(|index| (topic.topic_id, *index)));
-        all.collect()
+        all.collect_by_insert()
     };
     ConsumerHeartbeatRequest {
         group_id: body.group_id.to_string(),
@@ -128,7 +129,7 @@ fn convert(
         rack_id: owned(&body.rack_id),
         rebalance_timeout_ms: Some(body.rebalance_timeout_ms).filter(|ms| *ms >= 0),
         topic_names: (body.subscribed_topic_names.as_ref())
-            .map(|names| names.iter().map(ToString::to_string).collect()),
+            .map(|names| names.iter().map(ToString::to_string).collect_by_insert()),
         topic_regex: owned(&body.subscribed_topic_regex),
         assignor: owned(&body.server_assignor),
         owned: body.topic_partitions.as_ref().map(partitions),

@@ -13,6 +13,7 @@ use kafka_lite::api::describe_groups::{
 };
 use kafka_lite::api::list_groups::{self, ListGroupsRequest, ListGroupsResponse};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use node::shard::Shard;
 
 use super::{Owner, Reply, RequestContext, code_of, gather, owner_of, read_at, without_owner};
@@ -49,7 +50,7 @@ async fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Buil
         }
     }
     let found = gather(shard, by_owner, describe_all).await;
-    let found: BTreeMap<String, _> = found.into_iter().flatten().collect();
+    let found: BTreeMap<String, _> = found.into_iter().flatten().collect_by_insert();
     let unowned = Err(without_owner(shard));
     let groups = names.iter().map(|name| {
         let mut group = described(name, found.get(name).unwrap_or(&unowned), version);

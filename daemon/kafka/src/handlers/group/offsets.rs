@@ -18,6 +18,7 @@ use kafka_lite::api::offset_delete::{
     OffsetDeleteResponseTopic,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use node::shard::Shard;
 use runtime::promise::Promise;
@@ -251,7 +252,7 @@ pub(crate) fn delete_groups(shard: &Rc<Shard>, request: &RequestContext, reply: 
         .groups_names
         .iter()
         .map(|name| name.as_ref().into())
-        .collect();
+        .collect_by_insert();
     let mut by_owner: BTreeMap<Owner, Vec<String>> = BTreeMap::new();
     for name in &names {
         if let Ok(owner) = owner_of(shard, name) {

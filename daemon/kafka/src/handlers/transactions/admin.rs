@@ -19,6 +19,7 @@ use kafka_lite::api::write_txn_markers::{
     MarkerResult, WritableMarker, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::producer::Marker;
 use node::partition::Partition;
 use node::shard::Shard;
@@ -100,7 +101,11 @@ pub(crate) fn describe(shard: &Rc<Shard>, request: &RequestContext, reply: Reply
 
 async fn build_descriptions(shard: &Rc<Shard>, request: &RequestContext) -> Built {
     let body: DescribeTransactionsRequest<'_> = request.decode(shard)?;
-    let ids: BTreeSet<&str> = body.transactional_ids.iter().map(AsRef::as_ref).collect();
+    let ids: BTreeSet<&str> = body
+        .transactional_ids
+        .iter()
+        .map(AsRef::as_ref)
+        .collect_by_insert();
     let mut response = DescribeTransactionsResponse::default();
     for partition in 0..PARTITION_COUNT {
         let its = || ids.iter().filter(|id| partition_of(id) == partition);

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_lite::order::{CollectByInsert, StableSort};
 use kafka_lite::primitive::Uuid;
 
 use super::request::Partitions;
@@ -67,7 +68,7 @@ impl Assignor {
                 let kept = targets.keep_previous(counts, members);
                 // Topics with few subscribers have the least choice, so they go first.
                 let mut topics: Vec<Topic> = topics.collect();
-                topics.sort_by_key(|topic| topic.subscribers.len());
+                topics.stable_sort_by_key(|topic| topic.subscribers.len());
                 for topic in &topics {
                     targets.assign_free(topic, &kept);
                 }
@@ -143,7 +144,12 @@ impl Targets {
     /// fewer. Returns whether any moved. Each move lowers the sum of the squared loads, so repeated
     /// calls end.
     fn balance(&mut self, members: &[Subscriber<'_>]) -> bool {
-        let mut all: BTreeSet<_> = self.0.iter().map(Partitions::len).zip(0..).collect();
+        let mut all: BTreeSet<_> = self
+            .0
+            .iter()
+            .map(Partitions::len)
+            .zip(0..)
+            .collect_by_insert();
         let (mut donors, mut has_moved) = (all.clone(), false);
         while let Some((load, donor)) = donors.pop_last() {
             let mut lighter = all.iter().take_while(|(other, _)| other + 1 < load);

@@ -1,5 +1,7 @@
 //! ConsumerGroupDescribe: the members of a consumer group and their assignments.
 
+use kafka_lite::order::CollectByInsert;
+
 use super::ConsumerGroup;
 use super::assignor::Assignor;
 use super::request::Partitions;
@@ -98,7 +100,7 @@ impl Coordinator {
             client_host: member.client_host.clone(),
             topic_names: member.subscription.names.iter().cloned().collect(),
             topic_regex: member.subscription.regex.clone(),
-            assignment: member.assigned.keys().copied().collect(),
+            assignment: member.assigned.keys().copied().collect_by_insert(),
             target: member.target.clone(),
         });
         Ok(ConsumerGroupDescription {

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_lite::order::{CollectByInsert, StableSort};
+
 use super::ConsumerGroup;
 use super::assignor::{Assignor, Subscriber};
 use super::classic::Classic;
@@ -250,7 +252,7 @@ impl ConsumerGroup {
             let names = others.flat_map(|(_, other)| &other.topics).chain(own);
             let names = BTreeSet::from_iter(names).into_iter();
             let topics = names.filter_map(|name| Some((name.clone(), view.topic(name)?)));
-            topics.collect()
+            topics.collect_by_insert()
         });
         Ok(Update {
             existing_id,
@@ -387,7 +389,7 @@ impl ConsumerGroup {
     fn compute_targets(&mut self) {
         // Ordered by instance id first, so that a restarted static member keeps its range.
         let mut members: Vec<_> = self.members.iter().collect();
-        members.sort_by_key(|&(id, member)| member.instance_id.as_ref().unwrap_or(id));
+        members.stable_sort_by_key(|&(id, member)| member.instance_id.as_ref().unwrap_or(id));
         let subscribers = members.iter().map(|(_, member)| Subscriber {
             topics: (member.topics.iter())
                 .filter_map(|name| Some(self.topics.get(name)?.id))
@@ -396,7 +398,9 @@ impl ConsumerGroup {
         });
         let subscribers: Vec<_> = subscribers.collect();
         let counts = (self.topics.values()).map(|topic| (topic.id, topic.partition_count));
-        let targets = self.assignor().assign(&counts.collect(), &subscribers);
+        let targets = self
+            .assignor()
+            .assign(&counts.collect_by_insert(), &subscribers);
         let ids: Vec<String> = members.into_iter().map(|(id, _)| id.clone()).collect();
         for (id, target) in ids.into_iter().zip(targets) {
             if let Some(member) = self.members.get_mut(&id).filter(|one| one.target != target) {
@@ -443,7 +447,7 @@ impl ConsumerGroup {
         ConsumerHeartbeatReply {
             member_epoch: member.epoch,
             heartbeat_interval_ms: context.options.consumer_heartbeat_interval_ms,
-            assignment: is_needed.then(|| member.assigned.keys().copied().collect()),
+            assignment: is_needed.then(|| member.assigned.keys().copied().collect_by_insert()),
             ..ConsumerHeartbeatReply::default()
         }
     }

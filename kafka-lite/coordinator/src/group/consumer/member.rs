@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 
 use super::assignor::Assignor;
@@ -56,7 +57,7 @@ impl Subscription {
             }
         }
         let allowed = topics.into_iter().filter(|name| view.may_describe(name));
-        Ok(allowed.map(str::to_owned).collect())
+        Ok(allowed.map(str::to_owned).collect_by_insert())
     }
 
     /// Bytes of this subscription and of the topics that it resolves to.

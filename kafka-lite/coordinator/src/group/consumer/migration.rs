@@ -4,6 +4,7 @@
 //! again once only classic members are left.
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 
 use super::ConsumerGroup;
 use super::classic::Classic;
@@ -59,7 +60,7 @@ impl Group {
                 .target
                 .union(&owned)
                 .map(|one| (*one, epoch))
-                .collect();
+                .collect_by_insert();
             member.epoch = epoch;
             group.writes.mark_member(id);
             group.members.insert(id.clone(), member);

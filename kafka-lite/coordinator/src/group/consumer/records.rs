@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 
 use super::ConsumerGroup;
@@ -130,7 +131,9 @@ impl ConsumerGroup {
             Key::AssignmentEpoch => self.assignment_epoch = reader.int32("assignment epoch")?,
             Key::Member(id) => read_member(&mut reader, self.members.entry(id).or_default())?,
             Key::Target(id) => {
-                let target: Partitions = read_partitions(&mut reader, 0)?.into_keys().collect();
+                let target: Partitions = read_partitions(&mut reader, 0)?
+                    .into_keys()
+                    .collect_by_insert();
                 self.members.entry(id).or_default().target = target;
             }
             Key::Current(id) => read_current(&mut reader, self.members.entry(id).or_default())?,

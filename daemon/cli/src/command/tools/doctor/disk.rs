@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use config::Config;
 use health::Finding;
 use health::disk::{free_space, volatile};
+use kafka_lite::order::StableSort;
 use runtime::data_directory::{DataDirectoryError, inspect, is_unused};
 use runtime::io::blocking::Flush;
 use runtime::io::mount::{self, Mount, nearest_existing};
@@ -133,7 +134,7 @@ fn time_flushes(mut file: std::fs::File) -> io::Result<Vec<Duration>> {
 }
 
 fn flush_time(mut times: Vec<Duration>) -> Finding {
-    times.sort();
+    times.stable_sort();
     let median = times.get(times.len() >> 1).copied().unwrap_or_default();
     let longest = times.last().copied().unwrap_or_default();
     let [median_ms, longest_ms] = [median, longest].map(|time| time.as_secs_f64() * 1000.0);

@@ -17,6 +17,7 @@ use kafka_lite::api::metadata::{
 };
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
 use outbound::Meter;
 use outbound::kafka::{Connection, Problem};
 use runtime::data_directory::stored_topics;
@@ -41,7 +42,7 @@ struct Targets {
 }
 
 pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
-    let mut stored: BTreeSet<String> = stored_topics(&config.data_dir).collect();
+    let mut stored: BTreeSet<String> = stored_topics(&config.data_dir).collect_by_insert();
     stored.remove(METADATA_TOPIC);
     // A new topic has its records in the journal for a while before it gets a directory.
     let ask = |one: &Snapshot| (one.mirrors.clone()).or_else(|| one.get_json("/mirrors").ok());
@@ -68,7 +69,9 @@ fn target_topics(mirror: &MirrorConfig, stored: &BTreeSet<String>) -> Vec<String
     let sources = named.chain(stored);
     let selected = sources.filter(|name| mirror.priority_of(name).is_some());
     let site = mirror.site_name();
-    let targets: BTreeSet<String> = selected.map(|name| mirror.target.of(&site, name)).collect();
+    let targets: BTreeSet<String> = selected
+        .map(|name| mirror.target.of(&site, name))
+        .collect_by_insert();
     targets.into_iter().take(TOPICS_MAX).collect()
 }
 
@@ -145,7 +148,7 @@ fn probe(
             );
             (broker.node_id, HostPort { host, port })
         })
-        .collect();
+        .collect_by_insert();
     let controller = metadata.controller_id.filter(|id| brokers.contains_key(id));
     let controller = controller.or_else(|| brokers.keys().next().copied());
     for (id, address) in &brokers {
