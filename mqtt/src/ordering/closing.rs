@@ -1,7 +1,7 @@
 //! The end of a connection that holds a client identifier.
 //!
 //! Invariants:
-//! 1. The next connection of the client finds all QoS 2 outcomes, the session and the will in place.
+//! 1. The client's next connection finds all QoS 2 outcomes, the session and the will in place.
 //! 2. A will follows all messages of its connection.
 //! 3. A connection that ends with the broker leaves its will stored.
 

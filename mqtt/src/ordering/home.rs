@@ -1,4 +1,4 @@
-//! The failover of the home: the leader of `__mqtt_sessions`, which serves all clients of a cluster.
+//! The failover of the home: the leader of `__mqtt_sessions`, which serves a cluster's clients.
 //!
 //! Invariants:
 //! 1. No client is admitted before every shard has loaded its state and knows the term.
@@ -60,7 +60,7 @@ pub trait Shards {
     /// Their number.
     fn count(&self) -> u16;
     /// Sends a shard its role at the call, and resolves when it has it. With [`Role::Serving`] the
-    /// grace period of wills begins. With [`Role::Away`] it forgets them and closes its connections.
+    /// grace period of wills begins. With [`Role::Away`] it drops them and its connections.
     fn set_role(&self, shard: u16, role: Role) -> impl Future<Output = ()>;
     /// Waits until a shard has no connection and writes no will.
     async fn drained(&self, shard: u16);

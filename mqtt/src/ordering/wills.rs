@@ -5,7 +5,7 @@
 //!    of its new one.
 //! 2. A majority confirms the home before each append. A home that is cut off loses its relayed
 //!    clients, which may be connected to its successor.
-//! 3. After an unknown outcome the log is searched, as for QoS 2, before the will is appended again.
+//! 3. After an unknown outcome the log is searched, as for QoS 2, before another append.
 
 use std::sync::Arc;
 
