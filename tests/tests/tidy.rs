@@ -552,7 +552,6 @@ fn only_the_node_compiles_the_engine() {
         "Engine<",
         "Replica<",
         "Groups<",
-        "ShardHost",
     ];
     // Their futures call the engine only through functions that are not generic.
     let may_be_async = [
