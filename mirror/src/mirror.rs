@@ -764,16 +764,17 @@ impl Mirror {
         }
         if let Some(usage) = self.schedule.poll_write(now) {
             let key = StateKey::usage(&self.options.name, self.options.writer);
-            self.write(None, &key, usage.encode());
+            self.write(None, &key, usage.encode(), Some(Duration::MAX));
         }
     }
 
-    fn write(&mut self, lane: Option<LaneKey>, key: &StateKey, value: Vec<u8>) {
+    fn write(&mut self, lane: Option<LaneKey>, key: &StateKey, value: Vec<u8>, delay_max: Option<Duration>) {
         let write = WriteId(self.next_write);
         self.next_write += 1;
         self.outputs.push_back(Output::Write {
             lane,
             write,
+            delay_max: delay_max.filter(|_| !self.is_stopping),
             key: key.encode(),
             value,
         });

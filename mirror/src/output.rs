@@ -90,6 +90,9 @@ pub enum Output {
         lane: Option<crate::LaneKey>,
         /// Number of the write.
         write: WriteId,
+        /// How long it may wait for the flush of a later record, beyond what a disk's flush budget
+        /// asks for. `None` if it must not wait at all.
+        delay_max: Option<std::time::Duration>,
         /// Key of the record.
         key: Vec<u8>,
         /// Its value.

@@ -424,6 +424,7 @@ async fn append_to_log(shard: &Rc<Shard>, source: &Source, batch: Bytes) -> Resu
         // A majority, so that the outcome is unknown only when the leadership is over. The next
         // leader then finds the position in the records.
         acks_all: false,
+        urgency: source.partition.copy_cadence.next(shard, batch.len()),
         ..own_request(shard, Author::Broker, batch)
     };
     let (location, (fulfil, result)) = (Location::of(shard, &source.partition), promise());

@@ -29,6 +29,7 @@ use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 use storage::disk::Clock;
+use storage::Urgency;
 use storage::notify::unless;
 use tracing::{debug, info, warn};
 
@@ -39,7 +40,7 @@ use super::limits::MIRROR_STATE_RETRY;
 use super::lookup::Lookups;
 use super::retry::Retries;
 use super::sources::Sources;
-use super::state::{self, write_state};
+use super::state::{self, write_state_with};
 use super::token::Token;
 use super::transport::Transport;
 
@@ -326,12 +327,12 @@ impl Runner {
             // The successor counts the bytes of the month.
             Output::Write { lane: None, .. } if self.is_stopped() => {}
             Output::Write {
-                lane, key, value, ..
-            } => self.write(lane, key, value),
+                lane, key, value, delay_max, ..
+            } => self.write(lane, (key, value), delay_max),
             Output::Note { key, value } => {
                 let shard = Rc::clone(&self.shard);
                 task::spawn(async move {
-                    write_state(&shard, key, value).await;
+                    write_state_with(&shard, (key, value), Urgency::POSITION).await;
                 });
             }
             Output::DeadLetter { lane, topic, batch } => {
@@ -436,12 +437,17 @@ impl Runner {
         stored.map_err(|error| error.to_string())
     }
 
-    fn write(self: &Rc<Self>, lane: Option<LaneKey>, key: Vec<u8>, value: Vec<u8>) {
+    fn write(self: &Rc<Self>, lane: Option<LaneKey>, record: mirror::StateRecord, delay_max: Option<std::time::Duration>) {
+        let urgency = match delay_max {
+            None => Urgency::Prompt,
+            Some(delay) if delay <= storage::flush::STEADY_INTERVAL => Urgency::Steady,
+            Some(delay) => Urgency::within(delay).max(Urgency::PROGRESS),
+        };
         let runner = Rc::clone(self);
         let source = lane.and_then(|lane| self.sources.active(lane.source));
         self.writes.update(|count| count + 1);
         task::spawn(async move {
-            let is_durable = write_state(&runner.shard, key, value).await;
+            let is_durable = write_state_with(&runner.shard, record, urgency).await;
             runner.writes.update(|count| count - 1);
             runner.input(|mirror, now| mirror.handle_written(now, lane, is_durable));
             drop(source);

@@ -18,6 +18,7 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
+use storage::Urgency;
 use storage::disk::Clock;
 use tracing::warn;
 
@@ -46,6 +47,8 @@ struct StateCall {
     epoch: i32,
     sender: Sender,
     request: StateRequest,
+    #[serde(deserialize_with = "Urgency::if_present")]
+    urgency: Urgency,
 }
 
 impl Call for StateCall {
@@ -130,18 +133,18 @@ impl Led {
         match admitted {
             Admitted::Refused => return None,
             Admitted::Read => self.log.confirm().await.ok()?,
-            Admitted::Store(record) => self.store(record).await.ok()?,
+            Admitted::Store(record) => self.store(record, call.urgency).await.ok()?,
         }
         let keeper = self.keeper.borrow();
         Some(keeper.respond(call.sender.writer, &call.request))
     }
 
     /// Commits a record. The keeper gets the records in the order of the log.
-    async fn store(self: &Rc<Self>, record: mirror::StateRecord) -> Result<(), StateError> {
+    async fn store(self: &Rc<Self>, record: mirror::StateRecord, urgency: Urgency) -> Result<(), StateError> {
         let (led, (key, value)) = (Rc::clone(self), record.clone());
         let apply = move || led.keeper.borrow_mut().load(&key, Some(&value));
         let record = StateRecord::new(&record.0, Some(&record.1));
-        let committed = self.log.commit(record, apply).await;
+        let committed = self.log.commit_with(record, urgency, apply).await;
         if let Err(StateError::Append(code)) = &committed {
             let error = code.name();
             warn!(error, "failed to store the progress of a mirror");
@@ -177,16 +180,22 @@ pub(super) fn writer(shard: &Shard) -> WriterId {
 /// Sends a request to the leader of the state partition, and waits briefly if there is none. `None`
 /// if it was refused or its outcome is unknown.
 pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
+    request_with(shard, request, Urgency::Prompt).await
+}
+
+async fn request_with(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Option<StateResponse> {
     let turns = &shard.service::<MirrorService>().state.turns;
     let turns = turns.get_or_init(|| MemoryBudget::new("mirror state", MIRROR_STATE_REQUESTS_MAX));
     let _turn = match matches!(request, StateRequest::Claim { .. } | StateRequest::Write(_)) {
         true => Some(turns.reserve(1).await),
         false => None,
     };
-    Box::pin(send(shard, request)).await
+    // Other writes may be waiting for a turn.
+    let urgency = turns.try_reserve(1).map_or(Urgency::Prompt, |_| urgency);
+    Box::pin(send(shard, request, urgency)).await
 }
 
-async fn send(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse> {
+async fn send(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Option<StateResponse> {
     // Now, so that the numbers follow the order of the calls also for requests that have to wait.
     let sequence = &shard.service::<MirrorService>().state.next_sequence;
     let endpoint = shard.process().endpoint.as_ref();
@@ -199,12 +208,18 @@ async fn send(shard: &Rc<Shard>, request: StateRequest) -> Option<StateResponse>
         epoch: -1,
         sender,
         request,
+        urgency,
     };
     node::call_leader(shard, call, Bytes::new()).await.ok()?.0
 }
 
 /// Makes a state record durable; returns whether it is known to be.
 pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
-    let written = request(shard, StateRequest::Write((key, value)));
+    write_state_with(shard, (key, value), Urgency::Prompt).await
+}
+
+/// As [`write_state`], for a record that may wait for other appends on flash.
+pub(super) async fn write_state_with(shard: &Rc<Shard>, record: mirror::StateRecord, urgency: Urgency) -> bool {
+    let written = request_with(shard, StateRequest::Write(record), urgency);
     written.await.is_some()
 }

@@ -15,6 +15,7 @@ use mqtt::session::Session;
 use mqtt::store::Resumed;
 use node::controller;
 use node::shard::Shard;
+use storage::Urgency;
 use runtime::task;
 use security::acl::Operation;
 use tracing::debug;
@@ -215,18 +216,24 @@ pub(super) async fn has_room(shard: &Rc<Shard>, connection: &MqttConnection) -> 
 /// Keeps the session as it is now; false when it could not be stored. At the end of the connection
 /// that is left to [`finish`]: the next one may have the session already.
 pub(super) async fn save_now(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    save_with(shard, connection, Urgency::Prompt).await
+}
+
+/// As [`save_now`], for a change that may wait for other appends on flash.
+pub(super) async fn save_with(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, urgency: Urgency) -> bool {
     let deliveries = connection.deliveries_if_any();
     let has_ended = deliveries.is_some_and(|deliveries| deliveries.has_ended());
     if has_ended || connection.expiry_seconds.get() == 0 {
         return true;
     }
-    save(shard, connection, None).await
+    save(shard, connection, None, urgency).await
 }
 
 async fn save(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     ended_at_ms: Option<i64>,
+    urgency: Urgency,
 ) -> bool {
     let mut session = Session {
         expiry_seconds: connection.expiry_seconds.get(),
@@ -241,13 +248,13 @@ async fn save(
     if connection.session.is_disconnected(shard) {
         session.expiry_seconds = 0;
     }
-    save_session(shard, &connection.client_id(), session).await
+    save_session(shard, &connection.client_id(), session, urgency).await
 }
 
 /// Has the owner keep a session, or forget one that does not outlive its connection.
-async fn save_session(shard: &Rc<Shard>, client_id: &Arc<str>, session: Session) -> bool {
+async fn save_session(shard: &Rc<Shard>, client_id: &Arc<str>, session: Session, urgency: Urgency) -> bool {
     let client_id = Arc::clone(client_id);
-    sessions::change(shard, client_id, |store, client_id| {
+    sessions::change_with(shard, client_id, urgency, |store, client_id| {
         store.save(client_id, session)
     })
     .await
@@ -295,7 +302,7 @@ impl Closed for Ended<'_> {
                 session.expiry_seconds = 0;
             }
             // If it cannot be stored, the session has no end until its client comes again.
-            let _saved: bool = save_session(shard, &self.client_id, session).await;
+            let _saved: bool = save_session(shard, &self.client_id, session, Urgency::Prompt).await;
         }
     }
 
@@ -333,7 +340,7 @@ async fn save_at_end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, client_
     if kept > 0 {
         let now_ms = shard.wall_clock_ms();
         connection.expiry_seconds.set(expiry);
-        let is_saved = save(shard, connection, Some(now_ms)).await;
+        let is_saved = save(shard, connection, Some(now_ms), Urgency::Prompt).await;
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
 }

@@ -186,10 +186,12 @@ pub fn append_in(
     shard: &Rc<Shard>,
     partition: &Partition,
     leadership: Leadership,
+    urgency: storage::Urgency,
     batch: impl Into<Bytes>,
 ) -> Promise<AppendResult> {
     let request = AppendRequest {
         term: Some(leadership.term),
+        urgency,
         ..own_request(shard, Author::Broker, batch)
     };
     let (fulfil, result) = promise();

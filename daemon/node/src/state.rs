@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 pub use cluster::StateLog;
 use cluster::{AppendCallback, StateError, StateWriter};
+use storage::Urgency;
 use runtime::metrics::{Collector, Family, Kind};
 
 use crate::append::{Location, append_request, own_request};
@@ -67,9 +68,10 @@ impl StateWriter for Writer {
         self.shard.wall_clock_ms()
     }
 
-    fn append(&self, batch: Bytes, term: u32, done: AppendCallback) {
+    fn append(&self, batch: Bytes, term: u32, urgency: Urgency, done: AppendCallback) {
         let request = AppendRequest {
             term: Some(term),
+            urgency,
             acks_all: self.acks == Acks::All,
             ..own_request(&self.shard, Author::Broker, batch)
         };

@@ -21,6 +21,7 @@ use node::state::{self, Acks, StateLog};
 use runtime::notify::Notify;
 use runtime::task;
 use storage::LogKey;
+use storage::Urgency;
 use storage::disk::Clock;
 use transform::Deployment;
 use transform::state::{Checkpoint, StateKey};
@@ -182,6 +183,11 @@ impl Store {
             return Ok(Bytes::new());
         }
         let written = Checkpoint::decode(&value).ok_or("the checkpoint has an unknown format")?;
+        // A deployment waits for the first checkpoint of each partition.
+        let urgency = match self.entries.borrow().contains_key(&key) {
+            true => Urgency::Steady,
+            false => Urgency::Prompt,
+        };
         let mut merged = match self.entries.borrow().get(&key).map(|entry| &entry.value) {
             Some(Value::Checkpoint(stored)) => stored.clone(),
             Some(Value::Chunk(_)) | None => Checkpoint::default(),
@@ -190,7 +196,9 @@ impl Store {
         let value = Bytes::from(merged.encode());
         // Before the append, so that a write that comes meanwhile includes this one.
         self.insert(key, Value::Checkpoint(merged));
-        self.append(key, Some(&value)).await?;
+        let key = key.encode();
+        let committed = (self.log).commit_with(StateRecord::new(&key, Some(&value)), urgency, || ());
+        committed.await.map_err(text)?;
         Ok(value)
     }
 

@@ -45,7 +45,8 @@ impl Offers {
             Admission::Append if self.0.borrow_mut().insert(key) => {}
             Admission::Append | Admission::Pending => return Err(pending()),
         }
-        let result = append_in(shard, partition, leadership, batch).await;
+        let urgency = partition.copy_cadence.next(shard, batch.len());
+        let result = append_in(shard, partition, leadership, urgency, batch).await;
         self.0.borrow_mut().remove(&key);
         let Err(fault) = result else {
             return Ok(Response::Done);

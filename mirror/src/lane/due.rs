@@ -22,6 +22,18 @@ impl Lane {
         Some(self.version)
     }
 
+    /// How long a write may wait for the flush of a later record; `None` during a backlog.
+    pub(crate) fn write_delay_max(&self, now: &Now, linger: Duration) -> Option<Duration> {
+        let is_lingering = self.linger_until.is_some_and(|until| until > now.monotonic);
+        if self.has_unread() && !is_lingering {
+            return None;
+        }
+        // After a silence, no further record is likely to come in time.
+        let is_steady = (self.acknowledged_at).is_some_and(|at| now.monotonic < at + CURSOR_DELAY);
+        let is_idle = self.batches.is_empty() && !self.has_unread();
+        Some(linger.saturating_mul(2 * u32::from(is_steady || is_idle)))
+    }
+
     pub(super) fn is_progress_due(&self, now: &Now) -> bool {
         let is_awaited = self
             .batches

@@ -119,7 +119,7 @@ impl Mirror {
         for (source, value) in due {
             let lane = LaneKey { source, lane: 0 };
             let key = StateKey::Lane(self.options.name.clone(), lane);
-            self.write(Some(lane), &key, value);
+            self.write(Some(lane), &key, value, None);
         }
     }
 }

@@ -9,6 +9,8 @@
 //! 3. [`Retained::handle_written`], after the second commit, in the order of that log.
 //! 4. [`Retained::finish`], whatever the outcome. Only now may the publish be acknowledged.
 //!
+//! On flash both commits share one flush: see `ahead.rs`.
+//!
 //! Invariants:
 //! 1. The retained value is the last in the order of the partition, in whatever order connections
 //!    report their commits. Between partitions the order of admission decides.
@@ -19,6 +21,7 @@
 //!
 //! Source: MQTT 5.0 §3.3.1.3.
 
+mod ahead;
 mod backlog;
 mod entry;
 mod search;
@@ -30,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub use self::ahead::Undo;
 pub use self::backlog::Backlog;
 use kafka_lite::wall_clock::ExpiryClock;
 
@@ -115,6 +119,7 @@ struct Updates {
     /// The highest offset that was reported for each partition. Usually there is one partition.
     highest: BTreeMap<PartitionName, i64>,
     newest: Option<(Ticket, PartitionName, StoredMessage)>,
+    ahead: Option<Box<ahead::Ahead>>,
 }
 
 impl Retained {
@@ -276,6 +281,7 @@ impl Retained {
 
     /// The publish is retained, has failed, or was never appended.
     pub fn finish(&mut self, ticket: Ticket) {
+        self.forget_ahead(ticket);
         let Some(topic) = self.tickets.remove(&ticket) else {
             return;
         };

@@ -151,7 +151,7 @@ impl StateWriter for Writer {
         1_000
     }
 
-    fn append(&self, batch: Bytes, term: u32, done: AppendCallback) {
+    fn append(&self, batch: Bytes, term: u32, _: storage::Urgency, done: AppendCallback) {
         let (appends, turn) = (self.0.clone(), self.0.appending.take());
         let executor = appends.world.nodes[appends.hosted.node].executor();
         executor.spawn(appends.run(turn, Batch::decode(batch), term, done));

@@ -16,6 +16,7 @@ use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
 use runtime::lock::lock;
+use storage::Urgency;
 use runtime::task;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
@@ -453,7 +454,7 @@ impl Forward {
             self.core().retry_reads();
             self.readable.notify_one();
             let is_sweep = swept_at.is_none_or(|at| at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL);
-            self.save(control, is_sweep).await;
+            self.save(control, is_sweep, Urgency::PROGRESS).await;
             if self.core().has_outcomes() {
                 self.record_outcomes(control).await;
             }
@@ -474,7 +475,7 @@ impl Forward {
     }
 
     /// Stores the cursors that have moved, and announces their holds, or all in a sweep.
-    pub(super) async fn save(&self, control: &Control, is_sweep: bool) {
+    pub(super) async fn save(&self, control: &Control, is_sweep: bool, urgency: Urgency) {
         let mut now = self.now();
         if is_sweep {
             now.is_disputed =
@@ -493,7 +494,7 @@ impl Forward {
         records.extend(saves.iter().flat_map(|save| save.records.clone()));
         if !records.is_empty() {
             let name = self.config.name.clone();
-            let saved = self.on_shard(control, |shard| state::save(shard, name, records));
+            let saved = self.on_shard(control, move |shard| state::save_with(shard, name, records, urgency));
             if self.note(Task::State, saved.await).is_some() {
                 self.core().handle_saved(&saves);
                 *lock(&self.stored) = (echoes, letters);

@@ -291,7 +291,7 @@ impl BridgeTask {
             () = forward.run(control) => {}
         }
         let _late: Result<(), _> =
-            tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, forward.save(control, false)).await;
+            tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, forward.save(control, false, storage::Urgency::Prompt)).await;
     }
 
     /// Outlives the connection: the next batch waits for this one in any case.

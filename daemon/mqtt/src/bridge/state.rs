@@ -25,6 +25,7 @@ use node::shard::Shard;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
+use storage::Urgency;
 use storage::room::Unmirrored;
 
 use super::BridgeTask;
@@ -181,7 +182,7 @@ impl PositionStore for Forwarding {
             let deletions = keys
                 .filter(|key| key.topic_id.0 == topic_id)
                 .map(|key| (key, None));
-            write(&shard, bridge, deletions).await
+            write(&shard, bridge, deletions, Urgency::Prompt).await
         })
     }
 }
@@ -251,12 +252,18 @@ pub(super) async fn save(
     bridge: String,
     records: Vec<StateRecord>,
 ) -> Result<(), String> {
+    save_with(shard, bridge, records, Urgency::Prompt).await
+}
+
+/// As [`save`]. The last part of the records may wait for other appends on flash.
+pub(super) async fn save_with(shard: Rc<Shard>, bridge: String, records: Vec<StateRecord>, urgency: Urgency) -> Result<(), String> {
     let (mut records, mut part, mut bytes) = (records.into_iter(), Vec::new(), 0);
     while let Some(record) = records.next() {
         bytes += size_of::<StateRecord>() + bridge.len() + record.1.as_ref().map_or(0, Vec::len);
         part.push(record);
         if bytes >= MQTT_FORWARD_STATE_BYTES || records.len() == 0 {
-            write(&shard, bridge.clone(), part.drain(..)).await?;
+            let urgency = if records.len() == 0 { urgency } else { Urgency::Prompt };
+            write(&shard, bridge.clone(), part.drain(..), urgency).await?;
             bytes = 0;
         }
     }
@@ -267,6 +274,7 @@ async fn write(
     shard: &Rc<Shard>,
     bridge: String,
     values: impl Iterator<Item = (SourceKey, Option<Vec<u8>>)>,
+    urgency: Urgency,
 ) -> Result<(), String> {
     let pairs = Vec::from_iter(values.map(|(key, value)| {
         let (topic_id, partition) = (key.topic_id.0, key.partition);
@@ -281,7 +289,7 @@ async fn write(
             value,
         )
     }));
-    let written = sessions::write(shard, &pairs).await;
+    let written = sessions::write_with(shard, &pairs, urgency).await;
     written.map_err(|code| format!("failed to store its cursors: {}", code.name()))?;
     shard
         .call(owner_of(shard, &bridge), move |owner| {

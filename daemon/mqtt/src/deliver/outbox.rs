@@ -11,6 +11,7 @@ use mqtt::encode::Delivery;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
+use node::cadence::PumpCadence;
 use runtime::task;
 
 use super::{Deliveries, quota};
@@ -26,6 +27,7 @@ pub(super) struct Outbox {
     /// Bytes of the messages that are not written yet.
     bytes: Cell<usize>,
     is_draining: Cell<bool>,
+    cadence: PumpCadence,
     /// Inside [`coalesce`], the bytes that are encoded and not written.
     coalesced_bytes: Cell<Option<usize>>,
 }
@@ -137,7 +139,8 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
         }
         if packets.iter().any(Packet::is_exact) {
             let window = deliveries.outbound.borrow().window();
-            let saved = sessions::change(shard, connection.client_id(), |store, client_id| {
+            let urgency = outbox.cadence.next(shard, packets.len());
+            let saved = sessions::change_with(shard, connection.client_id(), urgency, |store, client_id| {
                 store.save_window(client_id, window)
             });
             if !saved.await {

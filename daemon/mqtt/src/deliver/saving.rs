@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use node::shard::Shard;
+use storage::Urgency;
 use runtime::task;
 
 use super::Deliveries;
@@ -42,7 +43,7 @@ async fn save_later(shard: Rc<Shard>) {
         task::spawn(async move {
             let deliveries = connection.deliveries();
             deliveries.is_unsaved.set(false);
-            if !open::save_now(&shard, &connection).await {
+            if !open::save_with(&shard, &connection, Urgency::POSITION).await {
                 schedule_save(&shard, &deliveries);
             }
         });

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use mqtt::session::{Group as KeptGroup, SessionKey};
 use node::shard::Shard;
+use storage::Urgency;
 use runtime::task;
 use tracing::warn;
 
@@ -157,6 +158,10 @@ fn end(shard: &Rc<Shard>, group: &Rc<Group>) {
 
 /// Keeps the cursors of a group; false when they could not be stored.
 pub(super) async fn save(shard: &Rc<Shard>, group: &Rc<Group>) -> bool {
+    save_with(shard, group, Urgency::Prompt).await
+}
+
+async fn save_with(shard: &Rc<Shard>, group: &Rc<Group>, urgency: Urgency) -> bool {
     if group.ended.get() {
         return true;
     }
@@ -179,7 +184,7 @@ pub(super) async fn save(shard: &Rc<Shard>, group: &Rc<Group>) -> bool {
         catalog_version: shard.catalog().version().min(group.made_behind.get()),
     };
     let key = SessionKey::Group(group.name.to_string());
-    let written = sessions::write(shard, &[(key, Some(kept.encode()))]).await;
+    let written = sessions::write_with(shard, &[(key, Some(kept.encode()))], urgency).await;
     if written.is_ok() && group.is_kept.get() {
         group.is_stored.set(true);
     }
@@ -195,7 +200,7 @@ pub(super) fn schedule_save(shard: &Rc<Shard>, group: &Rc<Group>) {
     task::spawn(async move {
         task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
         group.is_unsaved.set(false);
-        if group.is_kept.get() && !save(&shard, &group).await {
+        if group.is_kept.get() && !save_with(&shard, &group, Urgency::POSITION).await {
             schedule_save(&shard, &group);
         }
     });

@@ -83,6 +83,8 @@ pub struct Partition {
     stays_full: Cell<Option<Duration>>,
     /// A leader epoch, and the highest term of a fenced writer whose batch has come in it.
     newest_writer: Cell<(i32, u64)>,
+    /// Of the batches that a transform or a downlink copies into it.
+    pub copy_cadence: crate::cadence::PumpCadence,
     waiting_appends: Rc<MemoryBudget>,
     /// The shard's catalog has the partition, so services may hear of it.
     is_attached: Cell<bool>,
@@ -190,6 +192,7 @@ impl Partition {
             is_draining: Cell::new(false),
             stays_full: Cell::new(None),
             newest_writer: Cell::new((0, 0)),
+            copy_cadence: crate::cadence::PumpCadence::default(),
             waiting_appends: Rc::clone(&shard.budgets().waiting_appends),
             is_attached: Cell::new(false),
             served: Cell::new(None),

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer, RecordHeader};
 use storage::notify::Changes;
+use storage::Urgency;
 use storage::{DiskError, Engine};
 
 pub use self::coordinator::{GroupCoordinator, GroupHost};
@@ -90,7 +91,7 @@ pub trait StateWriter {
 
     /// Appends a batch if the replica leads in `term`, and calls `done` exactly once. Batches are
     /// appended, and their commits reported, in the order of the calls.
-    fn append(&self, batch: Bytes, term: u32, done: AppendCallback);
+    fn append(&self, batch: Bytes, term: u32, urgency: Urgency, done: AppendCallback);
 }
 
 /// One partition of an internal topic, during one leadership.
@@ -207,6 +208,15 @@ impl StateLog {
         records: impl IntoIterator<Item = StateRecord<'a>>,
         done: impl FnOnce(Result<i64, StateError>) + 'static,
     ) {
+        self.append_batch((producer, Urgency::Prompt), records, done);
+    }
+
+    fn append_batch<'a>(
+        &self,
+        (producer, urgency): (Option<BatchProducer>, Urgency),
+        records: impl IntoIterator<Item = StateRecord<'a>>,
+        done: impl FnOnce(Result<i64, StateError>) + 'static,
+    ) {
         let (copies, mut copied) = (self.copies.get().cloned(), Vec::new());
         let records = records.into_iter().zip(0_i64..).map(|(record, delta)| {
             let hash = copies.as_ref().and_then(|copies| copies.hash(record.key));
@@ -229,7 +239,7 @@ impl StateLog {
                         }),
                     );
                 };
-                self.writer.append(batch, self.term(), Box::new(done));
+                self.writer.append(batch, self.term(), urgency, Box::new(done));
             }
             Err(error) => done(Err(error)),
         }
@@ -245,8 +255,21 @@ impl StateLog {
         record: StateRecord<'_>,
         apply: F,
     ) -> impl Future<Output = Result<i64, StateError>> + use<F> {
+        self.commit_with(record, Urgency::Prompt, apply)
+    }
+
+    /// As [`Self::commit`], for a record that may wait for other appends on flash.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    pub fn commit_with<F: FnOnce() + 'static>(
+        &self,
+        record: StateRecord<'_>,
+        urgency: Urgency,
+        apply: F,
+    ) -> impl Future<Output = Result<i64, StateError>> + use<F> {
         let (report, outcome) = outcome_channel();
-        self.append([record], move |result| report(result.inspect(|_| apply())));
+        self.append_batch((None, urgency), [record], move |result| report(result.inspect(|_| apply())));
         outcome
     }
 

@@ -1,0 +1,109 @@
+//! Retained messages that are written beside their publish instead of after its commit.
+//!
+//! Such a write guesses that the publish will succeed, and in the same order. A wrong guess is
+//! corrected by another write before the ticket is finished, so that no new subscriber sees it.
+//! A crash before the correction leaves the value of a publish that was not acknowledged.
+
+use std::collections::BTreeSet;
+
+use super::entry::Entry;
+use super::{Located, Retained, Ticket};
+use crate::record::StoredMessage;
+use crate::session::PartitionName;
+
+/// The early writes of one topic.
+#[derive(Debug)]
+pub(super) struct Ahead {
+    /// Its value before the first of them.
+    before: Option<Located>,
+    /// Those whose publish has no outcome yet.
+    open: BTreeSet<Ticket>,
+    /// The one that is the topic's last record in `__mqtt_retained`, if any is.
+    last: Option<Ticket>,
+}
+
+/// What replaces the early write of a publish that has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Undo {
+    /// The newest publish that has succeeded meanwhile.
+    Newest(StoredMessage),
+    /// The topic's earlier value, or a tombstone.
+    Before(Option<Located>),
+}
+
+impl Retained {
+    /// Whether the message of an admitted publish is to be appended to `__mqtt_retained` now.
+    pub fn write_ahead(&mut self, ticket: Ticket) -> bool {
+        let Some(topic) = self.tickets.get(&ticket) else {
+            return false;
+        };
+        let Some(updates) = self.updates.get_mut(topic) else {
+            return false;
+        };
+        let entry = self.entries.get(topic.as_bytes());
+        // The undo of a tombstone needs the memory of the entry again.
+        updates.has_reservation |= entry.is_some();
+        let ahead = updates.ahead.get_or_insert_with(|| {
+            Box::new(Ahead {
+                before: entry.map(Entry::located),
+                open: BTreeSet::new(),
+                last: None,
+            })
+        });
+        ahead.last = Some(ticket);
+        ahead.open.insert(ticket)
+    }
+
+    /// As [`Retained::handle_appended`], but `None` if early writes have left nothing to append.
+    /// `is_written` says that this message's own is committed.
+    pub fn handle_committed(
+        &mut self,
+        (ticket, is_written): (Ticket, bool),
+        position: (PartitionName, i64),
+        message: StoredMessage,
+    ) -> Option<StoredMessage> {
+        let newest = self.handle_appended(ticket, position, message);
+        if let Some(updates) = self.updates.get_mut(&newest.message.topic)
+            && let Some(ahead) = &mut updates.ahead
+        {
+            ahead.open.remove(&ticket);
+            let newest_ticket = updates.newest.as_ref().map(|newest| newest.0);
+            // An open one is checked at its own outcome.
+            let is_right = |last| Some(last) == newest_ticket || ahead.open.contains(&last);
+            if is_written && ahead.last.is_some_and(is_right) {
+                return None;
+            }
+            ahead.last = None;
+        }
+        Some(newest)
+    }
+
+    /// What has to be appended before a ticket is finished; then [`Retained::handle_undoing`].
+    #[must_use]
+    pub fn undo(&self, ticket: Ticket) -> Option<Undo> {
+        let updates = self.updates.get(self.tickets.get(&ticket)?)?;
+        let ahead = updates.ahead.as_ref()?;
+        ahead.open.contains(&ticket).then(|| match &updates.newest {
+            Some((.., newest)) => Undo::Newest(newest.clone()),
+            None => Undo::Before(ahead.before.clone()),
+        })
+    }
+
+    /// The result of [`Retained::undo`] is being appended, after all early writes of its topic.
+    pub fn handle_undoing(&mut self, ticket: Ticket) {
+        if let Some(ahead) = self.ahead_of(ticket) {
+            ahead.last = None;
+        }
+    }
+
+    pub(super) fn forget_ahead(&mut self, ticket: Ticket) {
+        if let Some(ahead) = self.ahead_of(ticket) {
+            ahead.open.remove(&ticket);
+        }
+    }
+
+    fn ahead_of(&mut self, ticket: Ticket) -> Option<&mut Ahead> {
+        let updates = self.updates.get_mut(self.tickets.get(&ticket)?)?;
+        updates.ahead.as_deref_mut()
+    }
+}
