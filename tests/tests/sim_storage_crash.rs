@@ -27,7 +27,7 @@ use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
 use storage::disk::Clock;
 use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
+    AppendError, CommitInterval, Urgency, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
 };
 use tests::sim::disk::{LOSSES, Loss, SimDisk};
 use tests::sim::executor::Executor;
@@ -40,6 +40,9 @@ const UNFLUSHED_LOG: i32 = 2;
 const FLUSH_MESSAGES: u64 = 9;
 /// The log that gets large appends alone with an even seed: the journal has only marks of it.
 const LARGE_LOG: i32 = 0;
+
+/// From this seed on the disk is flash: commits wait for their budget, and are compressed.
+const FLASH_SEED: u64 = 1000;
 
 type SimEngine = Engine<SimDisk, Executor>;
 type SimLog = PartitionLog<SimDisk, Executor>;
@@ -104,8 +107,9 @@ fn key(partition: i32) -> LogKey {
 }
 
 /// Small numbers, so that sixty appends use the ring twice and fill segments.
-fn options() -> Options {
+fn options(seed: u64) -> Options {
     Options {
+        commit_interval: CommitInterval::Auto { is_card: seed >= FLASH_SEED },
         ring_files: 3,
         ring_file_bytes: 64 * 1024,
         commit_bytes: 16 * 1024,
@@ -158,9 +162,9 @@ fn unchanging(batch: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&batch[16..])
 }
 
-async fn open(disk: SimDisk, clock: Executor, oracle: Rc<Oracle>) -> SimEngine {
+async fn open(disk: SimDisk, clock: Executor, oracle: Rc<Oracle>, seed: u64) -> SimEngine {
     let events: Rc<dyn LogEvents> = oracle.clone();
-    let opened = Engine::open(disk, clock.clone(), options(), events)
+    let opened = Engine::open(disk, clock.clone(), options(seed), events)
         .await
         .expect("recovery succeeds");
     for log in &opened.logs {
@@ -222,11 +226,12 @@ async fn script(engine: SimEngine, clock: Executor, oracle: Rc<Oracle>, term: u3
         note(&oracle, partition, first_index + records as u64 - 1, end);
         let stored = (unchanging(&bytes), end);
         note_sent(&oracle, partition, base_offset, stored);
-        log.append(Entry::Batch {
+        let urgency = [Urgency::Steady, Urgency::Within(2), Urgency::Lone][number % 3];
+        log.append_with(Entry::Batch {
             bytes,
             first_index,
             term,
-        })
+        }, urgency)
         .expect("there is room");
         if random.happens(30) {
             clock
@@ -349,10 +354,14 @@ fn live(
         story.to_owned(),
     );
     let finished = executor.block_on(async move {
-        let engine = open(handle, clock.clone(), known.clone()).await;
+        let engine = open(handle, clock.clone(), known.clone(), seed).await;
         check(engine.clone(), known.clone(), told).await;
         script(engine.clone(), clock, known, term, seed).await;
         engine.shutdown().await.expect("stops cleanly");
+        let journal = engine.stats().journal;
+        if (seed, term) == (FLASH_SEED + 1, 1) {
+            assert!(journal.bytes < journal.entry_bytes, "{journal:?}");
+        }
     });
     assert!(
         finished.is_some() || executor.is_stopped(),
@@ -403,6 +412,11 @@ fn nor_does_it_when_a_log_has_large_appends_alone() {
     crash_at_every_operation(20);
 }
 
+#[test]
+fn nor_does_it_on_flash() {
+    crash_at_every_operation(FLASH_SEED + 1);
+}
+
 fn crash_at_every_operation(seed: u64) {
     let operations = operations_of(seed);
     assert!(operations > 50, "the script reaches the disk: {operations}");
@@ -417,7 +431,7 @@ fn crash_at_every_operation(seed: u64) {
 
 #[test]
 fn other_seeds_crash_at_random_operations() {
-    for seed in 100..160 {
+    for seed in (100..160).chain(FLASH_SEED..FLASH_SEED + 10) {
         let operations = operations_of(seed);
         let mut random = Random::new(seed, 9);
         for loss in LOSSES {

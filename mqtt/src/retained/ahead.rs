@@ -18,7 +18,9 @@ pub(super) struct Ahead {
     before: Option<Located>,
     /// Those whose publish has no outcome yet.
     open: BTreeSet<Ticket>,
-    /// The one that is the topic's last record in `__mqtt_retained`, if any is.
+    /// Those of them that no correction has overwritten.
+    intact: BTreeSet<Ticket>,
+    /// The last one.
     last: Option<Ticket>,
 }
 
@@ -47,10 +49,12 @@ impl Retained {
             Box::new(Ahead {
                 before: entry.map(Entry::located),
                 open: BTreeSet::new(),
+                intact: BTreeSet::new(),
                 last: None,
             })
         });
         ahead.last = Some(ticket);
+        ahead.intact.insert(ticket);
         ahead.open.insert(ticket)
     }
 
@@ -70,10 +74,10 @@ impl Retained {
             let newest_ticket = updates.newest.as_ref().map(|newest| newest.0);
             // An open one is checked at its own outcome.
             let is_right = |last| Some(last) == newest_ticket || ahead.open.contains(&last);
-            if is_written && ahead.last.is_some_and(is_right) {
+            if ahead.intact.remove(&ticket) && is_written && ahead.last.is_some_and(is_right) {
                 return None;
             }
-            ahead.last = None;
+            ahead.intact.clear();
         }
         Some(newest)
     }
@@ -92,13 +96,14 @@ impl Retained {
     /// The result of [`Retained::undo`] is being appended, after all early writes of its topic.
     pub fn handle_undoing(&mut self, ticket: Ticket) {
         if let Some(ahead) = self.ahead_of(ticket) {
-            ahead.last = None;
+            ahead.intact.clear();
         }
     }
 
     pub(super) fn forget_ahead(&mut self, ticket: Ticket) {
         if let Some(ahead) = self.ahead_of(ticket) {
             ahead.open.remove(&ticket);
+            ahead.intact.remove(&ticket);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::{Backlog, IndexFull, Missing, Retained, RetainedLimits, Ticket, entry_bytes};
+use super::{Backlog, IndexFull, Missing, Retained, RetainedLimits, Ticket, Undo, entry_bytes};
 use crate::message::MessageProperties;
 use crate::record::StoredMessage;
 use crate::simulation::{Random, offset, partition, retained_message};
@@ -396,4 +396,69 @@ fn other_shards_admit_until_the_index_is_nearly_full() {
         retained.finish(ticket);
     }
     assert!(tickets.try_reserve("b/0", false).is_some());
+}
+
+impl World {
+    fn write(&mut self, stored: StoredMessage) {
+        (self.retained).handle_written(&stored, offset(self.retained_log.len()));
+        self.retained_log.push(stored);
+    }
+
+    fn fail(&mut self, ticket: Ticket, topic: &str) {
+        if let Some(undo) = self.retained.undo(ticket) {
+            self.retained.handle_undoing(ticket);
+            self.write(match undo {
+                Undo::Newest(stored) => stored,
+                Undo::Before(None) => retained_message(topic, ""),
+                Undo::Before(Some(at)) => self.retained_log[usize::try_from(at.offset).unwrap()].clone(),
+            });
+        }
+        self.retained.finish(ticket);
+    }
+
+    /// One step of a publish. With `has_faults`, any of them, which may also fail.
+    fn advance_ahead(&mut self, random: &mut Random, has_faults: bool) {
+        let pick = |random: &mut Random, count| random.below(count) * usize::from(has_faults);
+        if random.one_in(2) && !self.admitted.is_empty() {
+            let (ticket, stored) = self.admitted.remove(pick(random, self.admitted.len()));
+            if has_faults && random.one_in(4) {
+                return self.fail(ticket, &stored.message.topic);
+            }
+            self.committed.push((ticket, offset(self.partition.len()), stored.clone()));
+            self.partition.push(stored);
+        } else if !self.committed.is_empty() {
+            let (ticket, at, stored) = self.committed.remove(pick(random, self.committed.len()));
+            let position = (partition(0), at);
+            if let Some(again) = self.retained.handle_committed((ticket, true), position, stored) {
+                self.write(again);
+            }
+            self.retained.finish(ticket);
+        }
+    }
+}
+
+#[test]
+fn an_early_write_is_the_only_one_unless_it_has_to_be_corrected() {
+    for seed in 0..400 {
+        let (mut random, mut world, has_faults) = (Random(seed), World::new(3), seed > 20);
+        for number in 0..60 {
+            let count = world.admitted.len();
+            match random.one_in(3) {
+                true => world.admit(&mut random, number),
+                false => world.advance_ahead(&mut random, has_faults),
+            }
+            if let Some((ticket, stored)) = world.admitted.get(count).cloned()
+                && !(has_faults && random.one_in(5))
+            {
+                assert!(world.retained.write_ahead(ticket));
+                world.write(stored);
+            }
+            assert!(world.retained.index_bytes() <= world.retained.limits().index_bytes);
+        }
+        while !world.retained.tickets.is_empty() {
+            world.advance_ahead(&mut random, has_faults);
+        }
+        world.assert_matches_the_model(seed);
+        assert!(has_faults || world.retained_log == world.partition);
+    }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use crate::limits::{
     FLUSH_EQUIVALENT_BYTES, PACED_LEAD_BYTES_MAX, PACED_PIECE_STEP_BYTES, PACED_TURNS_AFTER_COMMIT,
-    SLOW_FLUSH_TIME,
+    SATURATED_COMMIT_BYTES, SATURATED_WRITE_BYTES, SLOW_FLUSH_TIME,
 };
 use crate::notify::Changes;
 use crate::permits::Permits;
@@ -188,6 +188,12 @@ impl DiskPacer {
         };
         let bytes = bytes.next_multiple_of(PACED_PIECE_STEP_BYTES);
         self.is_pacing().then_some(bytes)
+    }
+
+    /// The same for one write of write-back.
+    pub(crate) fn write_back_bytes(&self) -> Option<usize> {
+        let is_saturated = self.0.commit_bytes.get() >= SATURATED_COMMIT_BYTES;
+        Some(self.piece_bytes()?.max(SATURATED_WRITE_BYTES * usize::from(is_saturated)))
     }
 
     /// The same for work that would move `bytes_max` at once.

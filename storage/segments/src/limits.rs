@@ -93,6 +93,17 @@ pub const GATHER_BACKOFF_COMMITS_MAX: u32 = 32;
 /// 1.5 ms). It is also the smallest piece of paced background work.
 pub const FLUSH_EQUIVALENT_BYTES: usize = 64 * 1024;
 
+/// A commit of up to one flash page is not compressed.
+pub const COMPRESSED_COMMIT_BYTES_MIN: usize = 16 * 1024;
+
+/// Mean bytes of a commit from which producers nearly saturate a card. Throughput then counts for
+/// more than the wait behind one write.
+pub const SATURATED_COMMIT_BYTES: usize = 40 * 1024;
+
+/// Bytes of a log that write-back then writes at once: a gateway's full append buffer, and what
+/// arrives until its turn. Each further part would cost two random writes.
+pub const SATURATED_WRITE_BYTES: usize = 320 * 1024;
+
 /// A piece is twice a commit, but at most this many bytes more: producers that saturate the disk
 /// then wait about as long with write-back as without.
 pub const PACED_LEAD_BYTES_MAX: usize = 128 * 1024;

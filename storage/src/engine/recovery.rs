@@ -27,9 +27,12 @@ use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, scan_ring};
 use crate::journal::{
     Journal, JournalShape, JournalStart, commit_capacity, create_ring_file, zero_piece,
 };
-use crate::options::Options;
+use crate::options::{CommitInterval, Options};
 use crate::partition::state::Log;
 use crate::second_copy::Restore;
+
+/// The cursor of a journal that was created on flash, by a release that reads compressed commits.
+const COMPRESSION_CURSOR: &[u8] = b"journal/compressed";
 
 /// An engine without its workers.
 pub(crate) struct Recovered<D: Disk, C: Clock> {
@@ -71,6 +74,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     let has_remnants = scanned.has_remnants && lost.is_none();
     let tail = has_remnants.then_some(Loss::of_tail(scanned.may_be_corrupt));
     let (suspicion, last_run) = (suspicion(&options, &head, tail), scanned.chain_incarnation);
+    let is_new = scanned.next_number == 1 && checkpoint.0 == CheckpointId::default();
     let journal = open_journal(&disk, clock.clone(), &options, start.number, scanned).await?;
     let shared = Rc::new(EngineState::new(disk, clock, options, events, journal));
     shared.replay_from.set(start.number);
@@ -98,6 +102,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     // Before any other entry: the first commit overwrites the remnants.
     shared.inherit_contacts(last_run);
     shared.suspect_shard(suspicion);
+    choose_compression(&shared, is_new);
     let was_stopped = replay.is_clean;
     let recovered = build_logs(shared, replay).await?;
     recovered.shared.complete_suspicions();
@@ -107,6 +112,22 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
         drop(recovered.shared.write_head(false).await);
     }
     Ok(recovered)
+}
+
+/// Only a new journal starts to compress: an upgraded gateway must be able to fall back to its
+/// previous release after a crash.
+fn choose_compression<D: Disk, C: Clock>(shared: &EngineState<D, C>, is_new: bool) {
+    let options = &shared.options;
+    if options.commit_interval != (CommitInterval::Auto { is_card: true }) {
+        return;
+    }
+    if is_new {
+        shared.queue_cursor(COMPRESSION_CURSOR, &[1]);
+    }
+    if shared.cursors.borrow().contains_key(COMPRESSION_CURSOR) {
+        // On a full disk, half of the ring must take all append buffers again.
+        shared.journal.compress_from(options.append_buffer_bytes as u64 * 2);
+    }
 }
 
 /// Reads the journal. A single node first salvages one that has anything invalid.

@@ -222,7 +222,14 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     async fn write_and_sync_some(&self, logs: &[Rc<Log<D>>], is_over: impl Fn() -> bool) {
         let width = self.options.segment_writers;
         let create = async |log: &Rc<Log<D>>| self.create_first_segment(log).await;
-        let write = async |log: &Rc<Log<D>>| self.write_log(log, Durability::OnSync).await;
+        let write = async |log: &Rc<Log<D>>| {
+            // A paced round takes seconds, and what has arrived meanwhile needs no further seek.
+            if self.journal.pacer.is_disk_contended() {
+                let mut state = log.state.borrow_mut();
+                state.write_goal = state.log_end_offset;
+            }
+            self.write_log(log, Durability::OnSync).await
+        };
         let sync = async |log: &Rc<Log<D>>| self.sync_log(log).await;
         self.for_each(logs, limits::CREATED_AT_ONCE, &is_over, create)
             .await;

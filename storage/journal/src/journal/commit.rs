@@ -34,6 +34,8 @@ pub(super) struct Commit {
     pub(super) due_at: Option<Duration>,
     /// It has an append of [`Urgency::Awaited`].
     pub(super) is_awaited: bool,
+    /// Its length before compression, once that has been tried.
+    pub(super) plain_bytes: Option<usize>,
     /// It carries record batches, not only what the broker notes for itself.
     pub(super) has_batches: bool,
     /// Slot and position of the last entry when it is an Append that may grow.
@@ -169,6 +171,7 @@ impl Commit {
             waiters: 0,
             is_urgent: false,
             due_at: None,
+            plain_bytes: None,
             is_awaited: false,
             has_batches: false,
             last_append: None,

@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 
 use crate::aligned_buffer::AlignedBuffer;
+use crate::journal::compression::decompress;
 use crate::journal::mask::{apply_mask, mask_entries};
 use crate::log_key::LogKey;
 use crate::side_table::SideKind;
@@ -64,7 +65,7 @@ impl<'a> FoundCommit<'a> {
         if self.mask != 0 {
             apply_mask(entries.to_mut(), self.mask);
         }
-        entries
+        decompress(&entries).map_or(entries, Cow::from)
     }
 }
 

@@ -14,6 +14,7 @@
 
 mod appends;
 mod commit;
+mod compression;
 mod correct;
 pub mod format;
 pub mod head;
@@ -40,6 +41,7 @@ use crate::disk::{Clock, Disk, DiskError};
 use crate::disk_pacer::DiskPacer;
 use crate::flush::FlushBudget;
 use crate::journal::commit::Commit;
+use crate::journal::compression::Compressor;
 use crate::journal::release::InFlight;
 use crate::journal::ring::{ReplayPoint, Ring};
 use crate::journal::scheduler::CommitScheduler;
@@ -102,6 +104,9 @@ struct State<F> {
     scheduler: CommitScheduler,
     /// Only on flash.
     budget: Option<FlushBudget>,
+    compressor: Compressor,
+    /// The size of the ring from which large commits are compressed.
+    compressed_ring_bytes: u64,
     /// When a commit with record batches began last.
     last_batches_at: Option<Duration>,
     poisoned: Option<DiskError>,
@@ -158,6 +163,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 spare_releases: Vec::new(),
                 scheduler: CommitScheduler::new(shape.commit_interval),
                 budget: is_flash.then(|| FlushBudget::new(shape.is_cluster_member)),
+                compressor: Compressor::default(),
+                compressed_ring_bytes: u64::MAX,
                 last_batches_at: None,
                 poisoned: None,
                 stopping: false,
@@ -261,7 +268,12 @@ impl<D: Disk, C: Clock> Journal<D, C> {
     pub fn memory_bytes(&self) -> usize {
         let state = self.state.borrow();
         let buffers = 1 + state.sealed.len() + state.in_flight.len() + state.spare_buffers.len();
-        buffers * commit_capacity(&self.shape)
+        buffers * commit_capacity(&self.shape) + state.compressor.memory_bytes()
+    }
+
+    /// Compresses large commits once the ring has `ring_bytes`.
+    pub fn compress_from(&self, ring_bytes: u64) {
+        self.state.borrow_mut().compressed_ring_bytes = ring_bytes;
     }
 
     /// Sets a function that is told the duration of each commit.

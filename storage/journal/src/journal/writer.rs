@@ -13,6 +13,7 @@ use super::scheduler::Decision;
 use super::{Journal, State, commit_capacity};
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk};
+use crate::limits::COMPRESSED_COMMIT_BYTES_MIN;
 use crate::notify::run_first;
 use crate::options::CommitInterval;
 
@@ -29,7 +30,8 @@ enum Step<F> {
         buffer: AlignedBuffer,
         number: u64,
         waiters: u32,
-        has_batches: bool,
+        /// Its length before compression, if it has record batches.
+        batch_bytes: Option<usize>,
     },
     Nothing {
         number: u64,
@@ -61,7 +63,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                     buffer,
                     number,
                     waiters,
-                    has_batches,
+                    batch_bytes,
                 } => {
                     let started = self.clock.now();
                     let flush_time = self.state.borrow().scheduler.flush_time();
@@ -70,7 +72,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                     let took = self.clock.now().saturating_sub(started);
                     drop(shared_commit);
                     self.pacer.handle_commit_finished();
-                    self.measure(took, buffer.len(), waiters, has_batches);
+                    self.measure(took, buffer.len(), waiters, batch_bytes);
                     self.finish(number, buffer, result, took, sink);
                 }
             }
@@ -91,13 +93,13 @@ impl<D: Disk, C: Clock> Journal<D, C> {
     }
 
     /// Reports a finished write to the scheduler and, if it carried records, to the pacer.
-    fn measure(&self, took: Duration, bytes: usize, waiters: u32, has_batches: bool) {
+    fn measure(&self, took: Duration, bytes: usize, waiters: u32, batch_bytes: Option<usize>) {
         let mut state = self.state.borrow_mut();
         let queued = state.open.waiters;
         state
             .scheduler
             .handle_finished(took, bytes, waiters, queued);
-        if has_batches {
+        if let Some(bytes) = batch_bytes {
             let flush_time = state.scheduler.flush_time();
             self.pacer.handle_records_committed(bytes, flush_time);
         }
@@ -156,7 +158,27 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         }
     }
 
+    /// Compresses the next commit if it is large. It then takes no more entries.
+    fn compress_next(&self, state: &mut State<D::File>) {
+        let next = state.sealed.front().unwrap_or(&state.open);
+        let bytes_min = COMPRESSED_COMMIT_BYTES_MIN.min(self.shape.commit_bytes as usize >> 4);
+        if next.buffer.len() <= bytes_min
+            || next.plain_bytes.is_some()
+            || state.ring.total_bytes() - state.ring.growth_bytes() < state.compressed_ring_bytes
+        {
+            return;
+        }
+        if state.sealed.is_empty() {
+            state.seal_open(commit_capacity(&self.shape));
+        }
+        if let Some(commit) = state.sealed.front_mut() {
+            commit.plain_bytes = Some(commit.buffer.len());
+            state.compressor.compress(&mut commit.buffer);
+        }
+    }
+
     fn take_commit(&self, state: &mut State<D::File>) -> Step<D::File> {
+        self.compress_next(state);
         let number = state.next_number;
         let length = state
             .sealed
@@ -173,7 +195,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         let Some(mut commit) = state.sealed.pop_front() else {
             return Step::Idle;
         };
-        let entry_bytes = commit.buffer.len() - COMMIT_HEADER_BYTES;
+        let entry_bytes = commit.plain_bytes.unwrap_or(commit.buffer.len()) - COMMIT_HEADER_BYTES;
         let header = CommitHeader {
             number,
             acknowledged: state.acknowledged,
@@ -204,7 +226,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             buffer: commit.buffer,
             number,
             waiters: commit.waiters,
-            has_batches: commit.has_batches,
+            batch_bytes: commit.has_batches.then_some(entry_bytes),
         }
     }
 }

@@ -77,7 +77,7 @@ impl<D: Disk> Segment<D> {
     /// Bytes of one write, and how many of them are under way at once.
     fn part_shape(&self, is_background: bool, total_bytes: usize) -> (usize, usize) {
         let buffer_bytes = self.store.staging().buffer_bytes();
-        if is_background && let Some(piece_bytes) = self.store.pacer().piece_bytes() {
+        if is_background && let Some(piece_bytes) = self.store.pacer().write_back_bytes() {
             // Equal parts, since a short last one would cost two random writes as well.
             let parts = total_bytes.div_ceil(buffer_bytes.min(piece_bytes)).max(1);
             let part_bytes = total_bytes.div_ceil(parts).max(1);
