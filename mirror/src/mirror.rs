@@ -768,7 +768,13 @@ impl Mirror {
         }
     }
 
-    fn write(&mut self, lane: Option<LaneKey>, key: &StateKey, value: Vec<u8>, delay_max: Option<Duration>) {
+    fn write(
+        &mut self,
+        lane: Option<LaneKey>,
+        key: &StateKey,
+        value: Vec<u8>,
+        delay_max: Option<Duration>,
+    ) {
         let write = WriteId(self.next_write);
         self.next_write += 1;
         self.outputs.push_back(Output::Write {

@@ -27,7 +27,8 @@ use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
 use storage::disk::Clock;
 use storage::{
-    AppendError, CommitInterval, Urgency, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
+    AppendError, CommitInterval, Engine, Entry, LogConfig, LogEvents, LogKey, Options,
+    PartitionLog, SideKind, Urgency,
 };
 use tests::sim::disk::{LOSSES, Loss, SimDisk};
 use tests::sim::executor::Executor;
@@ -109,7 +110,9 @@ fn key(partition: i32) -> LogKey {
 /// Small numbers, so that sixty appends use the ring twice and fill segments.
 fn options(seed: u64) -> Options {
     Options {
-        commit_interval: CommitInterval::Auto { is_card: seed >= FLASH_SEED },
+        commit_interval: CommitInterval::Auto {
+            is_card: seed >= FLASH_SEED,
+        },
         ring_files: 3,
         ring_file_bytes: 64 * 1024,
         commit_bytes: 16 * 1024,
@@ -227,11 +230,14 @@ async fn script(engine: SimEngine, clock: Executor, oracle: Rc<Oracle>, term: u3
         let stored = (unchanging(&bytes), end);
         note_sent(&oracle, partition, base_offset, stored);
         let urgency = [Urgency::Steady, Urgency::Within(2), Urgency::Lone][number % 3];
-        log.append_with(Entry::Batch {
-            bytes,
-            first_index,
-            term,
-        }, urgency)
+        log.append_with(
+            Entry::Batch {
+                bytes,
+                first_index,
+                term,
+            },
+            urgency,
+        )
         .expect("there is room");
         if random.happens(30) {
             clock

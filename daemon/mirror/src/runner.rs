@@ -28,8 +28,8 @@ use node::shard::service::{MirrorRead, SharedLink};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
-use storage::disk::Clock;
 use storage::Urgency;
+use storage::disk::Clock;
 use storage::notify::unless;
 use tracing::{debug, info, warn};
 
@@ -327,7 +327,11 @@ impl Runner {
             // The successor counts the bytes of the month.
             Output::Write { lane: None, .. } if self.is_stopped() => {}
             Output::Write {
-                lane, key, value, delay_max, ..
+                lane,
+                key,
+                value,
+                delay_max,
+                ..
             } => self.write(lane, (key, value), delay_max),
             Output::Note { key, value } => {
                 let shard = Rc::clone(&self.shard);
@@ -437,7 +441,12 @@ impl Runner {
         stored.map_err(|error| error.to_string())
     }
 
-    fn write(self: &Rc<Self>, lane: Option<LaneKey>, record: mirror::StateRecord, delay_max: Option<std::time::Duration>) {
+    fn write(
+        self: &Rc<Self>,
+        lane: Option<LaneKey>,
+        record: mirror::StateRecord,
+        delay_max: Option<std::time::Duration>,
+    ) {
         let urgency = match delay_max {
             None => Urgency::Prompt,
             Some(delay) if delay <= storage::flush::STEADY_INTERVAL => Urgency::Steady,

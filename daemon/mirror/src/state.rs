@@ -140,7 +140,11 @@ impl Led {
     }
 
     /// Commits a record. The keeper gets the records in the order of the log.
-    async fn store(self: &Rc<Self>, record: mirror::StateRecord, urgency: Urgency) -> Result<(), StateError> {
+    async fn store(
+        self: &Rc<Self>,
+        record: mirror::StateRecord,
+        urgency: Urgency,
+    ) -> Result<(), StateError> {
         let (led, (key, value)) = (Rc::clone(self), record.clone());
         let apply = move || led.keeper.borrow_mut().load(&key, Some(&value));
         let record = StateRecord::new(&record.0, Some(&record.1));
@@ -183,7 +187,11 @@ pub(super) async fn request(shard: &Rc<Shard>, request: StateRequest) -> Option<
     request_with(shard, request, Urgency::Prompt).await
 }
 
-async fn request_with(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Option<StateResponse> {
+async fn request_with(
+    shard: &Rc<Shard>,
+    request: StateRequest,
+    urgency: Urgency,
+) -> Option<StateResponse> {
     let turns = &shard.service::<MirrorService>().state.turns;
     let turns = turns.get_or_init(|| MemoryBudget::new("mirror state", MIRROR_STATE_REQUESTS_MAX));
     let _turn = match matches!(request, StateRequest::Claim { .. } | StateRequest::Write(_)) {
@@ -219,7 +227,11 @@ pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>)
 }
 
 /// As [`write_state`], for a record that may wait for other appends on flash.
-pub(super) async fn write_state_with(shard: &Rc<Shard>, record: mirror::StateRecord, urgency: Urgency) -> bool {
+pub(super) async fn write_state_with(
+    shard: &Rc<Shard>,
+    record: mirror::StateRecord,
+    urgency: Urgency,
+) -> bool {
     let written = request_with(shard, StateRequest::Write(record), urgency);
     written.await.is_some()
 }

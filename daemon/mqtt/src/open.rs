@@ -15,9 +15,9 @@ use mqtt::session::Session;
 use mqtt::store::Resumed;
 use node::controller;
 use node::shard::Shard;
-use storage::Urgency;
 use runtime::task;
 use security::acl::Operation;
+use storage::Urgency;
 use tracing::debug;
 
 use super::connection::MqttConnection;
@@ -220,7 +220,11 @@ pub(super) async fn save_now(shard: &Rc<Shard>, connection: &Rc<MqttConnection>)
 }
 
 /// As [`save_now`], for a change that may wait for other appends on flash.
-pub(super) async fn save_with(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, urgency: Urgency) -> bool {
+pub(super) async fn save_with(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    urgency: Urgency,
+) -> bool {
     let deliveries = connection.deliveries_if_any();
     let has_ended = deliveries.is_some_and(|deliveries| deliveries.has_ended());
     if has_ended || connection.expiry_seconds.get() == 0 {
@@ -252,7 +256,12 @@ async fn save(
 }
 
 /// Has the owner keep a session, or forget one that does not outlive its connection.
-async fn save_session(shard: &Rc<Shard>, client_id: &Arc<str>, session: Session, urgency: Urgency) -> bool {
+async fn save_session(
+    shard: &Rc<Shard>,
+    client_id: &Arc<str>,
+    session: Session,
+    urgency: Urgency,
+) -> bool {
     let client_id = Arc::clone(client_id);
     sessions::change_with(shard, client_id, urgency, |store, client_id| {
         store.save(client_id, session)

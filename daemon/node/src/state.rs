@@ -6,8 +6,8 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 pub use cluster::StateLog;
 use cluster::{AppendCallback, StateError, StateWriter};
-use storage::Urgency;
 use runtime::metrics::{Collector, Family, Kind};
+use storage::Urgency;
 
 use crate::append::{Location, append_request, own_request};
 use crate::partition::{AppendRequest, Author, Leadership, Partition, ShardHost};

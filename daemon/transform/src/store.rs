@@ -197,7 +197,8 @@ impl Store {
         // Before the append, so that a write that comes meanwhile includes this one.
         self.insert(key, Value::Checkpoint(merged));
         let key = key.encode();
-        let committed = (self.log).commit_with(StateRecord::new(&key, Some(&value)), urgency, || ());
+        let committed =
+            (self.log).commit_with(StateRecord::new(&key, Some(&value)), urgency, || ());
         committed.await.map_err(text)?;
         Ok(value)
     }

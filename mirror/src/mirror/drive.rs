@@ -98,7 +98,12 @@ impl Mirror {
         }
         if let Some(value) = lane.poll_receipts_write(now) {
             let key = StateKey::Receipts(self.options.name.clone(), lane.key);
-            self.write(Some(lane.key), &key, value, lane.write_delay_max(now, self.options.linger));
+            self.write(
+                Some(lane.key),
+                &key,
+                value,
+                lane.write_delay_max(now, self.options.linger),
+            );
         }
         if let Some(replay) = lane.poll_replay_write(now) {
             let key = StateKey::Replay(self.options.name.clone(), lane.key);
@@ -106,7 +111,12 @@ impl Mirror {
         }
         if lane.poll_write(now).is_some() {
             let key = StateKey::Lane(self.options.name.clone(), lane.key);
-            self.write(Some(lane.key), &key, lane.progress.encode(), lane.write_delay_max(now, self.options.linger));
+            self.write(
+                Some(lane.key),
+                &key,
+                lane.progress.encode(),
+                lane.write_delay_max(now, self.options.linger),
+            );
         }
     }
 

@@ -410,7 +410,9 @@ impl World {
             self.write(match undo {
                 Undo::Newest(stored) => stored,
                 Undo::Before(None) => retained_message(topic, ""),
-                Undo::Before(Some(at)) => self.retained_log[usize::try_from(at.offset).unwrap()].clone(),
+                Undo::Before(Some(at)) => {
+                    self.retained_log[usize::try_from(at.offset).unwrap()].clone()
+                }
             });
         }
         self.retained.finish(ticket);
@@ -424,12 +426,16 @@ impl World {
             if has_faults && random.one_in(4) {
                 return self.fail(ticket, &stored.message.topic);
             }
-            self.committed.push((ticket, offset(self.partition.len()), stored.clone()));
+            self.committed
+                .push((ticket, offset(self.partition.len()), stored.clone()));
             self.partition.push(stored);
         } else if !self.committed.is_empty() {
             let (ticket, at, stored) = self.committed.remove(pick(random, self.committed.len()));
             let position = (partition(0), at);
-            if let Some(again) = self.retained.handle_committed((ticket, true), position, stored) {
+            if let Some(again) = self
+                .retained
+                .handle_committed((ticket, true), position, stored)
+            {
                 self.write(again);
             }
             self.retained.finish(ticket);

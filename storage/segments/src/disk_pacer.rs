@@ -193,7 +193,10 @@ impl DiskPacer {
     /// The same for one write of write-back.
     pub(crate) fn write_back_bytes(&self) -> Option<usize> {
         let is_saturated = self.0.commit_bytes.get() >= SATURATED_COMMIT_BYTES;
-        Some(self.piece_bytes()?.max(SATURATED_WRITE_BYTES * usize::from(is_saturated)))
+        Some(
+            self.piece_bytes()?
+                .max(SATURATED_WRITE_BYTES * usize::from(is_saturated)),
+        )
     }
 
     /// The same for work that would move `bytes_max` at once.

@@ -126,7 +126,9 @@ fn choose_compression<D: Disk, C: Clock>(shared: &EngineState<D, C>, is_new: boo
     }
     if shared.cursors.borrow().contains_key(COMPRESSION_CURSOR) {
         // On a full disk, half of the ring must take all append buffers again.
-        shared.journal.compress_from(options.append_buffer_bytes as u64 * 2);
+        shared
+            .journal
+            .compress_from(options.append_buffer_bytes as u64 * 2);
     }
 }
 

@@ -37,6 +37,10 @@ PEERS = ("kafka", "nats")
 PAUSES = Pauses(every_bytes=16 << 20, shortest_ms=100, longest_ms=500)
 # Writes and bytes per second of the blkio throttle.
 THROTTLE = (200, 10_000_000)
+# For latency at a fixed rate, which the flush budget would set otherwise.
+NO_BUDGET = {"storage.flash": "off"}
+COMPACTED = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
+KEYS = 100
 
 # The name of a series, its number of producers, and what was measured.
 Measurements = Iterator[tuple[str, int, Figures]]
@@ -160,6 +164,59 @@ def throttle(plan: Plan) -> Measurements:
     yield "throttle", HEADLINE, {"worst": min(ratios)}
 
 
+def baseline(plan: Plan) -> Measurements:
+    """This binary and BASELINE take turns, in five rounds of short windows."""
+    if "BASELINE" not in os.environ:
+        return
+    rounds: dict[str, list[Figures]] = {"versus": [], "versus baseline": []}
+    for _ in range(5):
+        with broker({"storage.commit.interval.ms": 5}) as system:
+            prime(system)
+            fixed_rate = throttled_rate(system, plan)
+        for name, measured in rounds.items():
+            measured.append(figures := short_round(plan, is_baseline=name != "versus"))
+            figures["throttle"] /= fixed_rate
+    for name, measured in rounds.items():
+        spreads = (spread(figure, [one[figure] for one in measured]) for figure in measured[0])
+        yield name, HEADLINE, {key: value for one in spreads for key, value in one.items()}
+
+
+def prime(system: System) -> None:
+    """Write-back then starts within the first second of a load."""
+    system.fill(FILL_MEGABYTES)
+    system.load(HEADLINE, 20, requests=100)
+
+
+def throttled_rate(system: System, plan: Plan) -> float:
+    assert system.cluster and (process := system.cluster.nodes[0].process)
+    with throttled(system.cards[0], process.pid, *THROTTLE):
+        return system.load(HEADLINE, 4 * plan.scale, warm_up=0.5)["rate"]
+
+
+def short_round(plan: Plan, is_baseline: bool) -> Figures:
+    with broker(NO_BUDGET, configs=COMPACTED, is_baseline=is_baseline) as compacting:
+        assert compacting.cluster
+        node, compacts_at = compacting.cluster.nodes[0], time.monotonic() + 15
+        compacting.fill(PARTITIONS * 3 // 2, keys=KEYS)
+        # Its first compaction becomes due meanwhile.
+        node.pause()
+        with broker(is_baseline=is_baseline) as system:
+            prime(system)
+            figures = {"throttle": throttled_rate(system, plan)}
+            system.slow_down(plan.timing)
+            for name in ("random", "json"):
+                load = system.load(HEADLINE, 6 * plan.scale, warm_up=0.3, json=name == "json")
+                figures[name] = load["rate"]
+            system.slow_down(UNLIMITED)
+        time.sleep(max(0, compacts_at - time.monotonic()))
+        compacting.slow_down(plan.timing)
+        node.resume()
+        load = compacting.load(HEADLINE, 5, rate=figures["random"] / 2, warm_up=1, keys=KEYS)
+        if " compacted" not in node.log():
+            raise RuntimeError("no compaction finished during the measurement")
+        return figures | {"p99.9": load["p99.9"]}
+
+
 def spread(name: str, values: list[float]) -> Figures:
     return {name: statistics.median(values), f"{name} min": min(values), f"{name} max": max(values)}
 
@@ -167,7 +224,9 @@ def spread(name: str, values: list[float]) -> Figures:
 def telemetry(plan: Plan) -> Measurements:
     with broker() as system:
         system.fill(FILL_MEGABYTES)
-        yield from closed_loop("json", system, plan, [HEADLINE], json=1)
+        system.load(HEADLINE, 20, requests=100, json=1)
+        system.slow_down(plan.timing)
+        yield "json", HEADLINE, system.load(HEADLINE, 20 * plan.scale, warm_up=1, json=1)
 
 
 def mqtt(plan: Plan) -> Measurements:
@@ -219,8 +278,8 @@ def top_rate(plan: Plan, series: str) -> float:
 
 def tail(plan: Plan) -> Measurements:
     """Half the top rate, to a compacted topic with a closed segment in each partition."""
-    rate, keys = top_rate(plan, "auto") / 2, 100
-    with broker(configs={"cleanup.policy": "compact", "segment.bytes": 1 << 20}) as system:
+    rate, keys = top_rate(plan, "auto") / 2, KEYS
+    with broker(NO_BUDGET, configs=COMPACTED) as system:
         assert system.cluster
         node = system.cluster.nodes[0]
         system.fill(PARTITIONS * 3 // 2, keys=keys)
@@ -242,7 +301,7 @@ def kafka_with_flush(plan: Plan) -> Measurements:
         yield from closed_loop("kafka", system, plan, plan.producers)
         rate, seconds = top_rate(plan, "kafka") * 0.75, 12 * plan.scale
         yield "kafka paced", HEADLINE, open_loop(system, plan, rate, seconds)
-    with broker() as system:
+    with broker(NO_BUDGET) as system:
         system.fill(FILL_MEGABYTES)
         yield "paced", HEADLINE, open_loop(system, plan, rate, seconds)
 
@@ -291,6 +350,7 @@ CELLS: dict[str, Callable[[Plan], Measurements]] = {
     "fixed": fixed,
     "pauses": pauses,
     "throttle": throttle,
+    "baseline": baseline,
     "json": telemetry,
     "wear": wear,
     "tail": tail,

@@ -76,6 +76,9 @@ class Card:
         self.sync()
         self.set_timing(timing)
 
+    def flushes(self) -> int:
+        return int(self._statistics.read_text().split()[15])
+
     def written_bytes(self) -> int:
         return int(self._statistics.read_text().split()[6]) * SECTOR_BYTES
 

@@ -95,6 +95,7 @@ def requests(card: Card, data: Path) -> Iterator[Request]:
 
 def measure(options: argparse.Namespace) -> tuple[Figures, list[Request]]:
     settings = {"storage.commit.interval.ms": options.interval, "mqtt.rules": f"# -> {TOPIC}"}
+    settings["storage.flash"] = "off" if options.rate else "on"
     compacted = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
     configs, keys = (compacted, 100) if options.compact else (None, 0)
     with (

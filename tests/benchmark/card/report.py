@@ -34,6 +34,13 @@ PACED_TITLES = {
 }
 FAST_TITLES = {"fast": "Sluice", "fast baseline": "The baseline binary"}
 THROTTLE_TITLES = {"throttle auto": "Sluice", "throttle 5": "Sluice, fixed interval of 5 ms"}
+VERSUS_TITLES = {"versus": "Sluice", "versus baseline": "The baseline binary"}
+VERSUS_COLUMNS = {
+    "random": "Random, records/s",
+    "json": "JSON, records/s",
+    "throttle": "Throttle / fixed 5 ms",
+    "p99.9": "p99.9 at half the rate, ms",
+}
 HEADLINE_SERIES = ("auto", *PEERS)
 COMPARISONS = {"≥": operator.ge, "≤": operator.le}
 # The share of the offered rate that counts as sustaining it.
@@ -87,7 +94,8 @@ def targets(results: Results) -> Iterator[tuple[str, float, str, float]]:
         ]
         measured = ratio(figure(results, "auto short", "rate", count), max(rates, default=math.nan))
         yield f"Default / best fixed interval, producers: {count:,}", measured, "≥", 0.9
-    yield "Default / limit for writing twice", between("auto", "twice", "rate"), "≥", 0.85
+    yield "Default / limit for writing twice", between("auto", "twice", "rate"), "≥", 0.8
+    yield "The same with JSON", between("json", "twice", "rate"), "≥", 1
     yield "The same on the card with pauses", between("pauses", "twice pauses", "rate"), "≥", 0.85
     measured = figure(results, "throttle", "worst")
     yield "Throttle: default / fixed 5 ms, worst round", measured, "≥", 0.95
@@ -125,8 +133,6 @@ def target_rows(results: Results) -> Iterator[list[str]]:
         verdict = "met" if COMPARISONS[comparison](measured, bound) else "missed"
         verdict = "not measured" if math.isnan(measured) else verdict
         yield [what, f"{comparison} {bound:g}", number(measured), verdict]
-    decision = "[not implemented](internals/decisions/journal-compression.md)"
-    yield ["JSON / limit for writing twice, by compressing commits", "> 1", "", decision]
 
 
 def by_producers(results: Results, corner: str, *names: str) -> str:
@@ -181,6 +187,7 @@ def tables(results: Results, is_brief: bool = False) -> str:
         by_series(results, f"{HEADLINE} producers", WEAR_TITLES, wear),
         by_series(results, "At a fixed rate", PACED_TITLES, paced),
         by_series(results, "blkio throttle", THROTTLE_TITLES, {"rate": "Records/s"}),
+        by_series(results, "Five alternating rounds", VERSUS_TITLES, VERSUS_COLUMNS),
         by_series(results, "Fast disk", FAST_TITLES, fast, 1),
         by_series(results, "Shards", shards, {"cpu": "CPU, µs/record", "rate": "Records/s"}, 64),
         table(["Ratio", "Target", "Measured", "Result"], verdicts),

@@ -90,6 +90,7 @@ def broker(
     protocol: str = "kafka",
     partitions: int = PARTITIONS,
     configs: Mapping[str, object] | None = None,
+    is_baseline: bool = False,
 ) -> Iterator[System]:
     """Sluice or Kafka. At the end, the log must hold as many records as were acknowledged."""
     with contextlib.ExitStack() as stack:
@@ -100,6 +101,11 @@ def broker(
             cards.append(stack.enter_context(mounted_card(directory / f"card-{node.node_id}")))
             node.data_dir = cards[-1].mount / "data"
             node.settings["data.dir"] = str(node.data_dir)
+            if is_baseline:
+                node.program = Path(os.environ["BASELINE"])
+                node.settings.pop("storage.flash", None)
+            elif kind is Cluster:
+                node.settings.setdefault("storage.flash", "on")
         if nodes == 1 and kind is Cluster:
             cluster.nodes[0].seeds = []
         # A cluster prints the logs of its nodes when it ends.

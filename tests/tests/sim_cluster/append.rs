@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use cluster::{Admission, Conditions, Outcome, Refusal};
-use storage::Urgency;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
+use storage::Urgency;
 use storage::notify::Changes;
 
 use crate::node::Hosted;
@@ -87,7 +87,8 @@ impl Hosted {
             world.count("recognised retries");
             return Ok((base_offset, last_index));
         }
-        let urgency = [Urgency::Steady, Urgency::Within(5), Urgency::Awaited][batch.bytes.len() % 3];
+        let urgency =
+            [Urgency::Steady, Urgency::Within(5), Urgency::Awaited][batch.bytes.len() % 3];
         let appended = replica.append_with(batch.bytes.clone(), urgency)?;
         let mut model = world.models[self.partition].borrow_mut();
         model.handle_appended(appended.base_offset, replica.term(), batch);

@@ -16,8 +16,8 @@ use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
 use runtime::lock::lock;
-use storage::Urgency;
 use runtime::task;
+use storage::Urgency;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -494,7 +494,9 @@ impl Forward {
         records.extend(saves.iter().flat_map(|save| save.records.clone()));
         if !records.is_empty() {
             let name = self.config.name.clone();
-            let saved = self.on_shard(control, move |shard| state::save_with(shard, name, records, urgency));
+            let saved = self.on_shard(control, move |shard| {
+                state::save_with(shard, name, records, urgency)
+            });
             if self.note(Task::State, saved.await).is_some() {
                 self.core().handle_saved(&saves);
                 *lock(&self.stored) = (echoes, letters);

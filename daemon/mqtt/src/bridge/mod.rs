@@ -290,8 +290,11 @@ impl BridgeTask {
             () = self.run_link(control) => {}
             () = forward.run(control) => {}
         }
-        let _late: Result<(), _> =
-            tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, forward.save(control, false, storage::Urgency::Prompt)).await;
+        let _late: Result<(), _> = tokio::time::timeout(
+            MQTT_FORWARD_STOP_WAIT,
+            forward.save(control, false, storage::Urgency::Prompt),
+        )
+        .await;
     }
 
     /// Outlives the connection: the next batch waits for this one in any case.

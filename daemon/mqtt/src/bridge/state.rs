@@ -256,13 +256,22 @@ pub(super) async fn save(
 }
 
 /// As [`save`]. The last part of the records may wait for other appends on flash.
-pub(super) async fn save_with(shard: Rc<Shard>, bridge: String, records: Vec<StateRecord>, urgency: Urgency) -> Result<(), String> {
+pub(super) async fn save_with(
+    shard: Rc<Shard>,
+    bridge: String,
+    records: Vec<StateRecord>,
+    urgency: Urgency,
+) -> Result<(), String> {
     let (mut records, mut part, mut bytes) = (records.into_iter(), Vec::new(), 0);
     while let Some(record) = records.next() {
         bytes += size_of::<StateRecord>() + bridge.len() + record.1.as_ref().map_or(0, Vec::len);
         part.push(record);
         if bytes >= MQTT_FORWARD_STATE_BYTES || records.len() == 0 {
-            let urgency = if records.len() == 0 { urgency } else { Urgency::Prompt };
+            let urgency = if records.len() == 0 {
+                urgency
+            } else {
+                Urgency::Prompt
+            };
             write(&shard, bridge.clone(), part.drain(..), urgency).await?;
             bytes = 0;
         }

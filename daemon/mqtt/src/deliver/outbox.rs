@@ -10,8 +10,8 @@ use std::sync::Arc;
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
-use node::shard::Shard;
 use node::cadence::PumpCadence;
+use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, quota};
@@ -140,9 +140,12 @@ async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &
         if packets.iter().any(Packet::is_exact) {
             let window = deliveries.outbound.borrow().window();
             let urgency = outbox.cadence.next(shard, packets.len());
-            let saved = sessions::change_with(shard, connection.client_id(), urgency, |store, client_id| {
-                store.save_window(client_id, window)
-            });
+            let saved = sessions::change_with(
+                shard,
+                connection.client_id(),
+                urgency,
+                |store, client_id| store.save_window(client_id, window),
+            );
             if !saved.await {
                 return connection.end(shard, ReasonCode::QuotaExceeded);
             }

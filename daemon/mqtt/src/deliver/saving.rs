@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
 use node::shard::Shard;
-use storage::Urgency;
 use runtime::task;
+use storage::Urgency;
 
 use super::Deliveries;
 use crate::connection::MqttConnection;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use mqtt::session::{Group as KeptGroup, SessionKey};
 use node::shard::Shard;
-use storage::Urgency;
 use runtime::task;
+use storage::Urgency;
 use tracing::warn;
 
 use super::super::registry::owner_of;

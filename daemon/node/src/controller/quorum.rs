@@ -89,7 +89,15 @@ impl ControllerNode for OnShard<'_> {
     }
 
     async fn append(&self, leadership: Leadership, batch: Bytes) -> Result<(), AppendFailure> {
-        match append_in(self.shard, &self.controller.partition, leadership, storage::Urgency::Prompt, batch).await {
+        match append_in(
+            self.shard,
+            &self.controller.partition,
+            leadership,
+            storage::Urgency::Prompt,
+            batch,
+        )
+        .await
+        {
             Ok(_appended) => Ok(()),
             Err(fault) if fault.is_unknown => Err(AppendFailure::Unknown),
             Err(fault) => Err(AppendFailure::Refused(fault.error)),

@@ -23,8 +23,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchProducer, RecordHeader};
-use storage::notify::Changes;
 use storage::Urgency;
+use storage::notify::Changes;
 use storage::{DiskError, Engine};
 
 pub use self::coordinator::{GroupCoordinator, GroupHost};
@@ -239,7 +239,8 @@ impl StateLog {
                         }),
                     );
                 };
-                self.writer.append(batch, self.term(), urgency, Box::new(done));
+                self.writer
+                    .append(batch, self.term(), urgency, Box::new(done));
             }
             Err(error) => done(Err(error)),
         }
@@ -269,7 +270,9 @@ impl StateLog {
         apply: F,
     ) -> impl Future<Output = Result<i64, StateError>> + use<F> {
         let (report, outcome) = outcome_channel();
-        self.append_batch((None, urgency), [record], move |result| report(result.inspect(|_| apply())));
+        self.append_batch((None, urgency), [record], move |result| {
+            report(result.inspect(|_| apply()))
+        });
         outcome
     }
 

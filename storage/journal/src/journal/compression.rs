@@ -37,21 +37,34 @@ impl Compressor {
         let entries = commit.as_slice().get(COMMIT_HEADER_BYTES..)?;
         if self.context.is_none() {
             let mut context = CCtx::try_create()?;
-            context.set_parameter(CParameter::CompressionLevel(1)).ok()?;
-            context.set_parameter(CParameter::WindowLog(WINDOW_LOG)).ok()?;
+            context
+                .set_parameter(CParameter::CompressionLevel(1))
+                .ok()?;
+            context
+                .set_parameter(CParameter::WindowLog(WINDOW_LOG))
+                .ok()?;
             self.context = Some(context);
         }
         let entry_bytes = entries.len();
         self.frame.clear();
         self.frame.reserve_exact(entry_bytes.next_power_of_two());
-        let frame_bytes = self.context.as_mut()?.compress2(&mut self.frame, entries).ok()?;
-        self.frame.resize(frame_bytes.max(entry_bytes.div_ceil(RATIO_MAX)), FILLER);
+        let frame_bytes = self
+            .context
+            .as_mut()?
+            .compress2(&mut self.frame, entries)
+            .ok()?;
+        self.frame
+            .resize(frame_bytes.max(entry_bytes.div_ceil(RATIO_MAX)), FILLER);
         let body_bytes = LENGTHS_BYTES + self.frame.len();
         if ENTRY_HEADER_BYTES + body_bytes > entry_bytes - (entry_bytes >> 4) {
             return None;
         }
         let narrow = |bytes| u32::try_from(bytes).ok();
-        let lengths = [narrow(body_bytes)?, narrow(entry_bytes)?, narrow(frame_bytes)?];
+        let lengths = [
+            narrow(body_bytes)?,
+            narrow(entry_bytes)?,
+            narrow(frame_bytes)?,
+        ];
         commit.set_len(COMMIT_HEADER_BYTES);
         commit.extend_from_slice(&ENTRY_START);
         commit.extend_from_slice(lengths.map(u32::to_le_bytes).as_flattened());
@@ -74,11 +87,15 @@ impl std::fmt::Debug for Compressor {
 pub(super) fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
     let mut reader = Reader::new(stored.strip_prefix(&ENTRY_START)?);
     let (body_bytes, entry_bytes, frame_bytes) = (reader.u32()?, reader.u32()?, reader.u32()?);
-    if body_bytes as usize != stored.len() - ENTRY_HEADER_BYTES || entry_bytes > COMMIT_BYTES_MAXIMUM {
+    if body_bytes as usize != stored.len() - ENTRY_HEADER_BYTES
+        || entry_bytes > COMMIT_BYTES_MAXIMUM
+    {
         return None;
     }
     let entries = zstd::bulk::decompress(reader.take(frame_bytes as usize)?, entry_bytes as usize);
-    entries.ok().filter(|entries| entries.len() == entry_bytes as usize)
+    entries
+        .ok()
+        .filter(|entries| entries.len() == entry_bytes as usize)
 }
 
 #[cfg(test)]

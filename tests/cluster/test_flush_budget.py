@@ -1,0 +1,200 @@
+"""On flash, steady traffic shares its flushes, and nobody who waits is slowed down."""
+
+import statistics
+import time
+
+import pytest
+from confluent_kafka import Producer
+
+from mqtt_client import Client
+from support import Broker, http_ingest, sensors, wait_until
+from support.cluster import Cluster
+from support.kafka import Connection, Record, batch
+from support.sensors import TOPIC, Sensors
+
+FLASH = {"storage.flash": "on", **sensors.SETTINGS}
+PUBACK, PUBREC, PUBCOMP = 4, 5, 7
+
+
+@pytest.fixture(scope="module", params=[1, 3])
+def site(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("site")
+    cluster = Cluster(directory, request.param, FLASH)
+    with Broker(directory / "centre") as centre:
+        for node in cluster.nodes:
+            node.tables = sensors.mirror_table(centre)
+            node.seeds = node.seeds if request.param > 1 else []
+            http_ingest.listen(node)
+        with cluster:
+            cluster.create_topic(TOPIC, 3, request.param)
+            cluster.ports = [node.mqtt_port for node in cluster.nodes]
+            yield cluster
+
+
+def commits(broker, kind="commits"):
+    return broker.metrics().total(f"sluice_storage_journal_{kind}_total")
+
+
+def flush_rate(site, work):
+    started, before = time.monotonic(), {node: commits(node) for node in site.nodes}
+    work()
+    return max(commits(node) - count for node, count in before.items()) / (time.monotonic() - started)
+
+
+def publish(client, payload="1", qos=1, retain=False):
+    client.publish("site/a", payload, qos, 1, retain=retain)
+    client.expect(PUBACK if qos == 1 else PUBREC, 1)
+    if qos == 2:
+        client.release(1)
+        client.expect(PUBCOMP, 1)
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize(("qos", "retain"), [(1, False), (0, False), (1, True), (2, False)])
+def test_steady_readings_share_flushes_and_delays_do_not_add_up(site, qos, retain):
+    with Sensors(site.ports, qos, retain) as load:
+        time.sleep(2)
+        load.latencies.clear()
+        assert flush_rate(site, lambda: time.sleep(4)) <= 15
+    if qos == 1:
+        assert statistics.quantiles(load.latencies, n=10)[-1] < 0.13
+
+
+@pytest.mark.timed
+def test_a_streaming_kafka_producer_shares_flushes(site):
+    producer = Producer({"bootstrap.servers": site.bootstrap, "linger.ms": 0})
+
+    def stream():
+        for _ in range(300):
+            producer.produce(TOPIC, b"1", partition=0)
+            time.sleep(0.01)
+
+    stream()
+    assert flush_rate(site, stream) <= 15
+    assert producer.flush(30) == 0
+
+
+def waiting_writer(site, kind):
+    node, path = site.nodes[-1], f"/topics/{TOPIC}"
+    if kind.startswith("qos"):
+        client = Client(node.mqtt_port, kind, clean=False)
+        return lambda _: publish(client, qos=int(kind[3]), retain="retained" in kind)
+    if kind == "http-reconnecting":
+        return lambda _: stored(http_ingest.Http(http_ingest.listen(node)).post(path, "1"))
+    if kind.startswith("http"):
+        client = http_ingest.Http(http_ingest.listen(node))
+        header = "Idempotency-Key" if kind == "http-key" else "X-Number"
+        return lambda number: stored(client.post(path, "1", {header: f"device:{number}"}))
+    settings = {"transactional.id": "t"} if kind == "transaction" else {}
+    producer = Producer({"bootstrap.servers": site.bootstrap, **settings})
+    if settings:
+        producer.init_transactions()
+
+    def write(number):
+        if settings:
+            producer.begin_transaction()
+        producer.produce(TOPIC, b"1", partition=number % 3)
+        assert producer.flush(30) == 0
+        if settings:
+            producer.commit_transaction()
+
+    return write
+
+
+def stored(reply):
+    assert reply.status == 200, reply
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize(
+    "kind",
+    ["qos1", "qos1-retained", "qos2", "http", "http-key", "http-reconnecting", "kafka", "transaction"],
+)
+def test_a_waiting_producer_is_not_throttled_beside_steady_traffic(site, kind):
+    with Sensors(site.ports, 1):
+        write, times = waiting_writer(site, kind), []
+        time.sleep(1.2)
+        before = commits(site.nodes[0], "prompt_commits")
+        for number in range(1, 101):
+            started = time.monotonic()
+            write(number)
+            times.append(time.monotonic() - started)
+    print(kind, [round(one * 1000) for one in times])
+    # With the budget, each would take 90 ms.
+    assert sum(one > 0.07 for one in times) <= 10
+    assert commits(site.nodes[0], "prompt_commits") - before > 40
+
+
+@pytest.mark.default
+def test_a_retained_reading_takes_one_flush_and_survives_a_crash(tmp_path):
+    with Broker(tmp_path, FLASH) as broker:
+        client = Client(broker.mqtt_port, "device")
+        publish(client, retain=True)
+        before = commits(broker)
+        for number in range(20):
+            publish(client, str(number), retain=True)
+        assert 20 <= commits(broker) - before < 30
+        broker.kill()
+        broker.start()
+        assert retained_value(broker) == b"19"
+
+
+def retained_value(broker):
+    subscriber = Client(broker.mqtt_port, "reader")
+    subscriber.subscribe(1, ("site/a", 0))
+    return subscriber.message()[1]
+
+
+def test_a_refused_reading_is_not_retained(tmp_path):
+    with Cluster(tmp_path, 3, FLASH) as cluster:
+        cluster.create_topic(TOPIC, 1, 3, {"min.insync.replicas": 3})
+        home = cluster.nodes[0]
+        # Too large for the cache, so the correction has to read it.
+        publish(Client(home.mqtt_port, "device"), "x" * 2000, retain=True)
+        cluster.nodes[2].stop()
+        cluster.wait_for_partitions(TOPIC, lambda one: len(one.in_sync) == 2, "two replicas")
+        client = Client(home.mqtt_port, "device")
+        client.publish("site/a", "refused", 1, 1, retain=True)
+        assert not client.ends(30)
+        assert retained_value(home) == b"x" * 2000
+        values = [one.value for one in cluster.read("__mqtt_retained")]
+        assert values == [b"x" * 2000, b"refused", b"x" * 2000]
+
+
+@pytest.mark.timed
+def test_positions_and_progress_share_the_flushes_of_sparse_readings(tmp_path):
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path / "edge", FLASH, sensors.mirror_table(centre)) as edge,
+    ):
+        device, reader = Client(edge.mqtt_port, "device"), Client(edge.mqtt_port, "r", clean=False)
+        reader.subscribe(1, ("site/#", 1))
+        counts = []
+        for _ in range(13):
+            publish(device, retain=True)
+            reader.message()
+            counts.append(commits(edge))
+            time.sleep(0.9)
+        assert counts[-1] - counts[4] <= 9, counts
+        wait_until(lambda: sensors.mirrored(centre) == 13, "all readings at the centre")
+
+
+@pytest.mark.timed
+def test_a_mirror_drains_its_backlog_as_fast_as_on_other_disks(tmp_path):
+    def drain_seconds(flash):
+        with (
+            Broker(tmp_path / f"centre-{flash}") as centre,
+            Broker(tmp_path / flash, {"storage.flash": flash}) as edge,
+        ):
+            edge.cli("topic", "create", TOPIC)
+            with Connection(edge.bootstrap) as producer:
+                for _ in range(200):
+                    producer.produce(TOPIC, 0, batch([Record(None, bytes(400_000))]))
+            edge.stop()
+            edge.tables = sensors.mirror_table(centre)
+            edge.start()
+            started = time.monotonic()
+            wait_until(lambda: sensors.mirrored(centre) >= 190, "the backlog at the centre")
+            return time.monotonic() - started
+
+    assert drain_seconds("on") < drain_seconds("off") * 1.5 + 1

@@ -1,0 +1,104 @@
+"""MQTT devices that publish on a timer, whatever is acknowledged."""
+
+import json
+import random
+import selectors
+import threading
+import time
+from typing import Self
+
+from mqtt_client import Client
+from support.broker import Broker
+from support.kafka import LATEST, Connection
+from support.waiting import wait_until
+
+PUBREC = 5
+TOPIC = "readings"
+SETTINGS = {"mqtt.rules": f"site/# -> {TOPIC}"}
+
+
+def mirror_table(centre: Broker) -> str:
+    """A mirror of the readings, with default settings."""
+    names = f'name = "hq"\nsite = "plant"\ntopics = ["{TOPIC}"]\n'
+    return f'[[mirror]]\n{names}bootstrap = "{centre.bootstrap}"\n'
+
+
+def mirrored(centre: Broker) -> int:
+    """How many readings have reached the centre."""
+    with Connection(centre.bootstrap) as connection:
+        topics = connection.ask("Metadata", 1, topics=None).topics
+        return sum(
+            connection.offset(topic.name, partition.partition_index, LATEST)
+            for topic in topics
+            for partition in topic.partitions
+            if topic.name.endswith(TOPIC) and partition.error_code == 0
+        )
+
+
+class Sensors:
+    """Inside `with`, each of `count` devices sends one JSON reading a second."""
+
+    def __init__(self, ports: list[int], qos: int, retain: bool = False, count: int = 100) -> None:
+        self.qos, self.retain = qos, retain
+        self.clients = [
+            Client(ports[index % len(ports)], f"sensor-{index}", clean=qos < 2)
+            for index in range(count)
+        ]
+        self.sent = 0
+        # Seconds from a publish to its last acknowledgement.
+        self.latencies: list[float] = []
+        self._unanswered: dict[int, float] = {}
+        self._is_sending = self._is_running = True
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> Self:
+        # Creates the topics.
+        self.clients[0].publish("site/0", "{}", 1, 1, retain=self.retain)
+        self.clients[0].receive()
+        self.sent = 1
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_sending = False
+        try:
+            assert self._thread.is_alive(), "a device has lost its connection"
+            wait_until(lambda: not self._unanswered, "the last acknowledgements")
+        finally:
+            self._is_running = False
+            self._thread.join()
+            for client in self.clients:
+                client.disconnect()
+
+    def _run(self) -> None:
+        draw = random.Random(1)
+        phases, start = sorted(draw.random() for _ in self.clients), time.monotonic()
+        with selectors.DefaultSelector() as selector:
+            for client in self.clients:
+                selector.register(client.socket, selectors.EVENT_READ, client)
+            while self._is_running:
+                second, index = divmod(self.sent, len(self.clients))
+                wait = start + second + phases[index] - time.monotonic()
+                if wait <= 0 and self._is_sending:
+                    self._publish(index, draw.uniform(15, 30))
+                for key, _ in selector.select(wait if self._is_sending else 0.01):
+                    self._receive(key.data)
+
+    def _publish(self, index: int, celsius: float) -> None:
+        reading = json.dumps({"device": index, "time": time.time(), "celsius": round(celsius, 2)})
+        packet_id = self.sent % 65_535 + 1
+        if self.qos:
+            self._unanswered[packet_id] = time.monotonic()
+        self.clients[index].publish(f"site/{index}", reading, self.qos, packet_id, False, self.retain)
+        self.sent += 1
+
+    def _receive(self, client: Client) -> None:
+        while True:
+            kind, _, body = client.receive()
+            packet_id = int.from_bytes(body[:2])
+            if kind == PUBREC:
+                client.release(packet_id)
+            else:
+                self.latencies.append(time.monotonic() - self._unanswered.pop(packet_id))
+            if not client.buffer:
+                return
