@@ -27,7 +27,7 @@ use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
 use storage::disk::Clock;
 use storage::{
-    AppendError, CommitInterval, Engine, Entry, LogConfig, LogEvents, LogKey, Options,
+    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options,
     PartitionLog, SideKind, Urgency,
 };
 use tests::sim::disk::{LOSSES, Loss, SimDisk};
@@ -110,9 +110,7 @@ fn key(partition: i32) -> LogKey {
 /// Small numbers, so that sixty appends use the ring twice and fill segments.
 fn options(seed: u64) -> Options {
     Options {
-        commit_interval: CommitInterval::Auto {
-            is_card: seed >= FLASH_SEED,
-        },
+        is_flash: seed >= FLASH_SEED,
         ring_files: 3,
         ring_file_bytes: 64 * 1024,
         commit_bytes: 16 * 1024,

@@ -11,10 +11,7 @@ use crate::segment::StoreOptions;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitInterval {
     /// Follows the measured time of a commit and the arrival of appends.
-    Auto {
-        /// The disk is flash that wears out (`storage.flash`), so flushes have a budget.
-        is_card: bool,
-    },
+    Auto,
     /// Minimum time between the starts of two commits; zero for none.
     Fixed(Duration),
 }
@@ -45,6 +42,8 @@ pub struct Options {
     pub commits_in_flight: usize,
     /// When a commit starts.
     pub commit_interval: CommitInterval,
+    /// The disk wears out (`storage.flash`): flushes have a budget, and commits are compressed.
+    pub is_flash: bool,
     /// Batches of at least this size go straight into the segment.
     pub direct_bytes: usize,
     /// Bytes of direct appends that may wait or be in flight.
@@ -97,7 +96,8 @@ impl Options {
             ring_file_bytes: 8 * 1024 * 1024,
             commit_bytes: 256 * 1024,
             commits_in_flight: 1,
-            commit_interval: CommitInterval::Auto { is_card: false },
+            commit_interval: CommitInterval::Auto,
+            is_flash: false,
             direct_bytes: 64 * 1024,
             bulk_bytes: 8 * 1024 * 1024,
             append_buffer_bytes: 16 * 1024 * 1024,

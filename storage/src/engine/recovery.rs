@@ -27,7 +27,7 @@ use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, scan_ring};
 use crate::journal::{
     Journal, JournalShape, JournalStart, commit_capacity, create_ring_file, zero_piece,
 };
-use crate::options::{CommitInterval, Options};
+use crate::options::Options;
 use crate::partition::state::Log;
 use crate::second_copy::Restore;
 
@@ -118,7 +118,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
 /// previous release after a crash.
 fn choose_compression<D: Disk, C: Clock>(shared: &EngineState<D, C>, is_new: bool) {
     let options = &shared.options;
-    if options.commit_interval != (CommitInterval::Auto { is_card: true }) {
+    if !options.is_flash {
         return;
     }
     if is_new {
@@ -340,6 +340,7 @@ fn check_complete<F>(scanned: &ScannedRing<F>, directory: &str) -> Result<(), Op
 
 pub(super) fn journal_shapes<D: Disk>(disk: &D, options: &Options) -> (JournalShape, RingShape) {
     let shape = JournalShape {
+        is_flash: options.is_flash,
         is_cluster_member: options.is_cluster_member,
         shard: options.shard,
         directory: options.journal_directory(),

@@ -127,9 +127,7 @@ impl Scenario {
             ring_files: 4,
             ring_file_bytes: 32 * 1024,
             commit_bytes: 16 * 1024,
-            commit_interval: storage::CommitInterval::Auto {
-                is_card: self.seed % 8 == 7,
-            },
+            is_flash: self.seed % 8 == 7,
             commits_in_flight: self.commits_in_flight,
             direct_bytes: DIRECT_BYTES,
             bulk_bytes: 16 * 1024,

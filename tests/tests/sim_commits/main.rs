@@ -25,8 +25,7 @@ use tests::sim::disk::DiskModel;
 
 use world::{Figures, Log, MS, World, batch, create_log};
 
-const AUTO: CommitInterval = CommitInterval::Auto { is_card: false };
-const FLASH: CommitInterval = CommitInterval::Auto { is_card: true };
+const AUTO: CommitInterval = CommitInterval::Auto;
 const AT_ONCE: CommitInterval = CommitInterval::Fixed(Duration::ZERO);
 
 /// One durable write of the card.
@@ -120,9 +119,8 @@ fn auto_follows_a_disk_that_slows_down_stalls_and_recovers() {
 
 #[test]
 fn steady_traffic_is_gathered_only_on_flash() {
-    for per_second in [100, 1000] {
-        let [flash, other] = [FLASH, AUTO].map(|interval| {
-            let world = World::new(DiskModel::EMMC, interval);
+    for (per_second, interval) in [(100, AUTO), (1000, CommitInterval::Fixed(MS * 5))] {
+        let [flash, other] = [World::on_flash(interval), World::new(DiskModel::EMMC, interval)].map(|world| {
             world.urgency.set(Urgency::Steady);
             world.start_open_loop(per_second, 200);
             world.run(MS * 500);
@@ -138,7 +136,7 @@ fn steady_traffic_is_gathered_only_on_flash() {
 
 #[test]
 fn a_waiting_producer_exceeds_the_budget_and_is_counted() {
-    let world = World::new(DiskModel::EMMC, FLASH);
+    let world = World::on_flash(AUTO);
     world.urgency.set(Urgency::Awaited);
     world.start_closed_loop(1);
     let figures = world.run(MS * 300);

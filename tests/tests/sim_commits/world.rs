@@ -106,10 +106,19 @@ impl World {
         Self::open(model, commit_interval, 50, 1)
     }
 
+    /// The same on eMMC with a flush budget.
+    pub(crate) fn on_flash(commit_interval: CommitInterval) -> Rc<Self> {
+        let executor = Executor::new(1);
+        let disk = SimDisk::new(1, &executor, 4096);
+        disk.set_model(DiskModel::EMMC);
+        let options = Options { commit_interval, is_flash: true, ..Options::gateway(0) };
+        Self::open_shard(executor, disk, options, 0..50, 1)
+    }
+
     /// A card with default settings. Without pacing, the engine's clock is so slow that it takes
     /// the card for a fast disk.
     pub(crate) fn on_card(partitions: i32, is_paced: bool) -> Rc<Self> {
-        let auto = CommitInterval::Auto { is_card: false };
+        let auto = CommitInterval::Auto;
         let slowdown = if is_paced { 1 } else { 1000 };
         Self::open(DiskModel::CARD, auto, partitions, slowdown)
     }

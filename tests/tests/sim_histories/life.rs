@@ -144,9 +144,7 @@ impl Process {
             ring_file_bytes: settings.ring_file_kib * 1024,
             commit_bytes: 16 * 1024,
             // As on a gateway, which has one commit in flight.
-            commit_interval: storage::CommitInterval::Auto {
-                is_card: settings.commits_in_flight == 1,
-            },
+            is_flash: settings.commits_in_flight == 1,
             commits_in_flight: settings.commits_in_flight,
             direct_bytes: settings.direct_kib * 1024,
             bulk_bytes: 64 * 1024,

@@ -27,14 +27,12 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         has_mirrors: !process.config.mirrors.is_empty(),
         has_peers: shard.is_clustered(),
     });
-    let auto = CommitInterval::Auto {
-        is_card: process.is_on_flash,
-    };
     Options {
+        is_flash: process.is_on_flash,
         disk_limit_bytes: config.storage_bytes_max,
         commit_interval: config
             .storage_commit_interval
-            .map_or(auto, CommitInterval::Fixed),
+            .map_or(CommitInterval::Auto, CommitInterval::Fixed),
         producer_expiration: Duration::from_millis(u64::try_from(expiration_ms).unwrap_or(0)),
         is_cluster_member: shard.is_clustered(),
         on_corruption: shard.config().storage_on_corruption,

@@ -148,8 +148,12 @@ impl StateLog {
             let batch = self.encode(None, [StateRecord::new(&copy.key, Some(&copy.value))])?;
             let (report, outcome) = outcome_channel();
             let done = |result: Result<_, _>| report(result.map_err(StateError::Append));
-            self.writer
-                .append(batch.clone(), self.term(), storage::Urgency::Prompt, Box::new(done));
+            self.writer.append(
+                batch.clone(),
+                self.term(),
+                storage::Urgency::Prompt,
+                Box::new(done),
+            );
             // If the disk is full, the record is served all the same, and the file stays.
             let (offset, mut batch) = (outcome.await.unwrap_or(copy.offset), batch.to_vec());
             let patched = patch_base_offset_and_leader_epoch(&mut batch, offset, 0);

@@ -67,6 +67,8 @@ pub struct JournalShape {
     pub commit_interval: CommitInterval,
     pub ring_file_bytes: u64,
     pub store_nothing: bool,
+    /// Flushes have a budget.
+    pub is_flash: bool,
     /// Appends also come from other nodes.
     pub is_cluster_member: bool,
 }
@@ -145,8 +147,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         ring: Ring<D::File>,
     ) -> Self {
         let capacity = commit_capacity(&shape);
-        let is_flash =
-            shape.commit_interval == CommitInterval::Auto { is_card: true } && !shape.store_nothing;
+        let is_flash = shape.is_flash && !shape.store_nothing;
         Self {
             disk,
             clock,

@@ -86,9 +86,9 @@ impl CommitScheduler {
     pub(super) fn decide(&mut self, now: Duration, waiters: u32, is_writing: bool) -> Decision {
         let due = match self.interval {
             CommitInterval::Fixed(interval) => self.last_start.map(|start| start + interval),
-            CommitInterval::Auto { .. } if !self.is_disk_slow() => None,
-            CommitInterval::Auto { .. } if is_writing => return Decision::WaitForCommit,
-            CommitInterval::Auto { .. } => {
+            CommitInterval::Auto if !self.is_disk_slow() => None,
+            CommitInterval::Auto if is_writing => return Decision::WaitForCommit,
+            CommitInterval::Auto => {
                 let waits = waiters < self.expected && self.split_commits >= self.split_commits_min;
                 waits.then(|| self.last_end + self.flush_time.min(GATHER_TIME_MAX))
             }
@@ -135,7 +135,7 @@ impl CommitScheduler {
 mod tests {
     use super::{CommitInterval, CommitScheduler, Decision, Duration};
 
-    const AUTO: CommitInterval = CommitInterval::Auto { is_card: false };
+    const AUTO: CommitInterval = CommitInterval::Auto;
     const MS: Duration = Duration::from_millis(1);
 
     /// After 100 commits that took `took`, the last of which started at time zero.
@@ -155,10 +155,8 @@ mod tests {
     fn a_fast_disk_and_a_lone_producer_commit_at_once() {
         let mut fast = trained(AUTO, MS / 5, (100, 100));
         assert_eq!(fast.decide(MS, 100, true), Decision::Write);
-        for is_card in [false, true] {
-            let mut lone = trained(CommitInterval::Auto { is_card }, MS * 2, (1, 0));
+                    let mut lone = trained(CommitInterval::Auto, MS * 2, (1, 0));
             assert_eq!(lone.decide(MS * 2, 1, false), Decision::Write);
-        }
     }
 
     #[test]

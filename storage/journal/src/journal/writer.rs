@@ -46,12 +46,13 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         loop {
             let (work_seen, ring_seen) = (self.work.seen(), self.ring_changed.seen());
             let step = self.next_step();
-            let is_auto = matches!(self.shape.commit_interval, CommitInterval::Auto { .. });
+            let is_auto = matches!(self.shape.commit_interval, CommitInterval::Auto);
             self.pacer
                 .set_commit_pending(is_auto && matches!(step, Step::Pause(_)));
             match step {
                 Step::Idle => self.work.after(work_seen).await,
-                Step::Pause(pause) | Step::Hold(pause) => self.pause(pause, work_seen).await,
+                Step::Hold(pause) => run_first(self.clock.sleep(pause), self.work.after(work_seen)).await,
+                Step::Pause(pause) => self.pause(pause, work_seen).await,
                 Step::RingFull => self.ring_changed.after(ring_seen).await,
                 Step::Stop => return,
                 Step::Nothing { number, buffer } => {
@@ -84,7 +85,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         let sleep = self.clock.sleep(pause);
         match self.shape.commit_interval {
             CommitInterval::Fixed(_) => sleep.await,
-            CommitInterval::Auto { .. } => {
+            CommitInterval::Auto => {
                 let pacing = self.pacer.changes();
                 let change = run_first(self.work.after(work_seen), pacing.after(pacing.seen()));
                 run_first(sleep, change).await;
