@@ -27,8 +27,8 @@ use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
 use storage::disk::Clock;
 use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options,
-    PartitionLog, SideKind, Urgency,
+    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
+    Urgency,
 };
 use tests::sim::disk::{LOSSES, Loss, SimDisk};
 use tests::sim::executor::Executor;

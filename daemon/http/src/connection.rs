@@ -14,6 +14,7 @@ use access::ticket::ConnectionTicket;
 use http_api::Refusal;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use node::cadence::WriteCadence;
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::stream::Stream;
 use runtime::sys::socket;
@@ -37,6 +38,7 @@ pub(crate) struct Connection {
     /// The current request has passed the guard and the login.
     pub(crate) is_admitted: Cell<bool>,
     pub(crate) progress: Rc<Progress>,
+    pub(crate) cadence: WriteCadence,
     /// `None` once the socket may be closed.
     descriptor: Cell<Option<RawFd>>,
 }
@@ -57,6 +59,7 @@ pub fn spawn(
         credentials: Cell::default(),
         is_admitted: Cell::default(),
         progress: Progress::new(),
+        cadence: WriteCadence::default(),
         descriptor: Cell::new(Some(stream.descriptor())),
     });
     task::spawn(async move {

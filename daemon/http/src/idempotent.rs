@@ -21,8 +21,8 @@ use node::shard::Shard;
 use runtime::promise::promise;
 use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::LogKey;
 use storage::disk::Clock;
+use storage::{LogKey, Urgency};
 
 use crate::HttpService;
 use crate::limits::{COMMIT_TIMEOUT, LEADER_TIMEOUT, RETRY_PAUSE};
@@ -38,6 +38,8 @@ pub(crate) struct AppendOnce {
     key: LogKey,
     producer_id: i64,
     counter: i64,
+    #[serde(deserialize_with = "Urgency::if_present")]
+    urgency: Urgency,
 }
 
 impl Call for AppendOnce {
@@ -101,6 +103,7 @@ impl AppendOnce {
         };
         let request = AppendRequest {
             term: Some(term),
+            urgency: self.urgency,
             ..own_request(shard, Author::HttpClient, batch)
         };
         let (fulfil, result) = promise();
@@ -119,6 +122,7 @@ pub(crate) async fn append(
     (topic, partition): (&Topic, i32),
     (producer_id, counter): (i64, i64),
     batch: Bytes,
+    urgency: Urgency,
 ) -> Outcome {
     let key = LogKey {
         topic_id: topic.topic_id,
@@ -128,6 +132,7 @@ pub(crate) async fn append(
         key,
         producer_id,
         counter,
+        urgency,
     };
     match node::call_leader(shard, call, batch).await {
         Ok((outcome, _)) => outcome,

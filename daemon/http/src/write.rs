@@ -26,6 +26,7 @@ use runtime::task;
 use security::access::Access;
 use security::acl::Operation;
 use security::quota::Direction;
+use storage::Urgency;
 use storage::disk::Clock;
 
 use crate::connection::Connection;
@@ -113,7 +114,13 @@ pub(crate) async fn handle(
         parts = BodyParts::new(write, &body, context);
         part = parts.next_part()?;
     }
-    let (summary, memory) = store_all(shard, (write, &topic), (part, &mut parts), memory).await?;
+    let (summary, memory) = store_all(
+        (connection, session),
+        (write, &topic),
+        (part, &mut parts),
+        memory,
+    )
+    .await?;
     session.charge(
         shard,
         Direction::Produce,
@@ -151,17 +158,31 @@ async fn check(
 
 /// Commits one part after the other.
 async fn store_all(
-    shard: &Rc<Shard>,
+    (connection, session): (&Connection, &Session),
     (write, topic): (&Write, &Arc<Topic>),
     (mut part, rest): (Batches, &mut BodyParts<'_>),
     mut memory: Memory,
 ) -> Result<(Summary, Memory), Refusal> {
-    let mut summary = Summary::default();
+    let (shard, mut summary) = (&connection.shard, Summary::default());
     loop {
         let (batches, mut outcomes) = (std::mem::take(&mut part.batches), Outcomes::new());
         if !summary.has_failed() {
-            (outcomes, memory) =
-                store(shard, Arc::clone(topic), batches, part.mark, memory).await?;
+            let urgency = connection.cadence.begin(shard, session.peer.ip());
+            let urgency = if rest.is_done() {
+                urgency
+            } else {
+                Urgency::Prompt
+            };
+            let stored = store(
+                shard,
+                Arc::clone(topic),
+                (batches, urgency),
+                part.mark,
+                memory,
+            )
+            .await;
+            connection.cadence.end(shard, 1);
+            (outcomes, memory) = stored?;
         }
         summary.add(write, part, &outcomes);
         if rest.is_done() {
@@ -241,7 +262,7 @@ fn check_mqtt_topics(
 async fn store(
     shard: &Rc<Shard>,
     topic: Arc<Topic>,
-    batches: BTreeMap<i32, Vec<u8>>,
+    (batches, urgency): (BTreeMap<i32, Vec<u8>>, Urgency),
     mark: Option<(i64, i64)>,
     memory: Memory,
 ) -> Result<(Outcomes, Memory), Refusal> {
@@ -256,10 +277,11 @@ async fn store(
                         (topic, partition),
                         mark,
                         batch.into(),
+                        urgency,
                     ))
                     .await
                 }
-                None => append(shard, topic, partition, batch.into()).await,
+                None => append(shard, topic, partition, batch.into(), urgency).await,
             };
             (partition, outcome)
         });
@@ -273,7 +295,13 @@ async fn store(
     })
 }
 
-async fn append(shard: &Rc<Shard>, topic: &Topic, partition: i32, batch: Bytes) -> Outcome {
+async fn append(
+    shard: &Rc<Shard>,
+    topic: &Topic,
+    partition: i32,
+    batch: Bytes,
+    urgency: Urgency,
+) -> Outcome {
     let deadline = shard.clock().now() + LEADER_TIMEOUT;
     loop {
         let appended = append_to_leader(
@@ -282,7 +310,7 @@ async fn append(shard: &Rc<Shard>, topic: &Topic, partition: i32, batch: Bytes) 
             partition,
             Author::HttpClient,
             batch.clone(),
-            storage::Urgency::Prompt,
+            urgency,
         );
         let outcome = outcome_of(appended.await);
         // On a single node a new topic is visible before its partitions take records.

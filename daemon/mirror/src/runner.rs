@@ -445,7 +445,7 @@ impl Runner {
         self: &Rc<Self>,
         lane: Option<LaneKey>,
         record: mirror::StateRecord,
-        delay_max: Option<std::time::Duration>,
+        delay_max: Option<Duration>,
     ) {
         let urgency = match delay_max {
             None => Urgency::Prompt,

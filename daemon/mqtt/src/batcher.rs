@@ -230,7 +230,7 @@ pub(super) fn flush(shard: &Rc<Shard>) {
         let Some(OpenBatch {
             builder,
             urgency,
-            batch,
+            mut batch,
             ..
         }) = state.open.pop_front()
         else {
@@ -238,6 +238,11 @@ pub(super) fn flush(shard: &Rc<Shard>) {
             return state.open.shrink_to(MQTT_SPARE_BATCHES);
         };
         let (place, encoded) = (batch.place, state.encode(builder));
+        let retaining = batch
+            .members
+            .iter_mut()
+            .filter_map(|one| one.retained.as_deref_mut());
+        retained::write_ahead(shard, place, urgency, retaining);
         let number = state.insert_sent(batch);
         let new_observer = || Rc::new(Observer(Rc::downgrade(shard)));
         let observer = Rc::clone(state.observer.get_or_insert_with(new_observer));

@@ -24,6 +24,7 @@ use node::partition::AppendResult;
 use node::peers::Sequence;
 use node::shard::Shard;
 use runtime::promise::promise;
+use storage::Urgency;
 
 use super::publish::{OwnRecord, is_rejected, place_of, retaining};
 use super::retained::{self, Retaining};
@@ -105,12 +106,7 @@ pub(crate) async fn append_all(
             }
         }
     }
-    let sequence = Sequence::default();
-    // All are on their way before one is waited for.
-    let started: Vec<_> = groups
-        .iter()
-        .map(|group| start(shard, group.place, &sequence, &group.members))
-        .collect();
+    let started = start_all(shard, &groups, &mut retained);
     for (group, result) in groups.iter().zip(started) {
         let result = result.await;
         finish(shard, client_id, messages, group, result, &mut outcomes).await;
@@ -166,12 +162,35 @@ fn add(groups: &mut Vec<Group>, place: Location, member: Member, is_alone: bool)
     }
 }
 
+/// Appends all groups before one is waited for.
+fn start_all(
+    shard: &Rc<Shard>,
+    groups: &[Group],
+    retained: &mut BTreeMap<usize, Retaining>,
+) -> Vec<impl Future<Output = Result<AppendResult, String>> + use<>> {
+    let count = groups.iter().map(|group| group.members.len()).sum();
+    let urgency = shard.service::<MqttService>().bridged.next(shard, count);
+    let sequence = Sequence::default();
+    Vec::from_iter(groups.iter().map(|group| {
+        for (number, ..) in &group.members {
+            retained::write_ahead(
+                shard,
+                group.place,
+                urgency,
+                retained.get_mut(number).into_iter(),
+            );
+        }
+        start(shard, group.place, &sequence, &group.members, urgency)
+    }))
+}
+
 /// Appends records as one batch, behind what was appended before.
 fn start(
     shard: &Rc<Shard>,
     place: Location,
     sequence: &Sequence,
     members: &[Member],
+    urgency: Urgency,
 ) -> impl Future<Output = Result<AppendResult, String>> + use<> {
     let (told, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -186,7 +205,7 @@ fn start(
             place,
             sequence,
             Bytes::from(batch),
-            storage::Urgency::Prompt,
+            urgency,
             move |result| {
                 told.fulfil(Ok(result));
             },
@@ -238,7 +257,14 @@ async fn append_one(
 ) -> Stored {
     let (number, target, _) = member;
     let sequence = Sequence::default();
-    let result = start(shard, place, &sequence, slice::from_ref(member)).await;
+    let result = start(
+        shard,
+        place,
+        &sequence,
+        slice::from_ref(member),
+        Urgency::Prompt,
+    )
+    .await;
     let is_too_large = matches!(&result, Ok(Err(fault)) if is_too_large(fault.error));
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
         return told(shard, &target.topic, (place, 0), &result);
@@ -261,7 +287,14 @@ async fn append_one(
     }
     let record = OwnRecord::new(shard, place, message, &other, client_id);
     let member = (*number, other, record);
-    let result = start(shard, place, &sequence, slice::from_ref(&member)).await;
+    let result = start(
+        shard,
+        place,
+        &sequence,
+        slice::from_ref(&member),
+        Urgency::Prompt,
+    )
+    .await;
     told(shard, &member.1.topic, (place, 0), &result)
 }
 

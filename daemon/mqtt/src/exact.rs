@@ -146,6 +146,12 @@ impl Publication for ExactMessage<'_> {
 
     fn append(&mut self, delivery: [u8; 16]) {
         let (shard, sequence) = (&self.client.host.0, &self.client.connection.sequence);
+        retained::write_ahead(
+            shard,
+            self.place,
+            self.client.urgency,
+            self.retained.iter_mut(),
+        );
         self.result = self.record.take().map(|mut record| {
             record.delivery = Some(delivery);
             append_alone(shard, self.place, sequence, &record, self.client.urgency)

@@ -120,6 +120,8 @@ pub struct MqttService {
     shares: Shares,
     router: Rc<Router>,
     unsaved: Unsaved,
+    /// Of the messages that bridges bring.
+    bridged: node::cadence::PumpCadence,
     reads: SharedReads,
     wills: WillService,
     forwarding: bridge::Forwarding,
@@ -165,6 +167,7 @@ impl MqttService {
             shares: Shares::default(),
             router: Rc::default(),
             unsaved: Unsaved::default(),
+            bridged: node::cadence::PumpCadence::default(),
             reads: SharedReads::default(),
             wills: WillService::default(),
             forwarding: bridge::Forwarding::default(),

@@ -277,3 +277,10 @@ pub(crate) const MQTT_FORWARD_STOP_WAIT: Duration = Duration::from_secs(2);
 
 /// Time between two checks whether a forwarding bridge of the home has its uplink.
 pub(crate) const MQTT_FORWARD_UPLINK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Largest retained message that shares the flush of its publish. A larger one fills its pages.
+pub(crate) const MQTT_RETAINED_AHEAD_BYTES_MAX: usize = 32 * 1024;
+
+/// Free space that this needs, above a gateway's append buffers: on a full disk, the value of a
+/// publish that is refused could not be replaced again.
+pub(crate) const MQTT_RETAINED_AHEAD_SPACE_BYTES: u64 = 16 * 1024 * 1024;

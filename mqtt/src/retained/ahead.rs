@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::entry::Entry;
-use super::{Located, Retained, Ticket};
+use super::{Retained, Ticket};
 use crate::record::StoredMessage;
 use crate::session::PartitionName;
 
@@ -15,7 +15,7 @@ use crate::session::PartitionName;
 #[derive(Debug)]
 pub(super) struct Ahead {
     /// Its value before the first of them.
-    before: Option<Located>,
+    before: Undo,
     /// Those whose publish has no outcome yet.
     open: BTreeSet<Ticket>,
     /// Those of them that no correction has overwritten.
@@ -27,15 +27,15 @@ pub(super) struct Ahead {
 /// What replaces the early write of a publish that has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Undo {
-    /// The newest publish that has succeeded meanwhile.
-    Newest(StoredMessage),
-    /// The topic's earlier value, or a tombstone.
-    Before(Option<Located>),
+    /// The newest publish that has succeeded, the topic's earlier value, or a tombstone.
+    Write(StoredMessage),
+    /// The earlier value, which is at this offset of `__mqtt_retained`.
+    Copy(i64),
 }
 
 impl Retained {
     /// Whether the message of an admitted publish is to be appended to `__mqtt_retained` now.
-    pub fn write_ahead(&mut self, ticket: Ticket) -> bool {
+    pub fn write_ahead(&mut self, ticket: Ticket, message: &StoredMessage) -> bool {
         let Some(topic) = self.tickets.get(&ticket) else {
             return false;
         };
@@ -46,8 +46,17 @@ impl Retained {
         // The undo of a tombstone needs the memory of the entry again.
         updates.has_reservation |= entry.is_some();
         let ahead = updates.ahead.get_or_insert_with(|| {
+            let before = if let Some(located) = entry.map(Entry::located) {
+                located
+                    .cached
+                    .map_or(Undo::Copy(located.offset), Undo::Write)
+            } else {
+                let mut tombstone = message.clone();
+                tombstone.message.payload = bytes::Bytes::new();
+                Undo::Write(tombstone)
+            };
             Box::new(Ahead {
-                before: entry.map(Entry::located),
+                before,
                 open: BTreeSet::new(),
                 intact: BTreeSet::new(),
                 last: None,
@@ -88,8 +97,8 @@ impl Retained {
         let updates = self.updates.get(self.tickets.get(&ticket)?)?;
         let ahead = updates.ahead.as_ref()?;
         ahead.open.contains(&ticket).then(|| match &updates.newest {
-            Some((.., newest)) => Undo::Newest(newest.clone()),
-            None => Undo::Before(ahead.before.clone()),
+            Some((.., newest)) => Undo::Write(newest.clone()),
+            None => ahead.before.clone(),
         })
     }
 

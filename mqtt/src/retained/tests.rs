@@ -404,15 +404,12 @@ impl World {
         self.retained_log.push(stored);
     }
 
-    fn fail(&mut self, ticket: Ticket, topic: &str) {
+    fn fail(&mut self, ticket: Ticket) {
         if let Some(undo) = self.retained.undo(ticket) {
             self.retained.handle_undoing(ticket);
             self.write(match undo {
-                Undo::Newest(stored) => stored,
-                Undo::Before(None) => retained_message(topic, ""),
-                Undo::Before(Some(at)) => {
-                    self.retained_log[usize::try_from(at.offset).unwrap()].clone()
-                }
+                Undo::Write(stored) => stored,
+                Undo::Copy(at) => self.retained_log[usize::try_from(at).unwrap()].clone(),
             });
         }
         self.retained.finish(ticket);
@@ -424,7 +421,7 @@ impl World {
         if random.one_in(2) && !self.admitted.is_empty() {
             let (ticket, stored) = self.admitted.remove(pick(random, self.admitted.len()));
             if has_faults && random.one_in(4) {
-                return self.fail(ticket, &stored.message.topic);
+                return self.fail(ticket);
             }
             self.committed
                 .push((ticket, offset(self.partition.len()), stored.clone()));
@@ -456,7 +453,7 @@ fn an_early_write_is_the_only_one_unless_it_has_to_be_corrected() {
             if let Some((ticket, stored)) = world.admitted.get(count).cloned()
                 && !(has_faults && random.one_in(5))
             {
-                assert!(world.retained.write_ahead(ticket));
+                assert!(world.retained.write_ahead(ticket, &stored));
                 world.write(stored);
             }
             assert!(world.retained.index_bytes() <= world.retained.limits().index_bytes);

@@ -120,7 +120,11 @@ fn auto_follows_a_disk_that_slows_down_stalls_and_recovers() {
 #[test]
 fn steady_traffic_is_gathered_only_on_flash() {
     for (per_second, interval) in [(100, AUTO), (1000, CommitInterval::Fixed(MS * 5))] {
-        let [flash, other] = [World::on_flash(interval), World::new(DiskModel::EMMC, interval)].map(|world| {
+        let [flash, other] = [
+            World::on_flash(interval),
+            World::new(DiskModel::EMMC, interval),
+        ]
+        .map(|world| {
             world.urgency.set(Urgency::Steady);
             world.start_open_loop(per_second, 200);
             world.run(MS * 500);

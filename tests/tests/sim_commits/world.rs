@@ -111,7 +111,11 @@ impl World {
         let executor = Executor::new(1);
         let disk = SimDisk::new(1, &executor, 4096);
         disk.set_model(DiskModel::EMMC);
-        let options = Options { commit_interval, is_flash: true, ..Options::gateway(0) };
+        let options = Options {
+            commit_interval,
+            is_flash: true,
+            ..Options::gateway(0)
+        };
         Self::open_shard(executor, disk, options, 0..50, 1)
     }
 

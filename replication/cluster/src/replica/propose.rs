@@ -291,7 +291,7 @@ impl<H: Host> Replica<H> {
             .log
             .append_with(entry(proposed), urgency)
             .map_err(|error| {
-                // Raft has an entry that the log refused. A stop closes logs under running requests.
+                // Raft has an entry that the log refused. A stop closes logs during requests.
                 if error != AppendError::Closed {
                     tracing::error!(
                         partition = ?self, %error,

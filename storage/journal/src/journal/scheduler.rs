@@ -155,8 +155,8 @@ mod tests {
     fn a_fast_disk_and_a_lone_producer_commit_at_once() {
         let mut fast = trained(AUTO, MS / 5, (100, 100));
         assert_eq!(fast.decide(MS, 100, true), Decision::Write);
-                    let mut lone = trained(CommitInterval::Auto, MS * 2, (1, 0));
-            assert_eq!(lone.decide(MS * 2, 1, false), Decision::Write);
+        let mut lone = trained(CommitInterval::Auto, MS * 2, (1, 0));
+        assert_eq!(lone.decide(MS * 2, 1, false), Decision::Write);
     }
 
     #[test]

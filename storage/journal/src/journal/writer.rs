@@ -51,7 +51,9 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 .set_commit_pending(is_auto && matches!(step, Step::Pause(_)));
             match step {
                 Step::Idle => self.work.after(work_seen).await,
-                Step::Hold(pause) => run_first(self.clock.sleep(pause), self.work.after(work_seen)).await,
+                Step::Hold(pause) => {
+                    run_first(self.clock.sleep(pause), self.work.after(work_seen)).await
+                }
                 Step::Pause(pause) => self.pause(pause, work_seen).await,
                 Step::RingFull => self.ring_changed.after(ring_seen).await,
                 Step::Stop => return,

@@ -7,6 +7,8 @@
 //! is nearly full. In a cluster it lives on shard 0 of the home node, wherever the partition is
 //! led.
 
+mod ahead;
+
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,7 +31,10 @@ use node::state::StateLog;
 use runtime::notify::{Notify, Step};
 use runtime::promise::{Promise, promise};
 use runtime::task;
+use storage::Urgency;
 
+use self::ahead::EarlyWrite;
+pub(super) use self::ahead::write_ahead;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
 use super::messages::{self, Deliverable};
@@ -67,6 +72,9 @@ pub(super) struct Admitted {
     ticket: Ticket,
     /// The home's term; the index of another one does not know the ticket.
     term: Option<u32>,
+    /// That of its publish.
+    urgency: Urgency,
+    early_write: Option<Rc<EarlyWrite>>,
 }
 
 /// An admitted message on its way into the partition of its topic.
@@ -111,6 +119,8 @@ impl Admitted {
             shard: Rc::clone(shard),
             place,
             ticket,
+            urgency: Urgency::Prompt,
+            early_write: None,
         }
     }
 }
@@ -118,11 +128,18 @@ impl Admitted {
 impl Drop for Admitted {
     fn drop(&mut self) {
         let ticket = self.ticket;
-        self.shard.send(self.place.shard, move |there| {
-            index(there).core().finish(ticket);
-            index(there).finished.notify();
-        });
+        match self.early_write.take() {
+            Some(write) => ahead::undo_and_finish(self, write),
+            None => self
+                .shard
+                .send(self.place.shard, move |there| finish(there, ticket)),
+        }
     }
+}
+
+fn finish(shard: &Shard, ticket: Ticket) {
+    index(shard).core().finish(ticket);
+    index(shard).finished.notify();
 }
 
 fn index(shard: &Shard) -> &RetainedIndex {
@@ -296,25 +313,33 @@ pub(super) async fn retain(
         let Some(message) = as_stored(shard, partition, offset, message).await? else {
             continue;
         };
-        committed.push((admitted.ticket, offset, message));
+        // A transform that was deployed meanwhile may have changed the message.
+        let is_written = match &admitted.early_write {
+            Some(write) => write.is_committed().await && !is_transformed(shard, partition.topic_id),
+            None => false,
+        };
+        committed.push(((admitted.ticket, is_written), offset, message));
         tickets.push(admitted);
     }
-    let Some((place, term)) = tickets.first().map(|one| (one.place, one.term)) else {
+    let Some((place, term, urgency)) = tickets
+        .first()
+        .map(|one| (one.place, one.term, one.urgency))
+    else {
         return Ok(());
     };
+    for admitted in &mut tickets {
+        admitted.early_write = None;
+    }
     let written = shard.call_with(place.shard, move |there, answer| {
         if home::term(there) != term {
             return answer.send(there, Err(ErrorCode::NotLeaderOrFollower));
         }
-        let writes = write_all(there, place, name_of(partition), committed);
-        let there = Rc::clone(there);
-        task::spawn_unboxed(async move {
-            let mut result = Ok(());
-            for write in writes {
-                result = result.and(write.await);
-            }
-            answer.send(&there, result);
-        });
+        let newest = newest_of(there, name_of(partition), committed);
+        let (written, there) = (
+            write_all(there, place, newest.into_values(), urgency),
+            Rc::clone(there),
+        );
+        task::spawn(async move { answer.send(&there, written.await) });
     });
     written.await.inspect_err(|code| {
         refusals::APPEND.reached(format_args!("topic {MQTT_RETAINED_TOPIC}: {}", code.name()));
@@ -344,31 +369,46 @@ async fn as_stored(
     Ok(stored.filter(|stored| stored.message.topic == published.message.topic))
 }
 
-/// Appends the newest message of each topic, in batches small enough to read for one of them.
-fn write_all(
+/// The newest message of each topic, unless an early write has stored it.
+fn newest_of(
+    shard: &Shard,
+    name: PartitionName,
+    committed: Vec<((Ticket, bool), i64, StoredMessage)>,
+) -> BTreeMap<Arc<str>, StoredMessage> {
+    let (mut newest, mut core) = (BTreeMap::new(), index(shard).core());
+    for (ticket, offset, message) in committed {
+        if let Some(stored) = core.handle_committed(ticket, (name, offset), message) {
+            newest.insert(Arc::clone(&stored.message.topic), stored);
+        }
+    }
+    newest
+}
+
+/// Appends messages at the call, in batches small enough to read for one of them.
+fn write_all<I: Iterator<Item = StoredMessage>>(
     shard: &Rc<Shard>,
     place: Location,
-    name: PartitionName,
-    committed: Vec<(Ticket, i64, StoredMessage)>,
-) -> Vec<Promise<Result<(), ErrorCode>>> {
-    let mut newest = BTreeMap::new();
-    for (ticket, offset, message) in committed {
-        let mut core = index(shard).core();
-        let stored = core.handle_appended(ticket, (name, offset), message);
-        newest.insert(Arc::clone(&stored.message.topic), stored);
-    }
+    messages: I,
+    urgency: Urgency,
+) -> impl Future<Output = Result<(), ErrorCode>> + use<I> {
     let (mut writes, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
-    for stored in newest.into_values() {
+    for stored in messages {
         let bytes = stored.size_bytes();
         if !batch.is_empty() && batch_bytes + bytes > MQTT_RETAINED_BATCH_BYTES {
-            writes.push(write(shard, place, std::mem::take(&mut batch)));
+            writes.push(write(shard, place, std::mem::take(&mut batch), urgency));
             batch_bytes = 0;
         }
         batch_bytes += bytes;
         batch.push(stored);
     }
-    writes.push(write(shard, place, batch));
-    writes
+    writes.extend((!batch.is_empty()).then(|| write(shard, place, batch, urgency)));
+    async move {
+        let mut result = Ok(());
+        for write in writes {
+            result = result.and(write.await);
+        }
+        result
+    }
 }
 
 /// The index changes in the callback of the commit, and so in the order of the log.
@@ -376,6 +416,7 @@ fn write(
     shard: &Rc<Shard>,
     place: Location,
     messages: Vec<StoredMessage>,
+    urgency: Urgency,
 ) -> Promise<Result<(), ErrorCode>> {
     let (fulfil, result) = promise();
     let Ok(batch) = encode(&messages) else {
@@ -388,7 +429,7 @@ fn write(
         place,
         &Sequence::default(),
         batch,
-        storage::Urgency::Prompt,
+        urgency,
         move |result| {
             if let Some(appended) = result.as_ref().ok().filter(|_| home::term(&own) == term) {
                 let mut core = index(&own).core();
