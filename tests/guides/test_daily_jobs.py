@@ -72,6 +72,14 @@ def test_a_shared_topic_gets_old_and_new_records(site, centre):
     arrives(centre, "21.5", "22", topic="readings")
 
 
+def test_a_gateway_without_a_bundle_gets_a_mirror(new_gateway, centre):
+    gateway = new_gateway("gw1")
+    gateway.run("systemctl start sluice; echo PASSWORD > centre.password")
+    gateway.run("mosquitto_pub -q 1 -t plant/boiler/temperature -m 21.5")
+    gateway.follow("prepare-the-centre", "A gateway that is already set up")
+    arrives(centre, "21.5")
+
+
 def test_a_bridge_forwards_and_replays(site, centre):
     centre.run("sluice acl create --user plant-7 --allow write --mqtt 'site-7/plant/#'")
     site.run("echo PASSWORD > cloud.password")

@@ -44,7 +44,7 @@ def parse_options() -> argparse.Namespace:
     add("--scale", type=float, default=1, help="multiplies the time of each measurement")
     add("--card", type=numbers, default="5000,2000,10000000", help=",".join(Timing._fields))
     add("--resume", action="store_true", help="add to the results in the work directory")
-    add("--publish", action="store_true", help="put the figures into the README and docs/")
+    add("--publish", action="store_true", help="put the figures into docs/")
     options = parser.parse_args()
     options.cells = [] if options.cells == "none" else options.cells.split(",")
     if unknown := set(options.cells) - set(CELLS):
@@ -120,7 +120,6 @@ def publish(results: Results, description: str) -> bool:
     (ROOT / "docs/card.svg").write_text(plot.svg(results))
     tables = report.tables(results, is_brief=True)
     replace_section(ROOT / "docs/benchmarks.md", f"{description}\n\n{tables}")
-    replace_section(ROOT / "README.md", report.headline(results))
     return True
 
 

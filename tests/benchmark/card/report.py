@@ -193,15 +193,3 @@ def tables(results: Results, is_brief: bool = False) -> str:
         table(["Ratio", "Target", "Measured", "Result"], verdicts),
     ]
     return "\n\n".join(filter(None, parts))
-
-
-def headline(results: Results) -> str:
-    """The README's part."""
-    lead = (
-        "On an [emulated SD card](docs/benchmarks.md#sd-card), with 200 B records that every "
-        "system flushes before it\nacknowledges them:"
-    )
-    picture = "![Records per second on an emulated SD card, by number of producers](docs/card.svg)"
-    titles = {series: TITLES[series] for series in HEADLINE_SERIES}
-    columns = {"rate": "Records/s", "p50": "p50, ms", "p99": "p99, ms"}
-    return f"{lead}\n\n{picture}\n\n{by_series(results, f'{HEADLINE} producers', titles, columns)}"
