@@ -13,6 +13,7 @@
 
 pub mod echo;
 pub mod history;
+pub mod renaming;
 mod setup;
 
 use std::collections::VecDeque;

@@ -419,7 +419,9 @@ impl Access {
         for rules in index.rules(user, (ResourceType::Topic, PatternType::Literal)) {
             let rest = skip_while(rules, |acl| &*acl.name < MQTT_PREFIX);
             for (acl, pattern) in rest.iter().map_while(|acl| Some((acl, acl.mqtt_filter()?))) {
-                if !applies(acl, operation, *address) {
+                // As in Mosquitto, `%u` says nothing about a client without a name.
+                let is_nameless = &**user == acl::ANONYMOUS && pattern.contains("%u");
+                if is_nameless || !applies(acl, operation, *address) {
                     continue;
                 }
                 let mut buffer = SmallVec::new();

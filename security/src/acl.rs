@@ -29,6 +29,9 @@ pub const USER_PREFIX: &str = "User:";
 /// Stands for any user, host or resource name.
 pub const WILDCARD: &str = "*";
 
+/// The name of a client that has not logged in, as in Kafka.
+pub const ANONYMOUS: &str = "ANONYMOUS";
+
 /// In a filter: any value.
 pub const ANY: i8 = 1;
 

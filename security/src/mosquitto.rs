@@ -2,14 +2,16 @@
 //!
 //! Source            mosquitto.conf(5), `acl_file`.
 
-use crate::acl::{Acl, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use crate::acl::{
+    ANONYMOUS, Acl, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType, WILDCARD,
+};
 
 /// What a file says.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Import {
     /// The rules.
     pub acls: Vec<Acl>,
-    /// Numbers of the lines for anonymous clients, which an authenticated listener does not have.
+    /// Numbers of the lines for anonymous clients, which only some listeners admit.
     pub anonymous_lines: Vec<usize>,
 }
 
@@ -28,18 +30,23 @@ pub fn parse(text: &str) -> Result<Import, String> {
             ("user", _) if rest.is_empty() || rest == WILDCARD => {
                 return Err(refused("expected a user name"));
             }
+            ("user", _) if rest == ANONYMOUS => {
+                return Err(refused(
+                    "ANONYMOUS stands for clients without a name; rename the user",
+                ));
+            }
             ("user", _) => {
                 user = Some(rest);
                 continue;
             }
-            ("topic", None) => {
-                import.anonymous_lines.push(number);
-                continue;
-            }
-            ("topic", Some(_)) if rest.contains("%u") || rest.contains("%c") => {
+            ("topic", _) if rest.contains("%u") || rest.contains("%c") => {
                 return Err(refused(
                     "%u and %c would be replaced; use `pattern` if that is meant",
                 ));
+            }
+            ("topic", None) => {
+                import.anonymous_lines.push(number);
+                ANONYMOUS
             }
             ("topic", Some(user)) => user,
             ("pattern", _) => WILDCARD,
@@ -88,12 +95,13 @@ mod tests {
                     pattern write s/%u\ntopic read x y\n";
         let import = parse(file).unwrap();
         let expected = [
+            "allow ANONYMOUS read topic mqtt:$SYS/#",
             "allow ada all topic mqtt:a/#",
             "deny ada all topic mqtt:a/b",
             "allow * write topic mqtt:s/%u",
         ];
-        assert_eq!(import.acls[..3], expected.map(acl));
-        assert_eq!(&*import.acls[3].name, "mqtt:x y");
+        assert_eq!(import.acls[..4], expected.map(acl));
+        assert_eq!(&*import.acls[4].name, "mqtt:x y");
         assert_eq!(import.anonymous_lines, [2]);
     }
 

@@ -132,6 +132,11 @@ def test_a_moved_transform_and_a_bridges_prefix_are_examined_too(tmp_path):
             (split := site("north/p/a -> a; north/# -> b", "a", "north/"), True),
         ]:
             assert ("bypasses" in str(apply(gateway, settings, "--dry-run"))) == is_bypass
+        narrow = site("north/p/# -> t", "t", "north/")
+        apply(gateway, narrow)
+        stripped = apply(gateway, narrow + 'topic.strip = "p/"\n', "--dry-run")
+        assert "with the topic.strip of bridge" in str(stripped)
+        apply(gateway, site("north/# -> t", "t", "north/"))
         apply(gateway, split)
         publish(gateway.mqtt_port, [MESSAGE])
         gateway.stop()

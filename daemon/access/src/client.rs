@@ -10,15 +10,12 @@ use node::shard::Shard;
 use runtime::stream::refusal::explain_to_server;
 use runtime::stream::tls_error;
 use security::access::Access;
-use security::acl::Operation;
+use security::acl::{ANONYMOUS, Operation};
 use security::audit::{Event, Kind, shorten};
 use security::revocation::Grant;
 
 use super::limits::{ACCESS_DENIED, LOGIN_FAILED, TLS_HANDSHAKE};
 use super::{AccessService, ClientChain, Listener, audit};
-
-/// The name of a client that has not logged in, as in Kafka.
-const ANONYMOUS: &str = "ANONYMOUS";
 
 /// A client. It can be sent between threads; its methods run on a shard.
 #[derive(Clone)]

@@ -75,7 +75,7 @@ async fn secure(shard: &Rc<Shard>, socket: TcpStream, session: &Session) -> Opti
             };
             session.accept(shard, user, MTLS);
         }
-        Some(Authentication::Sasl) | None => {}
+        Some(Authentication::Sasl | Authentication::SaslOrAnonymous) | None => {}
     }
     Some(stream)
 }

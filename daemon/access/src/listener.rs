@@ -99,7 +99,7 @@ impl Listener {
 
     /// Whether its clients log in with a user name and a password.
     pub fn takes_passwords(&self) -> bool {
-        self.config.authentication == Some(Authentication::Sasl)
+        self.config.authentication == Some(Authentication::Sasl) || self.config.admits_anonymous()
     }
 
     /// The certificates for a new connection; `None` without TLS.

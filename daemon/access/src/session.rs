@@ -11,7 +11,7 @@ use kafka_lite::error_code::ErrorCode;
 use node::admission::Applicant;
 use node::shard::{Protocol, Shard};
 use security::access::Resource;
-use security::acl::Operation;
+use security::acl::{ANONYMOUS, Operation};
 use security::quota::{self, Account, Direction, Quota, Usage};
 use security::revocation::Grant;
 use security::user::{Hash, PasswordCheck};
@@ -154,6 +154,14 @@ impl Session {
             });
         self.client.handle_login(shard, user, mechanism);
         self.end_login();
+    }
+
+    /// Admits a client without a user name. Like a certificate's, its login has no password.
+    pub fn accept_anonymous(&self, shard: &Rc<Shard>) {
+        self.client
+            .grant
+            .get_or_init(|| Grant::of_certificate(&shard.catalog()));
+        self.accept(shard, ANONYMOUS, "anonymous");
     }
 
     /// The login has failed. If a name was tried, this returns only after the penalty.

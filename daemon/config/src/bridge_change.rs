@@ -101,7 +101,7 @@ fn inbound(old: &BridgeConfig, new: Option<&BridgeConfig>) -> Vec<String> {
     let is_kept = |filter: &String| new.filters.iter().any(|one| one.filter == *filter);
     let removed = missing(old.filters.iter().map(|one| &one.filter), is_kept);
     let removed = removed.map(|filters| format!("It unsubscribes from {filters}."));
-    let renamed = (old.topic_prefix != new.topic_prefix).then(|| {
+    let renamed = (old.renaming_text() != new.renaming_text()).then(|| {
         "Retained and queued messages arrive under the new topic.prefix. Stored ones keep theirs."
             .to_owned()
     });

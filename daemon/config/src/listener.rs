@@ -114,6 +114,8 @@ pub enum Authentication {
     None,
     /// With a user name and a password.
     Sasl,
+    /// The same, but an MQTT client without a user name gets the ACLs of `User:ANONYMOUS`.
+    SaslOrAnonymous,
     /// With a certificate.
     Mtls,
 }
@@ -172,13 +174,14 @@ impl ListenerProtocol {
 }
 
 impl Authentication {
-    const ALL: [Self; 3] = [Self::Sasl, Self::Mtls, Self::None];
+    const ALL: [Self; 4] = [Self::Sasl, Self::Mtls, Self::None, Self::SaslOrAnonymous];
 
     /// The value of the key.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",
             Self::Sasl => "sasl",
+            Self::SaslOrAnonymous => "sasl-or-anonymous",
             Self::Mtls => "mtls",
         }
     }
@@ -215,6 +218,11 @@ impl Table for ListenerConfig {
         if let Some((key, _)) = missing.iter().find(|(_, is_missing)| *is_missing) {
             return Err(format!("listener.{key} of listener {name} is missing"));
         }
+        if self.admits_anonymous() && !self.protocol.is_mqtt() {
+            return Err(format!(
+                "listener.authentication of listener {name}: sasl-or-anonymous is only for MQTT"
+            ));
+        }
         if self.advertise.is_some() && self.protocol != ListenerProtocol::Kafka {
             return Err(format!(
                 "listener.advertise of listener {name} is only for Kafka"
@@ -232,6 +240,11 @@ impl ListenerConfig {
     /// Whether its clients have to prove who they are, and ACLs apply to them.
     pub fn authenticates(&self) -> bool {
         self.authentication != Some(Authentication::None)
+    }
+
+    /// Whether a client without a user name is admitted under the ACLs.
+    pub fn admits_anonymous(&self) -> bool {
+        self.authentication == Some(Authentication::SaslOrAnonymous)
     }
 
     /// Whether it is encrypted.

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mqtt::bridge::BridgeFilter;
+use mqtt::bridge::renaming::Renaming;
 use mqtt::filter::{is_topic_filter, is_topic_name};
 use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX, BRIDGES_MAX, CLIENT_ID_BYTES_MAX};
 use mqtt::message::Qos;
@@ -79,6 +80,10 @@ const KEYS: &[Key] = &[
     Key::new("topic.prefix", UNSET, "TEXT",
         "Prepended to each received topic before the rules apply, such as north/; up to 128 bytes",
         |bridge, text| set(&mut bridge.topic_prefix, topic_prefix(text))),
+    Key::new("topic.strip", UNSET, "TEXT",
+        "Levels such as site-7/ that are removed from the received topics of the filters that \
+         begin with them, before topic.prefix is added",
+        |bridge, text| set(&mut bridge.topic_strip, stripped_levels(text))),
     Key::new("keep.alive.seconds", "30", "DURATION",
         "5 s to an hour; the connection times out after two periods without a byte",
         |bridge, text| {
@@ -175,6 +180,8 @@ pub struct BridgeConfig {
     pub filters: Vec<BridgeFilter>,
     /// `topic.prefix`: stands in front of the topic of every message, before the rules see it.
     pub topic_prefix: String,
+    /// `topic.strip`
+    pub topic_strip: String,
     /// `keep.alive.seconds`
     pub keep_alive: Duration,
     /// `forward` and `forward.*`
@@ -199,6 +206,7 @@ impl Default for BridgeConfig {
             tls_files: TlsFiles::default(),
             filters: Vec::new(),
             topic_prefix: String::new(),
+            topic_strip: String::new(),
             keep_alive: Duration::from_secs(30),
             forward: ForwardConfig::default(),
         }
@@ -226,6 +234,13 @@ impl Table for BridgeConfig {
             missing("forward")
         } else if self.filters.is_empty() && !self.forward.is_enabled() {
             missing("filters")
+        } else if !self.topic_strip.is_empty()
+            && !self
+                .filters
+                .iter()
+                .any(|one| one.filter.starts_with(&self.topic_strip))
+        {
+            Err("topic.strip is not the beginning of any of its filters".to_owned())
         } else if self.password_file.is_some() && self.username.is_none() {
             missing("username")
         } else if self.tls_files.authorities.is_some() && !self.has_tls {
@@ -300,6 +315,23 @@ impl BridgeConfig {
         self.client_id.clone().unwrap_or_else(made)
     }
 
+    /// How it names the topics that it receives.
+    pub fn renaming(&self) -> Renaming<'_> {
+        Renaming {
+            filters: &self.filters,
+            stripped: &self.topic_strip,
+            added: &self.topic_prefix,
+        }
+    }
+
+    /// Text that changes with [`Self::renaming`]. Without `topic.strip` it is `topic.prefix`.
+    pub fn renaming_text(&self) -> String {
+        match self.topic_strip.as_str() {
+            "" => self.topic_prefix.clone(),
+            stripped => format!("{}#{stripped}", self.topic_prefix),
+        }
+    }
+
     /// Whether both report their state in the same place.
     pub fn has_same_will(&self, other: &Self) -> bool {
         (&self.address, &self.will_topic) == (&other.address, &other.will_topic)
@@ -312,6 +344,13 @@ fn field(text: &str, most: impl Into<usize>) -> Result<String, String> {
     match filled_in(text)?.len() <= most && !text.contains('\0') {
         true => Ok(text.to_owned()),
         false => Err(expected(&format!("text of 1 to {most} bytes"), text)),
+    }
+}
+
+fn stripped_levels(text: &str) -> Result<String, String> {
+    match is_topic_name(text) && text.ends_with('/') {
+        true => Ok(text.to_owned()),
+        false => Err(expected("whole levels of a topic, such as site-7/", text)),
     }
 }
 

@@ -73,7 +73,7 @@ impl Config {
             let forward = forward.map_or_else(String::new, |forward| format!("{forward:?}"));
             format!(
                 "{session:?}{:?}{forward}",
-                (&one.filters, &one.topic_prefix)
+                (&one.filters, one.renaming_text())
             )
         });
         // The home refuses the clients of a node that differs in these.

@@ -29,6 +29,10 @@ impl MqttConnection {
         if !self.session.listener.takes_passwords() {
             return Ok(());
         }
+        if connect.user_name.is_none() && self.session.listener.config.admits_anonymous() {
+            self.session.accept_anonymous(shard);
+            return Ok(());
+        }
         let Some(user) = &connect.user_name else {
             self.session
                 .reject(shard, None, "password", "no user name")

@@ -9,6 +9,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
 use runtime::task;
+use security::acl::ANONYMOUS;
 use storage::disk::Clock;
 
 use super::sessions;
@@ -31,7 +32,7 @@ pub(super) fn user_key(user: &str) -> u64 {
 
 /// Whether somebody other than this user is connected with the identifier, or has stored a session
 /// under it. A stored session without a user is free, so that a client can move to a secured
-/// listener.
+/// listener. What an anonymous client holds is free too, or anybody could lock a sensor out.
 pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
     let (owner, has_sessions) = (owner_of(shard, client_id), sessions::exist(shard));
     let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
@@ -47,8 +48,11 @@ pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
                 .registry
                 .borrow()
                 .holder(&client_id);
-            let is_foreign = stored.is_some_and(|stored| *stored != *user)
-                || holder.is_some_and(|holder| holder.user != Some(user_key(&user)));
+            let own = [&*user, ANONYMOUS];
+            let is_foreign = stored.is_some_and(|stored| !own.contains(&&*stored))
+                || holder.is_some_and(|holder| {
+                    !own.map(|one| Some(user_key(one))).contains(&holder.user)
+                });
             answer.send(&there, is_foreign);
         });
     });

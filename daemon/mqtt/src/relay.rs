@@ -73,6 +73,8 @@ enum RelayedLogin {
     Certificate(String),
     /// No longer: its certificate is revoked. Such a tunnel carries nothing but this notice.
     Revoked,
+    /// With a password, or as `User:ANONYMOUS`. Releases before 0.3.0 refuse the tunnel.
+    PasswordOrAnonymous,
 }
 
 enum Found {
@@ -275,6 +277,7 @@ impl RelayedClient {
         let login = match client.user() {
             _ if !listener.is_table() => RelayedLogin::of_keys(shard),
             Some(user) => RelayedLogin::Certificate(user.to_string()),
+            None if listener.config.admits_anonymous() => RelayedLogin::PasswordOrAnonymous,
             None if client.is_restricted() => RelayedLogin::Password,
             None => RelayedLogin::None,
         };
@@ -299,6 +302,9 @@ impl RelayedClient {
             RelayedLogin::Keys { .. } => Client::new(Listener::keyed(&self.listener), address),
             RelayedLogin::None => Client::new(of_table(Authentication::None), address),
             RelayedLogin::Password => Client::new(of_table(Authentication::Sasl), address),
+            RelayedLogin::PasswordOrAnonymous => {
+                Client::new(of_table(Authentication::SaslOrAnonymous), address)
+            }
             RelayedLogin::Certificate(user) => {
                 Client::logged_in(of_table(Authentication::Mtls), address, user)
                     .with_certificates(&self.certificates)

@@ -328,10 +328,10 @@ impl ImportArguments {
             .and_then(|one| text_file::read(one, PASSWORD_FILE_BYTES_MAX));
         let import = text.and_then(|text| mosquitto::parse(&text));
         let import = import.map_err(|reason| usage(format!("{file}: {reason}")))?;
-        for line in &import.anonymous_lines {
+        if let Some(line) = import.anonymous_lines.first() {
             complain(format_args!(
-                "{file} line {line} is skipped: it is for anonymous clients, and ACLs apply only \
-                 to clients that log in"
+                "{file} line {line}: rules for anonymous clients apply on listeners with \
+                 authentication = \"sasl-or-anonymous\""
             ));
         }
         if !self.dry_run {

@@ -161,8 +161,8 @@ impl<'a> OwnMessages<'a> {
             if !self.may_be_old(message) {
                 return is_v3.then_some(Check::MayBeUpdate);
             }
-            let remote = message.topic.get(self.bridge.config.topic_prefix.len()..)?;
-            let topic = self.local_topic(remote).map(str::to_owned);
+            let remote = self.bridge.config.renaming().remote(&message.topic)?;
+            let topic = self.local_topic(&remote).map(str::to_owned);
             Some(if is_v3 {
                 Check::MayBeOld(topic)
             } else {

@@ -99,7 +99,7 @@ impl BridgeTask {
         let mut session = RemoteSession {
             address: self.config.address.to_string(),
             client_id: self.client_id.to_string(),
-            prefix: self.config.topic_prefix.clone(),
+            prefix: self.config.renaming_text(),
             filters: Vec::new(),
         };
         let Some(sessions) = self.unless_stopped(self.prepare(control)).await else {

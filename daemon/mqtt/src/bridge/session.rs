@@ -381,8 +381,10 @@ impl<'a> Session<'a> {
         } else if self.own.contains(&inbound) {
             bridge.core().handle_echo(packet_id);
         } else {
-            inbound.message.topic = [&bridge.config.topic_prefix, &*inbound.message.topic]
-                .concat()
+            inbound.message.topic = bridge
+                .config
+                .renaming()
+                .local(&inbound.message.topic)
                 .into();
             bridge.core().handle_publish(packet_id, inbound.message);
         }

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use config::Config;
+use mqtt::bridge::renaming::Renaming;
 use mqtt::history::{Bypassed, History};
 use mqtt::mapping::{CATCH_ALL_TOPIC, Diversion, Mapping};
 use node::ingest::{TopicTransform, is_name_transformed, topic_transforms};
@@ -104,21 +105,29 @@ fn of_prefixes([before, next]: [&Config; 2], transform: &TopicTransform) -> Vec<
     for bridge in &next.mqtt_bridges {
         let (name, prefix, mut found) = (&bridge.name, bridge.topic_prefix.as_str(), Vec::new());
         let mut known = before.mqtt_bridges.iter();
-        let changed = known.find(|one| one.name == *name && one.topic_prefix != prefix);
+        let changed =
+            known.find(|one| one.name == *name && one.renaming_text() != bridge.renaming_text());
         for source in bridge.filters.iter().map(|one| &one.filter) {
             if let Some(old) = changed {
-                let prefixes = [old.topic_prefix.as_str(), prefix];
+                let (source, prefixes) =
+                    Renaming::compare([&old.renaming(), &bridge.renaming()], source);
+                let prefixes = prefixes.each_ref().map(String::as_str);
                 found.extend(
                     before
                         .mqtt_rules
                         .diversions_of(rules, topic, source, prefixes),
                 );
             } else if !prefix.is_empty() {
+                let source = source.strip_prefix(&bridge.topic_strip).unwrap_or(source);
                 let all = rules.diversions_of(rules, topic, source, ["", prefix]);
                 found.extend(all.into_iter().filter(|one| one.rule.is_none()));
             }
         }
-        let explain = |rest| format!("with the topic.prefix of bridge {name}, {rest}");
+        let key = match changed.is_some_and(|old| old.topic_strip != bridge.topic_strip) {
+            true => "topic.strip",
+            false => "topic.prefix",
+        };
+        let explain = |rest| format!("with the {key} of bridge {name}, {rest}");
         sentences.extend(describe(&found, transform).into_iter().map(explain));
     }
     sentences

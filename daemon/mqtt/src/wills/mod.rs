@@ -143,7 +143,9 @@ fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> O
         .incoming
         .remove_forged_properties(&mut message);
     let listener = &connection.session.listener;
-    let login = match (listener.is_table(), listener.takes_passwords()) {
+    // An anonymous client is judged like one with a certificate: by the ACLs of its name.
+    let has_password = listener.takes_passwords() && connect.user_name.is_some();
+    let login = match (listener.is_table(), has_password) {
         (false, _) => LoginKind::PasswordFile,
         (true, true) => LoginKind::Password,
         (true, false) => LoginKind::Certificate,
