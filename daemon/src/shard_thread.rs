@@ -280,6 +280,7 @@ pub(crate) async fn stop(shard: Rc<Shard>) {
     for connection in shard.service::<KafkaService>().connections() {
         connection.close("broker is shutting down");
     }
+    mqtt_server::activity::stop(&shard).await;
     audit::flush(&shard).await;
     node::peers::stop(&shard);
     shard.state().close().await;

@@ -31,6 +31,7 @@ macro_rules! planted {
     };
 }
 
+pub mod activity;
 pub mod bridge;
 pub mod connection;
 pub mod encode;

@@ -85,6 +85,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
             "tier",
             "transform",
             "storage",
+            "web",
         ],
     ),
     (

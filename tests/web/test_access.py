@@ -12,6 +12,7 @@ from support.secure import PASSWORD, Site, table
 from support.transforms import produce, read
 
 RECORD_PAGES = ["/ui/records?topic=raw", "/ui/record?topic=raw&partition=0&offset=0"]
+RECORD_PAGES.append("/ui/records.csv?topic=raw")
 ACTIONS = ["produce", "doctor", "retry-mirror"] + [
     f"{verb}-{noun}" for verb in ("pause", "resume") for noun in ("mirror", "transform")
 ]
@@ -33,7 +34,7 @@ def test_an_open_listener_and_other_sites_get_no_records_and_no_actions(tmp_path
     keys = {"name": "lan", "protocol": "admin", "listen": f"0.0.0.0:{port}"}
     with Broker(tmp_path, tables=table("listener", keys | {"authentication": "none"})) as broker:
         fill(broker)
-        for path in [*RECORD_PAGES, "/ui/mqtt"]:
+        for path in [*RECORD_PAGES, "/ui/mqtt", "/ui/mqtt/topics", "/mqtt/topics"]:
             assert "secret" in get(broker, path).body
             refused = request(port, path)
             assert "secret" not in refused.body and "without a login" in refused.text, path

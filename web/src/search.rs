@@ -44,6 +44,9 @@ pub struct Filter {
     pub count: usize,
     /// Bytes to keep of each value.
     pub value_bytes: usize,
+    /// The whole MQTT topic. Between nodes it follows the search, where older releases ignore it.
+    #[serde(skip)]
+    pub mqtt_topic: Option<String>,
 }
 
 /// The first bytes of a key, value or header.
@@ -148,6 +151,34 @@ impl Excerpt {
     }
 }
 
+impl Found {
+    /// The end of the partition, or the first row of a transaction that has not ended.
+    #[must_use]
+    pub fn stable_end(&self) -> i64 {
+        let pending = self
+            .rows
+            .iter()
+            .find(|row| row.uncommitted == Some(Uncommitted::Pending));
+        pending.map_or(self.stored.end, |row| row.offset)
+    }
+
+    /// The committed rows below an offset.
+    pub fn committed_below(&self, end: i64) -> impl Iterator<Item = &Row> {
+        self.rows
+            .iter()
+            .filter(move |row| row.offset < end && row.uncommitted.is_none())
+    }
+}
+
+/// The value of the last header with this name.
+pub(crate) fn header<'a>(record: &Record<'a>, name: &[u8]) -> Option<&'a [u8]> {
+    record
+        .headers
+        .filter(|header| header.key == name)
+        .last()?
+        .value
+}
+
 impl Filter {
     fn select(&self, record: &Record<'_>, uncommitted: Option<Uncommitted>) -> Option<Row> {
         if let Some(wanted) = self.key.as_ref().filter(|key| !key.is_empty()) {
@@ -155,6 +186,9 @@ impl Filter {
                 .key?
                 .windows(wanted.len())
                 .find(|part| *part == wanted.as_bytes())?;
+        }
+        if let Some(wanted) = &self.mqtt_topic {
+            header(record, b"mqtt.topic").filter(|topic| *topic == wanted.as_bytes())?;
         }
         let number = match &self.field {
             // A plot has no labels.
@@ -392,6 +426,7 @@ mod tests {
             field: None,
             count: 10,
             value_bytes: 2,
+            mqtt_topic: None,
         };
         let mut search = Search::new(
             filter,

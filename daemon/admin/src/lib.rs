@@ -20,6 +20,7 @@ mod mirror_verify;
 mod mirrors;
 mod moves;
 mod mqtt;
+mod mqtt_topics;
 mod page;
 pub mod process_info;
 mod readers;
@@ -146,6 +147,7 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
         .merge(site::routes())
         .route("/losses", get(losses::list))
         .route("/mqtt", get(mqtt::status))
+        .route("/mqtt/topics", get(mqtt_topics::list))
         .merge(bridges::routes())
         .route("/mirrors", get(mirrors::status))
         .route("/readers", get(readers::list))

@@ -28,3 +28,13 @@ pub(crate) const GROUP_LAG_SERIES_MAX: usize = 1_000;
 
 /// Committed offsets that one scrape compares, 16 bytes each. Further lags are only counted.
 pub(crate) const GROUP_LAG_COMMITS_MAX: usize = 50_000;
+
+/// Topics in one response of `GET /mqtt/topics`. The parameter `after` asks for the next ones.
+pub(crate) const MQTT_TOPICS_MAX: usize = 1_000;
+
+/// Time for that response, with the wait for other such requests; then it is a 503.
+pub(crate) const MQTT_TOPICS_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Time in which a download must make a step, or it is closed. A thin link needs minutes to empty
+/// the buffers before the next one.
+pub(crate) const DOWNLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(180);

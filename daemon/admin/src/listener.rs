@@ -14,6 +14,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 
@@ -34,6 +35,7 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::transport::Transport;
 use crate::limits::{
     ADMIN_CONNECTION_TIMEOUT, ADMIN_CONNECTIONS_MAX, ADMIN_LOGINS_PER_ORIGIN_MAX, ADMIN_PLACES_MAX,
+    DOWNLOAD_STALL_TIMEOUT,
 };
 
 static ADMIN_CONNECTIONS: Limit = Limit::new(
@@ -74,9 +76,15 @@ pub(super) struct Peer {
     standing: Arc<Mutex<Standing>>,
     last_login: Arc<Mutex<Option<Client>>>,
     permits: Arc<Semaphore>,
+    is_extended: Arc<AtomicBool>,
 }
 
 impl Peer {
+    /// A long response has made progress, so the connection's time starts again when it ends.
+    pub(super) fn extend_time(&self) {
+        self.is_extended.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn standing(&self) -> MutexGuard<'_, Standing> {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -145,6 +153,7 @@ impl Listener for AdminListener {
                 _applicant: Arc::clone(&applicant),
             })),
             last_login: Arc::default(),
+            is_extended: Arc::default(),
             permits: Arc::clone(&self.permits),
         };
         let (own_peer, served) = (peer.clone(), self.served.clone());
@@ -221,6 +230,10 @@ impl AdminConnection {
             return Poll::Ready(Err(ErrorKind::PermissionDenied.into()));
         }
         ready!(self.end.as_mut().poll(context));
+        if self.peer.is_extended.swap(false, Ordering::Relaxed) {
+            self.end.set(sleep(DOWNLOAD_STALL_TIMEOUT));
+            ready!(self.end.as_mut().poll(context));
+        }
         if let Some(peer) = self.unserved_peer.take() {
             ADMIN_TIMEOUT.reached(format_args!("client {peer}"));
         }

@@ -111,7 +111,11 @@ async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
         true => readers::of_cluster(shard).await,
         false => Report::default(),
     };
+    let offline = super::mqtt_topics::offline_clients(shard).await;
     let mut status = status_json(parts, bridges, &readers);
+    if let Some(fields) = status.as_object_mut() {
+        fields.insert("offline".to_owned(), json!(offline));
+    }
     if let Some(fields) = status.as_object_mut().filter(|_| shard.is_clustered()) {
         let home_node = home::is_here(shard).then(|| shard.node_id());
         fields.insert("home_node".to_owned(), json!(home_node));

@@ -15,6 +15,7 @@
 
 mod access;
 mod batcher;
+pub mod activity;
 pub mod bridge;
 pub(crate) mod bridged;
 mod connection;
@@ -102,6 +103,7 @@ pub struct MqttService {
     options: ConnectionOptions,
     /// Origins whose pages may connect over WebSocket; `None` is any.
     origins: Option<Arc<[String]>>,
+    activity: activity::ActivityState,
     login: Login,
     users: users::Users,
     connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
@@ -152,6 +154,7 @@ impl MqttService {
                 drops_unstorable: !config.mqtt_disconnects_when_refused,
             },
             origins: config.mqtt_websocket_origins.clone(),
+            activity: activity::ActivityState::new(shard),
             login: Login::new(config),
             users: users::Users::default(),
             connections: RefCell::default(),
@@ -273,11 +276,13 @@ impl Service for MqttService {
             // Without a listener of its own a node may still lead partitions, or be the home.
             leader_reads::register(shard);
             relay::register(shard);
+            activity::register(shard);
             bridge::register(shard);
         } else if !shard.settings().serves_mqtt() {
             return self.is_dormant.set(true);
         }
         rules::start(shard);
+        activity::start(shard);
         refusals::register();
         self.login.start(shard);
         task::spawn(batcher::run(Rc::clone(shard)));
@@ -297,6 +302,7 @@ impl Service for MqttService {
         let open = || state::open(shard, partition, leadership, Acks::All);
         match &**partition.topic() {
             MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
+                activity::handle_new_home(shard, leadership.term);
                 home::take_over(shard, partition, leadership);
                 None
             }

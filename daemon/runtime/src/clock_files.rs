@@ -65,7 +65,7 @@ fn overwrite(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Neither follows a link nor waits for a FIFO.
-fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+pub(crate) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     options.mode(0o600).custom_flags(flags).open(path)
 }

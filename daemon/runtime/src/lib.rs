@@ -4,6 +4,7 @@
 //! This is the lowest layer of the daemon. It knows no configuration, shard or feature, and
 //! [`sys`] holds the only unsafe code of the workspace.
 
+pub mod activity_files;
 pub mod clock_files;
 pub mod data_directory;
 pub mod frame_pool;

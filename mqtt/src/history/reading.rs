@@ -4,13 +4,16 @@
 //! delivered from its own topic. They are recognised by what is stored with them, so that neither
 //! the name of their topic nor the deletion of the transform makes them messages again.
 
+use std::borrow::Cow;
+
 use kafka_lite::catalog::is_internal;
 use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{BatchHeader, Record};
 
 use super::{Basis, History, Span, span_at};
+use crate::filter::is_topic_name;
 use crate::mapping::OutgoingRule;
-use crate::record::StoredMessage;
+use crate::record::{StoredMessage, TOPIC};
 use crate::session::PartitionName;
 
 /// Reads the records of one partition.
@@ -67,6 +70,37 @@ impl Decoder<'_> {
         }
     }
 
+    /// Whether it is a users' topic that any rules have named.
+    #[must_use]
+    pub fn has_messages(&self) -> bool {
+        !is_internal(self.topic)
+            && (self.has_publishers || self.present_rule.is_some() || !self.spans.is_empty())
+    }
+
+    /// The topic of [`Self::message`], without an allocation for a message of an MQTT client.
+    #[must_use]
+    pub fn topic<'a>(&self, batch: &BatchHeader, record: &Record<'a>) -> Option<Cow<'a, str>> {
+        let header = record.headers.filter(|header| header.key == TOPIC).last();
+        let named = header.and_then(|header| std::str::from_utf8(header.value?).ok());
+        match named.filter(|name| is_topic_name(name)) {
+            Some(name) if self.has_publishers && !self.is_derived(batch, record) => {
+                Some(name.into())
+            }
+            Some(_) | None => Some(
+                self.message(batch, record)
+                    .ok()??
+                    .message
+                    .topic
+                    .to_string()
+                    .into(),
+            ),
+        }
+    }
+
+    fn is_derived(&self, batch: &BatchHeader, record: &Record<'_>) -> bool {
+        Watermark::is_transform(batch.producer_id) || is_dead_letter(self.topic, record)
+    }
+
     /// `None` if the record is no message.
     ///
     /// # Errors
@@ -80,8 +114,7 @@ impl Decoder<'_> {
         let rule = span.map_or(self.present_rule, |one| one.meaning.publish_rule.as_ref());
         let is_unnamed = span.is_some_and(|one| one.basis == Basis::Unnamed);
         let rule = rule.filter(|_| self.is_for_bridge || !is_unnamed);
-        let is_derived =
-            Watermark::is_transform(batch.producer_id) || is_dead_letter(self.topic, record);
+        let is_derived = self.is_derived(batch, record);
         if !is_derived
             && (self.has_publishers || rule.is_some())
             && let Some(published) = StoredMessage::read(record)

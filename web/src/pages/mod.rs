@@ -12,6 +12,7 @@ pub mod groups;
 pub mod losses;
 pub mod mirrors;
 pub mod mqtt;
+pub mod mqtt_topics;
 pub mod overview;
 pub mod records;
 pub mod topics;

@@ -5,9 +5,10 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Context, Fields, REFRESH_SECONDS, badge, empty, figure, table};
+use super::{Context, Fields, REFRESH_SECONDS, badge, empty, figure, mqtt_topics, table};
 use crate::display::{shortened, show};
 use crate::limits::ROWS_MAX;
+use crate::mqtt_tree::OfflineClients;
 use crate::search::Excerpt;
 use crate::units::{age, bytes, count, duration};
 
@@ -38,7 +39,7 @@ pub fn render(
         status.count("publishes_refused")
     );
     let content = html! {
-        div.heading { h1 { "MQTT" } }
+        (mqtt_topics::heading("/ui/mqtt"))
         div #clients data-live {
             dl.figures.cards {
                 (figure("Clients", &status.count("connections"), &format!("{} logins refused", status.count("logins_refused"))))
@@ -49,6 +50,7 @@ pub fn render(
             }
             h2 { "Clients" }
             (clients(status))
+            (mqtt_topics::offline(&OfflineClients::of_status(status)))
             (bridges(status.items("bridges")))
         }
         div.heading {

@@ -69,7 +69,7 @@ pub fn render(context: &Context, overview: &Overview) -> String {
         div #history data-live {
             div.plots { (period.plots(overview)) }
             @if context.node.is_some() {
-                p.note { "Records, lag and link are those of all nodes, and the rest of " (context.host) "." }
+                p.note { "Records, lag and link cover all nodes. The other plots show only " (context.host) "." }
             }
             @if is_day {
                 p.note { "Each point has the highest lag and the worst link state of five minutes." }

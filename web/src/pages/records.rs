@@ -7,6 +7,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{Context, empty, table, topics};
+use crate::csv::Selection;
 use crate::display::{as_text, shortened, show};
 use crate::limits::{
     PLOTTED_KEYS_MAX, PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX,
@@ -67,6 +68,7 @@ impl Request {
         };
         let filter = Filter {
             key: query.get("key").map(str::to_owned),
+            mqtt_topic: query.get("mqtt").map(str::to_owned),
             field: None,
             count: RECORDS_MAX,
             value_bytes: PREVIEW_BYTES_MAX,
@@ -163,6 +165,7 @@ pub fn browser(
             Err(reason) => p.banner.warning { (reason) },
             Ok((list, plotted)) => {
                 (search_form(&context.query))
+                (download_form(context))
                 @if may_produce { (produce_form(topic)) }
                 div #records data-live {
                     @if let Some(plotted) = plotted { (plot(context.query.text("field"), plotted)) }
@@ -191,6 +194,7 @@ fn search_form(query: &Query) -> Markup {
                 input type="datetime-local" step="1" name="time" value=(query.text("time"));
             }
             label { "Key contains" input name="key" value=(query.text("key")); }
+            (mqtt_field(query))
             label { "Plot field" input name="field" value=(query.text("field")); }
             label { "Show as"
                 select name="format" {
@@ -202,6 +206,57 @@ fn search_form(query: &Query) -> Markup {
             button.primary { "Search" }
         }
     }
+}
+
+/// Only for a visitor who comes from the tree of MQTT topics.
+fn mqtt_field(query: &Query) -> Markup {
+    html! {
+        @if let Some(topic) = query.get("mqtt") {
+            label.wide { "MQTT topic" input name="mqtt" value=(topic); }
+        }
+    }
+}
+
+fn download_form(context: &Context) -> Markup {
+    let query = &context.query;
+    let from_ms = query
+        .time_ms("time")
+        .ok()
+        .flatten()
+        .unwrap_or(context.now_ms - 86_400_000);
+    html! {
+        details #download {
+            summary { "Download as CSV" }
+            form.fields action="/ui/records.csv" {
+                input type="hidden" name="topic" value=(query.text("topic"));
+                label.wide { "Start (UTC)"
+                    input type="datetime-local" step="1" name="start" value=(units::time(from_ms, "%Y-%m-%dT%H:%M:%S"));
+                }
+                label.wide { "End (UTC)" input type="datetime-local" step="1" name="end"; }
+                label.wide { "Whole key" input name="key" value=(query.text("key")) placeholder="all"; }
+                (mqtt_field(query))
+                button.primary { "Download" }
+            }
+        }
+    }
+}
+
+/// The records that the form of the download asks for.
+///
+/// # Errors
+/// A sentence for the user.
+pub fn download_selection(query: &Query) -> Result<Selection, String> {
+    let (from_ms, to_ms) = (query.time_ms("start")?, query.time_ms("end")?);
+    if to_ms.is_some() && to_ms < from_ms {
+        return Err("The end is before the start.".to_owned());
+    }
+    let [key, mqtt_topic] = ["key", "mqtt"].map(|name| query.get(name).map(str::to_owned));
+    Ok(Selection {
+        key,
+        mqtt_topic,
+        from_ms,
+        to_ms,
+    })
 }
 
 fn produce_form(topic: &str) -> Markup {
@@ -334,6 +389,17 @@ fn fields(query: &Query, results: &Results) -> Markup {
             }
         }
     }
+}
+
+/// The path of the number in a JSON value that is most likely a reading.
+pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
+    let mut paths = BTreeSet::new();
+    collect_paths(&serde_json::from_slice(value).ok()?, "", &mut paths);
+    paths.into_iter().min_by_key(|path| match path.as_str() {
+        "value" => 0,
+        "id" | "seq" | "time" | "timestamp" | "ts" => 2,
+        _ => 1,
+    })
 }
 
 fn collect_paths(json: &Value, path: &str, paths: &mut BTreeSet<String>) {

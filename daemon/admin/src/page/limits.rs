@@ -31,3 +31,15 @@ pub(super) const START_WAIT: Duration = Duration::from_millis(1500);
 
 /// Time between two requests to the shards meanwhile.
 pub(super) const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// CSV downloads that run at once; a further one gets a 503.
+pub(super) const DOWNLOADS_MAX: usize = 2;
+
+/// Records in one step of a download, and the bytes of batches after which the step ends.
+pub(super) const DOWNLOAD_STEP: (usize, usize) = (2_000, 256 * 1024);
+
+/// Attempts at one step; then the download fails.
+pub(super) const DOWNLOAD_ATTEMPTS: usize = 20;
+
+/// Time between two of them.
+pub(super) const DOWNLOAD_RETRY_PAUSE: Duration = Duration::from_millis(500);

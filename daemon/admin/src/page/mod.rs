@@ -5,6 +5,7 @@
 //! Reading order     [`views`], [`questions`], [`verdict`], [`health`], [`records`], [`actions`].
 
 mod actions;
+mod download;
 mod health;
 mod history;
 mod limits;
@@ -47,7 +48,7 @@ static PAGES: Semaphore = Semaphore::const_new(PAGES_MAX);
 static SEARCHES: Semaphore = Semaphore::const_new(SEARCHES_MAX);
 
 /// An HTTP status and a sentence.
-type Refusal = (StatusCode, String);
+pub(super) type Refusal = (StatusCode, String);
 
 /// How one listener is reached.
 pub(super) struct Site {
@@ -73,6 +74,7 @@ enum View {
     Groups,
     Group,
     Mqtt,
+    MqttTopics,
     Mirrors,
     Transforms,
     Logs,
@@ -81,7 +83,7 @@ enum View {
     Doctor,
 }
 
-const VIEWS: [(&str, View); 14] = [
+const VIEWS: [(&str, View); 15] = [
     ("/", View::Overview),
     ("/ui/topics", View::Topics),
     ("/ui/topic", View::Topic),
@@ -90,6 +92,7 @@ const VIEWS: [(&str, View); 14] = [
     ("/ui/groups", View::Groups),
     ("/ui/group", View::Group),
     ("/ui/mqtt", View::Mqtt),
+    ("/ui/mqtt/topics", View::MqttTopics),
     ("/ui/mirrors", View::Mirrors),
     ("/ui/transforms", View::Transforms),
     ("/ui/logs", View::Logs),
@@ -180,7 +183,9 @@ fn wall_clock_ms() -> i64 {
 
 /// All routes of the page, without their layers.
 pub(super) fn routes() -> Router<Arc<Admin>> {
-    let mut router = Router::new().route("/ui/actions/{action}", post(actions::handle));
+    let mut router = Router::new()
+        .route("/ui/actions/{action}", post(actions::handle))
+        .route("/ui/records.csv", get(download::handle));
     for (path, view) in VIEWS {
         router = router.route(path, get(handle).layer(Extension(view)));
     }
@@ -287,6 +292,7 @@ impl Visit {
             View::Groups => views::groups(self).await,
             View::Group => views::group(self).await,
             View::Mqtt => views::mqtt(self).await,
+            View::MqttTopics => Ok(views::mqtt_topics(self).await),
             View::Mirrors => views::mirrors(self).await,
             View::Transforms => views::transforms(self).await,
             View::Logs => views::logs(self).await,

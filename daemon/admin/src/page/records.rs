@@ -23,7 +23,7 @@ use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTIT
 use web::pages::records::{self, Request, Results};
 use web::search::{Filter, Found, Search, Start, Transactions, Uncommitted};
 
-use super::limits::{NODE_TIMEOUT, SEARCH_READS_MIN};
+use super::limits::{DOWNLOAD_STEP, NODE_TIMEOUT, SEARCH_READS_MIN};
 use super::questions::Asker;
 use super::{Refusal, Visit, invalid, not_found};
 
@@ -71,8 +71,11 @@ impl LeaderCall for SearchCall {
         partition: &Rc<Partition>,
         payload: Bytes,
     ) -> Answered<Self> {
-        let found = match postcard::from_bytes::<FindRecords>(&payload) {
-            Ok(search) => search.search(shard, partition).await,
+        let found = match postcard::take_from_bytes::<FindRecords>(&payload) {
+            Ok((mut search, rest)) => {
+                search.filter.mqtt_topic = postcard::from_bytes(rest).unwrap_or_default();
+                search.search(shard, partition).await
+            }
             Err(error) => Err(error.to_string()),
         };
         let rows = found.iter().flat_map(|found| &found.rows);
@@ -93,7 +96,9 @@ impl FindRecords {
         if asker.silent_nodes().contains(&leader.node) {
             return None;
         }
-        let payload = postcard::to_allocvec(self).ok()?.into();
+        let payload = postcard::to_allocvec(&(self, &self.filter.mqtt_topic))
+            .ok()?
+            .into();
         let called = node::call_leader(&asker.shard, SearchCall, payload).await;
         if let Err(LeaderError::Unknown(node)) = called {
             asker.add_silent_node(node);
@@ -262,6 +267,33 @@ async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Result
         }
     }
     Ok(results)
+}
+
+/// The next records of a partition with their whole values: one step of a download.
+pub(super) async fn read_whole(
+    asker: &Asker,
+    topic: String,
+    partition: i32,
+    start: Start,
+) -> Result<Found, String> {
+    let catalog = asker.shard.catalog();
+    let known = catalog.topic(&topic).ok_or("its topic was deleted")?;
+    let (count, bytes_max) = DOWNLOAD_STEP;
+    let filter = Filter {
+        count,
+        value_bytes: u32::MAX as usize,
+        ..Filter::default()
+    };
+    let question = FindRecords {
+        topic,
+        partition,
+        start,
+        filter,
+        bytes_max,
+        time_max: SEARCH_TIME_MAX,
+    };
+    let mut found = question.ask(asker, known).await.ok_or(NOT_LEADER)??;
+    found.fault.take().map_or(Ok(found), Err)
 }
 
 async fn search(visit: &mut Visit, topic: &str, request: &Request) -> Result<Results, Refusal> {

@@ -257,6 +257,22 @@ pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
     Ok(pages::mqtt::render(&visit.context, &status, &retained))
 }
 
+pub(super) async fn mqtt_topics(visit: &Visit) -> String {
+    let Visit {
+        admin,
+        caller,
+        context,
+    } = visit;
+    if context.is_open {
+        return pages::mqtt_topics::render(context, Err(OPEN_LISTENER));
+    }
+    let report = crate::mqtt_topics::report(admin, caller, &context.query, ROWS_MAX).await;
+    pages::mqtt_topics::render(
+        context,
+        report.as_ref().map_err(|(_, reason)| reason.as_str()),
+    )
+}
+
 async fn find_retained(
     asker: Rc<Asker>,
     access: Access,

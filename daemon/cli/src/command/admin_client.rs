@@ -35,6 +35,15 @@ pub(super) struct AdminOptions {
 }
 
 impl AdminOptions {
+    /// The address of a page, for a browser.
+    pub(super) fn url(&self, path: &str) -> String {
+        let scheme = Login::current()
+            .admin_tls
+            .as_ref()
+            .map_or("http", |_| "https");
+        format!("{scheme}://{}{path}", self.admin)
+    }
+
     /// One HTTP request; returns the body of a good answer.
     pub(super) fn ask(&self, method: &str, path: &str) -> Result<String, CommandError> {
         ask_admin(&self.admin, method, path)

@@ -28,6 +28,7 @@ mod mirror_replay;
 mod mirror_verify;
 pub mod mqtt;
 mod mqtt_resend;
+mod mqtt_topics;
 mod names;
 mod output;
 pub mod produce;

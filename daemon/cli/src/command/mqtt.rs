@@ -11,11 +11,13 @@ use config::text_file;
 use mqtt::limits::PASSWORD_ITERATIONS_DEFAULT;
 use mqtt::password;
 use serde_json::Value;
+use web::mqtt_tree::OfflineClients;
 
 use super::admin_client::{AdminOptions, cells};
 use super::client::CommandError;
 use super::forget::ForgetArguments;
 use super::mqtt_resend::{ReplayArguments, RetryArguments};
+use super::mqtt_topics::{TopicsArguments, with_offline};
 use super::output::{Format, Output, Report, Table};
 use super::secret;
 use crate::client::ClientError;
@@ -39,6 +41,8 @@ const FILE_MODE: u32 = 0o600;
 pub enum MqttCommand {
     /// Show MQTT clients, rule counters, bridges and shared subscriptions
     Status(StatusArguments),
+    /// Show the last value, age and rate of each MQTT topic, and the clients that have left
+    Topics(TopicsArguments),
     /// Set or delete the password of a user in a password file
     Password(PasswordArguments),
     /// Send a bridge's dead letters again, and try what its broker denies at once
@@ -83,6 +87,7 @@ impl MqttCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         match self {
             Self::Status(arguments) => arguments.run(),
+            Self::Topics(arguments) => arguments.run(),
             Self::Retry(arguments) => arguments.run(),
             Self::Replay(arguments) => arguments.run(),
             Self::Forget(arguments) => arguments.run("bridge"),
@@ -122,7 +127,9 @@ impl StatusArguments {
         let shares = table("shared_subscriptions", &SHARE_TITLES, &SHARE_NAMES);
         let clients = table("clients", &CLIENT_TITLES, &CLIENT_NAMES);
         let report = report.table("SHARED-SUBSCRIPTIONS", shares);
-        let report = report.table("CLIENTS", clients);
+        let offline = OfflineClients::of_status(&status);
+        let report = with_offline(report.table("CLIENTS", clients), &offline);
+        offline.notices().iter().for_each(super::complain);
         Ok(Output::new(self.output).report(&report)?)
     }
 }

@@ -458,6 +458,7 @@ impl MqttConnection {
     fn enter(self: &Rc<Self>, shard: &Rc<Shard>, connect: &Connect, opened: open::Opened) {
         self.charge_early_packets(shard);
         *self.client_id.borrow_mut() = opened.client_id;
+        crate::activity::report(shard, self, None);
         self.expiry_seconds.set(connect.session_expiry_seconds);
         let session = opened.session;
         self.core
@@ -517,6 +518,7 @@ impl MqttConnection {
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
         debug!(peer = %self.peer(), client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
         self.closing.set(Some(closing));
+        crate::activity::report(shard, self, Some(closing.reason));
         self.closed.take();
         self.flush(shard);
         if let Some(websocket) = &self.websocket {

@@ -78,7 +78,8 @@ const CORRUPT: &str = "corrupt";
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 10] = [
+const HARMLESS: [&str; 11] = [
+    crate::activity_files::DIRECTORY,
     addresses::ADDRESSES,
     addresses::ADDRESSES_NEW,
     LOCK,

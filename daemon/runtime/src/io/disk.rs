@@ -137,6 +137,11 @@ impl FileDisk {
         self
     }
 
+    /// The data directory, for files that a helper thread reads and writes.
+    pub fn root(&self) -> Arc<Path> {
+        Arc::clone(&self.inner.root)
+    }
+
     /// How the data of files is read and written.
     pub fn driver(&self) -> FileDriver {
         self.inner.driver

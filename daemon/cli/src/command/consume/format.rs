@@ -62,10 +62,13 @@ impl RecordFormat {
         if escape::is_json(text) {
             return Ok(Self::Json);
         }
+        if is_word(text, "csv") {
+            return Err(
+                "expected json or a pattern; for a spreadsheet use --output csv".to_owned(),
+            );
+        }
         // These would be printed as they are, once for each record.
-        let names = [
-            "text", "raw", "plain", "value", "string", "csv", "tsv", "yaml",
-        ];
+        let names = ["text", "raw", "plain", "value", "string", "tsv", "yaml"];
         if names.iter().any(|name| is_word(text, name)) {
             return Err("expected json or a pattern; -f '%v\\n' prints the values".to_owned());
         }

@@ -3,6 +3,7 @@
 //! What it is        arguments, the loop over fetches, and the three ways to end: enough records,
 //!                   the end of what was asked for, or a signal.
 
+mod csv;
 mod format;
 mod group;
 mod json;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kafka_lite::record_batch::Record;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -43,7 +44,8 @@ Offsets (-o START[:STOP]):
                    N counts offsets: each commit or abort of a transaction takes one
   @TIME            the first record at or after a time: seconds, ms, µs or ns since 1970,
                    2026-11-23 (UTC), 2026-11-23T10:00:00Z, or before now: @-1h30m
-  :end :N :@TIME   stop before the current end, an offset, a time
+  :end :N :@TIME   stop before the current end, an offset, a time. A partition that has
+                   not reached N stops at its current end, unless START is `end`
 
 Formats (-f):
   json             one object per line; bytes that are not UTF-8 are in key_base64, value_base64
@@ -61,11 +63,21 @@ Examples:
   sluice consume orders -o -10 -e
   sluice consume orders -o @-1h -n 1 -p 0
   sluice consume orders -g billing
+  sluice consume mqtt --key plant/boiler -o @-12h:@-4h --output csv > night.csv
   sluice consume orders --decode -f '%v\\n'
 
 With -g, reading resumes at the group's committed offsets; -o applies to partitions without one.
 Take a few records with -n: what a reader such as `head` leaves in the pipe is not committed.
 Without -e or a STOP, reading continues until Ctrl-C.";
+
+/// The values of `--output`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Output {
+    /// One object per line
+    Json,
+    /// The stored records as a table, with a column for each member of their JSON values
+    Csv,
+}
 
 /// Arguments of `sluice consume`.
 #[derive(Debug, Args)]
@@ -78,6 +90,12 @@ pub struct ConsumeArguments {
     /// Output format of a record, see below
     #[arg(short, long, default_value = "json", value_parser = RecordFormat::parse)]
     format: RecordFormat,
+    /// Output format, instead of -f
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "format")]
+    output: Option<Output>,
+    /// Only records with exactly this key; for MQTT messages that is their topic by default
+    #[arg(short, long, conflicts_with = "group")]
+    key: Option<String>,
     /// Do not escape control characters of records on a terminal
     #[arg(long)]
     raw: bool,
@@ -135,6 +153,13 @@ pub struct ConsumeArguments {
 
 impl ConsumeArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
+        if self.output == Some(Output::Csv) {
+            let conflict = "--output csv cannot be used with --group; choose the records with -o";
+            return match self.group {
+                Some(_) => Err(CommandError::Usage(conflict.to_owned())),
+                None => csv::export(self),
+            };
+        }
         let interrupt = Interrupt::watch()?;
         let mut cluster = self.brokers.connect()?;
         let mut printer = Printer::new(self, &interrupt);
@@ -224,6 +249,7 @@ fn report_if_above_the_end(positions: &BTreeMap<TopicPartition, Position>) {
 /// Prints records and counts them.
 struct Printer<'a> {
     format: &'a RecordFormat,
+    key: Option<&'a [u8]>,
     is_raw: bool,
     decoder: Option<Decoder<'a>>,
     interrupt: &'a Interrupt,
@@ -239,6 +265,7 @@ impl<'a> Printer<'a> {
     fn new(arguments: &'a ConsumeArguments, interrupt: &'a Interrupt) -> Self {
         Self {
             format: &arguments.format,
+            key: arguments.key.as_deref().map(str::as_bytes),
             is_raw: has_raw_records(arguments.raw),
             decoder: arguments.decode.then(|| Decoder::new(&arguments.registry)),
             interrupt,
@@ -300,28 +327,19 @@ impl<'a> Printer<'a> {
     }
 
     fn add(&mut self, delivery: &Delivery<'_>) -> Result<(), CommandError> {
-        let stored = delivery.record;
-        let (key, value) = match &mut self.decoder {
-            Some(decoder) => (
-                decoder.decode(stored.key, stored.offset)?,
-                decoder.decode(stored.value, stored.offset)?,
-            ),
-            None => (None, None),
-        };
-        let record = &Record {
-            key: key.as_ref().map(String::as_bytes).or(stored.key),
-            value: value.as_ref().map(String::as_bytes).or(stored.value),
-            ..*stored
-        };
-        self.printed += 1;
-        self.progress.advance(1, size_bytes(stored));
-        let shown = Delivery {
-            record,
-            ..*delivery
-        };
-        Ok(self
-            .format
-            .write(&shown, self.printed, self.is_raw, self.writer.text())?)
+        with_decoded(self.decoder.as_mut(), delivery.record, |record| {
+            if self.key.is_some() && self.key != record.key {
+                return Ok(());
+            }
+            self.printed += 1;
+            self.progress.advance(1, size_bytes(delivery.record));
+            let shown = Delivery {
+                record,
+                ..*delivery
+            };
+            self.format
+                .write(&shown, self.printed, self.is_raw, self.writer.text())
+        })
     }
 
     /// Whether a signal has come, or the group waits for its member to join again: whoever has as
@@ -355,6 +373,26 @@ impl<'a> Printer<'a> {
         self.writer.text().truncate(text_bytes);
         self.printed -= u64::try_from(count).unwrap_or(0);
     }
+}
+
+/// Passes a record on, with JSON in the place of a key or value that has a schema.
+fn with_decoded<T>(
+    decoder: Option<&mut Decoder<'_>>,
+    stored: &Record<'_>,
+    take: impl FnOnce(&Record<'_>) -> io::Result<T>,
+) -> Result<T, CommandError> {
+    let (key, value) = match decoder {
+        Some(decoder) => (
+            decoder.decode(stored.key, stored.offset)?,
+            decoder.decode(stored.value, stored.offset)?,
+        ),
+        None => (None, None),
+    };
+    Ok(take(&Record {
+        key: key.as_ref().map(String::as_bytes).or(stored.key),
+        value: value.as_ref().map(String::as_bytes).or(stored.value),
+        ..*stored
+    })?)
 }
 
 /// Ends when nobody reads the output any more, as `tail -f` does: the next record may be far.

@@ -38,7 +38,7 @@ pub(super) enum StopAt {
     Never,
     /// The end as it is when the command starts.
     End,
-    /// This offset.
+    /// This offset, or the end of a partition that is shorter.
     Offset(i64),
     /// The first record of this time or later, ms since 1970.
     Time(i64),
@@ -116,6 +116,15 @@ impl OffsetRange {
         Ok(self)
     }
 
+    /// The time at which reading starts, ms since 1970.
+    pub(super) const fn start_time(&self) -> Option<i64> {
+        if let StartAt::Time(time) = self.start {
+            Some(time)
+        } else {
+            None
+        }
+    }
+
     /// The time at which reading stops, ms since 1970: from then on nothing is waited for.
     pub(super) const fn stop_time(&self) -> Option<i64> {
         match self.stop {
@@ -159,7 +168,9 @@ impl OffsetRange {
             let stop = match self.stop {
                 StopAt::Never => None,
                 StopAt::End => Some(end),
-                StopAt::Offset(offset) => Some(offset),
+                // Only who asks for new records waits for them.
+                StopAt::Offset(offset) if self.start == StartAt::End => Some(offset),
+                StopAt::Offset(offset) => Some(offset.min(end)),
                 StopAt::Time(_) => stop_time.get(one).copied().flatten(),
             };
             let stop_time = self.stop_time().filter(|_| stop.is_none());

@@ -1,0 +1,110 @@
+//! `sluice consume --output csv`: both passes of [`web::csv`], one partition after the other.
+
+use std::io::{self, BufWriter, Write};
+
+use kafka_lite::record_batch::Record;
+use web::csv::{Entry, Selection, Sheet, Span};
+
+use super::range::{OffsetRange, StopAt};
+use super::{Cluster, Fetcher, Position, TopicPartition, Verdict};
+use super::{CommandError, ConsumeArguments, Decoder, complain, has_raw_records, with_decoded};
+use crate::client::ClientError;
+use crate::command::terminal::Escaping;
+
+struct Reader<'a> {
+    arguments: &'a ConsumeArguments,
+    cluster: Cluster,
+    decoder: Option<Decoder<'a>>,
+}
+
+/// A signal ends the process at once, so that a partial file does not pass for a success.
+pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
+    let mut cluster = arguments.brokers.connect()?;
+    let (partitions, range) = (arguments.wanted_partitions(&mut cluster)?, arguments.offset);
+    let stop = match range.stop {
+        StopAt::Offset(_) => range.stop,
+        StopAt::Never | StopAt::End | StopAt::Time(_) => StopAt::End,
+    };
+    let stored = OffsetRange { stop, ..range };
+    let positions = stored.positions(&mut cluster, &partitions, arguments.isolation)?;
+    let decoder = arguments.decode.then(|| Decoder::new(&arguments.registry));
+    let mut reader = Reader {
+        arguments,
+        cluster,
+        decoder,
+    };
+    let mut sheet = Sheet::new(Selection {
+        key: arguments.key.clone(),
+        mqtt_topic: None,
+        from_ms: range.start_time(),
+        to_ms: range.stop_time(),
+    });
+    let (rows_max, mut spans) = (arguments.num.unwrap_or(u64::MAX), Vec::new());
+    for (partition, position) in positions {
+        let mut span = Span::default();
+        if sheet.rows() < rows_max {
+            reader.read(&partition, position, &mut |entry| {
+                sheet.survey(&mut span, entry);
+                Ok(sheet.rows() < rows_max && !span.is_complete())
+            })?;
+        }
+        spans.extend(span.offsets.map(|offsets| (partition, offsets)));
+    }
+    let is_raw = has_raw_records(arguments.raw);
+    let mut out = Escaping::lines(BufWriter::new(io::stdout().lock())).unless(is_raw);
+    let mut print = |line: &str| match line.strip_suffix("\r\n").filter(|_| !is_raw) {
+        Some(line) => writeln!(out, "{line}"),
+        None => out.write_all(line.as_bytes()),
+    };
+    let mut line = String::new();
+    sheet.write_header(&mut line);
+    print(&line)?;
+    for (partition, offsets) in spans {
+        let (next, end) = (offsets.start, Some(offsets.end));
+        let position = Position {
+            next,
+            first_wanted: next,
+            end,
+            end_time: None,
+        };
+        reader.read(&partition, position, &mut |entry| {
+            line.clear();
+            sheet.write(entry, &mut line);
+            print(&line).map(|()| true)
+        })?;
+    }
+    out.flush()?;
+    if sheet.rows() == 0 {
+        complain("no record matches; --key takes the whole key, and a date alone is in UTC");
+    }
+    Ok(sheet.finish().map_err(ClientError::Other)?)
+}
+
+impl Reader<'_> {
+    /// Visits records until `visit` returns false.
+    fn read(
+        &mut self,
+        source: &TopicPartition,
+        position: Position,
+        visit: &mut dyn FnMut(&Entry<'_>) -> io::Result<bool>,
+    ) -> Result<(), CommandError> {
+        let mut fetcher = Fetcher::new(true).with_isolation(self.arguments.isolation);
+        fetcher.assign([(source.clone(), position)].into());
+        let mut visit = |record: &Record<'_>| {
+            let goes_on = visit(&Entry::of_record(&source.topic, source.partition, record))?;
+            Ok(if goes_on {
+                Verdict::More
+            } else {
+                Verdict::Enough
+            })
+        };
+        let mut verdict = Verdict::More;
+        while verdict == Verdict::More && !fetcher.is_done() {
+            verdict = fetcher.poll(&mut self.cluster, &mut |_, delivery| {
+                with_decoded(self.decoder.as_mut(), delivery.record, &mut visit)
+            })?;
+            fetcher.take_notices().iter().for_each(complain);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! When and why clients have left.
+//!
+//! Connected clients have entries too. Otherwise one that does not return after a power cut or a
+//! failover would be unknown.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Activity;
+use super::table::{Value, Version};
+use crate::reason::ReasonCode;
+
+/// How the ids begin that the broker assigns. Such a client never returns under its id.
+const ASSIGNED_PREFIX: &str = "auto-";
+
+/// The last connection of a client id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Client {
+    /// When it ended, or else began.
+    pub time_ms: i64,
+    /// `None` while it lasts.
+    pub departure: Option<Departure>,
+    /// Where it came from.
+    pub address: SocketAddr,
+    /// Its user name.
+    pub user: Option<Box<str>>,
+    /// Whether the id has had an earlier connection, or this one lasted for a minute.
+    pub is_regular: bool,
+}
+
+/// Why a connection ended: a reason code of MQTT 5, or [`Departure::BROKER_FAILED`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure(u8);
+
+impl Departure {
+    /// Its end was not recorded. The time is that of the next start or failover.
+    pub const BROKER_FAILED: Self = Self(0xff);
+
+    /// The reason in words.
+    #[must_use]
+    pub fn text(self) -> &'static str {
+        let texts = [
+            (ReasonCode::Success, "disconnected normally"),
+            (ReasonCode::Unspecified, "connection lost"),
+            (ReasonCode::KeepAliveTimeout, "keep-alive timeout"),
+            (
+                ReasonCode::SessionTakenOver,
+                "another connection took its client id",
+            ),
+            (ReasonCode::ServerShuttingDown, "the broker stopped"),
+            (
+                ReasonCode::ServerUnavailable,
+                "failover, or the broker was unavailable",
+            ),
+            (ReasonCode::NotAuthorized, "not authorized"),
+            (ReasonCode::BadUserNameOrPassword, "not authorized"),
+            (
+                ReasonCode::QuotaExceeded,
+                "a limit was reached, or the disk was full",
+            ),
+            (
+                ReasonCode::ImplementationSpecific,
+                "its message was refused",
+            ),
+            (ReasonCode::PacketTooLarge, "packet too large"),
+            (ReasonCode::TopicNameInvalid, "invalid topic name"),
+            (
+                ReasonCode::ReceiveMaximumExceeded,
+                "too many unacknowledged messages",
+            ),
+        ];
+        match texts.iter().find(|(reason, _)| reason.code() == self.0) {
+            Some((_, text)) => text,
+            None if self == Self::BROKER_FAILED => "not back after a broker failure",
+            None => "protocol error",
+        }
+    }
+}
+
+impl From<ReasonCode> for Departure {
+    fn from(reason: ReasonCode) -> Self {
+        Self(reason.code())
+    }
+}
+
+impl Value for Client {
+    fn time_ms(&self) -> i64 {
+        self.departure.map_or(i64::MAX, |_| self.time_ms)
+    }
+
+    fn is_one_off(&self) -> bool {
+        !self.is_regular && self.departure.is_some()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.user.as_ref().map_or(0, |user| user.len() + 16)
+    }
+}
+
+impl Activity {
+    /// A client has connected to the home of this term, or has left it.
+    pub fn handle_client(&mut self, client_id: &str, mut client: Client, mut term: u32) {
+        let is_routine = client
+            .departure
+            .is_none_or(|one| one == ReasonCode::Success.into());
+        if is_routine && client_id.starts_with(ASSIGNED_PREFIX) {
+            return;
+        }
+        if let Some(known) = self.clients.entries.get(client_id) {
+            let old = &known.value;
+            if client.departure.is_some() && old.address != client.address {
+                // The connection that has replaced it was reported first.
+                return;
+            }
+            let has_lasted = client.time_ms.saturating_sub(old.time_ms) >= 60_000;
+            client.is_regular = old.is_regular || client.departure.is_none() || has_lasted;
+            term = term.max(known.version.term);
+        }
+        let time_ms = client.time_ms;
+        self.clients
+            .put(client_id, client, Version::at(term, time_ms), time_ms);
+    }
+
+    /// Ends the connections of homes below `term`. A home's own record of an end replaces this.
+    pub fn end_connections(&mut self, term: u32, departure: Departure, time_ms: i64) {
+        for entry in self.clients.entries.values_mut() {
+            let client = &mut entry.value;
+            if client.departure.is_none() && entry.version.term < term {
+                (client.departure, client.time_ms) = (Some(departure), time_ms);
+                client.is_regular = true;
+                entry.touch(Version::default(), &mut self.clients.changes);
+            }
+        }
+    }
+
+    /// The last connection of a client id.
+    #[must_use]
+    pub fn client(&self, client_id: &str) -> Option<&Client> {
+        Some(&self.clients.entries.get(client_id)?.value)
+    }
+
+    /// The clients that have left, the latest first, and those that did so normally last.
+    #[must_use]
+    pub fn offline_clients(&self) -> Vec<(&str, &Client)> {
+        let all = self
+            .clients
+            .entries
+            .iter()
+            .map(|(id, one)| (&**id, &one.value));
+        let mut offline = Vec::from_iter(all.filter(|(_, one)| one.departure.is_some()));
+        let normal = Some(ReasonCode::Success.into());
+        offline.sort_by_key(|(_, one)| (one.departure == normal, one.time_ms.saturating_neg()));
+        offline
+    }
+}

@@ -1,0 +1,207 @@
+use std::time::Duration;
+
+use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Part, Saver, Selection};
+use crate::reason::ReasonCode;
+use crate::session::PartitionName;
+
+const START_MS: i64 = 1_800_000_000_000;
+const LOG: PartitionName = PartitionName {
+    topic_id: [1; 16],
+    partition: 0,
+};
+
+fn extent(start: i64, end: i64) -> Extent {
+    Extent {
+        start,
+        local_start: start,
+        end,
+    }
+}
+
+/// Reads a log that has one message a second, in at most `reads` steps.
+fn read(activity: &mut Activity, end: i64, reads: usize, name: impl Fn(i64) -> String) {
+    let now_ms = START_MS + end * 1000;
+    activity.handle_extent(LOG, extent(0, end), now_ms);
+    for _ in 0..reads {
+        let Some(window) = activity.poll_read(LOG) else {
+            break;
+        };
+        let offsets = window.start..window.end.min(window.start + 5000);
+        for offset in offsets.clone() {
+            activity.handle_message(
+                &name(offset),
+                (LOG, offset),
+                START_MS + offset * 1000,
+                now_ms,
+            );
+        }
+        activity.handle_read(LOG, offsets, now_ms);
+    }
+}
+
+fn quiet_first(activity: &Activity, second: i64) -> Vec<Listed> {
+    let selection = Selection {
+        is_quiet_first: true,
+        count_max: usize::MAX,
+        ..Selection::default()
+    };
+    activity
+        .list(&selection, &|_| true, &|time_ms| {
+            Some(START_MS + second * 1000 - time_ms)
+        })
+        .0
+}
+
+fn copy(from: &Activity, to: &mut Activity, part: Part, pages_max: usize) {
+    let (mut next, mut cursors) = (Some(String::new()), Cursors::default());
+    for _ in 0..pages_max {
+        let Some(after) = next else { break };
+        let page = from.page(part, 0, &after);
+        next = page.next.clone();
+        to.merge(part, page, &mut cursors, START_MS);
+    }
+}
+
+fn client(port: u16, second: i64, reason: Option<ReasonCode>) -> Client {
+    Client {
+        time_ms: START_MS + second * 1000,
+        departure: reason.map(Departure::from),
+        address: ([10, 0, 0, 1], port).into(),
+        user: None,
+        is_regular: false,
+    }
+}
+
+#[test]
+fn a_backlog_is_read_from_its_end_and_gives_the_right_rates() {
+    let name = |offset: i64| match offset {
+        ..1000 if offset % 10 == 1 => "stopped".to_owned(),
+        _ if offset % 15_000 == 3 => "slow".to_owned(),
+        _ => format!("fast/{}", offset % 2),
+    };
+    let mut activity = Activity::new(1 << 30);
+    read(&mut activity, 70_000, 4, name);
+    assert_eq!(activity.unread_records(), 50_000);
+    assert_eq!(
+        quiet_first(&activity, 70_000).last().unwrap().age_ms,
+        Some(1000)
+    );
+    read(&mut activity, 70_000, 100, name);
+    let found = quiet_first(&activity, 70_000);
+    let found = Vec::from_iter(found.iter().map(|one| {
+        (
+            &*one.name,
+            one.topic.interval_ms().unwrap(),
+            one.topic.is_quiet(one.age_ms),
+        )
+    }));
+    let expected = [
+        ("stopped", 10_000, true),
+        ("slow", 15_000_000, false),
+        ("fast/0", 2000, false),
+    ];
+    assert_eq!(found[..3], expected);
+}
+
+#[test]
+fn a_full_table_says_so_and_keeps_the_sensors() {
+    let one_off: fn(i64) -> String = |offset| format!("reply/{offset}");
+    for (flood, admits) in [
+        (one_off, true),
+        (|offset| format!("plant/{}", offset >> 1), false),
+    ] {
+        let mut activity = Activity::new(1 << 20);
+        let name = |offset| match offset {
+            0 | 1 => "plant/stopped".to_owned(),
+            5000 | 9000 => "new/sensor".to_owned(),
+            _ => flood(offset),
+        };
+        read(&mut activity, 100, 9, name);
+        assert_eq!(activity.full_at_ms(Part::Topics), None);
+        read(&mut activity, 10_000, 9, name);
+        let found = quiet_first(&activity, 10_000);
+        assert!(found.len() < 220 && activity.full_at_ms(Part::Topics).is_some());
+        assert_eq!(found[0].name, "plant/stopped");
+        assert_eq!(found.iter().any(|one| one.name == "new/sensor"), admits);
+    }
+}
+
+#[test]
+fn a_new_leader_reads_again_what_it_has_not_received() {
+    let name = |offset| format!("sensor/{offset}");
+    let mut old = Activity::new(1 << 30);
+    read(&mut old, 1200, 9, name);
+    for (pages, reads) in [(1, 1), (3, 0)] {
+        let mut new = Activity::new(1 << 30);
+        copy(&old, &mut new, Part::Topics, pages);
+        read(&mut new, 1200, reads, name);
+        assert_eq!(
+            (quiet_first(&new, 0).len(), new.unread_records()),
+            (1200, 0)
+        );
+    }
+}
+
+#[test]
+fn a_topic_outlasts_its_records_and_follows_a_restored_log() {
+    let mut activity = Activity::new(1 << 30);
+    read(&mut activity, 100, 9, |_| "a".to_owned());
+    read(&mut activity, 40, 9, |_| "a".to_owned());
+    assert_eq!(quiet_first(&activity, 0)[0].topic.offset, 39);
+    for (start, days, count) in [(0, 400, 1), (40, 89, 1), (40, 91, 0)] {
+        activity.handle_extent(LOG, extent(start, 40), START_MS);
+        activity.sweep(&|_| true, &|_| Some(days * DAY_MS));
+        assert_eq!(quiet_first(&activity, 0).len(), count);
+    }
+}
+
+#[test]
+fn a_replaced_home_corrects_departures_but_ends_no_newer_connection() {
+    let (mut old, mut new) = (Activity::new(1 << 30), Activity::new(1 << 30));
+    for id in ["back", "gone", "unknown"] {
+        old.handle_client(id, client(1, 0, None), 1);
+    }
+    copy(&old, &mut new, Part::Clients, 1);
+    old.handle_client("gone", client(1, 5, Some(ReasonCode::KeepAliveTimeout)), 1);
+    new.handle_client("back", client(2, 10, None), 2);
+    new.handle_client("back", client(3, 11, None), 2);
+    new.handle_client("back", client(2, 11, Some(ReasonCode::SessionTakenOver)), 2);
+    new.end_connections(2, Departure::BROKER_FAILED, START_MS + 9000);
+    old.handle_client(
+        "back",
+        client(1, 60, Some(ReasonCode::ServerUnavailable)),
+        0,
+    );
+    copy(&old, &mut new, Part::Clients, 1);
+    let offline = new.offline_clients().into_iter();
+    assert_eq!(
+        Vec::from_iter(offline.map(|(id, one)| (id, one.departure.unwrap().text()))),
+        [
+            ("unknown", "not back after a broker failure"),
+            ("gone", "keep-alive timeout")
+        ]
+    );
+}
+
+#[test]
+fn writes_keep_their_rate_and_a_torn_file_leaves_the_other() {
+    let (mut activity, start) = (Activity::new(1 << 30), (Duration::ZERO, START_MS));
+    let (mut saver, _) = Saver::load(&mut activity, Part::Clients, &[], start);
+    let (mut files, mut times, mut last) = ([Vec::new(), Vec::new()], Vec::new(), 0);
+    for second in (0..86_400_u32).step_by(10) {
+        activity.handle_client("a", client(1, second.into(), None), 0);
+        let now = Duration::from_secs(second.into());
+        if let Some((number, file)) = saver.poll_write(&activity, now, false) {
+            last = usize::try_from(number).unwrap();
+            files[last] = file;
+            times.push(activity.client("a").unwrap().time_ms);
+        }
+    }
+    assert!((100..140).contains(&times.len()), "{}", times.len());
+    for _ in 0..2 {
+        let mut loaded = Activity::new(1 << 30);
+        Saver::load(&mut loaded, Part::Clients, &files, start);
+        assert_eq!(loaded.client("a").map(|one| one.time_ms), times.pop());
+        files[last][12] ^= 1;
+    }
+}

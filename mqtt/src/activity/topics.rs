@@ -1,0 +1,199 @@
+//! The last message and the rate of each topic, and lists of topics.
+
+use std::cmp::Reverse;
+
+use kafka_lite::wall_clock::elapsed_ms;
+use serde::{Deserialize, Serialize};
+
+use super::table::{Value, Version};
+use super::{Activity, Age, Extent};
+use crate::filter::matches;
+use crate::session::PartitionName;
+
+/// The rate is an average over at least this many messages and this much time, once a topic has
+/// had them. At twice as much, the older half is dropped.
+const RATE_WINDOW: (u32, i64) = (16, 300_000);
+
+/// A topic is quiet after this many of its usual intervals, and this much time.
+const QUIET_AFTER: (i64, i64) = (3, 30_000);
+
+/// A timestamp further ahead of the clock is wrong, and does not keep later messages out.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// What is known of one MQTT topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topic {
+    /// Where its last message is stored.
+    pub partition: PartitionName,
+    /// The offset of that message; -1 if the log has lost it.
+    pub offset: i64,
+    /// Its timestamp.
+    pub time_ms: i64,
+    /// The time before that which the rate covers.
+    span_ms: i64,
+    /// The intervals between messages in that time.
+    intervals: u32,
+}
+
+/// Which topics are listed.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// An MQTT topic filter; `None` also matches topics that begin with `$`.
+    pub filter: Option<String>,
+    /// Only those that follow this name in the tree.
+    pub after: Option<String>,
+    /// The quiet ones first and then by age, instead of as a tree.
+    pub is_quiet_first: bool,
+    /// How many at most.
+    pub count_max: usize,
+}
+
+/// A topic in a list.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// Its name.
+    pub name: String,
+    /// Its entry.
+    pub topic: Topic,
+    /// The age of its last message.
+    pub age_ms: Option<i64>,
+    /// The offsets of that message's partition.
+    pub extent: Extent,
+}
+
+impl Value for Topic {
+    fn time_ms(&self) -> i64 {
+        self.time_ms
+    }
+
+    fn is_one_off(&self) -> bool {
+        self.intervals == 0
+    }
+
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+}
+
+impl Topic {
+    /// The usual time between two messages; `None` after the first.
+    #[must_use]
+    pub fn interval_ms(&self) -> Option<i64> {
+        self.span_ms.checked_div(self.intervals.into())
+    }
+
+    /// Messages a minute. It falls once the next message is overdue.
+    #[must_use]
+    pub fn rate(&self, age_ms: Option<i64>) -> Option<f64> {
+        let overdue_ms = age_ms?.saturating_sub(self.interval_ms()?).max(0);
+        let time_ms = self.span_ms.saturating_add(overdue_ms).max(1000);
+        Some(f64::from(self.intervals) * 60_000.0 / time_ms as f64)
+    }
+
+    /// Whether several of its messages are overdue.
+    #[must_use]
+    pub fn is_quiet(&self, age_ms: Option<i64>) -> bool {
+        let limit = |usual_ms: i64| usual_ms.saturating_mul(QUIET_AFTER.0).max(QUIET_AFTER.1);
+        (self.interval_ms()).is_some_and(|usual_ms| age_ms > Some(limit(usual_ms)))
+    }
+
+    /// Counts a message, which may be older than the last.
+    fn add(&mut self, message: &Self, now_ms: i64) {
+        let is_newer = match message.partition == self.partition {
+            true if message.offset == self.offset => return,
+            true => message.offset > self.offset,
+            false => message.time_ms >= self.time_ms || self.time_ms > now_ms + CLOCK_SKEW_MS,
+        };
+        let gap = |from_ms, to_ms| elapsed_ms(from_ms, to_ms).filter(|gap_ms| *gap_ms >= 0);
+        if !is_newer {
+            let is_short = self.intervals < RATE_WINDOW.0 || self.span_ms < RATE_WINDOW.1;
+            let gap_ms = gap(message.time_ms, self.time_ms);
+            if let Some(gap_ms) = gap_ms.filter(|gap_ms| is_short || *gap_ms <= self.span_ms) {
+                self.span_ms = self.span_ms.max(gap_ms);
+                self.intervals = self.intervals.saturating_add(1);
+            }
+            return;
+        }
+        if let Some(gap_ms) = gap(self.time_ms, message.time_ms) {
+            self.span_ms = self.span_ms.saturating_add(gap_ms);
+            self.intervals = self.intervals.saturating_add(1);
+        }
+        let is_long = self.intervals >= 2 * RATE_WINDOW.0 && self.span_ms >= 2 * RATE_WINDOW.1;
+        let halvings = u32::from(is_long && self.intervals.is_multiple_of(2));
+        *self = Self {
+            span_ms: self.span_ms >> halvings,
+            intervals: self.intervals >> halvings,
+            ..*message
+        };
+    }
+}
+
+impl Activity {
+    /// Takes a message from the log. It allocates only for a new topic.
+    pub fn handle_message(
+        &mut self,
+        name: &str,
+        (partition, offset): (PartitionName, i64),
+        time_ms: i64,
+        now_ms: i64,
+    ) {
+        let message = Topic {
+            partition,
+            offset,
+            time_ms: time_ms.max(0),
+            span_ms: 0,
+            intervals: 0,
+        };
+        // By the message's time, so that a node which reads old records outdates nothing newer.
+        let version = Version::at(0, time_ms.min(now_ms));
+        match self.topics.entries.get_mut(name) {
+            Some(entry) => {
+                entry.value.add(&message, now_ms);
+                entry.touch(version, &mut self.topics.changes);
+            }
+            None => self.topics.put(name, message, version, now_ms),
+        }
+    }
+
+    /// The selected topics that `is_visible` accepts, and how many further ones there are.
+    #[must_use]
+    pub fn list(
+        &self,
+        selection: &Selection,
+        is_visible: &dyn Fn(&str) -> bool,
+        age: Age<'_>,
+    ) -> (Vec<Listed>, usize) {
+        let (filter, after) = (selection.filter.as_deref(), selection.after.as_deref());
+        let by_levels = |left: &str, right: &str| left.split('/').cmp(right.split('/'));
+        let selected = self.topics.entries.iter().filter(|(name, _)| {
+            filter.is_none_or(|filter| matches(filter, name))
+                && after.is_none_or(|after| by_levels(name, after).is_gt())
+                && is_visible(name)
+        });
+        let mut found = Vec::from_iter(selected.map(|(name, entry)| {
+            let (topic, age_ms) = (
+                &entry.value,
+                selection.is_quiet_first.then(|| age(entry.value.time_ms)),
+            );
+            let rank = age_ms.map(|age_ms| (topic.is_quiet(age_ms), age_ms.unwrap_or(i64::MAX)));
+            (Reverse(rank), &**name, topic)
+        }));
+        found.sort_by(|left, right| {
+            left.0
+                .cmp(&right.0)
+                .then_with(|| by_levels(left.1, right.1))
+        });
+        let left_out = found.len().saturating_sub(selection.count_max);
+        let first = found.into_iter().take(selection.count_max);
+        let listed = first.map(|(_, name, topic)| {
+            let cursor = self.cursors.get(&topic.partition);
+            Listed {
+                name: name.to_owned(),
+                topic: *topic,
+                age_ms: age(topic.time_ms),
+                extent: cursor.map(|one| one.value.extent).unwrap_or_default(),
+            }
+        });
+        (listed.collect(), left_out)
+    }
+}

@@ -1,0 +1,87 @@
+//! One cell, written so that no spreadsheet takes it for a formula.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+/// What starts a formula. East Asian editions of Excel accept the full-width forms.
+const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+
+/// A spreadsheet that expects another separator ignores our quotes, and starts a cell after these.
+const OTHER_SEPARATORS: [char; 4] = [';', '\t', '\r', '\n'];
+
+#[derive(Clone, Debug)]
+pub(super) enum Cell<'a> {
+    Empty,
+    /// A number, a boolean or a time.
+    Plain(Cow<'a, str>),
+    Text(Cow<'a, str>),
+}
+
+impl<'a> Cell<'a> {
+    pub(super) fn of_bytes(bytes: &'a [u8]) -> Self {
+        let is_binary = |sign: char| sign.is_control() && !sign.is_ascii_whitespace();
+        Self::Text(match std::str::from_utf8(bytes) {
+            Ok(text) if !text.contains(is_binary) => text.into(),
+            Ok(_) | Err(_) => format!("base64:{}", BASE64.encode(bytes)).into(),
+        })
+    }
+
+    /// A whole payload. Sensors write numbers that JSON does not allow, such as `+21.5` or `-05`.
+    pub(super) fn of_value(bytes: &'a [u8]) -> Self {
+        let text = std::str::from_utf8(bytes).unwrap_or_default().trim_ascii();
+        // With digits alone, `+49301234` and `007` are rather names than readings.
+        let is_name = text.len() > 1 && text.starts_with(['+', '0']) && !text.contains('.');
+        match text.parse::<f64>().is_ok_and(f64::is_finite) && !is_name {
+            true => Self::Plain(text.trim_start_matches('+').into()),
+            false if text.starts_with('"') => serde_json::from_str::<String>(text)
+                .map_or_else(|_| Self::of_bytes(bytes), |text| Self::Text(text.into())),
+            false => Self::of_bytes(bytes),
+        }
+    }
+
+    /// Valid JSON that is not taken apart.
+    pub(super) fn of_json(json: &'a str) -> Self {
+        match json.as_bytes().first() {
+            None | Some(b'n') => Self::Empty,
+            Some(b'"') => {
+                Self::Text(serde_json::from_str(json).map_or(Cow::Borrowed(json), Cow::Owned))
+            }
+            Some(b'{' | b'[') => Self::Text(json.into()),
+            Some(_) => Self::Plain(json.into()),
+        }
+    }
+
+    pub(super) fn write(&self, out: &mut String) {
+        let text = match self {
+            Self::Empty => return,
+            Self::Plain(text) => return out.push_str(text),
+            Self::Text(text) => text,
+        };
+        let is_word = text.starts_with(|sign: char| sign.is_ascii_alphabetic())
+            && text
+                .chars()
+                .all(|sign| sign.is_ascii_alphanumeric() || "_./-".contains(sign));
+        if is_word {
+            return out.push_str(text);
+        }
+        out.push('"');
+        if text.starts_with(['\t', '\r', '\n']) {
+            out.push('\'');
+        }
+        let is_ignored = |sign: char| {
+            sign.is_whitespace() || sign.is_control() || matches!(sign, '"' | '\u{feff}')
+        };
+        for part in text.split_inclusive(OTHER_SEPARATORS) {
+            if part
+                .trim_start_matches(is_ignored)
+                .starts_with(FORMULA_SIGNS)
+            {
+                out.push('\'');
+            }
+            out.push_str(&part.replace('"', "\"\""));
+        }
+        out.push('"');
+    }
+}

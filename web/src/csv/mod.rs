@@ -1,0 +1,276 @@
+//! Records as CSV (RFC 4180), for `sluice consume` and the download of the page.
+//!
+//! The header must name the members of all records, and memory must not grow with their number.
+//! So the caller reads twice: [`Sheet::survey`] finds the columns, and [`Sheet::write`] fills them.
+//!
+//! Invariants        1. a number keeps its digits, and is the only cell that starts with a sign.
+//!                   2. a value that does not fit the columns stands whole in the column `value`.
+
+mod cell;
+mod members;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use kafka_lite::record_batch::Record;
+
+use self::cell::Cell;
+use crate::search::{Excerpt, Row, header};
+use crate::{sparkplug, units};
+
+/// Columns for members. With the fixed ones, they fit the 1,024 of older spreadsheets.
+const MEMBERS_MAX: usize = 1000;
+
+/// Records in a row at or after the end time that end the search of a partition. Producers set
+/// timestamps, so one such record does not mean that no earlier reading follows.
+const LATE_RECORDS_MAX: u32 = 100_000;
+
+const FIXED: [&str; 7] = [
+    "time_utc",
+    "topic",
+    "partition",
+    "offset",
+    "key",
+    "mqtt_topic",
+    "value",
+];
+
+/// What a row is made from.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Entry<'a> {
+    topic: &'a str,
+    partition: i32,
+    offset: i64,
+    time_ms: i64,
+    key: Option<&'a [u8]>,
+    mqtt_topic: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+}
+
+/// Which records become rows.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// The whole key.
+    pub key: Option<String>,
+    /// The whole MQTT topic.
+    pub mqtt_topic: Option<String>,
+    /// The earliest timestamp.
+    pub from_ms: Option<i64>,
+    /// The first timestamp that is too late.
+    pub to_ms: Option<i64>,
+}
+
+/// What the first pass has found in one partition.
+#[derive(Clone, Debug, Default)]
+pub struct Span {
+    /// The offsets for the second pass.
+    pub offsets: Option<Range<i64>>,
+    late_records: u32,
+}
+
+/// One export.
+#[derive(Debug, Default)]
+pub struct Sheet {
+    selection: Selection,
+    /// The column of each member, in the order of their first appearance.
+    members: BTreeMap<String, usize>,
+    has_mqtt_topic: bool,
+    has_value: bool,
+    surveyed: u64,
+    written: u64,
+}
+
+impl<'a> Entry<'a> {
+    /// A record of this partition.
+    #[must_use]
+    pub fn of_record(topic: &'a str, partition: i32, record: &Record<'a>) -> Self {
+        Self {
+            topic,
+            partition,
+            offset: record.offset,
+            time_ms: record.timestamp,
+            key: record.key,
+            mqtt_topic: header(record, b"mqtt.topic"),
+            value: record.value,
+        }
+    }
+
+    /// The same from a search that keeps whole values.
+    #[must_use]
+    pub fn of_row(topic: &'a str, partition: i32, row: &'a Row) -> Self {
+        let bytes = |excerpt: &'a Option<Excerpt>| excerpt.as_ref().map(|one| &*one.bytes);
+        let mqtt_topic = row
+            .headers
+            .iter()
+            .rfind(|(name, _)| name.bytes == b"mqtt.topic");
+        Self {
+            topic,
+            partition,
+            offset: row.offset,
+            time_ms: row.time_ms,
+            key: bytes(&row.key),
+            mqtt_topic: mqtt_topic.and_then(|(_, value)| bytes(value)),
+            value: bytes(&row.value),
+        }
+    }
+
+    fn sparkplug(&self) -> Option<Vec<u8>> {
+        sparkplug::json(self.mqtt_topic.or(self.key)?, self.value?)
+    }
+}
+
+impl Selection {
+    fn contains(&self, entry: &Entry<'_>) -> bool {
+        let is = |wanted: &Option<String>, found: Option<&[u8]>| {
+            wanted
+                .as_ref()
+                .is_none_or(|wanted| found == Some(wanted.as_bytes()))
+        };
+        is(&self.key, entry.key)
+            && is(&self.mqtt_topic, entry.mqtt_topic)
+            && self.from_ms.is_none_or(|from_ms| entry.time_ms >= from_ms)
+            && self.to_ms.is_none_or(|to_ms| entry.time_ms < to_ms)
+    }
+}
+
+impl Span {
+    /// Whether the rest of the partition is after the end time.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.late_records >= LATE_RECORDS_MAX
+    }
+}
+
+impl Sheet {
+    /// An export without rows.
+    #[must_use]
+    pub fn new(selection: Selection) -> Self {
+        Self {
+            selection,
+            ..Self::default()
+        }
+    }
+
+    /// Takes the next record of a partition in the first pass.
+    pub fn survey(&mut self, span: &mut Span, entry: &Entry<'_>) {
+        if span.is_complete() {
+            return;
+        }
+        let is_late = self
+            .selection
+            .to_ms
+            .is_some_and(|to_ms| entry.time_ms >= to_ms);
+        span.late_records = if is_late { span.late_records + 1 } else { 0 };
+        if !self.selection.contains(entry) {
+            return;
+        }
+        span.offsets.get_or_insert(entry.offset..entry.offset).end = entry.offset + 1;
+        self.surveyed += 1;
+        self.has_mqtt_topic |= entry.mqtt_topic.is_some() && entry.mqtt_topic != entry.key;
+        let decoded = entry.sparkplug();
+        let Some(value) = decoded.as_deref().or(entry.value) else {
+            return;
+        };
+        let members = members::of(value);
+        for (name, _) in &members {
+            if self.members.len() < MEMBERS_MAX && !self.members.contains_key(name) {
+                self.members.insert(name.clone(), self.members.len());
+            }
+        }
+        self.has_value = self.has_value || !self.arrange(members).1;
+    }
+
+    /// The rows that the first pass has found.
+    #[must_use]
+    pub const fn rows(&self) -> u64 {
+        self.surveyed
+    }
+
+    /// Appends the header.
+    pub fn write_header(&self, out: &mut String) {
+        let mut cells = vec![Cell::Empty; self.members.len()];
+        let mut renamed = BTreeSet::new();
+        for (member, column) in &self.members {
+            let mut name = member.clone();
+            if FIXED.contains(&&*name) && (self.has_value || name != "value") {
+                while self.members.contains_key(&name) || !renamed.insert(name.clone()) {
+                    name.insert_str(0, "value.");
+                }
+            }
+            if let Some(cell) = cells.get_mut(*column) {
+                *cell = Cell::Text(name.into());
+            }
+        }
+        self.write_line(FIXED.map(|name| Cell::Text(name.into())), cells, out);
+    }
+
+    /// Takes a record in the second pass, and appends its row if it is selected.
+    pub fn write(&mut self, entry: &Entry<'_>, out: &mut String) {
+        if !self.selection.contains(entry) {
+            return;
+        }
+        let decoded = entry.sparkplug();
+        let value = decoded.as_deref().or(entry.value);
+        let (cells, fits) = self.arrange(value.map(members::of).unwrap_or_default());
+        let rest = value.filter(|_| !fits);
+        self.written += u64::from(rest.is_none() || self.has_value);
+        let fixed = [
+            Cell::Plain(units::time(entry.time_ms, units::FULL_TIME).into()),
+            Cell::Text(entry.topic.into()),
+            Cell::Plain(entry.partition.to_string().into()),
+            Cell::Plain(entry.offset.to_string().into()),
+            entry.key.map_or(Cell::Empty, Cell::of_bytes),
+            entry.mqtt_topic.map_or(Cell::Empty, Cell::of_bytes),
+            rest.map_or(Cell::Empty, Cell::of_value),
+        ];
+        self.write_line(fixed, cells, out);
+    }
+
+    /// Ends the second pass.
+    ///
+    /// # Errors
+    /// It has not seen the records of the first.
+    pub fn finish(&self) -> Result<(), String> {
+        match self.surveyed.abs_diff(self.written) {
+            0 => Ok(()),
+            count => Err(format!(
+                "the export is incomplete: {count} records were deleted while it ran; try again"
+            )),
+        }
+    }
+
+    /// The cells of the members' columns, and whether they hold the whole value.
+    fn arrange<'a>(&self, members: Vec<(String, Cell<'a>)>) -> (Vec<Cell<'a>>, bool) {
+        let (mut cells, mut fits) = (vec![Cell::Empty; self.members.len()], !members.is_empty());
+        for (name, cell) in members {
+            match self
+                .members
+                .get(&name)
+                .and_then(|column| cells.get_mut(*column))
+            {
+                Some(free @ Cell::Empty) => *free = cell,
+                Some(_) | None => fits = false,
+            }
+        }
+        (cells, fits)
+    }
+
+    fn write_line<'a>(&self, fixed: [Cell<'a>; 7], members: Vec<Cell<'a>>, out: &mut String) {
+        let used = FIXED
+            .into_iter()
+            .zip(fixed)
+            .filter(|(name, _)| match *name {
+                "mqtt_topic" => self.has_mqtt_topic,
+                "value" => self.has_value,
+                _ => true,
+            });
+        for cell in used.map(|(_, cell)| cell).chain(members) {
+            cell.write(out);
+            out.push(',');
+        }
+        out.pop();
+        out.push_str("\r\n");
+    }
+}
