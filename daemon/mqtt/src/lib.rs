@@ -14,8 +14,8 @@
 //!                   for a cluster [`home`], [`relay`], [`leader_reads`].
 
 mod access;
-mod batcher;
 pub mod activity;
+mod batcher;
 pub mod bridge;
 pub(crate) mod bridged;
 mod connection;
