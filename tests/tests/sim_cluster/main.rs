@@ -37,6 +37,7 @@ mod liveness;
 mod mirroring;
 mod model;
 mod moves;
+mod mqtt_home;
 mod mutual_repair;
 mod network;
 mod node;

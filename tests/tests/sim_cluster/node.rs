@@ -251,6 +251,7 @@ async fn start(world: Rc<World>, number: usize) {
         process.apply_placement(&world, GROWING_PARTITION);
     }
     crate::coordinator::start(&world, &process);
+    crate::mqtt_home::start(&world, &process);
     crate::transactions::start(&world, &process);
 }
 

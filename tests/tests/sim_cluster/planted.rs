@@ -60,6 +60,16 @@ pub(crate) fn plant_from_environment(bugs: &[Planted]) {
 /// Asserts that each bug fails its own check, in a run that passes without it. Another test runs
 /// the `passing` seeds without a bug.
 pub(crate) fn assert_found(bugs: &[Planted], passing: Range<u64>, simulate: impl Fn(u64) -> Run) {
+    assert_found_with(plant, bugs, passing, simulate);
+}
+
+/// As [`assert_found`], for the bugs of any crate.
+pub(crate) fn assert_found_with<B: Copy + std::fmt::Debug>(
+    plant: fn(Option<B>),
+    bugs: &[(B, &str, u64)],
+    passing: Range<u64>,
+    simulate: impl Fn(u64) -> Run,
+) {
     let mut missed = Vec::new();
     for &(bug, check, first) in bugs {
         plant(Some(bug));

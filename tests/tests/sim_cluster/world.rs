@@ -21,6 +21,7 @@ use crate::faults::Trap;
 use crate::mirroring::Mirroring;
 use crate::model::PartitionModel;
 use crate::moves::Moves;
+use crate::mqtt_home::Mqtt;
 use crate::network::Link;
 use crate::node::Node;
 use crate::operator::Placement;
@@ -62,6 +63,8 @@ pub(crate) struct World {
     pub(crate) coordinators: Option<Coordinators>,
     /// Only in the runs with transactions.
     pub(crate) transactions: Option<Transactions>,
+    /// Only in the runs with MQTT clients.
+    pub(crate) mqtt: Option<Mqtt>,
     pub(crate) corruption: Corruption,
     pub(crate) damage: Damage,
     pub(crate) counters: RefCell<Counters>,
@@ -104,6 +107,7 @@ impl World {
             mirroring: None,
             coordinators: None,
             transactions: None,
+            mqtt: None,
             corruption: Corruption::default(),
             damage: Damage::default(),
             counters: RefCell::default(),
