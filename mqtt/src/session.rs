@@ -453,7 +453,10 @@ impl Intent {
     reason = "postcard writes these types to a vector without failing"
 )]
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, vec![VERSION]).expect("a vector takes everything")
+    // Enough for an intent, which is written for each message.
+    let mut bytes = Vec::with_capacity(64);
+    bytes.push(VERSION);
+    postcard::to_extend(value, bytes).expect("a vector takes everything")
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SessionFormatError> {

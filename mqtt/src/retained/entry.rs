@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_lite::wall_clock::ExpiryClock;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::Located;
 use crate::message::{Message, Qos};
@@ -55,7 +56,8 @@ impl Entry {
             }),
         };
         let length = u16::try_from(topic.len()).expect("a topic has less than 64 KiB");
-        let head = [&length.to_le_bytes(), topic.as_bytes()].concat();
+        let mut head = SmallVec::<[u8; 512]>::from_slice(&length.to_le_bytes());
+        head.extend_from_slice(topic.as_bytes());
         let bytes = postcard::to_extend(&fields, head).expect("a vector takes everything");
         // A copy of the exact size: shrinking in place would leave holes in the heap.
         Self(bytes.as_slice().into())
