@@ -25,6 +25,7 @@ CELLS = {
     "mqtt": ("mqtt", "-consumers own"),
     "mqtt-shared": ("mqtt", "-consumers shared"),
     "mqtt-retained": ("mqtt", "-consumers own -retain"),
+    "mqtt-qos2": ("mqtt", "-consumers own -qos2"),
     "http": ("http", ""),
     "http-idempotent": ("http-idempotent", ""),
     "mirror": ("kafka", "-batch 16"),

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mqtt_client import PUBACK, Client, publish_packet
+from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, publish_packet
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
@@ -39,8 +39,8 @@ def growth(broker, before):
     return {name: counts - before[name] for name, counts in counters(broker).items()}
 
 
-def assert_traffic(broker, send, shards_max, messages_max):
-    """`send()` moves one record.
+def assert_traffic(broker, send, shards_max, messages_max, owners_max=0):
+    """`send()` moves one record. So many further shards may own state that it changes.
 
     Timers send messages too. So one good round is enough, and from the second on an equally long
     pause is subtracted. A message for each record would show in all of them.
@@ -58,9 +58,9 @@ def assert_traffic(broker, send, shards_max, messages_max):
             time.sleep(seconds)
             most -= growth(broker, before)[MESSAGES]
         others = {one: most[one] for one in most.keys() - involved if most[one] > RECORDS / 2}
-        each = sum(most[one] for one in involved) / RECORDS
+        each = sum(most[one] for one in involved | others.keys()) / RECORDS
         print(f"{len(involved)} shards, {each:.1f} messages for a record")
-        if not others and each <= messages_max:
+        if len(others) <= owners_max and each <= messages_max:
             return
     raise AssertionError(f"{each:.1f} messages for a record; on other shards: {others}")
 
@@ -114,6 +114,31 @@ def test_an_mqtt_message(tmp_path, shards):
                 assert clients[1].message()[0] == "to/1/a"
 
             assert_traffic(broker, produce, 3, 5)
+
+
+@pytest.mark.parametrize("shards", [2, 8, 32])
+def test_an_mqtt_message_that_changes_state_also_involves_its_owner(tmp_path, shards):
+    """A group, the retained messages, a session and the sessions' log are each on one shard."""
+
+    def retained():
+        publisher.publish("to/1/a", "x", 1, 1, retain=True)
+        publisher.expect(PUBACK, 1)
+        assert clients[1].message()[0] == "to/1/a"
+
+    def exactly_once():
+        publisher.publish("to/1/a", "x", 2, 1)
+        publisher.expect(PUBREC, 1)
+        publisher.release(1)
+        publisher.expect(PUBCOMP, 1)
+        assert clients[1].message()[0] == "to/1/a"
+
+    with Broker(tmp_path, settings(shards)) as broker:
+        broker.cli("topic", "create", "t", "--partitions", 4)
+        clients = bystanders(broker, shards)
+        publisher = Client(broker.mqtt_port, "publisher", clean=False)
+        assert_traffic(broker, delivery(publisher, "to/1/shared", clients[1]), 3, 8, owners_max=1)
+        assert_traffic(broker, retained, 3, 10, owners_max=1)
+        assert_traffic(broker, exactly_once, 3, 16, owners_max=2)
 
 
 @pytest.mark.parametrize("shards", SHARDS)

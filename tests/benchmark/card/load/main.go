@@ -32,6 +32,7 @@ var (
 	size      = flag.Int("size", 200, "bytes of a payload")
 	batch     = flag.Int("batch", 1, "records in a Kafka request")
 	keys      = flag.Int("keys", 0, "distinct Kafka keys in a partition; 0 sends no key")
+	qos2      = flag.Bool("qos2", false, "MQTT with QoS 2 and persistent sessions")
 	retain    = flag.Bool("retain", false, "retained MQTT messages")
 	consumers = flag.String("consumers", "", "own, or shared for one MQTT group")
 	telemetry = flag.Bool("json", false, "JSON telemetry instead of random bytes")

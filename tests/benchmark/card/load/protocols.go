@@ -112,6 +112,9 @@ type mqttClient struct {
 func connectMQTT(c *connection) (client, error) {
 	m := &mqttClient{connection: c, topic: fmt.Sprintf("%s/%d", *topic, c.index)}
 	m.body = append(appendString(nil, "MQTT"), 4, 2, 0, 0) // clean session, no keep-alive
+	if *qos2 {
+		m.body[7] = 0
+	}
 	m.body = appendString(m.body, fmt.Sprintf("%d-%d", os.Getpid(), c.index))
 	return m, m.exchange(0x10, [4]byte{0x20, 2, 0, 0})
 }
@@ -140,7 +143,15 @@ func (c *mqttClient) produce() error {
 	if *retain {
 		header |= 1
 	}
-	return c.exchange(header, [4]byte{0x40, 2, byte(c.packetID >> 8), byte(c.packetID)})
+	high, low := byte(c.packetID>>8), byte(c.packetID)
+	if !*qos2 {
+		return c.exchange(header, [4]byte{0x40, 2, high, low})
+	}
+	if err := c.exchange(header+2, [4]byte{0x50, 2, high, low}); err != nil {
+		return err
+	}
+	c.body = append(c.body[:0], high, low)
+	return c.exchange(0x62, [4]byte{0x70, 2, high, low})
 }
 
 // An httpClient posts one record at a time, with a key of its own, and keeps its connection.
