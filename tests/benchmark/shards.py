@@ -30,6 +30,7 @@ CELLS = {
     "http-idempotent": ("http-idempotent", ""),
     "mirror": ("kafka", "-batch 16"),
 }
+WARM_UP_SECONDS = 0.7
 PRODUCED = "sluice_produced_records_total"
 
 
@@ -46,13 +47,14 @@ def thread_times(broker: Broker) -> Counter[str]:
 
 
 def load(broker: Broker, address: str, cell: str, options: argparse.Namespace) -> Counter[str]:
-    """Runs the generator, and returns the CPU times from the first record on."""
+    """Runs the generator, and returns the CPU times after a warm-up."""
     protocol, flags = CELLS[cell]
     flags += f" -protocol {protocol} -leaders {','.join([address] * options.partitions)}"
-    flags += f" -producers {options.connections} -seconds {options.seconds + 0.5}"
+    flags += f" -producers {options.connections} -seconds {WARM_UP_SECONDS + options.seconds + 0.3}"
     command = [options.work.resolve() / "load", *flags.split()]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as generator:
         wait_until(lambda: broker.metrics().total(PRODUCED) or generator.poll(), "the first record")
+        time.sleep(WARM_UP_SECONDS)
         before = thread_times(broker)
         time.sleep(options.seconds)
         times = thread_times(broker) - before
