@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use mqtt::limits::PASSWORD_ITERATIONS_MAX;
 use subtle::ConstantTimeEq;
 
-use crate::acl::WILDCARD;
+use crate::acl::{ANONYMOUS, WILDCARD};
 use crate::limits::{ARGON2_KIB_MAX, ARGON2_PASSES_MAX, ITERATIONS, SALT_BYTES_MAX};
 use crate::user::{Hash, check_name};
 
@@ -56,6 +56,11 @@ pub fn parse_file(text: &str) -> Result<Vec<(&str, &str)>, String> {
             return Err(refused("expected USER:HASH"));
         };
         check_name(name).map_err(|reason| refused(&format!("the user name {reason}")))?;
+        if name == ANONYMOUS {
+            return Err(refused(
+                "the user name ANONYMOUS stands for clients without a name",
+            ));
+        }
         if name == WILDCARD {
             return Err(refused("the user name * stands for all users in ACLs"));
         }

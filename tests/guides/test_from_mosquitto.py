@@ -73,11 +73,13 @@ def test_rights_retained_messages_and_the_bridge_are_the_same_afterwards(machine
     assert json.loads(gateway.run(PROBE)) == before
     gateway.run("mosquitto_pub -u boiler -P PASSWORD -q 1 -r -t plant/boiler/t -m moved")
     cloud.wait_for(f"mosquitto_sub {AT_CLOUD} -t site-7/plant/boiler/t -C 1 -W 1", "moved")
-    print(gateway.attempt("sluice status").stdout)
 
 
 def test_the_table_names_only_keys_that_exist():
     rows = (ROOT / GUIDE).read_text().split("## Keys")[1].splitlines()
     ours = " ".join(row.split("|")[2] for row in rows if row.startswith("| `"))
-    keys, reference = re.findall(r"`([a-z.]+)`", ours), (ROOT / "docs/reference/keys.md").read_text()
-    assert {key for key in keys if f"| `{key}` |" not in reference} == {"sasl", "none"}
+    keys, reference = (
+        re.findall(r"`([a-z.]+)`", ours),
+        (ROOT / "docs/reference/keys.md").read_text(),
+    )
+    assert {key for key in keys if f"\n| `{key}` |" not in reference} == {"sasl", "none"}

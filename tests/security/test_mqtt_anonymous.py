@@ -39,10 +39,17 @@ def test_they_have_their_own_rights_and_cannot_lock_a_user_out(tmp_path):
     with broker:
         grant(broker, tmp_path)
         assert Client(strict).code == 5
-        assert [Client(port, user=name, password="x").code for name in ("ada", "ANONYMOUS")] == [4, 4]
+        for name, code in [("ada", 4), ("ANONYMOUS", 4), ("", 0)]:
+            assert Client(port, user=name, password="x").code == code
+        assert (
+            "without a name"
+            in broker.cli("user", "create", "ANONYMOUS", stdin="x", check=False).stderr
+        )
+        Client(broker.mqtt_port, "local", clean=False).disconnect()
         publish_and_vanish(port)
         wait_until(lambda: "will" in texts(read(broker, "mqtt")), "the will")
         assert texts(read(broker, "mqtt")) == ["id/c", "public/a", "will"]
+        assert Client(port, "local", clean=False).code == 5
         squatter = Client(port, "panel", clean=False)
         assert squatter.subscribe(1, ("public/#", 1), ("id/#", 1)) == [1, 0x80]
         owner = Client(port, "panel", clean=False, user="ada", password=PASSWORD)

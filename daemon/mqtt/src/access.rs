@@ -20,6 +20,12 @@ use super::limits::MQTT_THROTTLE_STEP;
 use super::now_ms;
 
 impl MqttConnection {
+    /// Whether the client gets the ACLs of `User:ANONYMOUS`. Firmware often sends an empty name.
+    pub(super) fn is_anonymous(&self, connect: &Connect) -> bool {
+        self.session.listener.config.admits_anonymous()
+            && connect.user_name.as_deref().is_none_or(str::is_empty)
+    }
+
     /// Checks the CONNECT of a client of a `[[listener]]`.
     pub(super) async fn log_in(
         &self,
@@ -29,7 +35,7 @@ impl MqttConnection {
         if !self.session.listener.takes_passwords() {
             return Ok(());
         }
-        if connect.user_name.is_none() && self.session.listener.config.admits_anonymous() {
+        if self.is_anonymous(connect) {
             self.session.accept_anonymous(shard);
             return Ok(());
         }

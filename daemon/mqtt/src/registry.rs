@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use mqtt::reason::ReasonCode;
+use mqtt::session::Session;
 use mqtt::store::Granted;
 use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
 use runtime::task;
@@ -31,8 +32,9 @@ pub(super) fn user_key(user: &str) -> u64 {
 }
 
 /// Whether somebody other than this user is connected with the identifier, or has stored a session
-/// under it. A stored session without a user is free, so that a client can move to a secured
-/// listener. What an anonymous client holds is free too, or anybody could lock a sensor out.
+/// under it. A stored session without a user is free for those who log in, so that a client can
+/// move to a secured listener. So is what an anonymous client holds, or anybody could lock a sensor
+/// out.
 pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
     let (owner, has_sessions) = (owner_of(shard, client_id), sessions::exist(shard));
     let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
@@ -49,7 +51,12 @@ pub(super) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
                 .borrow()
                 .holder(&client_id);
             let own = [&*user, ANONYMOUS];
-            let is_foreign = stored.is_some_and(|stored| !own.contains(&&*stored))
+            let is_trusted =
+                |one: &Session| one.user.is_none() && !one.is_expired(there.expiry_clock());
+            let store = &there.service::<MqttService>().sessions.store;
+            let needs_login = store.borrow().session(&client_id).is_some_and(is_trusted);
+            let is_foreign = needs_login && &*user == ANONYMOUS
+                || stored.is_some_and(|stored| !own.contains(&&*stored))
                 || holder.is_some_and(|holder| {
                     !own.map(|one| Some(user_key(one))).contains(&holder.user)
                 });

@@ -144,7 +144,7 @@ fn last_will(shard: &Shard, connection: &MqttConnection, connect: &Connect) -> O
         .remove_forged_properties(&mut message);
     let listener = &connection.session.listener;
     // An anonymous client is judged like one with a certificate: by the ACLs of its name.
-    let has_password = listener.takes_passwords() && connect.user_name.is_some();
+    let has_password = listener.takes_passwords() && !connection.is_anonymous(connect);
     let login = match (listener.is_table(), has_password) {
         (false, _) => LoginKind::PasswordFile,
         (true, true) => LoginKind::Password,

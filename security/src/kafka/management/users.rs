@@ -20,7 +20,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::StableSort;
 
 use super::{Edits, Fault, Node, outcome};
-use crate::acl::WILDCARD;
+use crate::acl::{ANONYMOUS, WILDCARD};
 use crate::imported::ImportedHash;
 use crate::limits::{DISCONNECTS_MAX, ITERATIONS, SALT_BYTES_MAX};
 use crate::revocation;
@@ -161,6 +161,11 @@ fn alter_user(
         _ => edited(stored, changes)?,
     };
     let is_deleted = new.is_none();
+    if name == ANONYMOUS && edits.catalog.entry(SPACE, name).is_none() {
+        return Err(unacceptable(
+            "The user name ANONYMOUS stands for clients without a name",
+        ));
+    }
     edits.set(SPACE, name, new)?;
     if is_deleted && has_extensions {
         // A full catalog must not prevent a deletion, which closes the connections in any case.
