@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
@@ -250,7 +251,7 @@ impl Report {
     /// Puts the quiet topics first, and the oldest first among those and among the others.
     pub fn sort_quiet_first(&mut self) {
         self.topics
-            .sort_by_key(|row| Reverse((row.quiet, row.age_ms.unwrap_or(i64::MAX))));
+            .stable_sort_by_key(|row| Reverse((row.quiet, row.age_ms.unwrap_or(i64::MAX))));
     }
 
     /// The topics. As a tree, they stand below a line for each branch that several of them share.

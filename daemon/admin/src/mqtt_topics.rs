@@ -132,9 +132,9 @@ fn row(shard: &Shard, listed: &Listed) -> TopicRow {
         value_missing: Some(missing.to_owned()),
         time_ms: topic.time_ms,
         age_ms: listed.age_ms,
-        messages_per_minute: topic.rate(listed.age_ms),
-        interval_ms: topic.interval_ms(),
-        quiet: topic.is_quiet(listed.age_ms),
+        messages_per_minute: topic.cadence.rate(listed.age_ms),
+        interval_ms: topic.cadence.interval_ms(),
+        quiet: topic.cadence.is_quiet(listed.age_ms),
         kafka_topic: stored_in
             .map(|one| one.name.to_string())
             .unwrap_or_default(),

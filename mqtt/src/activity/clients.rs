@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 
+use kafka_lite::order::StableSort;
 use serde::{Deserialize, Serialize};
 
 use super::Activity;
@@ -150,7 +151,8 @@ impl Activity {
             .map(|(id, one)| (&**id, &one.value));
         let mut offline = Vec::from_iter(all.filter(|(_, one)| one.departure.is_some()));
         let normal = Some(ReasonCode::Success.into());
-        offline.sort_by_key(|(_, one)| (one.departure == normal, one.time_ms.saturating_neg()));
+        offline
+            .stable_sort_by_key(|(_, one)| (one.departure == normal, one.time_ms.saturating_neg()));
         offline
     }
 }

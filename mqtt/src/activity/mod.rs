@@ -10,6 +10,7 @@
 //!
 //! Layout: `docs/formats/mqtt-activity.md`.
 
+mod cadence;
 mod clients;
 mod cursor;
 mod stored;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::cadence::Cadence;
 pub use self::clients::{Client, Departure};
 use self::cursor::Cursor;
 pub use self::cursor::Extent;

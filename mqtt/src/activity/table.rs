@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use kafka_lite::order::StableSort;
 use serde::{Deserialize, Serialize};
 
 use super::DAY_MS;
@@ -154,7 +155,7 @@ impl<V: Value> Table<V> {
             Some((crowd, crc32c::crc32c(name.as_bytes())))
         }));
         let mut ordered = ranks.clone();
-        ordered.sort_unstable();
+        ordered.stable_sort();
         let lowest = ordered
             .iter()
             .rev()

@@ -91,8 +91,8 @@ fn a_backlog_is_read_from_its_end_and_gives_the_right_rates() {
     let found = Vec::from_iter(found.iter().map(|one| {
         (
             &*one.name,
-            one.topic.interval_ms().unwrap(),
-            one.topic.is_quiet(one.age_ms),
+            one.topic.cadence.interval_ms().unwrap(),
+            one.topic.cadence.is_quiet(one.age_ms),
         )
     }));
     let expected = [

@@ -2,20 +2,14 @@
 
 use std::cmp::Reverse;
 
+use kafka_lite::order::StableSort;
 use kafka_lite::wall_clock::elapsed_ms;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Value, Version};
-use super::{Activity, Age, Extent};
+use super::{Activity, Age, Cadence, Extent};
 use crate::filter::matches;
 use crate::session::PartitionName;
-
-/// The rate is an average over at least this many messages and this much time, once a topic has
-/// had them. At twice as much, the older half is dropped.
-const RATE_WINDOW: (u32, i64) = (16, 300_000);
-
-/// A topic is quiet after this many of its usual intervals, and this much time.
-const QUIET_AFTER: (i64, i64) = (3, 30_000);
 
 /// A timestamp further ahead of the clock is wrong, and does not keep later messages out.
 const CLOCK_SKEW_MS: i64 = 60_000;
@@ -29,10 +23,8 @@ pub struct Topic {
     pub offset: i64,
     /// Its timestamp.
     pub time_ms: i64,
-    /// The time before that which the rate covers.
-    span_ms: i64,
-    /// The intervals between messages in that time.
-    intervals: u32,
+    /// The gaps between its messages.
+    pub cadence: Cadence,
 }
 
 /// Which topics are listed.
@@ -67,7 +59,7 @@ impl Value for Topic {
     }
 
     fn is_one_off(&self) -> bool {
-        self.intervals == 0
+        self.cadence.interval_ms().is_none()
     }
 
     fn heap_bytes(&self) -> usize {
@@ -76,27 +68,6 @@ impl Value for Topic {
 }
 
 impl Topic {
-    /// The usual time between two messages; `None` after the first.
-    #[must_use]
-    pub fn interval_ms(&self) -> Option<i64> {
-        self.span_ms.checked_div(self.intervals.into())
-    }
-
-    /// Messages a minute. It falls once the next message is overdue.
-    #[must_use]
-    pub fn rate(&self, age_ms: Option<i64>) -> Option<f64> {
-        let overdue_ms = age_ms?.saturating_sub(self.interval_ms()?).max(0);
-        let time_ms = self.span_ms.saturating_add(overdue_ms).max(1000);
-        Some(f64::from(self.intervals) * 60_000.0 / time_ms as f64)
-    }
-
-    /// Whether several of its messages are overdue.
-    #[must_use]
-    pub fn is_quiet(&self, age_ms: Option<i64>) -> bool {
-        let limit = |usual_ms: i64| usual_ms.saturating_mul(QUIET_AFTER.0).max(QUIET_AFTER.1);
-        (self.interval_ms()).is_some_and(|usual_ms| age_ms > Some(limit(usual_ms)))
-    }
-
     /// Counts a message, which may be older than the last.
     fn add(&mut self, message: &Self, now_ms: i64) {
         let is_newer = match message.partition == self.partition {
@@ -105,26 +76,17 @@ impl Topic {
             false => message.time_ms >= self.time_ms || self.time_ms > now_ms + CLOCK_SKEW_MS,
         };
         let gap = |from_ms, to_ms| elapsed_ms(from_ms, to_ms).filter(|gap_ms| *gap_ms >= 0);
-        if !is_newer {
-            let is_short = self.intervals < RATE_WINDOW.0 || self.span_ms < RATE_WINDOW.1;
-            let gap_ms = gap(message.time_ms, self.time_ms);
-            if let Some(gap_ms) = gap_ms.filter(|gap_ms| is_short || *gap_ms <= self.span_ms) {
-                self.span_ms = self.span_ms.max(gap_ms);
-                self.intervals = self.intervals.saturating_add(1);
+        if is_newer {
+            if let Some(gap_ms) = gap(self.time_ms, message.time_ms) {
+                self.cadence.add(gap_ms);
             }
-            return;
+            *self = Self {
+                cadence: self.cadence,
+                ..*message
+            };
+        } else if let Some(distance_ms) = gap(message.time_ms, self.time_ms) {
+            self.cadence.add_earlier(distance_ms);
         }
-        if let Some(gap_ms) = gap(self.time_ms, message.time_ms) {
-            self.span_ms = self.span_ms.saturating_add(gap_ms);
-            self.intervals = self.intervals.saturating_add(1);
-        }
-        let is_long = self.intervals >= 2 * RATE_WINDOW.0 && self.span_ms >= 2 * RATE_WINDOW.1;
-        let halvings = u32::from(is_long && self.intervals.is_multiple_of(2));
-        *self = Self {
-            span_ms: self.span_ms >> halvings,
-            intervals: self.intervals >> halvings,
-            ..*message
-        };
     }
 }
 
@@ -141,8 +103,7 @@ impl Activity {
             partition,
             offset,
             time_ms: time_ms.max(0),
-            span_ms: 0,
-            intervals: 0,
+            cadence: Cadence::default(),
         };
         // By the message's time, so that a node which reads old records outdates nothing newer.
         let version = Version::at(0, time_ms.min(now_ms));
@@ -175,10 +136,11 @@ impl Activity {
                 &entry.value,
                 selection.is_quiet_first.then(|| age(entry.value.time_ms)),
             );
-            let rank = age_ms.map(|age_ms| (topic.is_quiet(age_ms), age_ms.unwrap_or(i64::MAX)));
+            let rank =
+                age_ms.map(|age_ms| (topic.cadence.is_quiet(age_ms), age_ms.unwrap_or(i64::MAX)));
             (Reverse(rank), &**name, topic)
         }));
-        found.sort_by(|left, right| {
+        found.stable_sort_by(|left, right| {
             left.0
                 .cmp(&right.0)
                 .then_with(|| by_levels(left.1, right.1))

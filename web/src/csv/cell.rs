@@ -11,6 +11,10 @@ const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'
 /// A spreadsheet that expects another separator ignores our quotes, and starts a cell after these.
 const OTHER_SEPARATORS: [char; 4] = [';', '\t', '\r', '\n'];
 
+/// What Python and C write for a failed reading, although JSON does not allow it.
+pub(super) const NOT_FINITE: [&str; 7] =
+    ["NaN", "Infinity", "-Infinity", "nan", "-nan", "inf", "-inf"];
+
 #[derive(Clone, Debug)]
 pub(super) enum Cell<'a> {
     Empty,
@@ -44,11 +48,13 @@ impl<'a> Cell<'a> {
     /// Valid JSON that is not taken apart.
     pub(super) fn of_json(json: &'a str) -> Self {
         match json.as_bytes().first() {
-            None | Some(b'n') => Self::Empty,
+            None => Self::Empty,
+            Some(_) if json == "null" => Self::Empty,
             Some(b'"') => {
                 Self::Text(serde_json::from_str(json).map_or(Cow::Borrowed(json), Cow::Owned))
             }
             Some(b'{' | b'[') => Self::Text(json.into()),
+            Some(_) if NOT_FINITE.contains(&json) => Self::Text(json.into()),
             Some(_) => Self::Plain(json.into()),
         }
     }
@@ -65,6 +71,11 @@ impl<'a> Cell<'a> {
                 .all(|sign| sign.is_ascii_alphanumeric() || "_./-".contains(sign));
         if is_word {
             return out.push_str(text);
+        }
+        // Readings that were sent as strings would otherwise count only while they are positive.
+        let is_negative = text.starts_with('-') && text.parse().is_ok_and(f64::is_finite);
+        if is_negative {
+            return out.extend(["\"", text, "\""]);
         }
         out.push('"');
         if text.starts_with(['\t', '\r', '\n']) {

@@ -34,6 +34,15 @@ fn members_keep_their_order_and_numbers_their_digits() {
 }
 
 #[test]
+fn a_failed_or_quoted_reading_spoils_no_column() {
+    let value = r#"{"t": NaN, "a": [-Infinity,nan], "s": "x, nan", "q": "-5.2", "h": 40}"#;
+    assert_eq!(
+        lines(&[value])[1],
+        r#"NaN,"'-Infinity",nan,"x, nan","-5.2",40"#
+    );
+}
+
+#[test]
 fn text_is_never_a_formula() {
     for (value, cell) in [
         ("-21.5\n", "-21.5"),
