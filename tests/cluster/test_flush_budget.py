@@ -38,7 +38,9 @@ def commits(broker, kind="commits"):
 def flush_rate(site, work):
     started, before = time.monotonic(), {node: commits(node) for node in site.nodes}
     work()
-    return max(commits(node) - count for node, count in before.items()) / (time.monotonic() - started)
+    return max(commits(node) - count for node, count in before.items()) / (
+        time.monotonic() - started
+    )
 
 
 def publish(client, payload="1", qos=1, retain=False):
@@ -108,7 +110,16 @@ def stored(reply):
 @pytest.mark.timed
 @pytest.mark.parametrize(
     "kind",
-    ["qos1", "qos1-retained", "qos2", "http", "http-key", "http-reconnecting", "kafka", "transaction"],
+    [
+        "qos1",
+        "qos1-retained",
+        "qos2",
+        "http",
+        "http-key",
+        "http-reconnecting",
+        "kafka",
+        "transaction",
+    ],
 )
 def test_a_waiting_producer_is_not_throttled_beside_steady_traffic(site, kind):
     with Sensors(site.ports, 1):

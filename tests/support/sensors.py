@@ -89,7 +89,9 @@ class Sensors:
         packet_id = self.sent % 65_535 + 1
         if self.qos:
             self._unanswered[packet_id] = time.monotonic()
-        self.clients[index].publish(f"site/{index}", reading, self.qos, packet_id, False, self.retain)
+        self.clients[index].publish(
+            f"site/{index}", reading, self.qos, packet_id, False, self.retain
+        )
         self.sent += 1
 
     def _receive(self, client: Client) -> None:
