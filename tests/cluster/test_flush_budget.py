@@ -192,6 +192,8 @@ def test_positions_and_progress_share_the_flushes_of_sparse_readings(tmp_path):
 
 @pytest.mark.timed
 def test_a_mirror_drains_its_backlog_as_fast_as_on_other_disks(tmp_path):
+    now = int(time.time() * 1000)
+
     def drain_seconds(flash):
         with (
             Broker(tmp_path / f"centre-{flash}") as centre,
@@ -200,7 +202,7 @@ def test_a_mirror_drains_its_backlog_as_fast_as_on_other_disks(tmp_path):
             edge.cli("topic", "create", TOPIC)
             with Connection(edge.bootstrap) as producer:
                 for _ in range(200):
-                    producer.produce(TOPIC, 0, batch([Record(None, bytes(400_000))]))
+                    producer.produce(TOPIC, 0, batch([Record(None, bytes(400_000), now)]))
             edge.stop()
             edge.tables = sensors.mirror_table(centre)
             edge.start()

@@ -25,11 +25,11 @@ def fill(broker):
     with Connection(broker.bootstrap) as connection:
         # The ring grows to its size.
         for _ in range(400):
-            connection.produce("filler", 0, batch([Record(None, bytes(60_000))]))
-        broker.cli("topic", "delete", "filler", "--yes")
+            connection.produce("filler", 0, batch([Record(None, bytes(60_000), -1)]))
+        broker.cli("topic", "delete", "filler")
         before = broker.metrics().total("sluice_storage_journal_bytes_total")
         for value in VALUES:
-            connection.produce("t", 0, batch([Record(None, value)]))
+            connection.produce("t", 0, batch([Record(None, value, -1)]))
     written = broker.metrics().total("sluice_storage_journal_bytes_total") - before
     return written < sum(map(len, VALUES))
 
@@ -64,7 +64,7 @@ def test_the_last_release_refuses_them_until_a_clean_stop(tmp_path):
     broker.program = old_binary()
     code = broker.try_start()
     broker.kill()
-    assert code and "newer" in broker.log(), broker.log()
+    assert code == 2 and "unknown kind of entry" in broker.log(), broker.log()
     for broker.program in (None, old_binary()):
         with broker:
             assert values(broker) == VALUES
