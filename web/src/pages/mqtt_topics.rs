@@ -70,14 +70,18 @@ fn topics(context: &Context, report: &Report, is_tree: bool) -> Markup {
     html! {
         @for notice in report.notices() { p.banner.warning { (notice) } }
         @if report.topics.is_empty() {
-            (empty("No topics", &html! { "None has had a message, or none that you may read matches the filter." }))
+            (empty("No topics", &html! {
+                "None has had a message, or none that you may read matches the filter."
+            }))
         } @else {
             (table(&["Topic", "Last value", "Age", "#Rate", "Client", "History"], &html! {
                 @for one in report.lines(is_tree) { (line(&one)) }
             }))
         }
         @if report.topics_left_out > 0 {
-            p.note { (report.topics_left_out) " more; " code { "sluice mqtt topics" } " lists all." }
+            p.note {
+                (report.topics_left_out) " more; " code { "sluice mqtt topics" } " lists all."
+            }
         }
         (context.pager(PATH, last.map(|row| row.topic.as_str())))
     }
@@ -88,7 +92,10 @@ fn line(line: &Line<'_>) -> Markup {
     let Some(row) = line.row else {
         let branch = link(PATH, &[("filter", &format!("{}#", line.name))]);
         return html! {
-            tr { td.name { (indent) a href=(branch) { (shortened(line.name)) } } @for _ in 0..5 { td {} } }
+            tr {
+                td.name { (indent) a href=(branch) { (shortened(line.name)) } }
+                @for _ in 0..5 { td {} }
+            }
         };
     };
     html! {
