@@ -2,6 +2,7 @@
 
 import statistics
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import Producer
@@ -76,11 +77,33 @@ def test_a_streaming_kafka_producer_shares_flushes(site):
     assert producer.flush(30) == 0
 
 
+def visit(node, number):
+    will = ("site/gone", b"1", 1, False)
+    client = Client(node.mqtt_port, f"sleeper-{number}", clean=False, will=will)
+    publish(client)
+    client.disconnect()
+
+
+@pytest.mark.timed
+def test_devices_that_connect_for_each_reading_share_flushes(site):
+    def wake(number):
+        time.sleep(number / 30)
+        visit(site.nodes[0], number)
+
+    with ThreadPoolExecutor(150) as pool:
+        visits = pool.map(wake, range(150))
+        time.sleep(2)
+        # Each on its own would take five.
+        assert flush_rate(site, lambda: list(visits)) <= 30
+
+
 def waiting_writer(site, kind):
     node, path = site.nodes[-1], f"/topics/{TOPIC}"
     if kind.startswith("qos"):
         client = Client(node.mqtt_port, kind, clean=False)
         return lambda _: publish(client, qos=int(kind[3]), retain="retained" in kind)
+    if kind == "mqtt-reconnecting":
+        return lambda _: visit(node, 0)
     if kind == "http-reconnecting":
         return lambda _: stored(http_ingest.Http(http_ingest.listen(node)).post(path, "1"))
     if kind.startswith("http"):
@@ -114,6 +137,7 @@ def stored(reply):
         "qos1",
         "qos1-retained",
         "qos2",
+        "mqtt-reconnecting",
         "http",
         "http-key",
         "http-reconnecting",

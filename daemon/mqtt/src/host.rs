@@ -15,12 +15,12 @@ use node::shard::Shard;
 use crate::fetch::{DOWNLOADING, Unreadable, end_offset, scan};
 use crate::{MqttService, home, leader_reads, retained, sessions};
 
-/// Carries out the steps whose order the core decides.
-pub(super) struct ShardHost(pub(super) Rc<Shard>);
+/// Carries out the steps whose order the core decides, and commits with this urgency.
+pub(super) struct ShardHost(pub(super) Rc<Shard>, pub(super) storage::Urgency);
 
 impl ShardHost {
     pub(super) fn new(shard: &Rc<Shard>) -> Self {
-        Self(Rc::clone(shard))
+        Self(Rc::clone(shard), storage::Urgency::Prompt)
     }
 
     fn locate(&self, name: PartitionName) -> Option<Location> {
@@ -96,6 +96,6 @@ impl Host for ShardHost {
     }
 
     fn commit(&self, change: Change) -> impl Future<Output = Result<(), ErrorCode>> {
-        sessions::commit(&self.0, change)
+        sessions::commit(&self.0, change, self.1)
     }
 }

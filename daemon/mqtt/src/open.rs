@@ -38,7 +38,10 @@ pub(super) struct Opened {
 pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect: Box<Connect>) {
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
+        let (urgency, opening) = node::cadence::begin_connect(&shard, connection.peer().ip());
+        connection.session_urgency.set(urgency);
         let opened = open(&shard, &connection, &connect).await;
+        drop(opening);
         if !connection.is_closed() {
             connection.handle_opened(&shard, &connect, opened);
         } else if let Ok(opened) = opened {
@@ -186,11 +189,12 @@ async fn resume(
     }
     let owner = owner_of(shard, client_id);
     let (client_id, user) = (Arc::clone(client_id), connection.session.user().cloned());
+    let urgency = connection.session_urgency.get();
     let resumed = shard.call_with(owner, move |there, answer| {
         let there = Rc::clone(there);
         task::spawn(async move {
             let client = (&client_id, user.as_deref());
-            let resumed = sessions::open(&there, client, is_clean, expiry).await;
+            let resumed = sessions::open(&there, client, is_clean, expiry, urgency).await;
             answer.send(&there, resumed);
         });
     });
@@ -349,7 +353,7 @@ async fn save_at_end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, client_
     if kept > 0 {
         let now_ms = shard.wall_clock_ms();
         connection.expiry_seconds.set(expiry);
-        let is_saved = save(shard, connection, Some(now_ms), Urgency::Prompt).await;
+        let is_saved = save(shard, connection, Some(now_ms), connection.session_urgency.get()).await;
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
 }

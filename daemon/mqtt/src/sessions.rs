@@ -221,6 +221,7 @@ pub(super) async fn open(
     (client_id, user): (&Arc<str>, Option<&str>),
     clean_start: bool,
     expiry_seconds: u32,
+    urgency: Urgency,
 ) -> Result<Resumed, ErrorCode> {
     sessions(shard).loaded.taken().await;
     if sessions(shard).is_corrupt.get() && (!clean_start || expiry_seconds > 0) {
@@ -248,7 +249,7 @@ pub(super) async fn open(
         }
         Ok((resumed, change))
     };
-    recovery::open_session(&ShardHost::new(shard), (client_id, clean_start), open).await
+    recovery::open_session(&ShardHost(Rc::clone(shard), urgency), (client_id, clean_start), open).await
 }
 
 /// Changes a client's state on its owner shard, in the order of the calls. Resolves to whether the
@@ -273,7 +274,7 @@ pub(super) fn change_with(
             return answer.send(there, false);
         }
         let change = make(&mut sessions(there).store.borrow_mut(), &client_id);
-        let (committed, there) = (commit_with(there, change, urgency), Rc::clone(there));
+        let (committed, there) = (commit(there, change, urgency), Rc::clone(there));
         task::spawn_unboxed(async move {
             answer.send(&there, committed.await.is_ok());
         });
@@ -282,13 +283,6 @@ pub(super) fn change_with(
 
 /// Appends the records of a change at once; the future does the rest.
 pub(super) fn commit(
-    shard: &Rc<Shard>,
-    change: Change,
-) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
-    commit_with(shard, change, Urgency::Prompt)
-}
-
-fn commit_with(
     shard: &Rc<Shard>,
     change: Change,
     urgency: Urgency,
@@ -316,7 +310,7 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
         .store
         .borrow_mut()
         .expire(shard.expiry_clock());
-    let commits: Vec<_> = changes.into_iter().map(|one| commit(shard, one)).collect();
+    let commits: Vec<_> = changes.into_iter().map(|one| commit(shard, one, Urgency::Prompt)).collect();
     for committed in commits {
         // After a failure the session is loaded and expires again at the next start.
         let _failed: Result<(), ErrorCode> = committed.await;

@@ -25,12 +25,12 @@ pub struct WriteCadence(RefCell<Option<Box<Writes>>>);
 #[derive(Debug, Default)]
 struct Writes {
     cadence: Cadence,
-    first: Option<FirstWrite>,
+    first: Option<AddressWrite>,
 }
 
 /// Counts as unanswered for the address with this hash until it is dropped.
 #[derive(Debug)]
-struct FirstWrite(u8);
+pub struct AddressWrite(u8);
 
 /// Whether this node or, for all it knows, another replica has a flush budget.
 pub fn may_have_budget(shard: &Shard) -> bool {
@@ -50,11 +50,9 @@ impl WriteCadence {
         if !is_first {
             return urgency;
         }
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let [hash, ..] = hasher.hash_one(address).to_le_bytes();
-        writes.first = Some(FirstWrite(hash));
-        let of_address = with_address(hash, Cadence::handle_write);
-        of_address.map_or(urgency, |other| other.max(urgency))
+        let (urgency, first) = AddressWrite::begin(address, false);
+        writes.first = Some(first);
+        urgency
     }
 
     /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.
@@ -88,7 +86,25 @@ impl PumpCadence {
     }
 }
 
-impl Drop for FirstWrite {
+/// The urgency of what an MQTT client stores by connecting, as some devices do for each reading.
+/// Keep the second result until the client gets its response.
+pub fn begin_connect(shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
+    let (urgency, write) = may_have_budget(shard).then(|| AddressWrite::begin(address, true)).unzip();
+    (urgency.unwrap_or_default(), write)
+}
+
+impl AddressWrite {
+    fn begin(address: IpAddr, is_connect: bool) -> (Urgency, Self) {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let [hash, ..] = hasher.hash_one(address).to_le_bytes();
+        // A publish right after its CONNECT says nothing about the next one.
+        let hash = hash ^ u8::from(is_connect);
+        let urgency = with_address(hash, Cadence::handle_write).unwrap_or_default();
+        (urgency.max(Urgency::Lone), Self(hash))
+    }
+}
+
+impl Drop for AddressWrite {
     fn drop(&mut self) {
         with_address(self.0, |cadence, now| cadence.handle_answered(now, 1));
     }

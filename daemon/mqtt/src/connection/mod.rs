@@ -72,6 +72,8 @@ pub(super) struct MqttConnection {
     pub(super) sequence: Sequence,
     /// How long its writes may wait for others on flash.
     pub(super) cadence: WriteCadence,
+    /// Of the writes that begin and end its session.
+    pub(super) session_urgency: Cell<storage::Urgency>,
     /// Bytes that were read and not taken yet.
     pending: RefCell<Vec<u8>>,
     /// Length of the packet that is being read, if it is not complete.
@@ -123,6 +125,7 @@ impl MqttConnection {
             appends: UnderWay::default(),
             sequence: Sequence::default(),
             cadence: WriteCadence::default(),
+session_urgency: Cell::default(),
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),

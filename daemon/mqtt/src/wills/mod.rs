@@ -115,6 +115,7 @@ pub(super) async fn connect(
     let topic = will.as_ref().map(|will| Arc::clone(&will.message.topic));
     connection.will_topic.replace(topic);
     let (name, user) = (Arc::clone(client_id), connection.proven_user(shard));
+    let urgency = connection.session_urgency.get();
     let replaced = shard.call_async(owner_of(shard, client_id), move |there| async move {
         let stored = match &will {
             Some(will) => Box::pin(stored::form_of(&there, &name, will)).await,
@@ -127,7 +128,7 @@ pub(super) async fn connect(
             will,
             stored,
         };
-        if let Err(code) = replace(&ShardHost(there), client).await {
+        if let Err(code) = replace(&ShardHost(there, urgency), client).await {
             refusals::WILL_UNSTORED.reached(format_args!("client {name:?}: {}", code.name()));
         }
     });
@@ -293,7 +294,7 @@ fn start_tasks(shard: &Rc<Shard>) {
 /// Appends tombstones at once. A failure is reported there.
 fn write(shard: &Rc<Shard>, change: &Change) {
     if !change.records.is_empty() {
-        let written = sessions::write(shard, &change.records);
+        let written = sessions::write_with(shard, &change.records, storage::Urgency::Steady);
         spawn(shard, async move |_| {
             let _reported: Result<(), _> = written.await;
         });

@@ -15,8 +15,8 @@ const LONE_SILENCE: Duration = Duration::from_secs(2);
 /// A client that pauses longer after each acknowledgement counts as a sensor on a timer.
 const GAP_MAX: Duration = Duration::from_millis(60);
 
-/// The same while its writes are held, since it may be writing to four other nodes in turn.
-const HELD_GAP_MAX: Duration = STEADY_INTERVAL.saturating_mul(5);
+/// The same while its writes are held, since it may use ten connections in turn.
+const HELD_GAP_MAX: Duration = STEADY_INTERVAL.saturating_mul(10);
 
 /// Gaps that differ by less are the same. That of a 10 Hz sensor moves by 10 ms with each commit.
 const GAP_TOLERANCE: Duration = Duration::from_millis(4);

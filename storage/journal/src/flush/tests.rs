@@ -39,7 +39,7 @@ struct Figures {
 
 struct Site<'a> {
     clients: &'a [Client],
-    cadences: Vec<[Cadence; 3]>,
+    cadences: Vec<[Cadence; 8]>,
     /// Time, client and connection of the next writes.
     planned: BinaryHeap<Reverse<(Duration, usize, usize)>>,
     seed: u64,
@@ -169,7 +169,7 @@ fn a_waiting_client_keeps_its_rate() {
         (1, 100, 1),
         (1, 5000, 1),
         (1, 40_000, 1),
-        (1, 1000, 3),
+        (1, 1000, 3), (1, 500, 8),
         (5, 2000, 1),
         (20, 1000, 1),
         (20, 30_000, 1),
