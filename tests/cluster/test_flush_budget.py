@@ -102,6 +102,9 @@ def waiting_writer(site, kind):
     if kind.startswith("qos"):
         client = Client(node.mqtt_port, kind, clean=False)
         return lambda _: publish(client, qos=int(kind[3]), retain="retained" in kind)
+    if kind == "pool":
+        pool = [Client(node.mqtt_port, f"pool-{number}") for number in range(10)]
+        return lambda number: publish(pool[number % 10])
     if kind == "mqtt-reconnecting":
         return lambda _: visit(node, 0)
     if kind == "http-reconnecting":
@@ -137,6 +140,7 @@ def stored(reply):
         "qos1",
         "qos1-retained",
         "qos2",
+        "pool",
         "mqtt-reconnecting",
         "http",
         "http-key",

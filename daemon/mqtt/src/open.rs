@@ -353,7 +353,13 @@ async fn save_at_end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, client_
     if kept > 0 {
         let now_ms = shard.wall_clock_ms();
         connection.expiry_seconds.set(expiry);
-        let is_saved = save(shard, connection, Some(now_ms), connection.session_urgency.get()).await;
+        let is_saved = save(
+            shard,
+            connection,
+            Some(now_ms),
+            connection.session_urgency.get(),
+        )
+        .await;
         debug!(client = ?client_id, is_saved, "MQTT session saved");
     }
 }

@@ -249,7 +249,12 @@ pub(super) async fn open(
         }
         Ok((resumed, change))
     };
-    recovery::open_session(&ShardHost(Rc::clone(shard), urgency), (client_id, clean_start), open).await
+    recovery::open_session(
+        &ShardHost(Rc::clone(shard), urgency),
+        (client_id, clean_start),
+        open,
+    )
+    .await
 }
 
 /// Changes a client's state on its owner shard, in the order of the calls. Resolves to whether the
@@ -310,7 +315,10 @@ pub(super) async fn expire(shard: &Rc<Shard>) {
         .store
         .borrow_mut()
         .expire(shard.expiry_clock());
-    let commits: Vec<_> = changes.into_iter().map(|one| commit(shard, one, Urgency::Prompt)).collect();
+    let commits: Vec<_> = changes
+        .into_iter()
+        .map(|one| commit(shard, one, Urgency::Prompt))
+        .collect();
     for committed in commits {
         // After a failure the session is loaded and expires again at the next start.
         let _failed: Result<(), ErrorCode> = committed.await;

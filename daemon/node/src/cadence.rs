@@ -11,12 +11,17 @@ use std::time::{Duration, Instant};
 
 use storage::Urgency;
 use storage::disk::Clock;
-use storage::flush::{Cadence, Pump};
+use storage::flush::{Cadence, Pump, Reactions};
 
 use crate::shard::Shard;
 
 /// The time of the first use, and a cadence for each hash of an address.
 static ADDRESSES: Mutex<Option<(Instant, Vec<Cadence>)>> = Mutex::new(None);
+
+thread_local! {
+    /// All writes on this shard, for each hash of an address.
+    static REACTIONS: RefCell<Vec<Reactions>> = RefCell::new(vec![Reactions::default(); 1 << u8::BITS]);
+}
 
 /// The writes of one connection. It does nothing where no replica can be on flash.
 #[derive(Debug, Default)]
@@ -25,7 +30,14 @@ pub struct WriteCadence(RefCell<Option<Box<Writes>>>);
 #[derive(Debug, Default)]
 struct Writes {
     cadence: Cadence,
+    address_hash: u8,
     first: Option<AddressWrite>,
+}
+
+impl Writes {
+    fn with_reactions<T>(&self, change: impl FnOnce(&mut Reactions) -> T) -> Option<T> {
+        REACTIONS.with_borrow_mut(|all| all.get_mut(usize::from(self.address_hash)).map(change))
+    }
 }
 
 /// Counts as unanswered for the address with this hash until it is dropped.
@@ -46,13 +58,17 @@ impl WriteCadence {
         let mut writes = self.0.borrow_mut();
         let is_first = writes.is_none();
         let writes = writes.get_or_insert_default();
-        let urgency = writes.cadence.handle_write(shard.clock().now());
-        if !is_first {
-            return urgency;
+        let (now, is_pipelined) = (shard.clock().now(), writes.cadence.is_pipelined());
+        let mut urgency = writes.cadence.handle_write(now);
+        if is_first {
+            let (of_address, first) = AddressWrite::begin(address, false);
+            (urgency, writes.address_hash) = (of_address, first.0);
+            writes.first = Some(first);
         }
-        let (urgency, first) = AddressWrite::begin(address, false);
-        writes.first = Some(first);
-        urgency
+        match writes.with_reactions(|one| one.handle_write(now, is_pipelined)) {
+            Some(true) => Urgency::Awaited,
+            Some(false) | None => urgency,
+        }
     }
 
     /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.
@@ -64,7 +80,9 @@ impl WriteCadence {
     /// So many writes have been acknowledged or refused.
     pub fn end(&self, shard: &Shard, count: usize) {
         if let Some(writes) = self.0.borrow_mut().as_mut().filter(|_| count > 0) {
-            writes.cadence.handle_answered(shard.clock().now(), count);
+            let now = shard.clock().now();
+            writes.cadence.handle_answered(now, count);
+            writes.with_reactions(|one| one.handle_answered(now));
             writes.first = None;
         }
     }
@@ -89,7 +107,9 @@ impl PumpCadence {
 /// The urgency of what an MQTT client stores by connecting, as some devices do for each reading.
 /// Keep the second result until the client gets its response.
 pub fn begin_connect(shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
-    let (urgency, write) = may_have_budget(shard).then(|| AddressWrite::begin(address, true)).unzip();
+    let (urgency, write) = may_have_budget(shard)
+        .then(|| AddressWrite::begin(address, true))
+        .unzip();
     (urgency.unwrap_or_default(), write)
 }
 

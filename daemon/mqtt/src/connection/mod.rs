@@ -125,7 +125,7 @@ impl MqttConnection {
             appends: UnderWay::default(),
             sequence: Sequence::default(),
             cadence: WriteCadence::default(),
-session_urgency: Cell::default(),
+            session_urgency: Cell::default(),
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),

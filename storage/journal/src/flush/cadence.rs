@@ -15,8 +15,8 @@ const LONE_SILENCE: Duration = Duration::from_secs(2);
 /// A client that pauses longer after each acknowledgement counts as a sensor on a timer.
 const GAP_MAX: Duration = Duration::from_millis(60);
 
-/// The same while its writes are held, since it may use ten connections in turn.
-const HELD_GAP_MAX: Duration = STEADY_INTERVAL.saturating_mul(10);
+/// The same while its writes are held, since it may be writing to four other nodes in turn.
+const HELD_GAP_MAX: Duration = STEADY_INTERVAL.saturating_mul(5);
 
 /// Gaps that differ by less are the same. That of a 10 Hz sensor moves by 10 ms with each commit.
 const GAP_TOLERANCE: Duration = Duration::from_millis(4);
@@ -78,6 +78,12 @@ impl Cadence {
         self.depth = self.depth.max(self.unanswered);
         self.written_at = now;
         self.urgency
+    }
+
+    /// Whether its last round had more unanswered writes than a waiting thread and a heartbeat.
+    #[must_use]
+    pub fn is_pipelined(&self) -> bool {
+        self.depth > 3
     }
 
     /// A further step of an earlier write has arrived, such as PUBREL. It is answered like a write.

@@ -7,6 +7,7 @@
 mod budget;
 mod cadence;
 mod pump;
+mod reactions;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub(crate) use self::budget::FlushBudget;
 pub use self::cadence::Cadence;
 pub use self::pump::Pump;
+pub use self::reactions::Reactions;
 
 /// Time between the commits of steady traffic. It leaves 10 ms of the promised 100 for a late
 /// timer, and is no divisor of the usual periods of sensors, which [`Cadence`] relies on.

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-use super::{Cadence, FlushBudget, Pump, STEADY_INTERVAL, Urgency};
+use super::{Cadence, FlushBudget, Pump, Reactions, STEADY_INTERVAL, Urgency};
 
 const MS: Duration = Duration::from_millis(1);
 const FLUSH_TIMES: [Duration; 3] = [
@@ -42,6 +42,8 @@ struct Site<'a> {
     cadences: Vec<[Cadence; 8]>,
     /// Time, client and connection of the next writes.
     planned: BinaryHeap<Reverse<(Duration, usize, usize)>>,
+    /// All clients have the same address.
+    reactions: Reactions,
     seed: u64,
 }
 
@@ -71,11 +73,19 @@ impl Site<'_> {
         };
         self.planned
             .extend(pause.map(|pause| Reverse((now + pause, client, 0))));
-        self.cadences[client][connection].handle_write(now)
+        let cadence = &mut self.cadences[client][connection];
+        let is_reaction = self.reactions.handle_write(now, cadence.is_pipelined());
+        let urgency = cadence.handle_write(now);
+        if is_reaction {
+            Urgency::Awaited
+        } else {
+            urgency
+        }
     }
 
     fn answer(&mut self, now: Duration, client: usize, connection: usize) {
         self.cadences[client][connection].handle_answered(now, 1);
+        self.reactions.handle_answered(now);
         if let Client::Waiting {
             pause, connections, ..
         } = self.clients[client]
@@ -92,6 +102,7 @@ fn run(clients: &[Client], flush_time: Duration, has_budget: bool) -> Figures {
         clients,
         cadences: vec![Default::default(); clients.len()],
         planned: BinaryHeap::new(),
+        reactions: Reactions::default(),
         seed: 1,
     };
     (0..clients.len()).for_each(|client| site.start(client));
@@ -169,7 +180,8 @@ fn a_waiting_client_keeps_its_rate() {
         (1, 100, 1),
         (1, 5000, 1),
         (1, 40_000, 1),
-        (1, 1000, 3), (1, 500, 8),
+        (1, 1000, 3),
+        (1, 500, 8),
         (5, 2000, 1),
         (20, 1000, 1),
         (20, 30_000, 1),
