@@ -32,6 +32,7 @@ FILES = SEGMENTS | {
     "engine-copies": "journal/**/*.tmp",
     "journal": "journal/*/ring-*",
     "head": "heads/*",
+    "activity": "activity/*",
     "indexes": "logs/*/*index",
 }
 # Something that a commit of each service contains.
