@@ -184,6 +184,7 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     node::refusals::register();
     shard.install(services(&shard));
     task::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
+    task::spawn(node::shard::wake_ups::run(Rc::clone(&shard)));
     ShardState::open(&shard).await?;
     Ok(shard)
 }

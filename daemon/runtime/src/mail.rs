@@ -156,9 +156,17 @@ impl<T> MailSender<T> {
     /// # Errors
     /// The message itself.
     pub fn try_send(&mut self, message: T) -> Result<(), T> {
+        self.try_push(message).inspect(|()| self.wake())
+    }
+
+    /// As [`MailSender::try_send`], but the caller has to call [`MailSender::wake`] soon.
+    ///
+    /// # Errors
+    /// The message itself.
+    pub fn try_push(&mut self, message: T) -> Result<(), T> {
         let message = match self.ring.push(message) {
             Ok(()) => {
-                self.announce();
+                self.target.mark_dirty(self.index);
                 return Ok(());
             }
             Err(PushError::Full(message)) => message,
@@ -167,15 +175,15 @@ impl<T> MailSender<T> {
         fence(Ordering::SeqCst);
         match self.ring.push(message) {
             Ok(()) => {
-                self.announce();
+                self.target.mark_dirty(self.index);
                 Ok(())
             }
             Err(PushError::Full(message)) => Err(message),
         }
     }
 
-    fn announce(&self) {
-        self.target.mark_dirty(self.index);
+    /// Makes the receiver handle what was pushed.
+    pub fn wake(&self) {
         self.target.ring_bell();
     }
 }

@@ -20,6 +20,7 @@ mod pressure;
 pub mod service;
 pub mod share;
 mod time;
+pub mod wake_ups;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -157,6 +158,7 @@ pub struct Shard {
     pub(crate) site: crate::site::ShardSite,
     transform_bytes: Cell<u64>,
     outgoing: RefCell<Vec<Outgoing>>,
+    wake_ups: wake_ups::WakeUps,
     pressure: Pressure,
     congested: Cell<usize>,
     congestion_ended: Notify,
@@ -228,6 +230,7 @@ impl Shard {
             transform_bytes: Cell::new(0),
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),
+            wake_ups: wake_ups::WakeUps::default(),
             pressure: Pressure::default(),
             congested: Cell::new(0),
             congestion_ended: Notify::default(),
@@ -531,6 +534,7 @@ impl Shard {
                 continue;
             }
             way.send_waiting();
+            way.wake();
             if way.waiting.is_empty() {
                 self.congested.set(self.congested.get() - 1);
             }
@@ -555,6 +559,9 @@ impl Shard {
         way.waiting.push_back(message);
         if was_empty {
             way.send_waiting();
+            if target == self.id || !self.wake_ups.defer(target) {
+                way.wake();
+            }
             if !way.waiting.is_empty() {
                 self.congested.set(self.congested.get() + 1);
             }
@@ -578,12 +585,18 @@ impl Shard {
 }
 
 impl Outgoing {
+    fn wake(&self) {
+        if let Some(sender) = &self.sender {
+            sender.wake();
+        }
+    }
+
     fn send_waiting(&mut self) {
         let Some(sender) = &mut self.sender else {
             return;
         };
         while let Some(message) = self.waiting.pop_front() {
-            if let Err(message) = sender.try_send(message) {
+            if let Err(message) = sender.try_push(message) {
                 self.waiting.push_front(message);
                 return;
             }

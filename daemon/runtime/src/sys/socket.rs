@@ -18,6 +18,10 @@ pub fn try_send(descriptor: RawFd, slices: &[IoSlice<'_>]) -> io::Result<usize> 
     // SAFETY: the caller owns the open socket and keeps it open during this call.
     let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
     let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+    if let [only] = slices {
+        // Cheaper: the kernel copies no header and no list.
+        return Ok(rustix::net::send(socket, only, flags)?);
+    }
     let mut ancillary = SendAncillaryBuffer::default();
     Ok(sendmsg(socket, slices, &mut ancillary, flags)?)
 }
