@@ -123,14 +123,24 @@ impl OtherShards {
         is_claimed
     }
 
+    /// The shards whose turn comes first; 0 unless this one waits for the claim. Each takes at
+    /// least a poll interval, so a shard far back polls less often.
+    fn shards_ahead(&self) -> u32 {
+        let first = self.disk.0.next_bit.load(Relaxed);
+        let waiting = self.disk.0.waiting_shards.load(Relaxed).rotate_right(first);
+        let own = waiting & (1_u64 << self.bit).rotate_right(first);
+        (waiting & own.saturating_sub(1)).count_ones()
+    }
+
     /// Whether `condition` came true before `time_left` was used up.
     async fn poll(&self, time_left: &mut Duration, condition: impl Fn() -> bool) -> bool {
         while !condition() {
             if time_left.is_zero() {
                 return false;
             }
-            *time_left = time_left.saturating_sub(SHARED_DISK_POLL_INTERVAL);
-            (self.sleep)(SHARED_DISK_POLL_INTERVAL).await;
+            let pause = SHARED_DISK_POLL_INTERVAL * (self.shards_ahead() >> 1).max(1);
+            *time_left = time_left.saturating_sub(pause);
+            (self.sleep)(pause).await;
         }
         true
     }
