@@ -34,7 +34,13 @@ struct Fields<'a> {
 struct Cached<'a> {
     qos: u8,
     client_id: Option<&'a str>,
+    #[serde(serialize_with = "as_bytes")]
     payload: &'a [u8],
+}
+
+/// By default serde writes a slice byte by byte.
+fn as_bytes<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 impl Entry {

@@ -241,11 +241,12 @@ impl Retained {
     }
 
     fn begin(&mut self, ticket: Ticket, topic: &Arc<str>, clears: bool) {
-        self.accounted(topic, |this| {
-            let updates = this.updates.entry(Arc::clone(topic)).or_default();
-            updates.count += 1;
-            updates.has_reservation |= !clears;
-        });
+        let updates = self.updates.entry(Arc::clone(topic)).or_default();
+        updates.count += 1;
+        let is_first = !clears && !std::mem::replace(&mut updates.has_reservation, true);
+        if is_first && !self.entries.contains(topic.as_bytes()) {
+            self.account(topic, true);
+        }
         self.tickets.insert(ticket, Arc::clone(topic));
     }
 
@@ -285,10 +286,18 @@ impl Retained {
         let Some(topic) = self.tickets.remove(&ticket) else {
             return;
         };
-        self.accounted(&topic, |this| match this.updates.get_mut(&topic) {
-            Some(updates) if updates.count > 1 => updates.count -= 1,
-            Some(_) | None => drop(this.updates.remove(&topic)),
-        });
+        let removed = match self.updates.get_mut(&topic) {
+            Some(updates) if updates.count > 1 => {
+                updates.count -= 1;
+                return;
+            }
+            Some(_) | None => self.updates.remove(&topic),
+        };
+        if removed.is_some_and(|one| one.has_reservation)
+            && !self.entries.contains(topic.as_bytes())
+        {
+            self.account(&topic, false);
+        }
     }
 
     /// Frees the entries of expired messages. Scans the index at most once per second.
@@ -359,36 +368,38 @@ impl Retained {
 
     fn apply(&mut self, topic: &str, message: Option<&StoredMessage>, offset: i64) {
         self.end = self.end.max(offset + 1);
-        self.accounted(topic, |this| {
-            if let Some(previous) = this.entries.take(topic.as_bytes()) {
-                this.cache_bytes -= previous.cache_bytes();
-            }
-            let Some(stored) = message else { return };
-            let is_small = stored.message.payload.len() <= RETAINED_CACHED_PAYLOAD_BYTES_MAX;
-            let caches = is_small && this.cache_bytes < this.limits.cache_bytes;
-            let entry = Entry::new(topic, stored, offset, caches);
-            this.cache_bytes += entry.cache_bytes();
-            this.entries.insert(entry);
-        });
+        let previous = self.entries.take(topic.as_bytes());
+        self.cache_bytes -= previous.as_ref().map_or(0, Entry::cache_bytes);
+        if previous.is_some() != message.is_some() && !self.is_reserved(topic) {
+            self.account(topic, message.is_some());
+        }
+        let Some(stored) = message else { return };
+        let is_small = stored.message.payload.len() <= RETAINED_CACHED_PAYLOAD_BYTES_MAX;
+        let caches = is_small && self.cache_bytes < self.limits.cache_bytes;
+        let entry = Entry::new(topic, stored, offset, caches);
+        self.cache_bytes += entry.cache_bytes();
+        self.entries.insert(entry);
     }
 
-    /// Makes a change to one topic and updates `index_bytes`.
-    fn accounted(&mut self, topic: &str, change: impl FnOnce(&mut Self)) {
-        self.index_bytes -= self.charged_bytes(topic);
-        change(self);
-        self.index_bytes += self.charged_bytes(topic);
+    /// A topic has got an entry or a reservation and had neither, or the reverse.
+    fn account(&mut self, topic: &str, is_added: bool) {
+        match is_added {
+            true => self.index_bytes += entry_bytes(topic),
+            false => self.index_bytes -= entry_bytes(topic),
+        }
         self.shared.set_index_bytes(self.index_bytes);
     }
 
-    fn charged_bytes(&self, topic: &str) -> usize {
-        let updates = self.updates.get(topic);
-        let is_charged = updates.is_some_and(|updates| updates.has_reservation)
-            || self.entries.contains(topic.as_bytes());
-        usize::from(is_charged) * entry_bytes(topic)
+    fn is_reserved(&self, topic: &str) -> bool {
+        self.updates
+            .get(topic)
+            .is_some_and(|updates| updates.has_reservation)
     }
 
     fn fits(&self, topic: &str, limit_bytes: usize) -> bool {
-        self.index_bytes + entry_bytes(topic) <= limit_bytes || self.charged_bytes(topic) > 0
+        self.index_bytes + entry_bytes(topic) <= limit_bytes
+            || self.is_reserved(topic)
+            || self.entries.contains(topic.as_bytes())
     }
 }
 

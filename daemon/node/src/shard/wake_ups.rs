@@ -37,7 +37,10 @@ impl WakeUps {
 pub async fn run(shard: Rc<Shard>) {
     let wake_ups = &shard.wake_ups;
     loop {
-        wake_ups.round_begun.until(|| wake_ups.is_deferring.take()).await;
+        wake_ups
+            .round_begun
+            .until(|| wake_ups.is_deferring.take())
+            .await;
         let outgoing = shard.outgoing.borrow();
         for target in wake_ups.targets.borrow_mut().drain(..) {
             if let Some(way) = outgoing.get(usize::from(target)) {
