@@ -17,6 +17,7 @@ from pathlib import Path
 
 from support import Broker, wait_until
 from support.http_ingest import listen
+from support.kafka import LATEST, Connection
 from support.transforms import ROOT, go
 
 # The protocol and further flags of the generator.
@@ -31,6 +32,7 @@ CELLS = {
     "mirror": ("kafka", "-batch 16"),
 }
 WARM_UP_SECONDS = 0.7
+IDLE_NANOSECONDS = 3_000_000
 PRODUCED = "sluice_produced_records_total"
 
 
@@ -46,6 +48,23 @@ def thread_times(broker: Broker) -> Counter[str]:
     return times
 
 
+def wait_until_idle(broker: Broker) -> None:
+    """Each shard of a new data directory first fills its journal with zeros."""
+
+    def is_idle() -> bool:
+        before = thread_times(broker)
+        time.sleep(0.1)
+        return (thread_times(broker) - before).total() < IDLE_NANOSECONDS
+
+    wait_until(is_idle, "the journals")
+
+
+def has_records(broker: Broker) -> bool:
+    """Whether the load has begun."""
+    with Connection(broker.bootstrap) as connection:
+        return connection.offset("events", 0, LATEST) > 0
+
+
 def load(broker: Broker, address: str, cell: str, options: argparse.Namespace) -> Counter[str]:
     """Runs the generator, and returns the CPU times after a warm-up."""
     protocol, flags = CELLS[cell]
@@ -53,7 +72,8 @@ def load(broker: Broker, address: str, cell: str, options: argparse.Namespace) -
     flags += f" -producers {options.connections} -seconds {WARM_UP_SECONDS + options.seconds + 0.3}"
     command = [options.work.resolve() / "load", *flags.split()]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as generator:
-        wait_until(lambda: broker.metrics().total(PRODUCED) or generator.poll(), "the first record")
+        # Not by scrapes, which would slow the connections down.
+        wait_until(lambda: has_records(broker) or generator.poll(), "the first record")
         time.sleep(WARM_UP_SECONDS)
         before = thread_times(broker)
         time.sleep(options.seconds)
@@ -87,6 +107,7 @@ def measure(cell: str, options: argparse.Namespace) -> tuple[float, float, list[
         address = addresses.get(CELLS[cell][0], listen(broker))
         with broker:
             broker.cli("topic", "create", "events", "--partitions", options.partitions)
+            wait_until_idle(broker)
             times = load(broker, address, cell, options)
             if cell == "mirror":
                 times = drain(broker, Path(directory, "centre"), options.partitions)

@@ -119,7 +119,18 @@ impl Broker {
             broker.commands.push(command);
         }
         broker.spawn()?;
+        broker.wait_for_journals();
         Ok(broker)
+    }
+
+    /// Each shard of a new data directory first fills its journal with zeros.
+    fn wait_for_journals(&self) {
+        let written = || self.processes().map(|one| one.written_bytes).sum::<u64>();
+        let (deadline, mut before) = (Instant::now() + START_TIMEOUT, None);
+        while before != Some(written()) && Instant::now() < deadline {
+            before = Some(written());
+            std::thread::sleep(Duration::from_millis(100));
+        }
     }
 
     fn sluice(
