@@ -13,7 +13,7 @@ pub fn is_topic_name(name: &str) -> bool {
     // One pass decides for printable ASCII.
     let (mut levels, mut is_plain) = (1_usize, true);
     for byte in name.bytes() {
-        levels += usize::from(byte == b'/');
+        levels = levels.wrapping_add(usize::from(byte == b'/'));
         is_plain &= matches!(byte, b' '..=b'~') && byte != b'+' && byte != b'#';
     }
     (1..=TOPIC_BYTES_MAX).contains(&name.len())

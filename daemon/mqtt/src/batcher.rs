@@ -19,7 +19,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
-use node::append::{Appends, Location, own_request};
+use node::append::{Appends, Location, append_remote, own_request};
 use node::ingest::judges_records;
 use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult, Author};
 use node::peers::Order;
@@ -247,6 +247,10 @@ pub(super) fn flush(shard: &Rc<Shard>) {
         let new_observer = || Rc::new(Observer(Rc::downgrade(shard)));
         let observer = Rc::clone(state.observer.get_or_insert_with(new_observer));
         drop(state);
+        let request = |bytes: Bytes| AppendRequest {
+            urgency,
+            ..own_request(shard, Author::MqttClient, bytes)
+        };
         match encoded {
             Ok(bytes) if shard.is_clustered() => {
                 let own = Rc::clone(shard);
@@ -262,12 +266,14 @@ pub(super) fn flush(shard: &Rc<Shard>) {
                     },
                 );
             }
-            Ok(bytes) => {
+            Ok(bytes) if place.shard == shard.id() => {
                 let mut appends = Appends::new(shard, observer);
-                let request = own_request(shard, Author::MqttClient, bytes);
-                appends.add(number, place, AppendRequest { urgency, ..request });
+                appends.add(number, place, request(bytes));
                 appends.send();
             }
+            Ok(bytes) => append_remote(shard, place, request(bytes), move |back, result| {
+                handle_result(back, number, result);
+            }),
             Err(error) => {
                 let code = ErrorCode::RecordListTooLarge;
                 let fault = AppendFault::with_message(code, error.to_string());
@@ -309,25 +315,28 @@ struct Observer(Weak<Shard>);
 
 impl AppendObserver for Observer {
     fn handle_append(&self, number: usize, result: AppendResult) {
-        let Some(shard) = &self.0.upgrade() else {
-            return;
-        };
-        let Some(mut batch) = state(shard).borrow_mut().remove_sent(number) else {
-            return;
-        };
-        drop(batch.appending);
-        let members = &mut batch.members;
-        match result {
-            Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
-            Err(fault) => handle_failed(shard, batch.place, &fault, members),
+        if let Some(shard) = self.0.upgrade() {
+            handle_result(&shard, number, result);
         }
-        respond(shard, &mut batch.withdrawn, ReasonCode::ServerUnavailable);
-        let heap_bytes = members.capacity() * size_of::<Member>();
-        state(shard)
-            .borrow_mut()
-            .spare_members
-            .keep(batch.members, heap_bytes);
     }
+}
+
+fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
+    let Some(mut batch) = state(shard).borrow_mut().remove_sent(number) else {
+        return;
+    };
+    drop(batch.appending);
+    let members = &mut batch.members;
+    match result {
+        Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
+        Err(fault) => handle_failed(shard, batch.place, &fault, members),
+    }
+    respond(shard, &mut batch.withdrawn, ReasonCode::ServerUnavailable);
+    let heap_bytes = members.capacity() * size_of::<Member>();
+    state(shard)
+        .borrow_mut()
+        .spare_members
+        .keep(batch.members, heap_bytes);
 }
 
 fn handle_committed(

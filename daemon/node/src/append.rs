@@ -1,7 +1,7 @@
 //! The one way to append: from a writer on any shard to a partition, and the result back.
 //!
-//! Kafka producers, MQTT clients and the broker's own records all pass through [`Appends`], so what
-//! must hold for every writer belongs in this file.
+//! Kafka producers, MQTT clients and the broker's own records all pass through this file, so what
+//! must hold for every writer belongs here.
 //!
 //! Invariants
 //! 1. Batches that one shard sends to one partition are appended in the order of the calls.
@@ -162,6 +162,27 @@ pub fn append_request(
     let mut appends = Appends::new(shard, Rc::new(Callback(Cell::new(Some(then)))));
     appends.add(0, location, request);
     appends.send();
+}
+
+/// As [`append_request`], for a partition of another shard. `then` travels with the batch and back,
+/// which saves a task and most allocations.
+pub fn append_remote(
+    shard: &Rc<Shard>,
+    location: Location,
+    request: AppendRequest,
+    then: impl FnOnce(&Rc<Shard>, AppendResult) + Send + 'static,
+) {
+    let (writer, number) = (shard.id(), 0);
+    shard.send(location.shard, move |there| {
+        let owner = Rc::clone(there);
+        let reply = move |result: AppendResult| owner.send(writer, |back| then(back, result));
+        let append = Append {
+            number,
+            location,
+            request,
+        };
+        append_on_owner(there, append, Rc::new(Callback(Cell::new(Some(reply)))));
+    });
 }
 
 /// Appends one batch of the broker's own and waits until it is committed.
