@@ -97,7 +97,7 @@ impl RecordParts<'_> {
             let written = single
                 .expiry_seconds
                 .map(|seconds| write!(digits, "{seconds}"));
-            let length = written.and(usize::try_from(digits.position()).ok());
+            let length = written.and_then(|_| usize::try_from(digits.position()).ok());
             let is_utf8 = single
                 .payload_is_utf8
                 .map(|is| if is { "true" } else { "false" });

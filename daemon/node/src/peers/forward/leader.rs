@@ -116,7 +116,7 @@ pub(super) fn append_all(
     });
     let location = location.filter(|_| !batches.is_empty());
     shard.call_with(
-        location.map_or(shard.id(), |one| one.shard),
+        location.map_or_else(|| shard.id(), |one| one.shard),
         move |owner, answer| {
             let results = vec![Err(not_leader()); batches.len()];
             let chains = &owner.peers().forwards.chains;
