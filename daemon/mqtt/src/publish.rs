@@ -503,7 +503,8 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
     if !is_too_large && !is_of_transform {
         refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
     }
-    if is_uncommitted(fault) {
+    // On a single node the second means a closed log, as during a stop.
+    if is_uncommitted(fault) || fault.error == ErrorCode::NotLeaderOrFollower {
         ReasonCode::ServerUnavailable
     } else if is_too_large || is_storage {
         ReasonCode::QuotaExceeded

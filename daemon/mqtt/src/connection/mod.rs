@@ -484,8 +484,12 @@ impl MqttConnection {
         self: &Rc<Self>,
         shard: &Rc<Shard>,
         tokens: impl IntoIterator<Item = PublishToken>,
-        outcome: ReasonCode,
+        mut outcome: ReasonCode,
     ) {
+        // Other shards may have closed their logs. A client resends only what has no response.
+        if outcome.is_error() && shard.is_stopping() {
+            outcome = ReasonCode::ServerUnavailable;
+        }
         {
             let mut core = self.core.borrow_mut();
             for token in tokens {
