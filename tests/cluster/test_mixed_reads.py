@@ -1,8 +1,8 @@
 """Reads and waits at a leader that runs another release than the reader's node."""
 
 import pytest
-from mqtt_client import Client
 
+from mqtt_client import Client
 from support import wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered, publish
 from support.http_ingest import EVENTS, Http, events, listen
