@@ -169,7 +169,9 @@ def test_an_mqtt_message_at_the_home_of_a_cluster(tmp_path):
     with Cluster(tmp_path, settings=settings(8)) as cluster:
         Client(cluster.nodes[0].mqtt_port).disconnect()
         home = cluster.leader("__mqtt_sessions")
-        cluster.create_topic("t", 1, replicas=[one.node_id for one in [home, *cluster.others(home)]])
+        cluster.create_topic(
+            "t", 1, replicas=[one.node_id for one in [home, *cluster.others(home)]]
+        )
         clients, publisher = bystanders(home, 8), Client(home.mqtt_port)
         assert_traffic(home, delivery(publisher, "to/5/a", clients[5]), 3, 8)
 
