@@ -28,7 +28,7 @@ pub use self::clients::{Client, Departure};
 use self::cursor::Cursor;
 pub use self::cursor::Extent;
 pub use self::stored::Saver;
-use self::table::{Table, Versioned};
+use self::table::{Dropped, Table, Versioned};
 pub use self::topics::{Listed, Selection, Topic};
 use crate::session::PartitionName;
 
@@ -163,6 +163,9 @@ impl Activity {
     /// Forgets what is old, and the messages of Kafka topics that do not exist. Returns whether
     /// there were any of the latter.
     pub fn sweep(&mut self, exists: &dyn Fn(PartitionName) -> bool, age: Age<'_>) -> bool {
+        if self.unread_records() == 0 {
+            self.topics.dropped = Dropped::default();
+        }
         let is_old = |time_ms| age(time_ms).is_some_and(|age_ms| age_ms > FORGET_AFTER_MS);
         let (cursors, mut has_unknown) = (&mut self.cursors, false);
         cursors.retain(|name, _| exists(*name));

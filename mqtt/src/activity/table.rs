@@ -71,12 +71,43 @@ impl<V> Versioned<V> {
 
 type Entries<V> = Vec<(Box<str>, Versioned<V>)>;
 
+/// The names that a table has dropped, as a Bloom filter of 128 KiB. A backlog is read backwards,
+/// so one of them could otherwise return with an older message as its last.
+#[derive(Debug, Default)]
+pub(super) struct Dropped {
+    bits: Vec<u8>,
+    newest_ms: i64,
+}
+
+impl Dropped {
+    fn position(name: &str) -> (usize, u8) {
+        let hash = crc32c::crc32c(name.as_bytes());
+        ((hash >> 15) as usize, 1 << (hash & 7))
+    }
+
+    fn add(&mut self, name: &str, time_ms: i64) {
+        let (index, bit) = Self::position(name);
+        self.bits.resize(1 << 17, 0);
+        self.newest_ms = self.newest_ms.max(time_ms);
+        if let Some(byte) = self.bits.get_mut(index) {
+            *byte |= bit;
+        }
+    }
+
+    /// Whether the name may have been dropped with a later time.
+    pub(super) fn may_have_newer(&self, name: &str, time_ms: i64) -> bool {
+        let (index, bit) = Self::position(name);
+        time_ms < self.newest_ms && self.bits.get(index).is_some_and(|byte| byte & bit != 0)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Table<V> {
     /// A change in place must keep [`Value::heap_bytes`].
     pub(super) entries: BTreeMap<Box<str>, Box<Versioned<V>>>,
     pub(super) changes: u64,
     pub(super) full_at_ms: Option<i64>,
+    pub(super) dropped: Dropped,
     bytes: usize,
     bytes_max: usize,
     /// Insertions before the next search for entries to evict, which visits all.
@@ -89,6 +120,7 @@ impl<V: Value> Table<V> {
             entries: BTreeMap::new(),
             changes: 0,
             full_at_ms: None,
+            dropped: Dropped::default(),
             bytes: 0,
             bytes_max,
             eviction_pause: 0,
@@ -127,6 +159,8 @@ impl<V: Value> Table<V> {
         if self.bytes + size <= self.bytes_max {
             self.bytes += size;
             self.entries.insert(name.into(), Box::new(entry));
+        } else {
+            self.dropped.add(name, entry.value.time_ms());
         }
     }
 
@@ -163,6 +197,11 @@ impl<V: Value> Table<V> {
             .copied()
             .flatten();
         self.eviction_pause = ranks.len() >> 4;
+        for ((name, entry), rank) in self.entries.iter().zip(&ranks) {
+            if *rank > lowest {
+                self.dropped.add(name, entry.value.time_ms());
+            }
+        }
         let mut ranks = ranks.into_iter();
         self.retain(&mut |_| ranks.next().flatten() <= lowest);
     }

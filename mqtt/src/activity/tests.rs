@@ -127,6 +127,15 @@ fn a_full_table_says_so_and_keeps_the_sensors() {
 }
 
 #[test]
+fn a_dropped_topic_does_not_return_with_an_older_message() {
+    let mut activity = Activity::new(1 << 20);
+    let name = |offset| format!("a/{}", offset % 20_000);
+    read(&mut activity, 20_500, 9, name);
+    let found = quiet_first(&activity, 0);
+    assert!(found.len() > 100 && found.iter().all(|one| one.topic.offset >= 500));
+}
+
+#[test]
 fn a_new_leader_reads_again_what_it_has_not_received() {
     let name = |offset| format!("sensor/{offset}");
     let mut old = Activity::new(1 << 30);

@@ -112,6 +112,7 @@ impl Activity {
                 entry.value.add(&message, now_ms);
                 entry.touch(version, &mut self.topics.changes);
             }
+            None if self.topics.dropped.may_have_newer(name, time_ms) => {}
             None => self.topics.put(name, message, version, now_ms),
         }
     }
