@@ -24,7 +24,7 @@ def fill(broker):
         broker.cli("topic", "create", topic)
     with Connection(broker.bootstrap) as connection:
         # The ring grows to its size.
-        for _ in range(400):
+        for _ in range(500):
             connection.produce("filler", 0, batch([Record(None, bytes(60_000), -1)]))
         broker.cli("topic", "delete", "filler")
         before = broker.metrics().total("sluice_storage_journal_bytes_total")
@@ -73,7 +73,7 @@ def test_the_last_release_refuses_them_until_a_clean_stop(tmp_path):
 
 @pytest.mark.parametrize("first", ["on", "off"])
 def test_only_a_directory_that_was_created_on_flash_compresses(tmp_path, first):
-    with Broker(tmp_path, FLASH | {"storage.flash": first}) as broker:
+    with Broker(tmp_path, FLASH | {"storage.flash": first, "memory": "500M"}) as broker:
         broker.stop()
         broker.settings |= FLASH
         broker.start()

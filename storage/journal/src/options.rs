@@ -148,6 +148,14 @@ impl Options {
         let file_bytes = self.ring_file_bytes.max(u64::from(self.commit_bytes) * 2);
         self.ring_file_bytes = file_bytes.next_multiple_of(4096);
         self.direct_bytes = self.direct_bytes.min(self.commit_bytes as usize >> 1);
+        if self.is_flash {
+            // Larger buffers would rule out compressed commits, and write-back starts here anyway.
+            let half = usize::try_from(self.ring_file_bytes >> 1).unwrap_or(usize::MAX);
+            let limit = half
+                .saturating_mul(self.ring_files)
+                .max(Self::gateway(0).append_buffer_bytes);
+            self.append_buffer_bytes = self.append_buffer_bytes.min(limit);
+        }
         self.segment_writers = self.segment_writers.max(1);
         self.keeps_head &= !self.store_nothing;
         self.producers_maximum = self.producers_maximum.max(8);

@@ -3,6 +3,7 @@
 import math
 import os
 import statistics
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -176,6 +177,7 @@ def baseline(plan: Plan) -> Measurements:
         for name, measured in rounds.items():
             measured.append(figures := short_round(plan, is_baseline=name != "versus"))
             figures["throttle"] /= fixed_rate
+            print(name, figures, file=sys.stderr)
     for name, measured in rounds.items():
         spreads = (spread(figure, [one[figure] for one in measured]) for figure in measured[0])
         yield name, HEADLINE, {key: value for one in spreads for key, value in one.items()}
