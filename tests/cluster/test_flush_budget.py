@@ -5,7 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer
 
 from mqtt_client import Client
 from support import Broker, http_ingest, sensors, wait_until
@@ -75,6 +75,21 @@ def test_a_streaming_kafka_producer_shares_flushes(site):
     stream()
     assert flush_rate(site, stream) <= 15
     assert producer.flush(30) == 0
+
+
+@pytest.mark.timed
+def test_a_consumer_that_commits_each_record_shares_flushes(site):
+    consumer = Consumer({"bootstrap.servers": site.bootstrap, "group.id": "g"})
+    consumer.subscribe([TOPIC])
+
+    def consume():
+        for _ in range(150):
+            consumer.commit(consumer.poll(30), asynchronous=True)
+
+    with Sensors(site.ports, 1, count=50):
+        consume()
+        assert flush_rate(site, consume) <= 25
+    consumer.close()
 
 
 def visit(node, number):

@@ -91,7 +91,7 @@ impl Member {
         connection.appends.begin();
         match self.token {
             Some(_) => connection.cadence.begin(shard, connection.peer().ip()),
-            None => Urgency::Steady,
+            None => connection.cadence.one_way(shard),
         }
     }
 }

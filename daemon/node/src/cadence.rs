@@ -56,8 +56,8 @@ impl WriteCadence {
             return Urgency::Prompt;
         }
         let mut writes = self.0.borrow_mut();
-        let is_first = writes.is_none();
         let writes = writes.get_or_insert_default();
+        let is_first = writes.cadence.is_new();
         let (now, is_pipelined) = (shard.clock().now(), writes.cadence.is_pipelined());
         let mut urgency = writes.cadence.handle_write(now);
         if is_first {
@@ -69,6 +69,18 @@ impl WriteCadence {
             Some(true) => Urgency::Awaited,
             Some(false) | None => urgency,
         }
+    }
+
+    /// A write has arrived that gets no acknowledgement.
+    pub fn one_way(&self, shard: &Shard) -> Urgency {
+        if !may_have_budget(shard) {
+            return Urgency::Prompt;
+        }
+        let mut writes = self.0.borrow_mut();
+        writes
+            .get_or_insert_default()
+            .cadence
+            .handle_one_way(shard.clock().now())
     }
 
     /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.

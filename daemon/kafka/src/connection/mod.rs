@@ -57,7 +57,7 @@ pub struct Connection {
     /// Higher for a connection that was opened later, on any shard.
     serial: u64,
     session: Session,
-    /// Of its Produce requests.
+    /// Of its Produce and OffsetCommit requests.
     pub(crate) cadence: WriteCadence,
     /// The client has exceeded a quota: no request is taken before this time.
     throttled_until: Cell<Option<Instant>>,

@@ -20,6 +20,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{self, BatchHeader, BatchProducer, RecordHeader};
 use replication::planted;
+use storage::Urgency;
 use tracing::{error, warn};
 
 use super::{OnCorruption, StateError, StateLog, StateRecord};
@@ -54,6 +55,7 @@ pub struct GroupCoordinator {
     late_markers: RefCell<BTreeMap<(i32, i64), bool>>,
     next_token: Cell<u64>,
     is_draining: Cell<bool>,
+    urgency: Cell<Urgency>,
 }
 
 impl GroupCoordinator {
@@ -67,6 +69,7 @@ impl GroupCoordinator {
             late_markers: RefCell::default(),
             next_token: Cell::new(0),
             is_draining: Cell::new(false),
+            urgency: Cell::default(),
         })
     }
 
@@ -233,6 +236,12 @@ impl GroupCoordinator {
             }
         }
         self.is_draining.set(false);
+        self.urgency.take();
+    }
+
+    /// During an input: how long the appends that it causes may wait on flash.
+    pub fn set_urgency(&self, urgency: Urgency) {
+        self.urgency.set(urgency);
     }
 
     /// The log of a partition from whose state the core responds. For any other it has only errors.
@@ -285,7 +294,7 @@ impl GroupCoordinator {
             base_sequence: -1,
         });
         match self.served_log(partition) {
-            Some(log) => log.append_as(producer, records, done),
+            Some(log) => log.append_batch((producer, self.urgency.get()), records, done),
             None => done(Err(StateError::NotLeader)),
         }
     }

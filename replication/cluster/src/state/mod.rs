@@ -198,19 +198,10 @@ impl StateLog {
         records: impl IntoIterator<Item = StateRecord<'a>>,
         done: impl FnOnce(Result<i64, StateError>) + 'static,
     ) {
-        self.append_as(None, records, done);
+        self.append_batch((None, Urgency::Prompt), records, done);
     }
 
     /// As [`Self::append`]. With a producer, the batch belongs to its open transaction.
-    pub fn append_as<'a>(
-        &self,
-        producer: Option<BatchProducer>,
-        records: impl IntoIterator<Item = StateRecord<'a>>,
-        done: impl FnOnce(Result<i64, StateError>) + 'static,
-    ) {
-        self.append_batch((producer, Urgency::Prompt), records, done);
-    }
-
     fn append_batch<'a>(
         &self,
         (producer, urgency): (Option<BatchProducer>, Urgency),

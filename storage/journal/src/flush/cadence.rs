@@ -44,6 +44,8 @@ pub struct Cadence {
     round_at: Option<Duration>,
     written_at: Duration,
     answered_at: Duration,
+    /// From when a write without an acknowledgement is lone.
+    lone_at: Duration,
     gap: Duration,
     /// Moving averages over the rounds that were served at once.
     mean_gap: Duration,
@@ -78,6 +80,20 @@ impl Cadence {
         self.depth = self.depth.max(self.unanswered);
         self.written_at = now;
         self.urgency
+    }
+
+    /// A write has arrived that gets no acknowledgement, such as one with QoS 0.
+    pub fn handle_one_way(&mut self, now: Duration) -> Urgency {
+        match now >= std::mem::replace(&mut self.lone_at, now + LONE_SILENCE) {
+            true => Urgency::Lone,
+            false => Urgency::Steady,
+        }
+    }
+
+    /// Whether [`Self::handle_write`] has never been called.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.round_at.is_none()
     }
 
     /// Whether its last round had more unanswered writes than a waiting thread and a heartbeat.

@@ -264,3 +264,10 @@ fn a_pump_is_gathered_unless_it_has_a_backlog() {
         assert!(stored > 19 * per_second, "{stored}");
     }
 }
+
+#[test]
+fn a_write_without_an_acknowledgement_is_lone_after_a_silence() {
+    let mut cadence = Cadence::default();
+    let are_lone = [0, 1000, 2500, 4500].map(|ms| cadence.handle_one_way(MS * ms) == Urgency::Lone);
+    assert_eq!(are_lone, [true, false, false, true]);
+}

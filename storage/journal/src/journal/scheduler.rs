@@ -6,14 +6,14 @@
 //!                   commit starts as soon as the last has ended, and every record then waits for
 //!                   two flushes. Waiting briefly for the acknowledged group joins them into one.
 //! The rule          after a commit, the next waits until as many records have arrived as were
-//!                   acknowledged, for at most the time of a flush. After each wait in vain, twice
+//!                   acknowledged, for one or two flush times. After each wait in vain, twice
 //!                   as many commits in a row must show split groups before the next wait.
 
 use std::time::Duration;
 
 use crate::limits::{
     BACKGROUND_WAIT_FLUSHES, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
-    GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, SLOW_FLUSH_TIME,
+    GATHER_BACKOFF_COMMITS_MAX, GATHER_GROUP_RECORDS, GATHER_TIME_MAX, SLOW_FLUSH_TIME,
 };
 use crate::options::CommitInterval;
 
@@ -38,6 +38,7 @@ pub(super) struct CommitScheduler {
     last_end: Duration,
     /// Waiters that the last commit has released, and those that arrived during it.
     expected: u32,
+    released: u32,
     is_gathering: bool,
     /// Commits in a row during which something arrived, and how many gathering needs.
     split_commits: u32,
@@ -54,6 +55,7 @@ impl CommitScheduler {
             last_start: None,
             last_end: Duration::ZERO,
             expected: 0,
+            released: 0,
             is_gathering: false,
             split_commits: 0,
             split_commits_min: 0,
@@ -90,7 +92,11 @@ impl CommitScheduler {
             CommitInterval::Auto if is_writing => return Decision::WaitForCommit,
             CommitInterval::Auto => {
                 let waits = waiters < self.expected && self.split_commits >= self.split_commits_min;
-                waits.then(|| self.last_end + self.flush_time.min(GATHER_TIME_MAX))
+                // The rest of a large group that is half back would otherwise take another commit.
+                let is_returning = self.released >= GATHER_GROUP_RECORDS
+                    && self.expected.saturating_sub(waiters) <= self.released >> 1;
+                let window = self.flush_time * (1 + u32::from(is_returning));
+                waits.then(|| self.last_end + window.min(GATHER_TIME_MAX))
             }
         };
         let due = due.filter(|due| *due > now);
@@ -123,6 +129,7 @@ impl CommitScheduler {
         let earlier = self.flush_time * (COMMIT_TIME_SAMPLES - 1);
         self.flush_time = (earlier + sample) / COMMIT_TIME_SAMPLES;
         self.last_end = self.last_start.unwrap_or_default() + took;
+        self.released = released;
         self.expected = released.saturating_add(queued);
         self.split_commits = match queued {
             0 => 0,
@@ -165,7 +172,7 @@ mod tests {
         assert_eq!(scheduler.decide(MS, 50, true), Decision::WaitForCommit);
         let mut decide = |now, waiters| scheduler.decide(MS * now, waiters, false);
         assert_eq!(decide(8, 100), Decision::WaitUntil(MS * 16));
-        assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 16));
+        assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 24));
         assert_eq!(decide(12, 200), Decision::Write);
     }
 

@@ -80,7 +80,7 @@ fn submit<T: Send + 'static>(
     take: fn(kafka_coordinator::group::Reply) -> Option<T>,
     answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
 ) {
-    let input = |_: &Shard, core: &mut Coordinator, now, token| input(core, now, token);
+    let input = |_: &Rc<Shard>, core: &mut Coordinator, now, token| input(core, now, token);
     submit_with_shard(shard, group_id, reply, input, take, answer);
 }
 
@@ -89,7 +89,7 @@ fn submit_with_shard<T: Send + 'static>(
     shard: &Rc<Shard>,
     group_id: &str,
     reply: Reply,
-    input: impl FnOnce(&Shard, &mut Coordinator, Now, ReplyToken) + Send + 'static,
+    input: impl FnOnce(&Rc<Shard>, &mut Coordinator, Now, ReplyToken) + Send + 'static,
     take: fn(kafka_coordinator::group::Reply) -> Option<T>,
     answer: impl FnOnce(Reply, Result<T, GroupError>) + 'static,
 ) {

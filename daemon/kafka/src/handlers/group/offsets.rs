@@ -49,11 +49,16 @@ pub(crate) fn offset_commit(shard: &Rc<Shard>, request: &RequestContext, reply: 
         retention_time_ms: body.retention_time_ms,
         topics,
     };
-    submit(
+    let (connection, own) = (&request.connection, Rc::clone(shard));
+    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    super::submit_with_shard(
         shard,
         &body.group_id,
         reply,
-        move |coordinator, now, token| coordinator.handle_offset_commit(now, token, &commit),
+        move |there, core, now, token| {
+            coordinator(there).set_urgency(urgency);
+            core.handle_offset_commit(now, token, &commit);
+        },
         |reply| {
             if let group::Reply::OffsetCommit(offsets) = reply {
                 Some(offsets)
@@ -61,7 +66,10 @@ pub(crate) fn offset_commit(shard: &Rc<Shard>, request: &RequestContext, reply: 
                 None
             }
         },
-        move |reply, result| answer_commit(reply, answers, result),
+        move |reply, result| {
+            reply.connection().cadence.end(&own, 1);
+            answer_commit(reply, answers, result);
+        },
     );
 }
 
