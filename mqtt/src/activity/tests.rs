@@ -1,3 +1,5 @@
+//! Tests of the activity of topics and clients.
+
 use std::time::Duration;
 
 use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Part, Saver, Selection};

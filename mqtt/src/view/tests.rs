@@ -1,3 +1,5 @@
+//! Tests of the borrowed view of a PUBLISH.
+
 use super::PublishView;
 use crate::framing::decode;
 use crate::packet::{Incoming, Version};

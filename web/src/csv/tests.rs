@@ -1,3 +1,5 @@
+//! Tests of the CSV export.
+
 use super::{Entry, MEMBERS_MAX, Selection, Sheet, Span};
 
 /// The lines for these values, without the first five columns.

@@ -1,3 +1,5 @@
+//! Tests of forwarding to a leader.
+
 use super::Verdict::{Final, Refused, Unknown};
 use super::*;
 
