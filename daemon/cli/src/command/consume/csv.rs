@@ -9,7 +9,7 @@ use super::range::{OffsetRange, StopAt};
 use super::{Cluster, Fetcher, Position, TopicPartition, Verdict};
 use super::{CommandError, ConsumeArguments, Decoder, complain, has_raw_records, with_decoded};
 use crate::client::ClientError;
-use crate::command::terminal::Escaping;
+use crate::command::terminal;
 
 struct Reader<'a> {
     arguments: &'a ConsumeArguments,
@@ -51,7 +51,7 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
         spans.extend(span.offsets.map(|offsets| (partition, offsets)));
     }
     let is_raw = has_raw_records(arguments.raw);
-    let mut out = Escaping::lines(BufWriter::new(io::stdout().lock())).unless(is_raw);
+    let mut out = BufWriter::new(terminal::stdout().unless(is_raw));
     let mut print = |line: &str| match line.strip_suffix("\r\n").filter(|_| !is_raw) {
         Some(line) => writeln!(out, "{line}"),
         None => out.write_all(line.as_bytes()),
