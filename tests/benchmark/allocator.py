@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 
 from shards import PRODUCED, thread_times
+
 from support import Broker
 from support.transforms import ROOT, go
 
