@@ -31,7 +31,8 @@ def measure(work: Path, memory: str, preload: str) -> float:
             figures = json.loads(subprocess.check_output([work / "load", *flags.split()]))
             if figures["consumed"] == 0:
                 raise AssertionError("the consumers got nothing")
-            return (thread_times(broker) - before).total() / 1000 / broker.metrics().total(PRODUCED)
+            nanoseconds = (thread_times(broker) - before).total()
+            return float(nanoseconds / 1000 / broker.metrics().total(PRODUCED))
 
 
 def main() -> None:

@@ -62,7 +62,7 @@ def wait_until_idle(broker: Broker) -> None:
 def has_records(broker: Broker) -> bool:
     """Whether the load has begun."""
     with Connection(broker.bootstrap) as connection:
-        return connection.offset("events", 0, LATEST) > 0
+        return bool(connection.offset("events", 0, LATEST) > 0)
 
 
 def load(broker: Broker, address: str, cell: str, options: argparse.Namespace) -> Counter[str]:
