@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use storage::Urgency;
@@ -143,7 +143,7 @@ impl Drop for AddressWrite {
 }
 
 fn with_address<T>(hash: u8, change: impl FnOnce(&mut Cadence, Duration) -> T) -> Option<T> {
-    let mut table = ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut table = runtime::lock::lock(&ADDRESSES);
     let new = || (Instant::now(), vec![Cadence::default(); 1 << u8::BITS]);
     let (origin, cadences) = table.get_or_insert_with(new);
     Some(change(
