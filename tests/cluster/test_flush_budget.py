@@ -165,7 +165,8 @@ def stored(reply):
     ],
 )
 def test_a_waiting_producer_is_not_throttled_beside_steady_traffic(site, kind):
-    with Sensors(site.ports, 1):
+    # A pool has to stand out from the other writes of its address, which the sensors share here.
+    with Sensors(site.ports, 1, count=20 if kind == "pool" else 100):
         write, times = waiting_writer(site, kind), []
         time.sleep(1.2)
         before = commits(site.nodes[0], "prompt_commits")

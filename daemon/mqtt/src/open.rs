@@ -38,7 +38,9 @@ pub(super) struct Opened {
 pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect: Box<Connect>) {
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
-        let (urgency, opening) = node::cadence::begin_connect(&shard, connection.peer().ip());
+        let (urgency, opening) = connection
+            .cadence
+            .begin_connect(&shard, connection.peer().ip());
         connection.session_urgency.set(urgency);
         let opened = open(&shard, &connection, &connect).await;
         drop(opening);

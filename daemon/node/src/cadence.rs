@@ -3,7 +3,7 @@
 //! A client may open a connection for each write. So the first write of a connection also counts
 //! for its address, in a table that all shards share.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::sync::Mutex;
@@ -25,7 +25,12 @@ thread_local! {
 
 /// The writes of one connection. It does nothing where no replica can be on flash.
 #[derive(Debug, Default)]
-pub struct WriteCadence(RefCell<Option<Box<Writes>>>);
+pub struct WriteCadence {
+    writes: RefCell<Option<Box<Writes>>>,
+    has_connect: Cell<bool>,
+}
+
+type Judge = fn(&mut Cadence, Duration) -> Urgency;
 
 #[derive(Debug, Default)]
 struct Writes {
@@ -50,18 +55,32 @@ pub fn may_have_budget(shard: &Shard) -> bool {
 }
 
 impl WriteCadence {
+    /// The urgency of what a client stores by connecting, as some devices do for each reading.
+    /// Keep the second result until the client gets its response.
+    pub fn begin_connect(&self, shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
+        self.has_connect.set(true);
+        let (urgency, write) = may_have_budget(shard)
+            .then(|| AddressWrite::begin(address, Cadence::handle_write))
+            .unzip();
+        (urgency.unwrap_or_default(), write)
+    }
+
     /// A write has arrived from `address`. Call [`Self::end`] when it is answered.
     pub fn begin(&self, shard: &Shard, address: IpAddr) -> Urgency {
         if !may_have_budget(shard) {
             return Urgency::Prompt;
         }
-        let mut writes = self.0.borrow_mut();
+        let mut writes = self.writes.borrow_mut();
         let writes = writes.get_or_insert_default();
         let is_first = writes.cadence.is_new();
         let (now, is_pipelined) = (shard.clock().now(), writes.cadence.is_pipelined());
         let mut urgency = writes.cadence.handle_write(now);
         if is_first {
-            let (of_address, first) = AddressWrite::begin(address, false);
+            let judge: Judge = match self.has_connect.get() {
+                true => Cadence::handle_first_publish,
+                false => Cadence::handle_write,
+            };
+            let (of_address, first) = AddressWrite::begin(address, judge);
             (urgency, writes.address_hash) = (of_address, first.0);
             writes.first = Some(first);
         }
@@ -76,7 +95,7 @@ impl WriteCadence {
         if !may_have_budget(shard) {
             return Urgency::Prompt;
         }
-        let mut writes = self.0.borrow_mut();
+        let mut writes = self.writes.borrow_mut();
         writes
             .get_or_insert_default()
             .cadence
@@ -85,13 +104,13 @@ impl WriteCadence {
 
     /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.
     pub fn resume(&self) -> Urgency {
-        let mut writes = self.0.borrow_mut();
+        let mut writes = self.writes.borrow_mut();
         (writes.as_mut()).map_or(Urgency::Prompt, |one| one.cadence.handle_step())
     }
 
     /// So many writes have been acknowledged or refused.
     pub fn end(&self, shard: &Shard, count: usize) {
-        if let Some(writes) = self.0.borrow_mut().as_mut().filter(|_| count > 0) {
+        if let Some(writes) = self.writes.borrow_mut().as_mut().filter(|_| count > 0) {
             let now = shard.clock().now();
             writes.cadence.handle_answered(now, count);
             writes.with_reactions(|one| one.handle_answered(now));
@@ -116,22 +135,11 @@ impl PumpCadence {
     }
 }
 
-/// The urgency of what an MQTT client stores by connecting, as some devices do for each reading.
-/// Keep the second result until the client gets its response.
-pub fn begin_connect(shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
-    let (urgency, write) = may_have_budget(shard)
-        .then(|| AddressWrite::begin(address, true))
-        .unzip();
-    (urgency.unwrap_or_default(), write)
-}
-
 impl AddressWrite {
-    fn begin(address: IpAddr, is_connect: bool) -> (Urgency, Self) {
+    fn begin(address: IpAddr, judge: Judge) -> (Urgency, Self) {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let [hash, ..] = hasher.hash_one(address).to_le_bytes();
-        // A publish right after its CONNECT says nothing about the next one.
-        let hash = hash ^ u8::from(is_connect);
-        let urgency = with_address(hash, Cadence::handle_write).unwrap_or_default();
+        let urgency = with_address(hash, judge).unwrap_or_default();
         (urgency.max(Urgency::Lone), Self(hash))
     }
 }

@@ -31,7 +31,7 @@ const WINDOW_FILL_TIME: Duration = Duration::from_millis(10);
 const PROBE_SPACING: (u32, u32) = (4, 64);
 
 /// Long gaps in a row that end the status of a waiting client: at first, and at most.
-const CREDIT: (u8, u8) = (2, 4);
+const CREDIT: (u8, u8) = (3, 4);
 
 /// Wrong verdicts that count against a client. Each asks for two more rounds of evidence.
 const MISTAKES_MAX: u8 = 3;
@@ -108,6 +108,15 @@ impl Cadence {
         self.urgency
     }
 
+    /// The first write after a CONNECT that counted as a write. If it follows at once, the two are
+    /// one visit: judged apart, the wait of each would look like a pause of the client.
+    pub fn handle_first_publish(&mut self, now: Duration) -> Urgency {
+        match now < self.answered_at + GAP_MAX {
+            true => self.handle_step(),
+            false => self.handle_write(now),
+        }
+    }
+
     /// So many writes have been acknowledged or refused.
     pub fn handle_answered(&mut self, now: Duration, count: usize) {
         if count > 0 && self.unanswered > 0 {
@@ -140,7 +149,8 @@ impl Cadence {
             self.judge_waiting(now, gap, latency);
         } else {
             let was_held = latency > WINDOW_FILL_TIME * 2;
-            let is_constant = gap.abs_diff(gap_before) < GAP_TOLERANCE && gap < HELD_GAP_MAX;
+            let is_constant =
+                gap.abs_diff(gap_before) < GAP_TOLERANCE.max(gap / 16) && gap < HELD_GAP_MAX;
             let follows = gap < GAP_MAX && self.mistakes == 0
                 || is_constant && (was_held || now < round_at + GAP_MAX)
                 || gap * 2 < latency && gap < GAP_MAX;
@@ -166,6 +176,8 @@ impl Cadence {
             self.credit -= 1;
             if self.credit == 0 {
                 self.revoke();
+                // It has passed a probe, so it has only paused, or was held on another node.
+                self.mistakes *= u8::from(self.probe_spacing == PROBE_SPACING.0);
             }
             return;
         }
