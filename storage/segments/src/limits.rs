@@ -89,6 +89,19 @@ pub const BACKGROUND_WAIT_FLUSHES: u32 = 4;
 /// Acknowledged records from which the return of half of them is not taken for chance.
 pub const GATHER_GROUP_RECORDS: u32 = 64;
 
+/// A commit that takes this long has stalled.
+pub const STALL_TIME: Duration = Duration::from_millis(30);
+
+/// A disk counts as throttled after this many stalls, each within [`STALL_MEMORY`] of the last. Its
+/// commits are fast until a quota of requests is used up, so their mean time hides their cost.
+pub const THROTTLED_STALLS: u32 = 3;
+
+/// Time after the last stall for which a disk still counts as throttled.
+pub const STALL_MEMORY: Duration = Duration::from_secs(1);
+
+/// Least flush time that gathering assumes on a throttled disk.
+pub const THROTTLED_FLUSH_TIME: Duration = Duration::from_millis(10);
+
 /// Most commits that go without gathering after attempts that gained nothing.
 pub const GATHER_BACKOFF_COMMITS_MAX: u32 = 32;
 

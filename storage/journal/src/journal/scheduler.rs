@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::limits::{
     BACKGROUND_WAIT_FLUSHES, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
     GATHER_BACKOFF_COMMITS_MAX, GATHER_GROUP_RECORDS, GATHER_TIME_MAX, SLOW_FLUSH_TIME,
+    STALL_MEMORY, STALL_TIME, THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
 };
 use crate::options::CommitInterval;
 
@@ -43,6 +44,9 @@ pub(super) struct CommitScheduler {
     /// Commits in a row during which something arrived, and how many gathering needs.
     split_commits: u32,
     split_commits_min: u32,
+    /// Stalls that followed each other closely, and when the last one ended.
+    stalls: u32,
+    stalled_at: Duration,
     /// Since when the next commit has waited for background work.
     deferred_at: Option<Duration>,
 }
@@ -59,6 +63,8 @@ impl CommitScheduler {
             is_gathering: false,
             split_commits: 0,
             split_commits_min: 0,
+            stalls: 0,
+            stalled_at: Duration::ZERO,
             deferred_at: None,
         }
     }
@@ -68,9 +74,17 @@ impl CommitScheduler {
         self.flush_time
     }
 
+    /// What one commit less saves.
+    fn commit_cost(&self) -> Duration {
+        match self.stalls >= THROTTLED_STALLS {
+            true => self.flush_time.max(THROTTLED_FLUSH_TIME),
+            false => self.flush_time,
+        }
+    }
+
     /// Whether commits cost so much that gathering is worthwhile.
     fn is_disk_slow(&self) -> bool {
-        self.flush_time >= SLOW_FLUSH_TIME
+        self.commit_cost() >= SLOW_FLUSH_TIME
     }
 
     /// How long a commit that is due stays open while background work has the disk. It would wait
@@ -95,7 +109,7 @@ impl CommitScheduler {
                 // The rest of a large group that is half back would otherwise take another commit.
                 let is_returning = self.released >= GATHER_GROUP_RECORDS
                     && self.expected.saturating_sub(waiters) <= self.released >> 1;
-                let window = self.flush_time * (1 + u32::from(is_returning));
+                let window = self.commit_cost() * (1 + u32::from(is_returning));
                 waits.then(|| self.last_end + window.min(GATHER_TIME_MAX))
             }
         };
@@ -129,6 +143,12 @@ impl CommitScheduler {
         let earlier = self.flush_time * (COMMIT_TIME_SAMPLES - 1);
         self.flush_time = (earlier + sample) / COMMIT_TIME_SAMPLES;
         self.last_end = self.last_start.unwrap_or_default() + took;
+        if self.last_end.saturating_sub(self.stalled_at) > STALL_MEMORY {
+            self.stalls = 0;
+        }
+        if took >= STALL_TIME {
+            (self.stalls, self.stalled_at) = (self.stalls.saturating_add(1), self.last_end);
+        }
         self.released = released;
         self.expected = released.saturating_add(queued);
         self.split_commits = match queued {
