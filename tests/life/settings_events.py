@@ -63,6 +63,7 @@ def variants(files):
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}
     remote |= {"topic.prefix": "cloud/", "will.topic": "state", "will.retain": False}
+    remote |= {"topic.strip": "in/"}
     inline = {"output.topics": None, "builtin": "redact", "var.FIELDS": "absent"}
     as_module = {"builtin": None, "file": f"{files}/identity.wasm", "timeout.ms": 5000}
     return {
