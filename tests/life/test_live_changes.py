@@ -19,8 +19,9 @@ SECOND_NAMES = {"sasl.oauthbearer.ca.location", "schemas.ca.location"}
 @pytest.mark.default
 @pytest.mark.parametrize("table", ["mirror", "mqtt.bridge", "transform"])
 def test_every_key_has_a_variant(table):
-    source = Path(__file__).parents[2] / f"daemon/config/src/{table.replace('.', '_')}.rs"
-    keys = re.findall(r'"(.+?)"', re.search(r"(?s)const KEYS.*?\];", source.read_text())[0])
+    page = (Path(__file__).parents[2] / "docs/reference/keys.md").read_text()
+    section = page.split(f"## `[[{table}]]`")[1].split("\n## ")[0]
+    keys = re.findall(r"(?m)^\| `(.+?)`", section.replace("var.NAME", "var.FIELDS"))
     of_table = [one for one in variants("").values() if one.table and one.table[0] == table]
     assert "name" in keys
     assert not set(keys) - {key for one in of_table for key in one.keys} - SECOND_NAMES
