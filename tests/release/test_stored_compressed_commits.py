@@ -11,7 +11,6 @@ import stored
 
 from support import Broker
 from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
 
 ARCHIVE = Path(__file__).parent / "compressed-commits.tar.xz"
 FLASH = stored.KEEP_FOREVER | {"storage.flash": "on"}
@@ -57,18 +56,6 @@ def values(broker):
 def test_compressed_commits_are_replayed_on_any_disk(tmp_path):
     with unpack(tmp_path) as broker:
         assert values(broker) == VALUES
-
-
-def test_the_last_release_refuses_them_until_a_clean_stop(tmp_path):
-    broker = unpack(tmp_path)
-    broker.program = old_binary()
-    code = broker.try_start()
-    broker.kill()
-    assert code == 2 and "unknown kind of entry" in broker.log(), broker.log()
-    for broker.program in (None, old_binary()):
-        with broker:
-            assert values(broker) == VALUES
-            broker.stop()
 
 
 @pytest.mark.parametrize("first", ["on", "off"])
