@@ -181,7 +181,7 @@ def test_a_shared_subscription_swallows_no_message(site):
 def test_an_acl_file_of_mosquitto_is_imported(site, tmp_path):
     file = tmp_path / "acl"
     file.write_text("topic read #\nuser ada\ntopic write a/#\ntopic deny a/b\npattern write u/%u\n")
-    assert "line 1 is skipped" in site.cli("acl", "import", file).stderr
+    assert "line 1: rules for anonymous clients" in site.cli("acl", "import", file).stderr
     ada = SecureMqtt(site, "ada")
     for topic, code in [
         ("a/a", 0),
