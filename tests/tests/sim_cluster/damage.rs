@@ -269,7 +269,7 @@ pub(crate) fn before_start(world: &World, node: usize) -> Options {
             if let Some(images) = damage.images.borrow().get(&node) {
                 restore_image(world, node, &disk, world.choose(images));
             }
-        } else {
+        } else if files_of(&disk).values().flatten().any(|byte| *byte != 0) {
             let mut kind = *world.choose(&KINDS);
             while !(0..10).any(|_| damage_file(world, (node, &disk), kind, head.is_some())) {
                 kind = *world.choose(&KINDS);
