@@ -20,7 +20,8 @@ static ADDRESSES: Mutex<Option<(Instant, Vec<Cadence>)>> = Mutex::new(None);
 
 thread_local! {
     /// All writes on this shard, for each hash of an address.
-    static REACTIONS: RefCell<Vec<Reactions>> = RefCell::new(vec![Reactions::default(); 1 << u8::BITS]);
+    static REACTIONS: RefCell<Vec<Reactions>> =
+        RefCell::new(vec![Reactions::default(); 1 << u8::BITS]);
 }
 
 /// The writes of one connection. It does nothing where no replica can be on flash.
