@@ -86,9 +86,6 @@ pub const GATHER_TIME_MAX: Duration = Duration::from_millis(20);
 /// [`GATHER_TIME_MAX`]. It is then queued at the disk, which may serve both at once.
 pub const BACKGROUND_WAIT_FLUSHES: u32 = 4;
 
-/// Acknowledged records from which the return of half of them is not taken for chance.
-pub const GATHER_GROUP_RECORDS: u32 = 64;
-
 /// A commit that takes this long has stalled.
 pub const STALL_TIME: Duration = Duration::from_millis(30);
 

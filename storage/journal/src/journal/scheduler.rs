@@ -6,15 +6,15 @@
 //!                   commit starts as soon as the last has ended, and every record then waits for
 //!                   two flushes. Waiting briefly for the acknowledged group joins them into one.
 //! The rule          after a commit, the next waits until as many records have arrived as were
-//!                   acknowledged, for one or two flush times. After each wait in vain, twice
+//!                   acknowledged, for at most the time of a flush. After each wait in vain, twice
 //!                   as many commits in a row must show split groups before the next wait.
 
 use std::time::Duration;
 
 use crate::limits::{
     BACKGROUND_WAIT_FLUSHES, COMMIT_TIME_SAMPLE_MAX, COMMIT_TIME_SAMPLES, FLUSH_EQUIVALENT_BYTES,
-    GATHER_BACKOFF_COMMITS_MAX, GATHER_GROUP_RECORDS, GATHER_TIME_MAX, SLOW_FLUSH_TIME,
-    STALL_MEMORY, STALL_TIME, THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
+    GATHER_BACKOFF_COMMITS_MAX, GATHER_TIME_MAX, SLOW_FLUSH_TIME, STALL_MEMORY, STALL_TIME,
+    THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
 };
 use crate::options::CommitInterval;
 
@@ -39,7 +39,6 @@ pub(super) struct CommitScheduler {
     last_end: Duration,
     /// Waiters that the last commit has released, and those that arrived during it.
     expected: u32,
-    released: u32,
     is_gathering: bool,
     /// Commits in a row during which something arrived, and how many gathering needs.
     split_commits: u32,
@@ -59,7 +58,6 @@ impl CommitScheduler {
             last_start: None,
             last_end: Duration::ZERO,
             expected: 0,
-            released: 0,
             is_gathering: false,
             split_commits: 0,
             split_commits_min: 0,
@@ -106,11 +104,7 @@ impl CommitScheduler {
             CommitInterval::Auto if is_writing => return Decision::WaitForCommit,
             CommitInterval::Auto => {
                 let waits = waiters < self.expected && self.split_commits >= self.split_commits_min;
-                // The rest of a large group that is half back would otherwise take another commit.
-                let is_returning = self.released >= GATHER_GROUP_RECORDS
-                    && self.expected.saturating_sub(waiters) <= self.released >> 1;
-                let window = self.commit_cost() * (1 + u32::from(is_returning));
-                waits.then(|| self.last_end + window.min(GATHER_TIME_MAX))
+                waits.then(|| self.last_end + self.commit_cost().min(GATHER_TIME_MAX))
             }
         };
         let due = due.filter(|due| *due > now);
@@ -149,7 +143,6 @@ impl CommitScheduler {
         if took >= STALL_TIME {
             (self.stalls, self.stalled_at) = (self.stalls.saturating_add(1), self.last_end);
         }
-        self.released = released;
         self.expected = released.saturating_add(queued);
         self.split_commits = match queued {
             0 => 0,
@@ -192,7 +185,7 @@ mod tests {
         assert_eq!(scheduler.decide(MS, 50, true), Decision::WaitForCommit);
         let mut decide = |now, waiters| scheduler.decide(MS * now, waiters, false);
         assert_eq!(decide(8, 100), Decision::WaitUntil(MS * 16));
-        assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 24));
+        assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 16));
         assert_eq!(decide(12, 200), Decision::Write);
     }
 
