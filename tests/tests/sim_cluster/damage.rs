@@ -422,6 +422,8 @@ pub(crate) async fn handle_failed_recovery(world: &World, node: usize, error: &O
 fn simulate(seed: u64, is_traced: bool) -> Run {
     let mut scenario = Scenario::new(seed);
     scenario.moves_replicas = false;
+    // The seeds of the planted bugs need the timing of other disks.
+    scenario.flash_remainder = 4;
     let world = World::of(scenario, is_traced);
     world.damage.strikes_left.set(STRIKES);
     world.spawn(run);

@@ -34,6 +34,8 @@ pub(crate) struct Scenario {
     /// Payload that a link takes at once.
     pub(crate) frame_bytes: usize,
     pub(crate) moves_replicas: bool,
+    /// The disks are flash in one of eight seeds: those with this remainder.
+    pub(crate) flash_remainder: u64,
     /// Keys seldom repeat, so compaction thins batches but leaves no holes between them.
     pub(crate) has_many_keys: bool,
     pub(crate) producers_maximum: usize,
@@ -103,6 +105,7 @@ impl Scenario {
             latency_micros: one_of(&[150, 600, 10_000]),
             frame_bytes: one_of(&[300, 4096, 64 * 1024]),
             moves_replicas: one_of(&[0, 1]) == 1,
+            flash_remainder: 7,
             has_many_keys: one_of(&[0, 0, 1]) == 1,
             producers_maximum: storage::limits::PRODUCERS_GATEWAY,
             on_corruption: storage::OnCorruption::Halt,
@@ -127,7 +130,7 @@ impl Scenario {
             ring_files: 4,
             ring_file_bytes: 32 * 1024,
             commit_bytes: 16 * 1024,
-            is_flash: self.seed % 8 == 7,
+            is_flash: self.seed % 8 == self.flash_remainder,
             commits_in_flight: self.commits_in_flight,
             direct_bytes: DIRECT_BYTES,
             bulk_bytes: 16 * 1024,
