@@ -6,6 +6,7 @@ import shutil
 import subprocess
 
 from life.books import Violation
+from life.growth import cpu_milliseconds
 from life.timeline import DAY, Timeline
 from relay import Relay
 from support import Broker, binary, run_sluice, wait_until
@@ -32,9 +33,9 @@ SETTINGS = {
     "log.retention.check.interval.ms": 500,
     "storage.scrub.interval.ms": 20_000,
     "storage.pack": "off",
-    # At 130 MB, the code of a build without optimisation alone causes a warning.
-    "memory": "400M",
 }
+# At 130 MB, the code of a build without optimisation alone causes a warning.
+AMPLE_MEMORY_BYTES = 400_000_000
 
 
 def places(topics=TOPICS):
@@ -52,6 +53,7 @@ class Machine(PunishedNode):
     def __init__(self, timeline, directory, settings, index=0):
         super().__init__(directory, index, settings, "127.0.0.1")
         self.node_id, self.timeline = None, timeline
+        self.start_cpu_milliseconds = None
         # SIGHUP then reloads.
         self.prefix.append("nohup")
 
@@ -73,7 +75,7 @@ class WitnessMachine(Witness, Machine):
 class Plant(Cluster):
     """`settings` and `tables` are the owner's configuration. A node reads it when it starts."""
 
-    def __init__(self, directory, layout):
+    def __init__(self, directory, layout, memory_bytes=AMPLE_MEMORY_BYTES):
         self.directory, self.layout, self.timeline = directory, layout, Timeline(directory)
         self.stack = contextlib.ExitStack()
         # The node that stays off, if any.
@@ -89,7 +91,8 @@ class Plant(Cluster):
         self.centre.settings["kafka.advertise"] = self.uplink.bootstrap
         self.cloud = self.stack.enter_context(LimitedBroker(speaks_5=True))
         self.bucket = self.make_bucket()
-        self.settings = self.bucket.settings | SETTINGS
+        self.memory_bytes = memory_bytes
+        self.settings = self.bucket.settings | SETTINGS | {"memory": str(memory_bytes)}
         # Release 0.2.0 refuses this key.
         if b"--site-files-dir" in subprocess.check_output([binary(), "start", "--help"]):
             self.settings["site.files.dir"] = str(directory / "site-files")
@@ -176,6 +179,7 @@ class Plant(Cluster):
         for node in nodes:
             wait_until(lambda one=node: not one.is_running() or one.is_ready(), f"{node} to start")
             self.check_running(node)
+            node.start_cpu_milliseconds = cpu_milliseconds(node)
 
     def check_running(self, *nodes):
         for node in nodes or self.living():

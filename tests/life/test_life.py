@@ -22,6 +22,7 @@ from life import (  # noqa: F401 (they fill the deck)
 )
 from life.books import Violation
 from life.deck import EVENTS, episodes
+from life.growth import Growth
 from life.plant import LAYOUTS, ONE, Plant
 from life.story import Life
 from life.timeline import DAY, WEEK
@@ -29,7 +30,8 @@ from support.old_releases import old_binary
 
 SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
 SECONDS = int(os.environ.get("LIFE_SECONDS", 600))
-DAYS = int(os.environ.get("LIFE_DAYS", 90))
+DAYS = int(os.environ.get("LIFE_DAYS", 365))
+MEMORY_BYTES = 130_000_000
 NAMES = [name for name in os.environ.get("LIFE_EVENTS", "").split(",") if name]
 
 
@@ -72,8 +74,8 @@ def test_an_episode_that_has_found_a_fault(tmp_path, names):
 def test_a_long_life_accounts_for_every_record(tmp_path, layout):
     print(f"TEST_SEED={SEED}")
     chance, began = random.Random(f"{SEED} {layout}"), time.monotonic()
-    with Plant(tmp_path, layout) as plant:
-        life = Life(plant)
+    with Plant(tmp_path, layout, MEMORY_BYTES) as plant:
+        life, growth = Life(plant), Growth(plant)
         for episode in episodes(plant, chance, NAMES):
             life.run_episode(episode, chance)
             life.recover()
@@ -81,10 +83,31 @@ def test_a_long_life_accounts_for_every_record(tmp_path, layout):
             while plant.timeline.skipped_seconds < progress * DAYS * DAY:
                 life.pass_time(WEEK)
                 life.step()
+            growth.sample()
             if progress == 1:
                 break
         assert life.counts, f"none of {NAMES} can happen to this site"
-        life.log(f"{len(life.books.readings)} readings, {dict(life.counts)}")
+        life.log(f"{len(life.books.readings)} readings, {dict(life.counts)}\n{growth}")
+        # In a shorter run, most events happen for the first time.
+        if SECONDS >= 1200:
+            growth.check()
+
+
+@pytest.mark.timeout(0)
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_two_years_without_a_restart_level_off(tmp_path, layout):
+    """The restarts of an eventful life would hide a leak."""
+    with Plant(tmp_path, layout, MEMORY_BYTES) as plant:
+        life, growth = Life(plant), Growth(plant)
+        for _ in range(104):
+            life.pass_time(WEEK)
+            life.step()
+            # Periodic tasks need real time.
+            time.sleep(1.5)
+            growth.sample()
+        life.recover()
+        life.log(growth)
+        growth.check()
 
 
 @pytest.mark.parametrize(
