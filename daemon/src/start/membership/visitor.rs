@@ -209,16 +209,21 @@ impl<'a> Visitor<'a> {
                     .inspect_err(|error| warn!(%error, "admin.listen"))
                     .ok()
             });
+            self.show_reason();
             // Otherwise `systemctl restart` and an upgrade would hang until the other nodes run.
             service_manager::ready(&format!("Waiting for {}", self.waiting_for));
             self.next_report = Instant::now();
         }
         if Instant::now() >= self.next_report {
             service_manager::starting(&format!("Waiting for {}", self.waiting_for));
-            if let Some(admin) = &self.admin {
-                admin.set_reason(format!("the node is waiting for {}", self.waiting_for));
-            }
+            self.show_reason();
             self.next_report = Instant::now() + service_manager::report_interval();
+        }
+    }
+
+    fn show_reason(&self) {
+        if let Some(admin) = &self.admin {
+            admin.set_reason(format!("the node is waiting for {}", self.waiting_for));
         }
     }
 
