@@ -173,7 +173,21 @@ def test_the_old_name_of_a_rejecting_mirror_does_not_fill_the_byte_budget(tmp_pa
         assert {(one["reader"], one["cause"]) for one in losses} == {("hq", "disk_full")}
 
 
-def test_forgetting_frees_a_full_disk(loop_disk, tmp_path):
+def test_a_mirror_is_forgotten_on_a_full_disk(loop_disk, tmp_path):
+    disk = loop_disk(megabytes=256)
+    settings = FAST_RETENTION | {"data.dir": str(disk.mount / "data"), "log.segment.bytes": 1 << 20}
+    with Broker(tmp_path / "gateway", settings, mirror_table()) as gateway:
+        gateway.cli("topic", "create", TOPIC)
+        produce_bulk(gateway, 20)
+        wait_for_lane(gateway)
+        restart(gateway, "")
+        fill(disk.mount / "ballast", leave_bytes=0)
+        wait_for_readers(gateway, "orphaned_records", mirror=20)
+        gateway.cli(*FORGET["mirror"])
+        wait_for_readers(gateway, "name")
+
+
+def test_an_orphan_does_not_fill_a_disk_without_a_limit(loop_disk, tmp_path):
     disk = loop_disk(megabytes=256)
     settings = FAST_RETENTION | {"data.dir": str(disk.mount / "data"), "log.segment.bytes": 1 << 20}
     with Broker(tmp_path / "gateway", settings, mirror_table()) as gateway:
@@ -181,10 +195,11 @@ def test_forgetting_frees_a_full_disk(loop_disk, tmp_path):
         produce_bulk(gateway, 20)
         wait_for_lane(gateway)
         restart(gateway, "")
-        fill(disk.mount / "ballast", leave_bytes=0)
-        wait_for_readers(gateway, "orphaned_records", mirror=20)
-        gateway.cli(*FORGET["mirror"])
-        wait_until(lambda: len(list(disk.mount.glob(f"data/logs/{TOPIC}-0*/*.log"))) <= 1, "space")
+        fill(disk.mount / "ballast", leave_bytes=72 << 20)
+        produce_bulk(gateway, 160)
+        assert 20 <= readers(gateway, "orphaned_records")["mirror"] < 180
+        losses = gateway.admin_json("/losses")["losses"]
+        assert {(one["reader"], one["cause"]) for one in losses} == {("hq", "retention")}
 
 
 def test_a_transform_is_forgotten_on_a_full_disk(loop_disk, tmp_path):

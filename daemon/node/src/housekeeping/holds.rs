@@ -4,6 +4,9 @@ use crate::partition::Partition;
 use crate::readers::ReaderKind;
 use crate::shard::Shard;
 
+/// A device is nearly full once the logs take this many times its free space: 95 %.
+const NEARLY_FULL_RATIO: u64 = 19;
+
 /// First offset that replicas must keep as it is, so that any of them can rebuild a sent batch.
 pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     partition
@@ -34,6 +37,22 @@ pub(crate) fn local_hold_from(shard: &Shard, partition: &Partition) -> Option<i6
 /// First offset that retention by time or size must keep, in one tier or the other.
 pub fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     partition.holds(shard).keep_from()
+}
+
+/// The offset below which orphans stop holding retention: on a nearly full device, the end of the
+/// oldest segment. One segment at a time keeps as much as fits.
+pub(super) fn orphans_yield_below(shard: &Shard, partition: &Partition) -> Option<i64> {
+    let budget = shard.state().engine().disk_budget();
+    if budget.device_bytes().saturating_mul(NEARLY_FULL_RATIO) > budget.used_bytes() {
+        return None;
+    }
+    let segments = partition.log().segments();
+    let oldest = segments.closed.first();
+    let end = oldest.map_or_else(|| partition.high_watermark(), |one| one.next_offset);
+    partition
+        .holds(shard)
+        .release_orphans_below(end)
+        .then_some(end)
 }
 
 /// Whether held records may be deleted when nothing else frees disk space.

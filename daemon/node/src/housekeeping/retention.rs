@@ -189,8 +189,10 @@ impl Keeper {
         if has_grown || is_full_round {
             self.roll_if_due(partition, now, has_grown).await?;
         }
-        if is_full_round && !is_follower(partition) {
-            self.remove_expired(partition).await?;
+        let yielded_end = holds::orphans_yield_below(&self.shard, partition);
+        if (is_full_round || yielded_end.is_some()) && !is_follower(partition) {
+            self.remove_expired(partition, yielded_end.unwrap_or(0))
+                .await?;
         }
         let is_disk_full = self.shard.state().engine().full_since().is_some();
         if (is_full_round || is_disk_full || self.is_short()) && !is_follower(partition) {
@@ -271,8 +273,12 @@ impl Keeper {
         segment
     }
 
-    /// Time and bytes, by the topic's configuration.
-    async fn remove_expired(&self, partition: &Partition) -> Result<(), ChangeError> {
+    /// Time and bytes, by the topic's configuration. Orphans hold nothing below `yielded_end`.
+    async fn remove_expired(
+        &self,
+        partition: &Partition,
+        yielded_end: i64,
+    ) -> Result<(), ChangeError> {
         let config = partition.config();
         let rules = RetentionRules {
             delete: config.cleanup_policy.is_delete,
@@ -285,8 +291,10 @@ impl Keeper {
             let segments = self.dated_segments(partition, &rules, rolled).await;
             rolled = segments.active;
             let (segments, clock) = ages::aged(&self.shard, partition, segments);
+            let mut held = partition.holds(&self.shard);
+            held.release_orphans_below(yielded_end);
             let facts = LogFacts {
-                hold_from: holds::keep_from(&self.shard, partition),
+                hold_from: held.keep_from(),
                 ..log_facts(Bounds::stable(&self.shard, partition), &segments)
             };
             let plan = plan_retention(&facts, &rules, clock);

@@ -21,6 +21,7 @@ pub struct LocalHold {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holds {
     keep: Option<i64>,
+    keep_for_orphans: Option<i64>,
     firm: Option<i64>,
     yielding: Option<i64>,
     orphaned: Option<i64>,
@@ -49,11 +50,17 @@ impl Holds {
                 holds.tighten(state.when_full.unwrap_or(GOES_FIRST));
                 continue;
             }
+            if state.is_orphaned {
+                lower(
+                    &mut holds.keep_for_orphans,
+                    state.hold_from.min(state.keep_from),
+                );
+                lower(&mut holds.yielding, state.hold_from);
+                lower(&mut holds.orphaned, state.hold_from);
+                continue;
+            }
             holds.add(state.hold_from, state.when_full);
             lower(&mut holds.keep, state.keep_from);
-            if state.is_orphaned {
-                lower(&mut holds.orphaned, state.hold_from);
-            }
         }
         holds
     }
@@ -93,7 +100,17 @@ impl Holds {
 
     /// First offset that retention by time or size must keep, in one tier or the other.
     pub fn keep_from(&self) -> Option<i64> {
-        self.keep
+        self.keep.into_iter().chain(self.keep_for_orphans).min()
+    }
+
+    /// Ends the orphans' hold on retention below `end`; returns whether that frees any offset.
+    /// An orphan never advances, so it would fill the device. A tiered log is evicted instead.
+    pub fn release_orphans_below(&mut self, end: i64) -> bool {
+        let before = self.keep_from();
+        if !self.is_tiered {
+            self.keep_for_orphans = self.keep_for_orphans.map(|first| first.max(end));
+        }
+        self.keep_from() != before
     }
 
     /// First offset that replicas must not compact. An orphan counts only while there is space,

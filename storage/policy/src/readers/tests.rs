@@ -63,6 +63,20 @@ fn an_orphan_holds_retention_and_yields_for_space() {
 }
 
 #[test]
+fn releasing_an_orphan_leaves_the_other_holds() {
+    let mut holds = Holds::of(&renamed(LEADER), false);
+    for (end, frees, kept) in [
+        (8, false, 10),
+        (30, true, 30),
+        (90, true, 50),
+        (99, false, 50),
+    ] {
+        assert_eq!(holds.release_orphans_below(end), frees);
+        assert_eq!(holds.keep_from(), Some(kept));
+    }
+}
+
+#[test]
 fn a_follower_holds_from_the_floor() {
     let readers = renamed(Role::Follower { floor: 70 });
     assert!(readers.iter().all(|one| !one.is_known));
