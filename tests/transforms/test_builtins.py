@@ -8,6 +8,7 @@ from test_mirrored import ON_MIRROR, mirrored
 from mqtt5_client import Client5
 from mqtt_client import PUBACK, Client
 from support import Broker, run_sluice, wait_until
+from support.forwarding import publish
 from support.kafka import Connection, Record, batch
 from support.transforms import (
     deploy_builtin,
@@ -177,3 +178,44 @@ def test_a_will_neither_is_thinned_nor_empties_the_state(broker):
     sensor.expect(PUBACK, 2)
     other.close()
     assert read_until(broker, "mqtt", "0") == ["20", "0"]
+
+
+@pytest.mark.default
+@pytest.mark.parametrize(
+    ("where", "passed", "dropped"),
+    [
+        ("v>80", '{"v":[1,[90]]}', '{"v":[1,[],2]}'),
+        ("v!=ok", '{"v":[]}', '{"v":["ok"]}'),
+        ("v!=[]", '{"v":[1]}', '{"v":[]}'),
+        (">80", "[90]", "[90] text"),
+        ("v==“ON”", '{"v":"ON"}', '{"v":"on"}'),
+        ("v==True", '{"v":true}', '{"v":false}'),
+        ("v>80", '{"v":90,"h":NaN}', '{"v":-nan}'),
+    ],
+)
+def test_a_filter_passes_what_its_author_means(where, passed, dropped):
+    result = trial(f"--builtin filter --var WHERE={where}", f"{passed}\n{dropped}\n")
+    assert (result.returncode, result.stdout) == (0, passed + "\n")
+    assert "warning" not in result.stderr
+
+
+@pytest.mark.default
+def test_a_filter_that_never_finds_a_number_warns():
+    for where in (">80", "v>80"):
+        result = trial(f"--builtin filter --var WHERE={where}", '{"v":{"value":90}}\n')
+        assert "was a number" in result.stderr
+
+
+@pytest.mark.default
+def test_a_failed_reading_does_not_cost_its_record():
+    line = '{"t":[NaN,-Infinity,nan,inf],"ssn":1}\n'
+    assert trial("--builtin redact --var FIELDS=ssn", line).stdout == line.replace("1", "null")
+
+
+@pytest.mark.parametrize("builtin", ["downsample INTERVAL=9000d", "deadband DEADBAND=1"])
+def test_mqtt_topics_with_one_key_are_thinned_separately(tmp_path, builtin):
+    name, variable = builtin.split()
+    with Broker(tmp_path, {"mqtt.rules": "+/+ -> raw key={1}"}) as broker:
+        deploy_builtin(broker, "t", name, f"--var {variable} --input-topic raw --on ingest")
+        publish(broker.mqtt_port, [("a/celsius", b"21"), ("a/humidity", b"21.5")] * 2)
+        assert texts(read(broker, "raw")) == ["21", "21.5"]

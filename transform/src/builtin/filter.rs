@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::json::{number_of, text_of, trimmed};
+use super::json::{Parsed, Reader, number_of, text_of, trimmed};
 use super::members::Members;
 use super::variables::{Policy, Variables};
 use super::{Decision, Refusal};
@@ -25,6 +25,9 @@ const OPERATORS: [(&str, Test); 7] = [
 
 const OPERATOR_SIGNS: [char; 4] = ['=', '!', '<', '>'];
 
+/// Opening and closing quotes, including those that word processors put in.
+const QUOTES: [[char; 2]; 5] = [['"', '"'], ['\'', '\''], ['“', '”'], ['„', '“'], ['‘', '’']];
+
 /// The right side of a comparison.
 #[derive(Debug)]
 enum Operand {
@@ -35,10 +38,10 @@ enum Operand {
 
 impl Operand {
     fn parse(text: &str) -> Result<Self, String> {
-        let unquoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-        let quoted = ['"', '\'']
-            .into_iter()
-            .find_map(|quote: char| unquoted(quote).filter(|inner: &&str| !inner.contains(quote)));
+        let quoted = QUOTES.into_iter().find_map(|[opening, closing]| {
+            let inner = text.strip_prefix(opening)?.strip_suffix(closing)?;
+            (!inner.contains(closing)).then_some(inner)
+        });
         let is_special = |sign: char| sign.is_whitespace() || "=!<>\"'&|,".contains(sign);
         match (quoted, number_of(text.as_bytes())) {
             (Some(inner), _) => Ok(Self::Text(inner.to_owned())),
@@ -52,7 +55,12 @@ impl Operand {
 
     fn order_of(&self, text: &[u8]) -> Option<Ordering> {
         match self {
-            Self::Text(own) => (text == own.as_bytes()).then_some(Ordering::Equal),
+            Self::Text(own) => {
+                // Python writes `True`, and a PLC `TRUE`.
+                let is_same_truth =
+                    matches!(text, b"true" | b"false") && text.eq_ignore_ascii_case(own.as_bytes());
+                (text == own.as_bytes() || is_same_truth).then_some(Ordering::Equal)
+            }
             Self::Number(own, own_integer) => {
                 let integer = || str::from_utf8(text).ok()?.parse::<i128>().ok();
                 let exact = own_integer.and_then(|own| Some(integer()?.cmp(&own)));
@@ -70,6 +78,8 @@ pub(super) struct Filter {
     operand: Operand,
     missing: Policy,
     not_json: Policy,
+    /// Whether any value was comparable or has passed; `None` before the first that is not `null`.
+    pub(super) is_comparable: Option<bool>,
 }
 
 impl Filter {
@@ -79,6 +89,7 @@ impl Filter {
             member,
             test,
             operand,
+            is_comparable: None,
             missing: variables.optional("MISSING", "drop", Policy::parse)?,
             not_json: variables.optional("NOT_JSON", "reject", Policy::parse)?,
         })
@@ -86,9 +97,23 @@ impl Filter {
 
     pub(super) fn decide(&mut self, value: &[u8], scratch: &mut Vec<u8>) -> Decision {
         let (mut is_present, mut holds) = (false, false);
+        let is_whole = matches!(&self.operand, Operand::Text(own) if own.starts_with('['));
+        let mut compare_one = |found: &[u8]| {
+            let order = self.operand.order_of(text_of(found, scratch));
+            holds |= (self.test)(order);
+            if found != b"null" && matches!(self.operand, Operand::Number(..)) {
+                self.is_comparable = self.is_comparable.max(Some(holds || order.is_some()));
+            }
+        };
         let mut compare = |found: &[u8]| {
             is_present = true;
-            holds |= (self.test)(self.operand.order_of(text_of(found, scratch)));
+            let is_array = found.starts_with(b"[")
+                && !is_whole
+                && Reader::new(found).documents(Reader::skip).is_ok();
+            let mut reader = Reader::new(found);
+            if !is_array || each_element(&mut reader, &mut compare_one).is_err() {
+                compare_one(found);
+            }
         };
         match &mut self.member {
             None => compare(trimmed(value)),
@@ -104,6 +129,24 @@ impl Filter {
             (true, false) => Decision::Drop,
         }
     }
+}
+
+/// Visits a value, or the elements of an array at any depth. An empty array counts as `null`.
+fn each_element(reader: &mut Reader<'_>, visit: &mut dyn FnMut(&[u8])) -> Parsed {
+    if reader.peek() != Some(b'[') {
+        let range = reader.span(Reader::skip)?;
+        visit(reader.slice(range));
+        return Ok(());
+    }
+    let mut is_empty = true;
+    reader.elements(|reader| {
+        is_empty = false;
+        each_element(reader, visit)
+    })?;
+    if is_empty {
+        visit(b"null");
+    }
+    Ok(())
 }
 
 fn parse_comparison(text: &str) -> Result<(Option<Members>, Test, Operand), String> {

@@ -10,6 +10,9 @@ use crate::limits::{JSON_DEPTH_MAX, JSON_SEARCH_BYTES};
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const RECORD_SEPARATOR: u8 = 0x1e;
 
+/// What Python and C write for a failed reading, although JSON does not allow it.
+const NOT_FINITE: [&str; 7] = ["NaN", "Infinity", "-Infinity", "nan", "-nan", "inf", "-inf"];
+
 /// Why a value cannot be read. It holds nothing of the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JsonError {
@@ -255,12 +258,29 @@ impl<'a> Reader<'a> {
             Some(b't') => b"true",
             Some(b'f') => b"false",
             Some(b'n') => b"null",
-            _ => return self.number(),
+            _ => {
+                let start = self.index;
+                return self.number().or_else(|_| self.not_finite(start));
+            }
         };
         if !self.rest().starts_with(word) {
-            return self.invalid();
+            return self.not_finite(self.index);
         }
         self.index += word.len();
+        Ok(())
+    }
+
+    /// Consumes one of [`NOT_FINITE`] from `start`, so that it does not cost the other readings.
+    #[cold]
+    fn not_finite(&mut self, start: usize) -> Parsed {
+        let rest = self.bytes.get(start..).unwrap_or_default();
+        let Some(word) = NOT_FINITE
+            .iter()
+            .find(|word| rest.starts_with(word.as_bytes()))
+        else {
+            return self.invalid();
+        };
+        self.index = start + word.len();
         Ok(())
     }
 

@@ -8,6 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kafka_lite::record_batch::Record;
+
+use crate::guest::MQTT_TOPIC_HEADER;
 use crate::limits::KEY_ENTRY_BYTES;
 use crate::memory::{Charge, MemoryPool};
 use crate::module::ModuleHash;
@@ -49,12 +52,25 @@ impl<T: Copy> KeyTable<T> {
         self.charge = Charge::new(self.charge.pool());
     }
 
-    /// Records without a key share the empty one.
-    pub(super) fn select(&mut self, partition: i32, key: Option<&[u8]>) {
-        let (key, mut bytes) = (key.unwrap_or_default(), [0; 32]);
+    /// Records without a key share the empty one. MQTT topics to which a rule gives the same key,
+    /// such as the temperature and the humidity of one device, stay apart.
+    pub(super) fn select(&mut self, partition: i32, record: &Record<'_>) {
+        let (key, mut bytes) = (record.key.unwrap_or_default(), [0; 32]);
         match bytes.get_mut(..key.len()) {
             Some(start) => start.copy_from_slice(key),
             None => bytes = ModuleHash::of(key).0,
+        }
+        let header = record
+            .headers
+            .filter(|one| one.key == MQTT_TOPIC_HEADER)
+            .last();
+        if let Some(topic) = header
+            .and_then(|one| one.value)
+            .filter(|topic| *topic != key)
+        {
+            for (byte, mask) in bytes.iter_mut().zip(ModuleHash::of(topic).0) {
+                *byte ^= mask;
+            }
         }
         self.selected = (partition, u8::try_from(key.len()).unwrap_or(u8::MAX), bytes);
     }

@@ -316,6 +316,11 @@ impl Native {
         let unseen = |members: &mut Members| members.unseen().map(str::to_owned).collect();
         Occurrences {
             records_count: self.records_count,
+            is_comparable: if let Rule::Filter(one) = &self.rule {
+                one.is_comparable
+            } else {
+                None
+            },
             unresolved_count: self.births().map_or(0, |births| births.unresolved_count()),
             unseen: self.rule.members().map_or_else(Vec::new, unseen),
         }

@@ -15,6 +15,9 @@ pub struct Occurrences {
     /// Sparkplug nodes and devices that have sent an unknown alias since their last birth.
     #[serde(default)]
     pub(super) unresolved_count: usize,
+    /// False if a filter compares with a number, and has found only other values.
+    #[serde(default)]
+    pub(super) is_comparable: Option<bool>,
 }
 
 impl Occurrences {
@@ -25,6 +28,7 @@ impl Occurrences {
         } else if other.records_count > 0 {
             self.unseen.retain(|path| other.unseen.contains(path));
         }
+        self.is_comparable = self.is_comparable.max(other.is_comparable);
         self.unresolved_count = self.unresolved_count.saturating_add(other.unresolved_count);
         self.records_count = self.records_count.saturating_add(other.records_count);
     }
@@ -47,7 +51,17 @@ impl Occurrences {
             )
         };
         let unseen = self.unseen.iter().map(sentence);
-        unseen.chain(self.unresolved()).collect()
+        let incomparable = (self.is_comparable == Some(false)).then(|| {
+            format!(
+                "none of the values that WHERE compares was a number ({} read), so none has \
+                 passed; check its path",
+                self.records_count
+            )
+        });
+        unseen
+            .chain(incomparable)
+            .chain(self.unresolved())
+            .collect()
     }
 
     fn unresolved(&self) -> Option<String> {

@@ -64,7 +64,7 @@ impl Deadband {
             }
             number = number.filter(|_| read.is_ok() && count == 1);
         }
-        self.passed.select(partition, record.key);
+        self.passed.select(partition, record);
         let Some(number) = number else {
             // Consumers now have something else than the last reading, such as a sensor's error.
             self.passed.remove();
@@ -108,7 +108,7 @@ impl Downsample {
     }
 
     pub(super) fn decide(&mut self, partition: i32, record: &Record<'_>) -> Decision {
-        self.passed.select(partition, record.key);
+        self.passed.select(partition, record);
         if record.timestamp < 0 || record.value.is_none_or(<[u8]>::is_empty) {
             self.passed.remove();
             return Decision::Pass;

@@ -20,7 +20,7 @@ use wasmi::{Caller, Linker, Memory};
 pub(crate) use self::instance::{Instance, Slice};
 use self::limiter::Limiter;
 pub(crate) use self::wasi::Environment;
-pub(crate) use self::work::{Interruption, Work};
+pub(crate) use self::work::{Interruption, MQTT_TOPIC_HEADER, Work};
 use crate::definition::Place;
 use crate::failure::{Failure, FailureKind};
 use crate::limits::HOST_CALL_FUEL;

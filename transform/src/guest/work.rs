@@ -14,7 +14,7 @@ use crate::output::Output;
 const BROKER_HEADERS: [&[u8]; 4] = [b"_o", b"_gap", b"_ots", b"mqtt.delivery"];
 
 /// Without this header a record is no MQTT message.
-const MQTT_TOPIC_HEADER: &[u8] = b"mqtt.topic";
+pub(crate) const MQTT_TOPIC_HEADER: &[u8] = b"mqtt.topic";
 
 /// Headers that decide who receives an MQTT message, and for how long. On ingest they are restored
 /// if a module drops the topic, because subscribers are served from what is stored.

@@ -88,7 +88,7 @@ fn what_may_hold_a_member_never_passes_and_is_not_copied() {
     let malformed: [&[u8]; 12] = [
         br#"{"ssn":"1""#,
         br#"{"ssn":1,}"#,
-        br#"{"t":NaN,"ssn":1}"#,
+        br#"{"t":None,"ssn":1}"#,
         b"{'ssn':1}",
         b"[{ssn:1}]",
         br#"{"a":1} ssn=1"#,
