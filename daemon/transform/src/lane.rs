@@ -115,6 +115,10 @@ impl Lane {
                 drop(own.write_checkpoint(None).await);
                 own.report_position();
             }
+            if own.running.is_retired.get() {
+                // As an orphan, it was loaded before its last checkpoint.
+                node::readers::reload(&own.shard);
+            }
             let service = own.shard.service::<TransformService>();
             service.lanes.borrow_mut().remove(&key);
             service.changed.notify();

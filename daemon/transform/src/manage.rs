@@ -3,6 +3,7 @@
 //! A deployment stores its module and its start offsets first, and its catalog entry last. One that
 //! fails in between leaves records that nothing refers to, and the store deletes them.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -148,6 +149,7 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
     let (current, catalog) = (shard.settings(), shard.catalog());
     let mut warnings = redaction::warnings(shard, next, None);
     let all = deployments(&next.transforms, &catalog);
+    let in_force = deployments(&current.transforms, &catalog);
     for added in next
         .transforms
         .iter()
@@ -158,11 +160,8 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
             .definition
             .check_among(all.values().map(|one| &one.definition));
         checked.map_err(|reason| next.site_text.locate(format!("transform {name}: {reason}")))?;
-        if catalog.entry(DEPLOYMENTS, name).is_some() {
-            warnings.push(format!(
-                "transform {name} takes the place of a deployed one"
-            ));
-        }
+        let checked = check_added(&catalog, &added.definition, [&in_force, &all]);
+        warnings.extend(checked.map_err(|reason| next.site_text.locate(reason))?);
     }
     for Deployment { definition, .. } in all.values() {
         let [before, after] = [&*current, next].map(|one| check_mirror(one, definition));
@@ -198,6 +197,54 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
         None => (one, Module::compiled_bytes(bytes)),
     });
     shard.check_share(next, memory::needed_bytes(shard, compiled))?;
+    Ok(warnings)
+}
+
+/// Checks a new or changed declaration against all transforms before and after; returns warnings.
+fn check_added(
+    catalog: &kafka_lite::catalog::CatalogSnapshot,
+    added: &Definition,
+    [before, after]: [&BTreeMap<String, Deployment>; 2],
+) -> Result<Vec<String>, String> {
+    let (name, input, mut warnings) = (&added.name, &added.input_topic, Vec::new());
+    let is_new = !before.get(name).is_some_and(is_declared);
+    for old in before.values().map(|one| &one.definition) {
+        let shared = old
+            .output_topics
+            .iter()
+            .find(|one| added.output_topics.contains(one));
+        let Some(output) = shared.filter(|_| is_new && old.input_topic == *input) else {
+            continue;
+        };
+        if old.name == *name {
+            return Err(format!(
+                "transform {name} is deployed, and a declared one would write its records to \
+                 {output} again; leave it out, or first run `sluice transform delete {name}`"
+            ));
+        } else if !after.contains_key(&old.name) {
+            warnings.push(format!(
+                "transform {name} does not take the position of transform {}, so {output} gets \
+                 duplicates; keep the name to avoid that",
+                old.name
+            ));
+        }
+    }
+    if catalog.entry(DEPLOYMENTS, name).is_some() {
+        warnings.push(format!(
+            "transform {name} takes the place of a deployed one"
+        ));
+    }
+    if catalog.entry(PAUSED, name).is_some() {
+        warnings.push(format!(
+            "transform {name} is paused, and passes no record until `sluice transform resume \
+             {name}`"
+        ));
+    }
+    if catalog.topic(input).is_none() {
+        warnings.push(format!(
+            "transform {name}: topic {input} does not exist yet"
+        ));
+    }
     Ok(warnings)
 }
 
@@ -312,6 +359,12 @@ async fn prepare(
             let stored =
                 partitions.map(|index| store_start(shard, deployment.id, (input, index), start));
             futures_util::future::try_join_all(stored).await?;
+            let is_replacement = catalog.entry(DEPLOYMENTS, &definition.name).is_some();
+            if is_replacement && matches!(start, StartOffset::BeforeEnd(0)) {
+                notices.push(format!(
+                    "it skips the records that {name} has now; --from-offset sets an earlier start"
+                ));
+            }
         }
         (Some(_), _) => {}
     }
