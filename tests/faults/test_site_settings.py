@@ -10,7 +10,7 @@ import pytest
 
 from broker_process import free_port
 from mqtt_client import Client
-from support import Broker, wait_until
+from support import Broker, run_sluice, wait_until
 from support.forwarding import LimitedBroker, bridge_table
 from support.kafka import Connection, batch
 from support.old_releases import old_binary
@@ -291,3 +291,18 @@ def test_a_thousand_reloads_stay_inside_the_memory_limit(gateway, centre):
         assert late["VmHWM"] * 1024 < 130_000_000
         for key, growth in [("RssAnon", 10_000), ("Threads", 8), ("files", 20)]:
             assert late[key] < early[key] + growth, key
+
+
+def test_the_last_rule_can_be_deleted_from_an_export(tmp_path):
+    with Broker(tmp_path, {"mqtt.rules": "a/# -> a"}) as gateway:
+        text = gateway.cli("site", "export").stdout.replace('"a/# -> a",', "")
+        assert [one["lines"] for one in apply(gateway, text)["changes"]] == [["- a/# -> a"]]
+
+
+def test_companion_files_of_macos_and_emacs_are_no_configuration(tmp_path):
+    parts = tmp_path / "etc/sluice/conf.d"
+    parts.mkdir(parents=True)
+    (parts / "._mirror.toml").write_bytes(b"\0\5\x16\7Mac OS X")
+    (parts / ".#mirror.toml").symlink_to("root@gw1.123")
+    run_sluice("site", "init", tmp_path / "plant", "--nodes", "gw1")
+    run_sluice("site", "join", tmp_path / "plant/gw1.tar", "--root", tmp_path)

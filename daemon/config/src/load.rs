@@ -247,10 +247,10 @@ pub fn default_files(main: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let mut parts = Vec::new();
     for entry in fs::read_dir(&directory).map_err(cannot)? {
         let path = entry.map_err(cannot)?.path();
-        if path
-            .extension()
-            .is_some_and(|extension| extension == "toml")
-        {
+        // The attributes that macOS copies along with a file, and the lock of Emacs.
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        let is_companion = name.starts_with(b"._") || name.starts_with(b".#");
+        if !is_companion && path.extension().is_some_and(|one| one == "toml") {
             parts.push(path);
         }
     }
@@ -341,6 +341,11 @@ impl Values {
                 return Err(ConfigError(format!(
                     "{name} in {place}: duplicate key, first set in line {first}"
                 )));
+            }
+            // An export has an empty list once its last rule is deleted.
+            if key.is_of_site() && value.as_ref().is_some_and(Vec::is_empty) {
+                self.by_key.remove(key.name);
+                continue;
             }
             let value =
                 value.filter(|items| items.len() == 1 || key.is_list() && !items.is_empty());
