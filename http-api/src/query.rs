@@ -52,7 +52,13 @@ impl<'a> Query<'a> {
 
     /// Removes the parameters that carry a login, which must never be stored.
     pub(crate) fn remove_credentials(&mut self) {
-        let has_password = self.bytes("p").is_some();
+        // A number without a user is no login, but a reading such as a pressure.
+        let has_user = self
+            .0
+            .iter()
+            .any(|(name, _)| matches!(*name, "u" | "org") || name.starts_with("user"));
+        let is_number = matches!(self.text("p"), Ok(Some(text)) if text.parse::<f64>().is_ok());
+        let has_password = self.bytes("p").is_some() && (has_user || !is_number);
         self.0.retain(|(name, _)| {
             let name = name.to_ascii_lowercase().replace(['_', '-'], "");
             let is_login = has_password && matches!(&*name, "u" | "p");

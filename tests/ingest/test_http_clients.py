@@ -156,3 +156,11 @@ def test_only_browsers_must_use_a_local_name(broker):
         named.pop("origin", None)
         assert Http(listen(broker), named).get("/topics/t/partitions/0/records").status == status
         assert Http(broker.admin_address, named).open("/cluster").status == status
+
+
+def test_a_pressure_in_the_url_is_not_taken_for_a_password(broker, client):
+    for query in ("t=21&p=1013.2", "t=21&u=ada&p=1234", "t=21&p=ada:1234"):
+        assert client.post(f"/topics/weather?{query}", b"1").status == 200
+    records = client.get("/topics/weather/partitions/0/records").json
+    names = [[header["name"] for header in one["headers"]] for one in records]
+    assert names == [["t", "p"], ["t"], ["t"]]
