@@ -51,6 +51,40 @@ def test_plain_json_of_sensors_is_validated_message_by_message(tmp_path):
         wait_until(lambda: "topic's schema" in broker.status_text(), "the verdict")
 
 
+@pytest.mark.parametrize("fault", ["mistyped", "avro"])
+def test_a_subject_that_cannot_validate_leaves_readings_with_the_sensor(broker, fault):
+    from paho.mqtt.client import Client
+
+    broker.registry.register("kelvin", {"schemaType": "JSON", "schema": json.dumps(KELVIN)})
+    broker.registry.register("avro", avro("t"))
+    broker.cli("topic", "create", "mqtt", "-c", f"sluice.value.schema.subject={fault}")
+    sensor = Client("sensor", clean_session=False)
+    sensor.connect(broker.host, broker.mqtt_port)
+    sensor.loop_start()
+    try:
+        sent = sensor.publish("boiler", b'{"t":1}', qos=1)
+        wait_until(lambda: f"subject {fault}" in broker.log(), "the refusal")
+        broker.cli("topic", "alter", "mqtt", "-c", "sluice.value.schema.subject=kelvin")
+        wait_until(sent.is_published, "the acknowledgement")
+    finally:
+        sensor.disconnect()
+        sensor.loop_stop()
+    with Connection(broker.bootstrap) as kafka:
+        assert [one.value for one in kafka.read("mqtt")] == [b'{"t":1}']
+
+
+def test_a_retained_message_of_a_validated_topic_can_be_cleared(broker):
+    broker.registry.register("kelvin", {"schemaType": "JSON", "schema": json.dumps(KELVIN)})
+    broker.cli("topic", "create", "mqtt", "-c", "sluice.value.schema.subject=kelvin")
+    client, reasons = Client5(broker.mqtt_port, "sensor"), []
+    for payload, retain in [(b'{"t":1}', True), (b"", False), (b"", True)]:
+        client.publish("boiler", payload, qos=1, packet_id=1, retain=retain)
+        reasons.append(client.acknowledged(PUBACK, 1))
+    assert reasons == [0, IMPLEMENTATION_SPECIFIC, 0]
+    with Connection(broker.bootstrap) as kafka:
+        assert [one.value for one in kafka.read("mqtt")] == [b'{"t":1}', None]
+
+
 def random_value(chance, depth=2):
     if not depth or chance.random() < 0.3:
         return chance.choice([None, 2, 3, 2.5, -4, "", "a", "ab", "éé"])

@@ -242,7 +242,8 @@ impl<'a> Intake<'a> {
             message,
             client_id,
             target: Some(target),
-            is_tombstone: message.payload.is_empty() && topics::is_compacted(shard, place.topic_id),
+            is_tombstone: message.payload.is_empty()
+                && topics::is_tombstone(shard, place.topic_id, message.retain),
             delivery: None,
             timestamp_ms: *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms()),
         };
@@ -555,7 +556,8 @@ impl OwnRecord {
         target: &Target,
         client_id: &str,
     ) -> Self {
-        let deletes = message.payload.is_empty() && topics::is_compacted(shard, place.topic_id);
+        let deletes = message.payload.is_empty()
+            && topics::is_tombstone(shard, place.topic_id, message.retain);
         Self::of(message, target, client_id, deletes)
     }
 

@@ -222,11 +222,15 @@ pub(super) async fn raise_limit(shard: &Rc<Shard>, place: Location) {
     }
 }
 
-/// Whether an empty payload deletes: the topic is compacted.
-pub(super) fn is_compacted(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
+/// Whether an empty payload deletes: the topic is compacted, or the message clears a retained one,
+/// and the topic's schema would refuse an empty value.
+pub(super) fn is_tombstone(shard: &Rc<Shard>, topic_id: Uuid, retain: bool) -> bool {
     let catalog = shard.catalog();
     let config =
         |topic: &Topic| catalog.topic_config(topic, shard.node_id(), shard.static_configs());
     let topic = catalog.topic_by_id(&topic_id.0);
-    topic.is_some_and(|topic| config(topic).cleanup_policy.is_compact)
+    topic.is_some_and(|topic| {
+        let config = config(topic);
+        config.cleanup_policy.is_compact || (retain && config.validation.is_some())
+    })
 }

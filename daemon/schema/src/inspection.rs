@@ -19,8 +19,8 @@ use crate::worker::{Isolated, Lane};
 pub(crate) struct Requirements {
     pub(crate) key: Option<Requirement>,
     pub(crate) value: Option<Requirement>,
-    /// A subject and its JSON schema, or why it has none. It applies after a required id.
-    pub(crate) json: Option<(String, Result<Arc<Bundle>, String>)>,
+    /// A subject and its JSON schema. It applies after a required id.
+    pub(crate) json: Option<(String, Arc<Bundle>)>,
 }
 
 impl Requirements {
@@ -159,17 +159,15 @@ impl Inspection {
         else {
             return Ok(None);
         };
-        let schema = schema.clone().map_err(Failure::Invalid);
-        let results =
-            match schema.and_then(|one| parser.apply(Task::Validate, &one, &pending.payloads)) {
-                Ok(results) => results,
-                Err(Failure::Fatal(_)) if parser.lane == Lane::Fast || places.len() > 1 => {
-                    self.suspects_end = self.suspects_end.max(places.last().copied());
-                    Vec::new()
-                }
-                Err(Failure::Fatal(reason) | Failure::Invalid(reason)) => vec![Err(reason)],
-                Err(failure @ Failure::Unavailable(_)) => return Err(failure),
-            };
+        let results = match parser.apply(Task::Validate, schema, &pending.payloads) {
+            Ok(results) => results,
+            Err(Failure::Fatal(_)) if parser.lane == Lane::Fast || places.len() > 1 => {
+                self.suspects_end = self.suspects_end.max(places.last().copied());
+                Vec::new()
+            }
+            Err(Failure::Fatal(reason) | Failure::Invalid(reason)) => vec![Err(reason)],
+            Err(failure @ Failure::Unavailable(_)) => return Err(failure),
+        };
         for ((batch, number), result) in places.iter().zip(&results) {
             if let Err(reason) = result {
                 let reason = format!("the value does not follow subject {subject}: {reason}");

@@ -2,7 +2,8 @@
 //!
 //! Invariants        1. batches leave in the order in which they came. 2. a batch is refused as
 //!                   invalid only by versions that the leader named after its arrival, so a schema
-//!                   can be used as soon as it is registered.
+//!                   can be used as soon as it is registered. 3. a subject that cannot validate
+//!                   makes no record invalid: its writers keep it and try again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +20,8 @@ use node::partition::{AppendFault, Author};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::task;
-use schema::{Error, Requirement};
+use schema::definition::Format;
+use schema::{Bundle, Error, Requirement};
 use storage::disk::Clock;
 
 use crate::inspection::{Inspection, Requirements, Violation};
@@ -128,8 +130,9 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
         let Some(first) = batches.first() else { return };
         let verdicts = loop {
             match judge(&shard, &first.incoming, &batches).await {
-                Err(_)
-                    if shard.clock().now() < first.deadline
+                Err(error)
+                    if error.error_code != Error::NOT_FOUND
+                        && shard.clock().now() < first.deadline
                         && first.incoming.partition.is_ready() =>
                 {
                     task::sleep(RETRY_PAUSE).await;
@@ -233,13 +236,33 @@ async fn requirements(
         all.value = Some(Requirement { subject, ids });
     }
     if let Some(subject) = &validation.json_subject {
-        let schema = match cache::ids(shard, subject, must_ask).await?.last() {
-            Some(latest) => cache::schema(shard, *latest, false).await?,
-            None => Err("it has no version".to_owned()),
+        let mut schema = json_schema(shard, subject, must_ask).await?;
+        if schema.is_none() && !must_ask {
+            schema = json_schema(shard, subject, true).await?;
+        }
+        let unusable = || {
+            let message = format!(
+                "subject {subject} has no JSON schema as its latest version; register one, or \
+                 correct the topic's sluice.value.schema.subject"
+            );
+            Error::new(Error::NOT_FOUND, message)
         };
-        all.json = Some((subject.clone(), schema));
+        all.json = Some((subject.clone(), schema.ok_or_else(unusable)?));
     }
     Ok(all)
+}
+
+/// The latest version of a subject, if that is a JSON schema.
+async fn json_schema(
+    shard: &Rc<Shard>,
+    subject: &str,
+    must_ask: bool,
+) -> Result<Option<Arc<Bundle>>, Error> {
+    let Some(latest) = cache::ids(shard, subject, must_ask).await?.last().copied() else {
+        return Ok(None);
+    };
+    let schema = cache::schema(shard, latest, false).await?.ok();
+    Ok(schema.filter(|one| one.definition.format == Format::Json))
 }
 
 fn refuse(incoming: Incoming, (number, reason): &Violation) {

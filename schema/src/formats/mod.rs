@@ -115,6 +115,12 @@ impl Parsed {
             return Err("only a JSON schema can validate plain JSON".to_owned());
         };
         check_size(json)?;
+        if crate::definition::split_prefix(json).is_some() {
+            let remedy = "confluent.value.schema.validation=true";
+            return Err(format!(
+                "it begins with a schema id, for which the topic needs {remedy}"
+            ));
+        }
         let text = str::from_utf8(json).map_err(|error| format!("it is not UTF-8: {error}"))?;
         schema.validate(text)
     }

@@ -58,7 +58,7 @@ async fn prepare(
     let catalog = shard.catalog();
     let topic = catalog.topic(&target.topic);
     let deletes = message.payload.is_empty()
-        && topic.is_some_and(|one| topics::is_compacted(shard, Uuid(one.topic_id)));
+        && topic.is_some_and(|one| topics::is_tombstone(shard, Uuid(one.topic_id), message.retain));
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let record = OwnRecord::of(message, &target, client_id, deletes);
     let built = record.append_to(&mut builder, shard.wall_clock_ms());
