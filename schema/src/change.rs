@@ -349,7 +349,9 @@ impl Index {
                     .flat_map(|one| one.subjects().map(str::to_owned)),
             );
             let is_seen = new.subjects.iter().any(|one| one == subject);
-            if is_seen && known.is_some_and(|one| one.definition.text == definition.text) {
+            let former = known.filter(|one| one.definition.text == definition.text);
+            let former = former.and_then(|one| one.kept.as_ref());
+            if is_seen && former.is_some_and(|one| one.reference_ids == new.reference_ids) {
                 continue;
             }
             new.subjects.extend((!is_seen).then(|| subject.to_owned()));

@@ -119,6 +119,13 @@ impl Bundle {
         self.definition.text.len() + others.map(|one| one.definition.text.len()).sum::<usize>()
     }
 
+    /// The ids and texts of the dependencies and then of the schema, whose id is given.
+    pub fn texts(&self, id: i32) -> impl Iterator<Item = (i32, &str)> {
+        let dependencies = self.dependencies.iter();
+        let texts = dependencies.map(|one| (one.id, one.definition.text.as_str()));
+        texts.chain([(id, self.definition.text.as_str())])
+    }
+
     /// The id that one of the references names.
     #[must_use]
     pub fn id_of(&self, reference: &Reference) -> Option<i32> {

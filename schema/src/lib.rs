@@ -45,7 +45,7 @@ pub use index::{Context, Index, Outcome};
 pub use record::Record;
 pub use requirement::Requirement;
 pub use route::{Permission, Route};
-pub use upload::{Provenance, Registries, upload};
+pub use upload::{Provenance, Registries, is_registered_as, upload};
 
 /// Whether this build has the parsers, which the Cargo feature `schemas` of the broker selects.
 pub const IS_BUILT: bool = cfg!(feature = "parsers");

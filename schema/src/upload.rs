@@ -108,6 +108,31 @@ pub async fn upload(
     result
 }
 
+/// Whether one of the subjects has a local schema under `remote_id`. It registers nothing.
+///
+/// # Errors
+/// The other registry does not say.
+pub async fn is_registered_as(
+    registries: &impl Registries,
+    (id, remote_id): (i32, i32),
+    destinations: &[Destination<'_>],
+) -> Result<bool, String> {
+    let mut upload = Upload {
+        registries,
+        versions: BTreeMap::new(),
+        depth: 0,
+    };
+    let mut result = Ok(false);
+    for (subject, _) in destinations {
+        match upload.place(subject, id, Effort::Lookup).await {
+            Ok(Some(remote)) if remote.id == remote_id => return Ok(true),
+            Ok(_) => {}
+            Err(Fault::Refused(reason) | Fault::Failed(reason)) => result = Err(reason),
+        }
+    }
+    result
+}
+
 impl<R: Registries> Upload<'_, R> {
     async fn place(
         &mut self,

@@ -36,6 +36,14 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
         false => format!("lost up to {}", count(records, "record")),
     };
     let (reader, partition, cause) = (last.recipient(), last.partition_text(), last.cause.name());
+    if rows.iter().all(|one| one.cause == Cause::SchemaLost) {
+        let detail = format!(
+            "{reader} has delivered records whose schema the centre's registry has lost, so they \
+             decode wrongly or not at all; last in {partition} ({cause})"
+        );
+        let advice = "`sluice losses` has the topics, and the log the schema ids";
+        return Some(Finding::warning("losses", detail).advise(advice));
+    }
     let loss = match last.reader_kind {
         RecipientKind::All | RecipientKind::Nobody => format!("the broker {amount}"),
         RecipientKind::Mirror => format!("{reader} {amount} that the centre does not have"),

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use kafka_lite::primitive::Uuid;
 use mirror::{MirrorStatus, Outcome, Outcomes};
-use node::losses::{self, Cause, Certainty, Loss, Recipient, RecipientKind};
+use node::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
 use node::partition::Partition;
+use storage::LogKey;
 
 use super::connection::Host;
 use super::runner::Runner;
@@ -24,6 +25,26 @@ impl Runner {
                     .record_loss(mirror, offsets, Cause::Unknown),
             }
         }
+    }
+
+    /// Lists durably that any record of a topic so far may have an id that names another schema.
+    pub(super) async fn record_lost_schema(&self, kind: RecipientKind, name: &str) {
+        let Some(topic) = self.shard().catalog().topic(name).cloned() else {
+            return;
+        };
+        for partition in (0..).take(topic.partitions.len()) {
+            let source = LostFrom {
+                key: LogKey {
+                    topic_id: topic.topic_id,
+                    partition,
+                },
+                topic: name.to_owned(),
+            };
+            let reader = Recipient::new(kind, &self.config().name);
+            let loss = Loss::new(source, reader, 0..0, Cause::SchemaLost);
+            losses::record(self.shard(), loss.with_certainty(Certainty::Possible));
+        }
+        losses::flush(self.shard()).await;
     }
 
     /// Adds this shard's part of the loss list to a status.

@@ -2,21 +2,27 @@
 //!
 //! Invariants        1. before a record is stored, its schema is stored or listed as missing,
 //!                   unless its key is taken for a number. 2. a missing schema is reported and
-//!                   asked for again while its records exist, also after a restart.
+//!                   asked for again while its records exist, also after a restart. 3. a stored
+//!                   schema is replaced only by its own centre, and only after the topics that
+//!                   used it are in the loss list.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::downlink::topics_of;
+use config::mirror::MirrorConfig;
 use kafka_lite::backoff::Backoff;
 use mirror::StateRequest;
 use mirror::schema_fetches::{Candidate, Missing, candidates};
 use mirror::schemas::Part;
 use node::limit_events::WARNING_INTERVAL;
+use node::losses::RecipientKind;
 use node::partition::{Leadership, Partition};
 use runtime::task;
+use schema::Bundle;
 use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 use tracing::warn;
@@ -36,6 +42,8 @@ use super::state::write_state;
 pub(super) struct Fetches {
     /// By subject and id, until when it needs no request.
     settled: RefCell<BTreeMap<(String, i32), Duration>>,
+    /// Until then stored schemas are not checked, because the registry has not responded.
+    unreachable_until: Cell<Duration>,
     /// By the key of its state record. Each has a task, which removes it when it is empty.
     missing: RefCell<BTreeMap<Vec<u8>, Rc<RefCell<Missing>>>>,
 }
@@ -115,13 +123,16 @@ impl Runner {
                 lacking.extend((!may_be_binary).then_some(id));
                 continue;
             }
-            let Some(result) = self.fetch_patiently(source, id).await else {
+            let Some(result) = self.fetch_patiently(source, id, may_be_binary).await else {
                 return false;
             };
-            *unknown_count += usize::from(matches!(result, Err(Absence::Unknown)));
+            *unknown_count +=
+                usize::from(matches!(result, Err(Absence::Unknown | Absence::Denied)));
             match result {
-                Ok(()) => self.settle(name, Duration::MAX),
-                Err(Absence::Unknown) if may_be_binary => self.take_for_binary(name, now),
+                Ok(until) => self.settle(name, until),
+                Err(Absence::Unknown | Absence::Denied) if may_be_binary => {
+                    self.take_for_binary(name, now)
+                }
                 Err(absence) => {
                     self.report_missing(partition, id, &absence.to_string());
                     lacking.push(id);
@@ -218,12 +229,17 @@ impl Runner {
         self: &Rc<Self>,
         source: &Source,
         id: (Part, i32),
-    ) -> Option<Result<(), Absence>> {
+        may_be_binary: bool,
+    ) -> Option<Result<Duration, Absence>> {
         let (clock, (first, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
         let (mut due, mut backoff) = (Duration::ZERO, Backoff::default());
         while source.is_active.get() {
             if self.may_use_link() && clock.now() >= due {
-                match Box::pin(self.fetch(&source.partition, id)).await {
+                let fetched = match Box::pin(self.fetch(&source.partition, id)).await {
+                    Ok(Err(denied @ Absence::Denied)) if !may_be_binary => Err(denied.to_string()),
+                    other => other,
+                };
+                match fetched {
                     Ok(result) => return Some(result),
                     Err(reason) => {
                         let (name, subject) =
@@ -241,33 +257,103 @@ impl Runner {
         None
     }
 
-    /// The outer error says that one of the registries does not respond as one.
+    /// Returns until when the id needs no further request. The outer error says that one of the
+    /// registries does not respond as one.
     async fn fetch(
         self: &Rc<Self>,
         partition: &Partition,
         (part, id): (Part, i32),
-    ) -> Result<Result<(), Absence>, String> {
-        let subject = subject(partition, part);
+    ) -> Result<Result<Duration, Absence>, String> {
+        let (subject, now) = (subject(partition, part), self.shard().clock().now());
         let found = schema_service::find(self.shard(), id)
             .await
             .map_err(|error| error.message)?;
-        // An imported id may name another schema at the centre; one that was issued here does not.
-        if found.is_some_and(|one| {
-            if one.is_local {
-                id >= LOCAL_ID_MIN
-            } else {
-                one.subjects.contains(&subject)
-            }
-        }) {
-            return Ok(Ok(()));
+        let is_local = found.as_ref().is_some_and(|one| one.is_local);
+        let kept = found.filter(|one| !is_local && one.subjects.contains(&subject));
+        // A small id may name another schema at the centre; one that follows from the content not.
+        if id >= LOCAL_ID_MIN && (is_local || kept.is_some()) {
+            return Ok(Ok(Duration::MAX));
         }
-        let bundle = match self.download(id).await? {
-            Ok(bundle) => bundle,
-            Err(absence) => return Ok(Err(absence)),
+        let until = if is_local {
+            Duration::MAX
+        } else {
+            now + MIRROR_SCHEMA_CHECK_INTERVAL
         };
-        match schema_service::keep_remote(self.shard(), &subject, id, bundle).await {
-            Err(error) if error.status() >= 500 => Err(error.message),
-            kept => Ok(kept.map_err(|error| Absence::Unusable(error.message))),
+        let unreachable_until = &self.registry.fetches.unreachable_until;
+        let bundle = match kept {
+            Some(_) if now < unreachable_until.get() => return Ok(Ok(unreachable_until.get())),
+            Some(kept) => match self.download_briefly(id).await {
+                Some(Ok(bundle)) if bundle.texts(id).ne(kept.bundle.texts(id)) => bundle,
+                Some(_) => return Ok(Ok(until)),
+                None => {
+                    unreachable_until.set(until);
+                    return Ok(Ok(until));
+                }
+            },
+            None => match self.download(id).await? {
+                Ok(bundle) => bundle,
+                Err(absence) => return Ok(Err(absence)),
+            },
+        };
+        if let Err(absence) = self.prepare_replacement(id, &bundle).await? {
+            return Ok(Err(absence));
         }
+        match schema_service::keep_remote(self.shard(), &subject, id, bundle).await {
+            Ok(()) => Ok(Ok(until)),
+            Err(error) if error.status() >= 500 => Err(error.message),
+            Err(error) => Ok(Err(Absence::Unusable(error.message))),
+        }
+    }
+
+    /// Keeps invariant 3 for the fetched schemas that have one of a bundle's ids.
+    async fn prepare_replacement(
+        &self,
+        root_id: i32,
+        bundle: &Bundle,
+    ) -> Result<Result<(), Absence>, String> {
+        let mut affected = Vec::new();
+        for (id, text) in bundle.texts(root_id) {
+            let found = schema_service::find(self.shard(), id).await;
+            let found = found.map_err(|error| error.message)?;
+            let Some(old) = found.filter(|one| !one.is_local && one.bundle.definition.text != text)
+            else {
+                continue;
+            };
+            if id == root_id {
+                let (old, new) = (old.bundle, bundle.clone());
+                let compared = schema_service::with_parser(self.shard(), move |parser| {
+                    parser.is_same(&old, &new)
+                });
+                if compared.await.map_err(|failure| failure.to_string())? {
+                    continue;
+                }
+            }
+            for (topic, _) in old.subjects.iter().filter_map(|one| one.rsplit_once('-')) {
+                if self.is_from_another_registry(topic) {
+                    return Ok(Err(Absence::Unusable(format!(
+                        "id {id} names a schema of another centre here, in topic {topic}"
+                    ))));
+                }
+                affected.push((id, topic.to_owned()));
+            }
+        }
+        for (id, topic) in affected {
+            warn!(
+                mirror = %self.config().name,
+                "the centre has given id {id} to another schema, so earlier records of topic \
+                 {topic} decode wrongly; restart its consumers, which keep the former schema"
+            );
+            self.record_lost_schema(RecipientKind::Downlink, &topic)
+                .await;
+        }
+        Ok(Ok(()))
+    }
+
+    fn is_from_another_registry(&self, topic: &str) -> bool {
+        let registry = |mirror: &MirrorConfig| mirror.schemas.options().map(|one| one.registry);
+        self.shard().settings().mirrors.iter().any(|mirror| {
+            registry(mirror) != registry(self.config())
+                && topics_of(mirror).is_some_and(|topics| topics.centre_of(topic).is_some())
+        })
     }
 }

@@ -2,15 +2,17 @@
 //!
 //! A registry that is restored or emptied gives its ids to other schemas. So a mapping is checked
 //! when it is loaded, and the most recent one also after an outage and at intervals while records
-//! flow. A stored mapping never changes: a false one is followed by the next *generation*.
+//! flow. The others take turns, one for each interval, so that the cost on the link is constant.
+//! A stored mapping never changes: a false one is followed by the next *generation*.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
 use mirror::StateRequest;
 use mirror::schemas::{Mapping, Part, Wanted, generation_key};
+use node::losses::RecipientKind;
 use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
@@ -22,13 +24,20 @@ use super::limits::{MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_TIMEOUT};
 use super::runner::Runner;
 use super::schemas::{Absence, REPLACED, stored};
 
+/// A local id with the centre's.
+type Watched = (Wanted, i32);
+
 /// The state of one mirror on one shard.
 #[derive(Default)]
 pub(super) struct Mappings {
     /// For those that are being registered: the generation to store, and the id that seemed false.
     next: RefCell<BTreeMap<Wanted, (u32, Option<i32>)>>,
-    /// The local and the remote id that a restored registry is most likely to have lost.
-    newest: Cell<Option<(i32, i32)>>,
+    /// Those in use but the newest, in the order of their next checks.
+    others: RefCell<VecDeque<Watched>>,
+    /// Up to when their turns have been taken.
+    turns_until: Cell<Duration>,
+    /// The one that a restored registry is most likely to have lost.
+    newest: RefCell<Option<Watched>>,
     /// When that one is checked next.
     check_at: Cell<Duration>,
     /// Set during that check, for which all lanes wait.
@@ -86,9 +95,9 @@ impl Runner {
         let next = (count, mapping.as_ref().map(|one| one.remote_id));
         let is_known_false = mappings.next.borrow().get(wanted) == Some(&next);
         if let Some(mapping) = mapping.filter(|_| !is_known_false)
-            && !self.seems_false((wanted.id.1, mapping.remote_id)).await
+            && !self.seems_false(wanted, mapping.remote_id).await
         {
-            self.watch_mapping((wanted.id.1, mapping.remote_id));
+            self.watch_mapping(wanted, mapping.remote_id);
             return Some(mapping.encode());
         }
         mappings.next.borrow_mut().insert(wanted.clone(), next);
@@ -108,10 +117,12 @@ impl Runner {
         // The centre has the schema again, or only spells it in its own way.
         if former == Some(remote_id) {
             next.borrow_mut().remove(wanted);
-            if !self.seems_false((id, remote_id)).await {
-                self.watch_mapping((id, remote_id));
-            }
+            self.watch_mapping(wanted, remote_id);
             return Some(value);
+        }
+        if former.is_some() {
+            self.record_lost_schema(RecipientKind::Mirror, &wanted.topic)
+                .await;
         }
         // The second copy tells it from a guess.
         let copies = 1 + u32::from(generation == 0 && id < LOCAL_ID_MIN && id == remote_id);
@@ -121,7 +132,7 @@ impl Runner {
             value = stored(self.shard(), StateRequest::KeepMapping(record)).await?;
         }
         next.borrow_mut().remove(wanted);
-        self.watch_mapping((id, Mapping::decode(&value)?.remote_id));
+        self.watch_mapping(wanted, Mapping::decode(&value)?.remote_id);
         if let Some(former) = former {
             let (name, target) = (&self.config().name, &wanted.target);
             REPLACED.reached(format_args!(
@@ -133,21 +144,28 @@ impl Runner {
     }
 
     /// Small ids are issued in rising order. Of others, the one that was needed last is taken.
-    fn watch_mapping(&self, ids: (i32, i32)) {
+    fn watch_mapping(&self, wanted: &Wanted, remote_id: i32) {
         let mappings = &self.registry.mappings;
-        if mappings.newest.get().is_none() {
+        let (mut newest, mut others) = (mappings.newest.borrow_mut(), mappings.others.borrow_mut());
+        if newest.is_none() {
             let now = self.shard().clock().now();
+            mappings.turns_until.set(now);
             let retry_at = Some(mappings.unreachable_until.get()).filter(|at| *at > now);
             mappings
                 .check_at
                 .set(retry_at.unwrap_or(now + MIRROR_SCHEMA_CHECK_INTERVAL));
         }
-        if mappings
-            .newest
-            .get()
-            .is_none_or(|(_, newest)| ids.1 >= newest.min(LOCAL_ID_MIN))
+        let mut all = newest.iter().chain(others.iter());
+        if all.any(|(one, id)| (one.id.1, *id) == (wanted.id.1, remote_id)) {
+            return;
+        }
+        let watched = (wanted.clone(), remote_id);
+        match newest
+            .as_ref()
+            .is_none_or(|(_, id)| remote_id >= LOCAL_ID_MIN.min(*id))
         {
-            mappings.newest.set(Some(ids));
+            true => others.extend(newest.replace(watched)),
+            false => others.push_back(watched),
         }
     }
 
@@ -169,21 +187,19 @@ impl Runner {
         }
     }
 
-    /// If it is due, checks the newest mapping, and has all loaded again if that seems false.
+    /// Checks the mappings that are due, and has all loaded again if one seems false.
     pub(super) async fn check_mappings(self: &Rc<Self>) {
         let (mappings, now) = (&self.registry.mappings, self.shard().clock().now());
         while mappings.is_checking.get() {
             mappings.checked.wait().await;
         }
-        if let Some(ids) = mappings
-            .newest
-            .get()
-            .filter(|_| now >= mappings.check_at.get())
-        {
+        let newest = (now >= mappings.check_at.get()).then(|| mappings.newest.borrow().clone());
+        if let Some((wanted, remote_id)) = newest.flatten() {
             mappings.check_at.set(now + MIRROR_SCHEMA_CHECK_INTERVAL);
             mappings.is_checking.set(true);
-            if self.seems_false(ids).await {
-                mappings.newest.set(None);
+            if self.seems_false(&wanted, remote_id).await || self.another_seems_false(now).await {
+                mappings.newest.take();
+                mappings.others.take();
                 self.input(mirror::Mirror::forget_mappings);
             }
             mappings.is_checking.set(false);
@@ -191,38 +207,71 @@ impl Runner {
         }
     }
 
+    /// Takes the turns that are due, at most one for each mapping.
+    async fn another_seems_false(self: &Rc<Self>, start: Duration) -> bool {
+        let (mappings, clock) = (&self.registry.mappings, self.shard().clock());
+        let deadline = clock.now() + MIRROR_SCHEMA_CHECK_TIMEOUT;
+        let count = mappings.others.borrow().len();
+        for _ in 0..count {
+            let due = mappings.turns_until.get() + MIRROR_SCHEMA_CHECK_INTERVAL;
+            if start < due.max(mappings.unreachable_until.get()) || clock.now() > deadline {
+                return false;
+            }
+            mappings.turns_until.set(due);
+            let Some((wanted, remote_id)) = mappings.others.borrow().front().cloned() else {
+                break;
+            };
+            mappings.others.borrow_mut().rotate_left(1);
+            if self.seems_false(&wanted, remote_id).await {
+                return true;
+            }
+        }
+        mappings.turns_until.set(start);
+        false
+    }
+
     /// Whether the centre says that its id names no schema or another one. Forwarding does not wait
     /// for a registry that cannot be reached.
-    async fn seems_false(self: &Rc<Self>, (id, remote_id): (i32, i32)) -> bool {
-        let (mappings, now) = (&self.registry.mappings, self.shard().clock().now());
-        if now < mappings.unreachable_until.get() || !self.may_use_link() {
+    async fn seems_false(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> bool {
+        let (mappings, clock) = (&self.registry.mappings, self.shard().clock());
+        if clock.now() < mappings.unreachable_until.get() || !self.may_use_link() {
             return false;
         }
-        let Ok(Some(local)) = schema_service::find(self.shard(), id).await else {
-            return false;
+        let verdict = Box::pin(self.judge_mapping(wanted, remote_id)).await;
+        if verdict.is_none() {
+            let pause = (2 * mappings.pause.get())
+                .clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_INTERVAL);
+            mappings.pause.set(pause);
+            mappings.unreachable_until.set(clock.now() + pause);
+            mappings.check_at.set(mappings.unreachable_until.get());
+        }
+        verdict == Some(false)
+    }
+
+    /// Whether a mapping may stay in use; `None` if the centre does not say.
+    async fn judge_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
+        let Ok(Some(local)) = schema_service::find(self.shard(), wanted.id.1).await else {
+            return Some(true);
         };
-        let runner = Rc::clone(self);
-        // As a task, its bytes are counted even if it ends late.
-        let download = task::spawn_joinable(async move { runner.download(remote_id).await });
-        match task::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, download).await {
-            Ok(Ok(Ok(remote))) if remote.definition.text == local.bundle.definition.text => false,
-            Ok(Ok(Ok(remote))) => {
+        let suspicion = match self.download_briefly(remote_id).await? {
+            Ok(remote) if remote.definition.text == local.bundle.definition.text => {
+                return Some(true);
+            }
+            Ok(remote) => {
                 let compared = schema_service::with_parser(self.shard(), move |parser| {
                     parser.is_same(&local.bundle, &remote)
                 });
-                compared.await == Ok(false)
+                if compared.await != Ok(false) {
+                    return Some(true);
+                }
+                Some(false)
             }
-            Ok(Ok(Err(Absence::Unknown | Absence::Unusable(_)))) => true,
-            Ok(Err(_)) | Err(_) => {
-                let pause = (2 * mappings.pause.get())
-                    .clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_INTERVAL);
-                mappings.pause.set(pause);
-                mappings
-                    .unreachable_until
-                    .set(self.shard().clock().now() + pause);
-                mappings.check_at.set(mappings.unreachable_until.get());
-                false
-            }
-        }
+            Err(Absence::Unknown | Absence::Unusable(_)) => Some(false),
+            Err(Absence::Denied) => None,
+        };
+        // A registry may rewrite a schema, or hide an id that it has given to another subject.
+        let lookup = Rc::clone(self).is_registered_as(wanted.clone(), remote_id);
+        let found = task::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, task::spawn_joinable(lookup)).await;
+        found.ok().and_then(Result::ok).or(suspicion)
     }
 }

@@ -14,6 +14,7 @@ use mirror::{StateRequest, StateResponse};
 use node::limit_events::Limit;
 use node::shard::Shard;
 use runtime::memory_budget::MemoryBudget;
+use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
 use schema::naming::Usage;
 use schema::parser::Failure;
@@ -24,7 +25,7 @@ use tracing::warn;
 
 use super::MirrorService;
 use super::connection::Host;
-use super::limits::{MIRROR_FETCHED_IDS_MAX, MIRROR_REGISTRY_THREADS};
+use super::limits::{MIRROR_FETCHED_IDS_MAX, MIRROR_REGISTRY_THREADS, MIRROR_SCHEMA_CHECK_TIMEOUT};
 use super::runner::Runner;
 use super::schema_fetches::Fetches;
 use super::schema_mappings::{self, Mappings};
@@ -50,6 +51,8 @@ pub(super) static REPLACED: Limit = Limit::new(
 /// Why a schema of the centre is not here.
 pub(super) enum Absence {
     Unknown,
+    /// A registry with rules for subjects may also say so of an id that it does not have.
+    Denied,
     Unusable(String),
 }
 
@@ -57,6 +60,7 @@ impl std::fmt::Display for Absence {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
             Self::Unknown => "the centre's registry does not have it",
+            Self::Denied => "the centre's registry responds with HTTP 403",
             Self::Unusable(reason) => reason,
         })
     }
@@ -243,6 +247,21 @@ impl Runner {
         })
     }
 
+    /// Whether a registration would find this id at the centre.
+    pub(super) async fn is_registered_as(
+        self: Rc<Self>,
+        wanted: Wanted,
+        remote_id: i32,
+    ) -> Result<bool, String> {
+        let local = Local::find(self.shard(), &wanted.topic, wanted.id).await?;
+        let local = local.ok_or(DELETED)?;
+        let destinations = local
+            .usage(&wanted.topic, wanted.id)
+            .destinations(&wanted.target);
+        let registries = BothRegistries(&self, Cell::new(0));
+        schema::is_registered_as(&registries, (wanted.id.1, remote_id), &destinations).await
+    }
+
     /// Adds to what a lane has read which of its keys and values begin with an id by chance.
     pub(super) async fn examine_ids(
         self: &Rc<Self>,
@@ -365,6 +384,20 @@ impl Runner {
         response.map(|response| (response.status, response.body, sent + received))
     }
 
+    /// As [`Self::download`], for a check that records wait for; `None` without a response in time.
+    pub(super) async fn download_briefly(
+        self: &Rc<Self>,
+        id: i32,
+    ) -> Option<Result<Bundle, Absence>> {
+        let runner = Rc::clone(self);
+        // As a task, its bytes are counted even if it ends late.
+        let download = task::spawn_joinable(async move { runner.download(id).await });
+        task::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, download)
+            .await
+            .ok()?
+            .ok()
+    }
+
     /// The centre's schema of an id. The outer error says that no registry has responded.
     pub(super) async fn download(
         self: &Rc<Self>,
@@ -399,6 +432,7 @@ impl Runner {
                         incomplete
                     }));
                 }
+                (403, ..) if path == first => return Ok(Err(Absence::Denied)),
                 (status, ..) => {
                     return Err(format!("the centre's registry responds with HTTP {status}"));
                 }

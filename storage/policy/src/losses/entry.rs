@@ -37,6 +37,8 @@ pub enum Cause {
     CentreDeleted,
     /// A reader has found them deleted, and nothing says why.
     Unknown,
+    /// They have arrived, but the centre's registry has lost the schema of their id.
+    SchemaLost,
 }
 
 impl Cause {
@@ -55,6 +57,7 @@ impl Cause {
             Self::CentreLost => "centre_lost",
             Self::CentreDeleted => "centre_deleted",
             Self::Unknown => "unknown",
+            Self::SchemaLost => "schema_lost",
         }
     }
 }
@@ -241,14 +244,14 @@ impl Loss {
     }
 
     /// Whether an unknown number of records from `offsets.start` on may be lost. Those offsets are
-    /// assigned again, so the entry covers none.
+    /// assigned again or have been delivered, so the entry covers none.
     pub fn is_open_ended(&self) -> bool {
         self.source.is_some()
             && self.offsets.is_empty()
             && self.certainty == Certainty::Possible
             && matches!(
                 self.cause,
-                Cause::Recovery | Cause::CentreLost | Cause::TopicDeleted
+                Cause::Recovery | Cause::CentreLost | Cause::TopicDeleted | Cause::SchemaLost
             )
     }
 
@@ -313,7 +316,12 @@ impl Loss {
     pub(super) fn outside<'a>(self, others: impl IntoIterator<Item = &'a Self>) -> Vec<Self> {
         let mut parts = vec![self.clone()];
         for other in others.into_iter().filter(|other| other.touches(&self)) {
-            let is_repeated = |part: &Self| part.is_open_ended() && part.offsets == other.offsets;
+            let is_repeated = |part: &Self| {
+                // Each loss of a schema begins at offset 0.
+                let is_new = part.cause == Cause::SchemaLost
+                    && !(other.cause == part.cause && other.is_recent(part.uptime_ms));
+                part.is_open_ended() && part.offsets == other.offsets && !is_new
+            };
             let distinct = parts.into_iter().filter(|part| !is_repeated(part));
             parts = distinct
                 .flat_map(|part| part.without(&other.offsets))

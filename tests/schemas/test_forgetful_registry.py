@@ -1,0 +1,163 @@
+"""The centre's registry gives its ids to other schemas, hides them, or is one of two."""
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+from two_registries import Centre
+
+from life.timeline import HOUR, Timeline
+from support import Broker, wait_until
+from support.kafka import Connection
+from support.registry import avro, batch_of, id_of, listen, serialised
+
+DOWNLINK = 'topics = []\ndownlink.topics = ["{}"]\ndownlink.fetch.max.wait.ms = 200\n'
+
+
+class Counting(HTTPServer):
+    """A registry whose ids are the places in `fields`, from 1. A schema has one field."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.fields, self.requests = [], 0
+        self.hides = self.rewrites = self.is_down = False
+
+    def respond(self, path, body):
+        self.requests += 1
+        if self.is_down:
+            return 503, {}
+        if body:
+            field = json.loads(json.loads(body)["schema"])["fields"][0]["name"]
+            if path.endswith("/versions") and field not in self.fields:
+                self.fields.append(field)
+            if field in self.fields:
+                return 200, {"id": self.fields.index(field) + 1, "version": 1}
+        elif field := dict(enumerate(self.fields, 1)).get(int(path.rsplit("/", 1)[1])):
+            return 200, avro(field, name="Rewritten" if self.rewrites else "Reading")
+        elif self.hides:
+            return 403, {"error_code": 40301, "message": "denied"}
+        return 404, {"error_code": 40403, "message": "not found"}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        status, response = self.server.respond(self.path, body)
+        data = json.dumps(response).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(data)))
+        self.end_headers()
+        self.wfile.write(data)
+
+    def do_POST(self):
+        self.do_GET()
+
+
+@pytest.fixture
+def remote():
+    with Counting() as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def gateway_of(centre, remote, directory, keys=""):
+    address = f"127.0.0.1:{remote.server_port}"
+    tables = centre.mirror(keys).replace(centre.relays[1].bootstrap, address)
+    gateway = Broker(directory / "gateway", tables=tables)
+    gateway.registry = listen(gateway)
+    return gateway
+
+
+def write(broker, topic, schema_id, key=None):
+    with Connection(broker.bootstrap) as kafka:
+        return kafka.produce(topic, 0, batch_of(serialised(schema_id, 1), key=key)) + 1
+
+
+def command(centre, gateway, topic, key=None):
+    """Sends a record with id 1, and returns the field that it has at the gateway."""
+    count = write(centre, topic, 1, key)
+    read = ["consume", topic, "-e", "--decode", "--registry", gateway.registry.url, "-f", "%v\n"]
+    lines = wait_until(
+        lambda: gateway.cli(*read, check=False).stdout.splitlines()[count - 1 :], "the command"
+    )
+    return next(iter(json.loads(lines[0])))
+
+
+def lost_topics(gateway):
+    rows = gateway.admin_json("/losses")["losses"]
+    return sorted(row["topic"] for row in rows if row["cause"] == "schema_lost")
+
+
+@pytest.mark.parametrize("change", ["swapped", "deleted", "hidden", "rewritten"])
+def test_a_false_mapping_is_found_and_listed_while_the_newest_holds(
+    centre, remote, tmp_path, change
+):
+    remote.hides, remote.rewrites = change == "hidden", change == "rewritten"
+    timeline = Timeline(tmp_path)
+    with gateway_of(centre, remote, tmp_path) as gateway:
+        gateway.stop()
+        gateway.start(variables=timeline.environment())
+        ids = {name: gateway.registry.register(f"{name}-value", avro(name)) for name in "abc"}
+        gateway.cli("topic", "create", *ids)
+
+        def forward_after(time):
+            timeline.skip(time)
+            for name, local in ids.items():
+                copy = centre.records(f"plant.{name}", write(gateway, name, local))[-1]
+                assert remote.fields[id_of(copy.value) - 1] == name
+
+        forward_after(HOUR)
+        remote.requests = 0
+        forward_after(HOUR // 3)
+        assert remote.requests <= (4 if remote.rewrites else 2) and not lost_topics(gateway)
+        remote.fields = ["b", "a", "c"] if change == "swapped" else [None, "b", "c"]
+        forward_after(HOUR)
+        gateway.kill()
+        gateway.start(variables=timeline.environment())
+        assert lost_topics(gateway) == (["a", "b"] if change == "swapped" else ["a"])
+        assert "schema_lost" in gateway.status_text()
+        if change == "deleted":
+            forward_after(8 * 24 * HOUR)
+            wait_until(lambda: "schema_lost" not in gateway.status_text(), "the warning's end")
+            remote.fields[-1] = None
+            forward_after(HOUR)
+            wait_until(lambda: "schema_lost" in gateway.status_text(), "the second warning")
+
+
+def test_commands_get_the_schema_that_their_id_names_now(centre, remote, tmp_path):
+    remote.fields, timeline = ["open"], Timeline(tmp_path)
+    centre.cli("topic", "create", "valve")
+    with gateway_of(centre, remote, tmp_path, DOWNLINK.format("valve")) as gateway:
+        assert command(centre, gateway, "valve") == "open"
+        remote.is_down = True
+        gateway.stop()
+        gateway.start(variables=timeline.environment())
+        assert command(centre, gateway, "valve") == "open" and not lost_topics(gateway)
+        remote.is_down, remote.fields = False, ["close"]
+        timeline.skip(HOUR)
+        assert command(centre, gateway, "valve") == "close"
+        assert lost_topics(gateway) == ["valve"]
+
+
+def test_a_numeric_key_whose_id_is_denied_holds_no_command(centre, remote, tmp_path):
+    remote.fields, remote.hides = ["open"], True
+    centre.cli("topic", "create", "valve")
+    with gateway_of(centre, remote, tmp_path, DOWNLINK.format("valve")) as gateway:
+        assert command(centre, gateway, "valve", (40_000_000).to_bytes(8, "big")) == "open"
+
+
+def test_a_second_centre_does_not_replace_a_schema_of_the_first(centre, remote, tmp_path):
+    remote.fields = ["open"]
+    centre.cli("topic", "create", "valve")
+    gateway = gateway_of(centre, remote, tmp_path, DOWNLINK.format("valve"))
+    with Centre(tmp_path / "vendor") as vendor:
+        vendor.cli("topic", "create", "prices")
+        vendor.registry.adopt("prices-value", avro("euro"), 1)
+        gateway.tables += vendor.mirror(DOWNLINK.format("prices")).replace('"hq"', '"vendor"')
+        with gateway:
+            assert command(centre, gateway, "valve") == "open"
+            command(vendor, gateway, "prices")
+            assert command(centre, gateway, "valve") == "open"
+            wait_until(lambda: "cannot be decoded" in gateway.status_text(), "the verdict")
