@@ -3,10 +3,11 @@
 import pytest
 from test_protocol import lead_from_preferred
 
-from support import wait_until
+from support import free_port, wait_until
 from support.kafka import batch
 from support.old_releases import old_binary
 from support.transforms import deploy_builtin, is_stored, records_of, texts
+from support.two_gateways import WitnessedCluster
 
 REDACT = "--var FIELDS=ssn,snn -i raw --on ingest"
 
@@ -60,3 +61,16 @@ def test_deadband_forgets_a_partition_that_another_node_has_led(make_cluster):
     assert lead_from_preferred(cluster, "raw") is leader
     cluster.produce("raw", 0, batch(records_of(["20"])))
     assert texts(cluster.read("raw")) == ["20", "25", "20"]
+
+
+def test_a_witness_does_not_miss_the_mirror_of_a_transform(make_cluster):
+    cluster = make_cluster(start=False, kind=WitnessedCluster)
+    for node in cluster.nodes[:2]:
+        node.tables += f'[[mirror]]\nname = "hq"\nbootstrap = ["127.0.0.1:{free_port()}"]\n'
+    cluster.start()
+    first = cluster.nodes[0]
+    wait_for_version(cluster, 3)
+    flags = "--name r --builtin redact --var FIELDS=ssn --input-topic people --on mirror"
+    first.cli("transform", "deploy", *flags.split(), "--mirror", "hq")
+    wait_until(lambda: cluster.witness.admin_json("/transforms")["transforms"], "the witness")
+    assert "not configured" not in first.status_text()

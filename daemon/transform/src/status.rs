@@ -121,7 +121,9 @@ pub(super) fn of_transform(shard: &Shard, running: &Running) -> TransformStatus 
     TransformStatus {
         name: running.name().to_owned(),
         is_loaded: running.is_loaded(),
+        // A witness has no mirrors.
         fault: missing_mirror(shard, running)
+            .filter(|_| !shard.config().is_witness)
             .or_else(|| running.fault.borrow().clone())
             .or_else(of_lane),
         lag_records,
