@@ -1,4 +1,4 @@
-"""One wrong clock: everything expires by the time that a majority agrees on, or not at all."""
+"""Wrong clocks: one is outvoted, and a jump of all makes nothing older."""
 
 import contextlib
 import time
@@ -156,7 +156,7 @@ def test_a_node_that_starts_with_a_wrong_clock_expires_nothing_without_a_majorit
     cluster = make_site()
     first, second, third = cluster.nodes
     cluster.start()
-    create(cluster, "orders", first)
+    create(cluster, "orders", first, **{"message.timestamp.after.max.ms": 3_600_000})
     leave_mqtt_state(first)
     for node in cluster.nodes:
         node.stop()
@@ -178,14 +178,41 @@ def test_a_node_that_starts_with_a_wrong_clock_expires_nothing_without_a_majorit
         assert kafka.try_produce("orders", 0, ahead).error_code == INVALID_TIMESTAMP
 
 
-def test_a_majority_that_moves_on_expires_records_on_the_node_that_stays(make_site):
+@pytest.mark.parametrize("is_at_boot", [False, True])
+def test_a_jump_of_all_clocks_expires_nothing_even_after_a_restart(make_site, is_at_boot):
     cluster = make_site()
     cluster.start()
-    first, *others = cluster.nodes
+    first = cluster.nodes[0]
     create(cluster, "orders", first)
-    for node in others:
-        node.clock.set(MONTH_SECONDS)
-    wait_until_deleted(first, "orders")
+    connect(first, "display", clean=False, session_expiry=3600).disconnect()
+    wait_for_retention(cluster, first)
+    for restarts in (is_at_boot, True):
+        for node in cluster.nodes if restarts else []:
+            node.kill()
+        for node in cluster.nodes:
+            node.clock.set(MONTH_SECONDS)
+        if restarts:
+            cluster.start()
+        wait_for_health(first, healthy=True, clocks_skewed=[])
+        wait_for_retention(cluster, cluster.leader("orders"))
+        assert values(cluster, "orders") == [b"kept"]
+    assert connect(first, "display", clean=False, session_expiry=3600).session_present
+
+
+def test_a_site_on_a_saved_time_takes_correct_records_and_ages_them_across_restarts(make_site):
+    cluster = make_site()
+    for node in cluster.nodes:
+        node.clock.set(-MONTH_SECONDS)
+    cluster.start()
+    create(cluster, "orders", cluster.nodes[0], **{"retention.ms": 20_000})
+    # No single run lasts as long as the retention.
+    for _ in range(3):
+        time.sleep(7)
+        for node in cluster.nodes:
+            node.stop()
+        cluster.start()
+    wait_for_retention(cluster, cluster.leader("orders"))
+    assert values(cluster, "orders") == []
 
 
 def test_a_witness_decides_between_two_gateways(make_site):

@@ -1,7 +1,7 @@
 //! The node's clock history and arrival marks, which all shards share: sampling, loading, saving.
 //!
-//! The rules are in `storage::age`. A member of a cluster follows the cluster time instead, so it
-//! sees no jumps here and keeps its marks only in memory.
+//! The rules are in `storage::age`. A member of a cluster applies them to the cluster time, because
+//! the clocks of a site share their time source and their power cuts, and so go wrong together.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use cluster::time::{LocalTime, in_words};
-use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use runtime::clock_files;
 use runtime::lock::lock;
 use runtime::task;
@@ -26,8 +25,10 @@ use crate::shard::Shard;
 #[derive(Debug, Default)]
 pub struct NodeClock {
     root: PathBuf,
-    /// `None` until it is loaded.
+    /// `None` until it is loaded, and in a cluster until the time is first agreed.
     ages: Mutex<Option<Ages>>,
+    /// The contents of the files, while they wait for that agreement.
+    copies: Mutex<Option<Vec<Vec<u8>>>>,
     origin_ms: AtomicI64,
     continuous_since_ms: AtomicI64,
     /// [`ClockHistory::distrusted_jump_ms`], or 0.
@@ -97,30 +98,27 @@ impl NodeClock {
     }
 }
 
-fn sample(shard: &Shard, now: LocalTime) -> Sample {
+fn sample(now: LocalTime) -> Sample {
     let monotonic_ms = i64::try_from(now.monotonic.as_millis()).unwrap_or(0);
-    match shard.is_clustered() {
-        true => Sample::new(monotonic_ms, WALL_CLOCK_PLAUSIBLE_MS + monotonic_ms),
-        false => Sample::new(monotonic_ms, now.wall_ms),
-    }
+    Sample::new(monotonic_ms, now.wall_ms)
 }
 
-/// A single node's wall clock, ms since 1970. The history learns of every reading that is used.
+/// The site's time, ms since 1970. The history learns of every reading that is used.
 pub(crate) fn read_ms(shard: &Shard) -> i64 {
-    let now = shard.local_time();
+    let now = shard.site_time();
     let origin_ms = shard.process().clock.origin_ms.load(SeqCst);
-    let jump_ms = sample(shard, now).jump_ms(origin_ms);
+    let jump_ms = sample(now).jump_ms(origin_ms);
     let noted = jump_ms.and_then(|_| with_ages(shard, |ages| ages.history.wall_ms()));
     noted.unwrap_or(now.wall_ms)
 }
 
-/// Calls `work` with the state as of now; `None` before it is loaded. `work` must not read a
-/// single node's wall clock.
+/// Calls `work` with the state as of now; `None` before it is loaded. `work` must not read the
+/// wall clock or the expiry clock.
 pub(crate) fn with_ages<T>(shard: &Shard, work: impl FnOnce(&mut Ages) -> T) -> Option<T> {
     let clock = &shard.process().clock;
     let mut ages = lock(&clock.ages);
     let ages = ages.as_mut()?;
-    let (history, now) = (&mut ages.history, sample(shard, shard.local_time()));
+    let (history, now) = (&mut ages.history, sample(shard.site_time()));
     let is_steady = now.jump_ms(history.origin_ms()).is_none();
     let urgent_jump_ms = history.handle_sample(now);
     let has_changed = clock.publish(history);
@@ -128,7 +126,7 @@ pub(crate) fn with_ages<T>(shard: &Shard, work: impl FnOnce(&mut Ages) -> T) -> 
         info!(jump_ms, "the wall clock has jumped");
         shard.post(shard.id(), Box::new(spawn_save));
     }
-    if urgent_jump_ms.is_some() || has_changed && is_steady {
+    if !shard.is_clustered() && (urgent_jump_ms.is_some() || has_changed && is_steady) {
         clock.log_verdict(history);
     }
     Some(work(ages))
@@ -141,14 +139,27 @@ pub(crate) async fn load(shard: &Shard, logs: &[RecoveredLog]) {
     }
     let clock = &shard.process().clock;
     let root = clock.root.clone();
-    let (copies, logs) = match shard.is_clustered() {
-        true => (Vec::new(), &[][..]),
-        false => (
-            shard.helper().run(move || clock_files::load(&root)).await,
-            logs,
-        ),
-    };
-    let now = sample(shard, shard.local_time());
+    let copies = shard.helper().run(move || clock_files::load(&root)).await;
+    match shard.is_clustered() {
+        true => *lock(&clock.copies) = Some(copies),
+        false => start(shard, &copies, logs),
+    }
+}
+
+/// A majority agrees on the time. Before that, a member's own wrong clock would enter its history.
+pub(crate) fn handle_agreement(shard: &Shard) {
+    let copies = lock(&shard.process().clock.copies).take();
+    if let Some(copies) = copies {
+        start(shard, &copies, &[]);
+        shard.post(shard.id(), Box::new(spawn_save));
+    }
+    // Only a reading reveals a jump.
+    read_ms(shard);
+}
+
+fn start(shard: &Shard, copies: &[Vec<u8>], logs: &[RecoveredLog]) {
+    let clock = &shard.process().clock;
+    let now = sample(shard.site_time());
     let ages = match Ages::decode(copies.iter().map(Vec::as_slice)) {
         Some(mut ages) => {
             ages.history.handle_start(now);
@@ -164,7 +175,7 @@ pub(crate) async fn load(shard: &Shard, logs: &[RecoveredLog]) {
         }
     };
     clock.publish(&ages.history);
-    if !ages.history.is_trusted() {
+    if !shard.is_clustered() && !ages.history.is_trusted() {
         clock.log_verdict(&ages.history);
     }
     *lock(&clock.ages) = Some(ages);
@@ -216,9 +227,6 @@ fn spawn_save(shard: &Rc<Shard>) {
 }
 
 async fn save(shard: &Shard) {
-    if shard.is_clustered() {
-        return;
-    }
     let process = Arc::clone(shard.process());
     let stored = shard.helper().run(move || process.clock.store()).await;
     let had_failed = (shard.process().clock.has_save_failed).swap(stored.is_err(), SeqCst);

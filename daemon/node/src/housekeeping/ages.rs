@@ -29,11 +29,16 @@ pub(crate) fn note_arrivals(shard: &Shard) {
             .map(Rc::as_ref)
             .filter(|one| is_sound(one))
         {
-            let end = match shard.is_clustered() {
-                true => partition.high_watermark(),
-                false => partition.log().log_end_offset(),
-            };
-            let (key, offsets) = (partition.log().key(), partition.first_offset()..end);
+            let (key, mut end) = (partition.log().key(), partition.log().log_end_offset());
+            if shard.is_clustered() {
+                // What has a mark was committed, though a restart lowers the high watermark.
+                let marked = ages
+                    .logs
+                    .get(&key)
+                    .map(|one| one.older_than(&ages.history, -1));
+                end = end.min(partition.high_watermark().max(marked.unwrap_or(0)));
+            }
+            let offsets = partition.first_offset()..end;
             if offsets.is_empty() {
                 ages.logs.remove(&key);
             } else {
@@ -77,11 +82,8 @@ fn with_arrivals<T>(
 }
 
 fn usable_time_ms(shard: &Shard, history: &ClockHistory) -> Option<i64> {
-    let now_ms = match shard.is_clustered() {
-        true => shard.agreed_cluster_ms()?,
-        false => history.wall_ms(),
-    };
-    (now_ms >= WALL_CLOCK_PLAUSIBLE_MS).then_some(now_ms)
+    let now_ms = history.wall_ms();
+    (shard.is_time_agreed() && now_ms >= WALL_CLOCK_PLAUSIBLE_MS).then_some(now_ms)
 }
 
 const fn usable(now_ms: i64) -> WallClock {
@@ -123,12 +125,11 @@ pub(crate) fn stored_ms(shard: &Shard, partition: &Partition, offset: i64) -> u6
 /// have been stored for longer than `retention.ms`. Both are 0 while nothing may expire.
 pub fn expiry_bounds(shard: &Shard, partition: &Partition) -> (i64, i64) {
     let bounds = partition.config().retention_ms.and_then(|retention_ms| {
-        with_arrivals(shard, partition, |arrivals, history, now_ms| {
-            let clock_ms = match shard.is_clustered() {
-                true => now_ms,
-                false => history.record_clock_ms(),
-            };
-            (clock_ms, arrivals.older_than(history, retention_ms))
+        with_arrivals(shard, partition, |arrivals, history, _| {
+            (
+                history.record_clock_ms(),
+                arrivals.older_than(history, retention_ms),
+            )
         })
     });
     bounds.unwrap_or_default()

@@ -272,15 +272,11 @@ impl Partition {
     fn rules(&self, request: &AppendRequest) -> AppendRules {
         let config = self.config.borrow();
         // While the nodes' clocks disagree, a producer may agree with any of them.
-        let shard = self.shard.upgrade();
-        let margin_ms = shard
-            .as_ref()
-            .map_or(0, |shard| shard.clock_uncertainty_ms());
-        // A single node cannot know that it has resumed from a saved time.
-        let is_single = shard.is_some_and(|shard| !shard.is_clustered());
-        let lag_ms = match is_single && !config.is_timestamp_after_max_set {
-            true => UNCONFIRMED_LAG_MAX_MS,
-            false => margin_ms,
+        let margin_ms = (self.shard.upgrade()).map_or(0, |shard| shard.clock_uncertainty_ms());
+        // A site cannot know that its clocks have resumed from a saved time.
+        let lag_ms = match config.is_timestamp_after_max_set {
+            true => margin_ms,
+            false => UNCONFIRMED_LAG_MAX_MS.max(margin_ms),
         };
         AppendRules {
             api_version: request.api_version,

@@ -121,6 +121,9 @@ impl Clocks {
         let now = shard.local_time();
         let agreement = self.time.borrow_mut().evaluate(nodes, now);
         endpoint.time.publish(&agreement, now);
+        if agreement.is_agreed {
+            crate::clock::handle_agreement(shard);
+        }
         self.log_change(&agreement, now.monotonic);
         self.agreement.replace(agreement);
     }

@@ -64,6 +64,15 @@ impl Shard {
         }
     }
 
+    /// The same, but in a cluster with the cluster time as the wall clock.
+    pub(crate) fn site_time(&self) -> LocalTime {
+        let now = self.local_time();
+        let wall_ms = self
+            .cluster_time()
+            .map_or(now.wall_ms, |time| time.now_ms(now));
+        LocalTime { wall_ms, ..now }
+    }
+
     /// The cluster time, while a majority agrees on it.
     pub(crate) fn agreed_cluster_ms(&self) -> Option<i64> {
         self.cluster_time()?.agreed_ms(self.local_time())
@@ -71,20 +80,25 @@ impl Shard {
 
     /// How far a single node's clock has jumped while it is not trusted; else 0.
     pub fn distrusted_jump_ms(&self) -> i64 {
+        if self.is_clustered() {
+            // To a member, its own long absence looks like a jump.
+            return 0;
+        }
         // Only a reading reveals a jump.
         self.wall_clock_ms();
         self.process.clock.distrusted_jump_ms()
     }
 
     fn age_by(&self, timestamp_ms: i64, rule: fn(&ClockHistory, i64) -> i64) -> Option<i64> {
-        if self.is_clustered() {
-            return self.now_ms().age_ms(timestamp_ms);
+        if !self.is_time_agreed() {
+            return 0_i64.age_ms(timestamp_ms);
         }
         // Read twice, because any shard may note a jump in between.
         let since_ms = self.process.clock.continuous_since_ms();
-        let now_ms = self.now_ms();
+        let now_ms = clock::read_ms(self);
         let since_ms = since_ms.max(self.process.clock.continuous_since_ms());
-        match (since_ms..=now_ms).contains(&timestamp_ms) {
+        // It is 0 until the history has started.
+        match since_ms > 0 && (since_ms..=now_ms).contains(&timestamp_ms) {
             true => Some(now_ms - timestamp_ms),
             false => clock::with_ages(self, |ages| rule(&ages.history, timestamp_ms)),
         }
@@ -109,7 +123,11 @@ impl ExpiryClock for Shard {
     }
 
     fn message_age_ms(&self, timestamp_ms: i64) -> Option<i64> {
-        self.age_by(timestamp_ms, ClockHistory::likely_age_ms)
+        match self.is_clustered() {
+            // The history would make a command young that arrived while this member was down.
+            true => self.now_ms().age_ms(timestamp_ms),
+            false => self.age_by(timestamp_ms, ClockHistory::likely_age_ms),
+        }
     }
 }
 
