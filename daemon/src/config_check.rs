@@ -79,7 +79,7 @@ fn check_access(config: &Config, is_default_configuration: bool) -> Result<(), S
     }
 }
 
-/// Checks the files without which the broker does not start. Those of uplinks are not among them.
+/// Checks the files without which a new broker does not start: all but those of uplinks.
 pub(super) fn check_named_files(config: &Config) -> Result<(), String> {
     if let Some(file) = &config.mqtt_password_file {
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use config::listener::{Authentication, ListenerConfig, ListenerProtocol};
@@ -38,6 +38,7 @@ pub struct Listener {
     tls: Mutex<Option<ServerTls>>,
     /// Counts the changes of the revocations in `tls`; at 0 nothing is revoked.
     revocations_version: AtomicU64,
+    has_loaded: AtomicBool,
 }
 
 impl Listener {
@@ -62,10 +63,11 @@ impl Listener {
         Arc::new(Self::new(config, Some(address)))
     }
 
-    /// A `[[listener]]` that is bound to this address.
+    /// A `[[listener]]` that is bound to this address. It refuses all clients until its TLS files
+    /// can be used.
     ///
     /// # Errors
-    /// What is wrong with its TLS files.
+    /// What the TLS library says.
     pub fn of_table(config: &ListenerConfig, bound: SocketAddr) -> Result<Arc<Self>, String> {
         let mut advertised = config.advertise.clone().unwrap_or_else(|| HostPort {
             host: match bound.ip().is_unspecified() {
@@ -78,7 +80,9 @@ impl Listener {
             advertised.port = bound.port();
         }
         let listener = Arc::new(Self::new(config.clone(), Some(advertised)));
-        listener.reload().1?;
+        *lock(&listener.tls) = config.has_tls().then(ServerTls::refusing).transpose()?;
+        // The watch of the files reports a failure.
+        drop(listener.reload());
         lock(&TABLES).push(Arc::downgrade(&listener));
         Ok(listener)
     }
@@ -89,6 +93,7 @@ impl Listener {
             advertised,
             tls: Mutex::default(),
             revocations_version: AtomicU64::new(0),
+            has_loaded: AtomicBool::new(false),
         }
     }
 
@@ -105,6 +110,11 @@ impl Listener {
     /// The certificates for a new connection; `None` without TLS.
     pub fn tls(&self) -> Option<Arc<ServerConfig>> {
         lock(&self.tls).as_ref().map(|tls| Arc::clone(&tls.config))
+    }
+
+    /// Whether its TLS files have been usable at any time since the start.
+    pub fn has_loaded(&self) -> bool {
+        self.has_loaded.load(Ordering::Relaxed)
     }
 
     /// The client certificates that it refuses.
@@ -132,6 +142,7 @@ impl Listener {
         };
         let before = self.revocations();
         *lock(&self.tls) = tls;
+        self.has_loaded.fetch_or(result.is_ok(), Ordering::Relaxed);
         let is_changed = self.revocations() != before;
         self.revocations_version
             .fetch_add(u64::from(is_changed), Ordering::Release);

@@ -49,6 +49,7 @@ use mqtt_server::bridge::Bridges;
 use node::shard::Process;
 use node::shard::control::Control;
 use runtime::io::disk::FileDriver;
+use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
 use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
@@ -221,7 +222,14 @@ async fn health(State(admin): State<Arc<Admin>>) -> Response {
 
 /// Ready means that every shard answers and takes records; HTTP starts after recovery.
 async fn readiness(State(admin): State<Arc<Admin>>) -> Response {
-    answer(admin.control.ask_all(node::health::trouble).await)
+    let trouble = admin.control.ask_all(node::health::trouble).await;
+    // An update that has made a key unreadable must not count as good.
+    let of_listener = || {
+        lock(&admin.files)
+            .iter()
+            .find_map(|one| lock(one).listener_problem())
+    };
+    answer(trouble.or_else(of_listener))
 }
 
 fn answer(trouble: Option<String>) -> Response {

@@ -22,6 +22,18 @@ pub struct Files {
     pub uplink_problem: Option<String>,
 }
 
+impl Files {
+    /// Says so if they are those of a listener that has started without them.
+    pub fn listener_problem(&self) -> Option<String> {
+        (self.has_failed && !self.has_contents && self.uplink_problem.is_none()).then(|| {
+            format!(
+                "{} refuses all clients: its TLS files are unusable",
+                self.owner
+            )
+        })
+    }
+}
+
 /// When the certificates of one file stop working.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
@@ -65,6 +77,10 @@ pub(crate) fn examine(process: &Process) -> Vec<Finding> {
         let advice = "the previous ones are in force; `sluice config check` names the cause";
         findings.push(Finding::warning("TLS reload", detail).advise(advice));
     }
+    for problem in files().filter_map(Files::listener_problem) {
+        let advice = "`sluice config check` names the file; correct it, no restart is needed";
+        findings.push(Finding::failed("listeners", problem).advise(advice));
+    }
     for problem in files().filter_map(|one| one.uplink_problem.as_ref()) {
         let advice = "correct the file; no restart is needed";
         findings.push(Finding::warning("uplink files", problem).advise(advice));
@@ -93,6 +109,7 @@ pub fn judge(mut expiries: Vec<Expiry>, now_ms: i64) -> Option<Finding> {
         true => Status::Failed,
         false => Status::Warning,
     };
-    let advice = "replace the file, as with `sluice tls init --renew`; no restart is needed";
+    let advice = "replace the file, as with `sluice tls init --renew`; no restart is needed. With \
+                  bundles, run `sluice site init` and join them again";
     Some(Finding::new(verdict, NAME, detail).advise(advice))
 }

@@ -75,3 +75,11 @@ pub(crate) fn others(facts: &Facts) -> impl Iterator<Item = Finding> {
         .filter(|(_, addresses)| !addresses.is_empty());
     open.map(|(name, addresses)| Finding::ok(name, format!("listening{}", on(&addresses))))
 }
+
+/// The listeners that no client can reach.
+pub(crate) fn absent(facts: &Facts) -> impl Iterator<Item = Finding> {
+    facts.process.absent_listeners.iter().map(|key| {
+        let detail = format!("the machine does not have the address of {key}");
+        Finding::failed("listeners", detail).advise("check the interface and its cable, or the key")
+    })
+}

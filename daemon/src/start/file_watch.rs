@@ -124,7 +124,7 @@ impl Watch {
             uplink_problem: None,
             expiries: files.expiries(),
             has_failed: false,
-            has_contents: matches!(owner, Owner::Listener(_)),
+            has_contents: matches!(&owner, Owner::Listener(one) if one.has_loaded()),
         };
         Self {
             owner,
@@ -188,12 +188,12 @@ impl Watch {
         if self.failure.as_ref().is_some_and(is_recent) {
             return;
         }
-        lock(&self.state).has_failed = true;
-        if matches!(self.owner, Owner::Listener(_)) {
-            warn!(
-                reason,
-                "failed to reload TLS files; keeping the previous ones"
-            );
+        if let Owner::Listener(listener) = &self.owner {
+            let message = match listener.has_loaded() {
+                true => "failed to reload TLS files; keeping the previous ones",
+                false => "a listener refuses all clients until its TLS files can be used",
+            };
+            warn!(reason, "{message}");
         } else {
             let effect = match lock(&self.state).has_contents {
                 true => "uses the previous contents of a file",
@@ -203,6 +203,7 @@ impl Watch {
             warn!("{warning}");
             lock(&self.state).uplink_problem = Some(warning);
         }
+        lock(&self.state).has_failed = true;
         self.failure = Some((reason, Instant::now()));
     }
 

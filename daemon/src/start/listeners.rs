@@ -44,7 +44,13 @@ pub(super) fn bind_all(
 ) -> Result<Vec<Bound>, NotStarted> {
     let mut all = Vec::new();
     for table in &config.listeners {
-        let socket = bind(&table.listen_key(), &table.listen, resolver, signals)?;
+        let socket = bind(
+            config,
+            &table.listen_key(),
+            &table.listen,
+            resolver,
+            signals,
+        )?;
         let address = socket.local_addr().map_err(failure("listener.listen"))?;
         process_info::set_effective(&table.listen_key(), address);
         let listener = Listener::of_table(table, address).map_err(usage)?;

@@ -20,6 +20,7 @@ mod not_started;
 mod prepare;
 mod read_only;
 mod reload;
+mod served;
 mod site_checks;
 mod site_settings;
 

@@ -9,11 +9,11 @@ use config::load::{self, Flags};
 use config::passwords::{Stamp, stamp};
 use config::tls::file_set::FileSet;
 use config::{Config, environment};
+use node::peers::Resolver;
 use runtime::data_directory::inspect;
 use runtime::lock::lock;
 
-use super::choose_memory_and_shards;
-use crate::config_check::check_named_files;
+use super::{choose_memory_and_shards, served};
 
 /// A configuration, and the state of the files that it names.
 type Inputs = (Config, Vec<Option<Stamp>>);
@@ -62,7 +62,7 @@ impl NextStart {
         }
         let (inputs, mut checked) = (inputs(config), lock(&self.checked));
         if checked.0 != inputs {
-            let result = check_named_files(&inputs.0);
+            let result = served::check_files(&inputs.0, &Resolver::load(&inputs.0.data_dir));
             *checked = (inputs, result);
         }
         checked.1.clone()

@@ -18,7 +18,7 @@ use config::listener::exposures;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
-use node::peers::{Endpoint, Resolver};
+use node::peers::{Endpoint, Resolver, is_absent};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::flash::{Flash, FlashKind};
@@ -34,7 +34,7 @@ use super::listeners::{self, Bound};
 use super::membership::open_directory;
 use super::not_started::{NotStarted, failure, refused, usage};
 use super::read_only::ReadOnly;
-use crate::config_check::check_named_files;
+use super::served;
 use crate::limits::{DISK_BYTES_MIN, PORT_PAUSE, PORT_WAIT};
 use crate::log;
 
@@ -87,14 +87,20 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     }
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
-    check_named_files(&config).map_err(usage)?;
+    let resolver = &Resolver::load(&config.data_dir);
+    served::check_files(&config, resolver).map_err(usage)?;
     config.hash_modules();
     for line in warnings(&config) {
         warn!("{line}");
     }
-    let resolver = &Resolver::load(&config.data_dir);
     wait_while_read_only(&config, resolver, signals)?;
-    let kafka = bind("kafka.listen", &config.kafka_listen, resolver, signals)?;
+    let kafka = bind(
+        &config,
+        "kafka.listen",
+        &config.kafka_listen,
+        resolver,
+        signals,
+    )?;
     let kafka_address = kafka.local_addr().map_err(failure("kafka.listen"))?;
     let listeners = Listeners::bind(&config, resolver, signals)?;
     for line in exposures(&config) {
@@ -150,7 +156,7 @@ fn open_endpoint(
     let Some(cluster) = &config.cluster else {
         return Ok(None);
     };
-    let listener = bind("rpc.listen", &cluster.listen, resolver, signals)?;
+    let listener = bind(config, "rpc.listen", &cluster.listen, resolver, signals)?;
     let secret = cluster.read_secret().map_err(usage)?;
     if secret.accepted.is_some() {
         warn!("two secrets are accepted; remove cluster.secret.accepted.file after the change");
@@ -178,6 +184,7 @@ fn wait_while_read_only(
     };
     // All ports are tried, so that a wrong one still ends the start. Clients are then refused.
     drop(bind(
+        config,
         "kafka.listen",
         &config.kafka_listen,
         resolver,
@@ -227,7 +234,7 @@ impl Listeners {
     ) -> Result<Self, NotStarted> {
         let bind_if_on = |key: &str, address: &Option<HostPort>| {
             let address = address.as_ref();
-            let bound = address.map(|address| bind(key, address, resolver, signals));
+            let bound = address.map(|address| bind(config, key, address, resolver, signals));
             bound.transpose()
         };
         Ok(Self {
@@ -324,6 +331,7 @@ fn disk_bytes(directory: &Path) -> Result<u64, NotStarted> {
 }
 
 pub(super) fn bind(
+    config: &Config,
     key: &str,
     address: &HostPort,
     resolver: &Arc<Resolver>,
@@ -338,10 +346,17 @@ pub(super) fn bind(
         let advice = bind_advice(key, address, error.kind());
         refused(!is_final, format!("{key} {address}: {error}; {advice}"))
     };
-    let resolved = resolver.listen_addresses(address).map_err(failed)?;
+    let resolved = resolver.listen_addresses(address);
+    let (resolved, absent) = match served::absent_address(config, key, address, resolver) {
+        Some(absent) if resolved.iter().flatten().all(is_absent) => (Vec::new(), Some(absent)),
+        Some(_) | None => (resolved.map_err(failed)?, None),
+    };
     let deadline = Instant::now() + PORT_WAIT;
     loop {
-        match TcpListener::bind(resolved.as_slice()) {
+        match absent.map_or_else(
+            || TcpListener::bind(resolved.as_slice()),
+            served::bind_absent,
+        ) {
             // The ring of a process that was killed a moment ago still holds its port.
             Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
                 end_if_told(signals);
@@ -349,7 +364,11 @@ pub(super) fn bind(
             }
             Err(error) => return Err(failed(error)),
             Ok(listener) => {
-                resolver.handle_bound(address, listener.local_addr().map_err(failed)?);
+                let bound = listener.local_addr().map_err(failed)?;
+                resolver.handle_bound(address, bound);
+                if served::may_fail(config, key, bound) {
+                    resolver.handle_served(key, address, bound);
+                }
                 return Ok(listener);
             }
         }

@@ -22,6 +22,8 @@ pub enum Subject {
     Listener(String),
     /// The address that this node derives from its seeds, of which this is the first name.
     Advertised(String),
+    /// The listener of a single node that has started with this `KEY=HOST:PORT`.
+    Served(String),
 }
 
 /// The addresses that worked last.
@@ -58,6 +60,7 @@ impl AddressBook {
                 Subject::Peer(name) => ("peer", name),
                 Subject::Listener(name) => ("listener", name),
                 Subject::Advertised(name) => ("advertised", name),
+                Subject::Served(name) => ("served", name),
             };
             let address = entry.worked.filter(|one| name.parse() != Ok(*one))?;
             Some(format!("{kind} {name} {address}\n"))
@@ -158,6 +161,7 @@ fn decode_line(line: &str) -> Option<(Subject, SocketAddr)> {
         "peer" => Subject::Peer,
         "listener" => Subject::Listener,
         "advertised" => Subject::Advertised,
+        "served" => Subject::Served,
         _ => return None,
     };
     Some((

@@ -140,12 +140,20 @@ async fn ask_shards(admin: &Admin) -> (Vec<ShardFacts>, Vec<u16>) {
 fn describe_process(admin: &Admin) -> Process {
     let (settings, now_ms) = (process_info::settings().clone(), wall_clock_ms());
     let settings = (settings.into_iter()).map(|one| (one.key, one.effective.unwrap_or(one.value)));
+    let settings = Vec::from_iter(settings);
+    let absent = settings.iter().filter(|(key, address)| {
+        key.rsplit('.').next() == Some("listen")
+            && address
+                .parse()
+                .is_ok_and(|one| node::peers::is_absent(&one))
+    });
     Process {
+        absent_listeners: absent.map(|(key, _)| key.clone()).collect(),
         host: config::machine_name(),
         uptime: history::uptime(admin),
         now_ms,
         is_clock_unset: now_ms < WALL_CLOCK_PLAUSIBLE_MS,
-        settings: settings.collect(),
+        settings,
         settings_problem: admin.process.settings_problem(),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),

@@ -11,7 +11,9 @@ use runtime::stream::refusal::server_extension;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{
+    NoServerSessionStorage, ResolvesServerCert, ResolvesServerCertUsingSni, WebPkiClientVerifier,
+};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
     SignatureScheme,
@@ -68,6 +70,18 @@ pub(crate) fn load(
 }
 
 impl ServerTls {
+    /// Has no certificate, so that every handshake fails.
+    ///
+    /// # Errors
+    /// What the TLS library says.
+    pub fn refusing() -> Result<Self, String> {
+        Self::new(
+            Arc::new(ResolvesServerCertUsingSni::new()),
+            None,
+            Arc::default(),
+        )
+    }
+
     fn new(
         identity: Arc<dyn ResolvesServerCert>,
         authorities: Option<Arc<dyn ClientCertVerifier>>,

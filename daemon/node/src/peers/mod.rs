@@ -62,7 +62,7 @@ use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::listener::Handshakes;
 use self::outbound::Outbound;
-pub use self::resolver::Resolver;
+pub use self::resolver::{Resolver, is_absent};
 use self::session::Session;
 pub(crate) use self::session::registered_address;
 pub(crate) use self::time::SharedTime;

@@ -102,6 +102,17 @@ impl Resolver {
         }
     }
 
+    /// Remembers that the listener `key` has started with this address.
+    pub fn handle_served(self: &Arc<Self>, key: &str, address: &HostPort, mut bound: SocketAddr) {
+        bound.set_port(address.port);
+        self.update(|book| book.handle_success(served(key, address), bound));
+    }
+
+    /// What the listener `key` has bound when it last started with this address.
+    pub fn served_at(&self, key: &str, address: &HostPort) -> Option<SocketAddr> {
+        self.worked(&served(key, address))
+    }
+
     /// Notes where the member that advertises `address` has connected from.
     pub(super) fn handle_caller(self: &Arc<Self>, address: &HostPort, mut source: SocketAddr) {
         source.set_ip(source.ip().to_canonical());
@@ -206,6 +217,10 @@ impl State {
     }
 }
 
+fn served(key: &str, address: &HostPort) -> Subject {
+    Subject::Served(format!("{key}={address}"))
+}
+
 pub(super) fn peer(address: &HostPort) -> Subject {
     Subject::Peer(address.to_string())
 }
@@ -228,4 +243,11 @@ pub(super) fn is_own(address: &SocketAddr) -> bool {
     let mut address = *address;
     address.set_port(0);
     UdpSocket::bind(address).is_ok()
+}
+
+/// Whether this machine certainly lacks the address, as while its interface is down.
+pub fn is_absent(address: &SocketAddr) -> bool {
+    let mut address = *address;
+    address.set_port(0);
+    UdpSocket::bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }

@@ -1,0 +1,60 @@
+//! A listener that has served before does not stop the start of a single node when its address or
+//! its TLS files are gone. The other listeners and the uplinks go on, and report the fault.
+//!
+//! A new listener still stops it, since its fault is a mistake in the settings. So does any on a
+//! member of a cluster, which would lead partitions that its clients cannot reach.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+
+use config::{Config, HostPort};
+use node::peers::{Resolver, is_absent};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use tracing::warn;
+
+use crate::config_check::check_named_files;
+
+/// Whether the listener `key` depends on an interface or on files, and so is worth remembering.
+pub(super) fn may_fail(config: &Config, key: &str, bound: SocketAddr) -> bool {
+    let has_tls = (config.listeners.iter()).any(|one| one.has_tls() && one.listen_key() == key);
+    let is_always_there = bound.ip().is_loopback() || bound.ip().is_unspecified();
+    config.cluster.is_none() && (has_tls || !is_always_there)
+}
+
+/// Checks the files without which this data directory does not start.
+pub(super) fn check_files(config: &Config, resolver: &Resolver) -> Result<(), String> {
+    let mut needed = config.clone();
+    if config.cluster.is_none() {
+        (needed.listeners)
+            .retain(|one| resolver.served_at(&one.listen_key(), &one.listen).is_none());
+    }
+    check_named_files(&needed)
+}
+
+/// Where the listener `key` has served, if this machine lacks that address now.
+pub(super) fn absent_address(
+    config: &Config,
+    key: &str,
+    address: &HostPort,
+    resolver: &Resolver,
+) -> Option<SocketAddr> {
+    let served = resolver.served_at(key, address);
+    served.filter(|one| config.cluster.is_none() && is_absent(one))
+}
+
+/// A socket that gets connections as soon as the machine has the address again.
+pub(super) fn bind_absent(address: SocketAddr) -> io::Result<TcpListener> {
+    let family = match address {
+        SocketAddr::V4(_) => AddressFamily::INET,
+        SocketAddr::V6(_) => AddressFamily::INET6,
+    };
+    let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    // Linux applies this option to both families.
+    sockopt::set_ip_freebind(&socket, true)?;
+    net::bind(&socket, &address)?;
+    // The kernel lowers the backlog to its limit.
+    net::listen(&socket, i32::MAX)?;
+    warn!(%address, "a listener waits until this machine has its address again");
+    Ok(socket.into())
+}
