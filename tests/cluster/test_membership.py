@@ -2,6 +2,7 @@
 
 import shutil
 import socket
+import time
 
 import pytest
 
@@ -12,7 +13,7 @@ from support.rebuilds import marker, wait_for_line
 
 NOT_CONTROLLER = 41
 REFUSED = 2
-RECORD = Record(b"key", b"value", 1_750_000_000_000)
+RECORD = Record(b"key", b"value", int(time.time() * 1000))
 
 
 def assert_refused(node, reason):

@@ -15,7 +15,7 @@ from support.kafka import Connection, Record, batch
 from support.two_gateways import WitnessedCluster, roles, wait_for_health
 
 RATE = "leader.replication.throttled.rate"
-LARGE = batch([Record(None, bytes(100_000), 1_750_000_000_000)])
+LARGE = batch([Record(None, bytes(100_000), int(time.time() * 1000))])
 UNKNOWN_PARTITION, REPLICA_NOT_AVAILABLE, LOG_DIR_NOT_FOUND = 3, 9, 57
 INVALID_FACTOR, INVALID_ASSIGNMENT, NO_REASSIGNMENT = 38, 39, 85
 
