@@ -1,7 +1,7 @@
 //! Batches of a closed segment one after the other, each with its CRC checked.
 
 use bytes::Bytes;
-use kafka_lite::record_batch::BatchView;
+use kafka_lite::record_batch::{BatchHeader, BatchView};
 
 use crate::disk::Disk;
 use crate::disk_pacer::DiskPacer;
@@ -45,7 +45,10 @@ impl<'a, D: Disk> BatchStream<'a, D> {
                 None if self.position >= self.reader.end_position() => return Ok(None),
                 None => {
                     let _disk_turn = self.pacer.turn().await;
-                    let size = self.reader.batch_size_at(self.position).await?;
+                    let size = match self.partial_batch() {
+                        Some(size) => size,
+                        None => self.reader.batch_size_at(self.position).await?,
+                    };
                     let piece = self.pacer.limit_bytes(SCAN_WINDOW_BYTES as usize);
                     let wanted = u32::try_from(piece).unwrap_or(SCAN_WINDOW_BYTES).max(size);
                     self.bytes = self.reader.read(self.position, wanted).await?;
@@ -67,6 +70,13 @@ impl<'a, D: Disk> BatchStream<'a, D> {
             self.offset_min = header.next_offset();
             return Ok(Some((position, batch)));
         }
+    }
+
+    /// The size of the batch in which the last piece has ended. It saves a read in the next turn.
+    fn partial_batch(&self) -> Option<u32> {
+        let size = BatchHeader::decode(&self.bytes).ok()?.size_bytes;
+        let left = self.reader.end_position() - self.position;
+        u32::try_from(size).ok().filter(|size| *size <= left)
     }
 
     fn whole_batch(&self) -> Option<usize> {
