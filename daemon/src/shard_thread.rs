@@ -261,6 +261,11 @@ async fn sweep_idle_connections(shard: Rc<Shard>) {
 
 /// Stops a shard: connections end after their last answers, then the rooms are closed.
 pub(crate) async fn stop(shard: Rc<Shard>) {
+    if shard.process().is_on_flash {
+        node::cadence::store_positions(&shard);
+        // For their tasks to append them. Closing the journal flushes it.
+        task::sleep(Duration::from_millis(20)).await;
+    }
     shard.begin_stop();
     for connection in shard.service::<KafkaService>().connections() {
         connection.stop_reading();

@@ -390,6 +390,22 @@ impl Forwarder {
         self.cursors.poll_saves(now, is_sweep)
     }
 
+    /// The present holds and the new offsets of `saves`, if these may wait for the flush of the
+    /// next record: until then no cursor moves again.
+    #[must_use]
+    pub fn idle_saves(&self, now: &Now, saves: &[Save]) -> Option<Vec<(SourceKey, Hold, i64)>> {
+        let is_idle =
+            self.queue.is_empty() && !self.cursors.has_unread() && self.denials.count() == 0;
+        let moved = |save: &Save| {
+            Some((
+                save.key,
+                self.hold(now, save.key)?,
+                self.cursors.plain_move(save)?,
+            ))
+        };
+        is_idle.then(|| saves.iter().map(moved).collect())?
+    }
+
     /// The offsets skipped since the last call, and those that stored cursors have passed.
     pub fn poll_outcomes(&mut self) -> crate::Outcomes {
         std::mem::take(&mut self.cursors.outcomes)

@@ -267,8 +267,9 @@ impl Downlink {
             self.link.clusters.expect(&cursor.identity.cluster_id);
         }
         self.link.metadata.want(&topic, 0);
-        self.inlets
-            .insert(key, Box::new(Inlet::new(key, &topic, start)));
+        let mut inlet = Box::new(Inlet::new(key, &topic, start));
+        inlet.cursor_delay = self.options.cursor_delay;
+        self.inlets.insert(key, inlet);
         self.due.insert(key);
         self.drive(now);
     }

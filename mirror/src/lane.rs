@@ -204,6 +204,7 @@ pub(crate) struct Lane {
     persisted_cursor: i64,
     /// When the cursor is written down if nothing else is.
     cursor_write_at: Option<Duration>,
+    pub(crate) cursor_delay: Duration,
     pub(crate) last_fault: Option<String>,
     pub(crate) acknowledged_at: Option<Duration>,
     pub(crate) last_success_ms: Option<i64>,
@@ -266,6 +267,7 @@ impl Lane {
             write_not_before: Duration::ZERO,
             persisted_cursor: progress.cursor,
             cursor_write_at: None,
+            cursor_delay: crate::limits::CURSOR_DELAY,
             last_fault: None,
             acknowledged_at: None,
             last_success_ms: None,

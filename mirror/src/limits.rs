@@ -254,6 +254,9 @@ pub const REQUEST_LANES_MAX: usize = 128;
 /// Time after which a cursor that nothing followed is written down.
 pub const CURSOR_DELAY: Duration = Duration::from_secs(5);
 
+/// On flash, a cursor that has moved by fewer records may wait longer, to save a flush.
+pub const SPARSE_RECORDS: i64 = 64;
+
 /// Marks of a lane: one for each third of the time that mirrored records stay, and one. At the
 /// bound: the next one is made when the oldest has gone.
 pub const MARKS_MAX: usize = 4;

@@ -298,6 +298,7 @@ impl Mirror {
             lane.is_start_written = is_written;
             lane.priority = start.priority;
             lane.kind = start.kind;
+            lane.cursor_delay = self.options.cursor_delay;
             lane.take_over(start.own_offset, shared_end);
             if let Some(replay) = start.replays.get(&number) {
                 lane.resume_replay(*replay);

@@ -59,6 +59,8 @@ pub struct Options {
     pub kept_bytes_max: usize,
     /// Lanes at most.
     pub lanes_max: usize,
+    /// Replaces [`limits::CURSOR_DELAY`] for a cursor that has moved by only a few records.
+    pub cursor_delay: Duration,
 }
 
 impl Options {
@@ -90,6 +92,7 @@ impl Options {
             watchdog: Duration::from_secs(300),
             kept_bytes_max: limits::KEPT_BYTES_DEFAULT,
             lanes_max: limits::LANES_DEFAULT,
+            cursor_delay: limits::CURSOR_DELAY,
         }
     }
 

@@ -1,5 +1,6 @@
 """On flash, steady traffic shares its flushes, and nobody who waits is slowed down."""
 
+import random
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 
 from mqtt_client import Client
-from support import Broker, http_ingest, sensors, wait_until
+from support import Broker, http_ingest, registry, sensors, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.sensors import TOPIC, Sensors
@@ -180,6 +181,54 @@ def test_a_waiting_producer_is_not_throttled_beside_steady_traffic(site, kind):
     assert commits(site.nodes[0], "prompt_commits") - before > 40
 
 
+@pytest.mark.timed
+@pytest.mark.parametrize("pauses", [(0.1, 0.1), (0.2, 0.2), (0.08, 0.12)])
+def test_a_waiting_producer_that_pauses_is_not_throttled(site, pauses):
+    draw, times = random.Random(1), []
+    with Sensors(site.ports, 1, count=50):
+        write = waiting_writer(site, "qos1")
+        before = commits(site.nodes[0], "prompt_commits")
+        for number in range(50):
+            started = time.monotonic()
+            write(number)
+            times.append(time.monotonic() - started)
+            time.sleep(draw.uniform(*pauses))
+    print(pauses, [round(one * 1000) for one in times])
+    # With the budget, most would take over 60 ms.
+    assert statistics.median(times[10:]) < 0.03
+    assert commits(site.nodes[0], "prompt_commits") - before > 20
+
+
+REDACTION = f"""[[transform]]
+name = "redact"
+builtin = "redact"
+input.topic = "{TOPIC}"
+var.FIELDS = "secret"
+"""
+
+
+@pytest.mark.parametrize("check", ["schema", "transform"])
+def test_a_retained_reading_that_is_checked_takes_one_flush(tmp_path, check):
+    broker = Broker(tmp_path, FLASH, REDACTION + 'on = "ingest"\n' if check == "transform" else "")
+    schemas = registry.listen(broker)
+    with broker:
+        if check == "schema":
+            schemas.register("r", {"schemaType": "JSON", "schema": '{"required": ["n"]}'})
+            broker.cli("topic", "create", TOPIC, "-c", "sluice.value.schema.subject=r")
+        client = Client(broker.mqtt_port, "device")
+        publish(client, '{"n":0}', retain=True)
+        before = commits(broker)
+        for number in range(20):
+            publish(client, f'{{"n":{number},"secret":"hidden"}}', retain=True)
+        assert 20 <= commits(broker) - before < 30
+        if check == "schema":
+            publish(client, "{}", retain=True)
+        broker.kill()
+        broker.start()
+        value = retained_value(broker)
+        assert b"19" in value and (b"hidden" in value) == (check == "schema")
+
+
 @pytest.mark.default
 def test_a_retained_reading_takes_one_flush_and_survives_a_crash(tmp_path):
     with Broker(tmp_path, FLASH) as broker:
@@ -232,6 +281,51 @@ def test_positions_and_progress_share_the_flushes_of_sparse_readings(tmp_path):
             time.sleep(0.9)
         assert counts[-1] - counts[4] <= 9, counts
         wait_until(lambda: sensors.mirrored(centre) == 13, "all readings at the centre")
+
+
+def reader_table(kind, centre):
+    address = f'address = "mqtt://{centre.host}:{centre.mqtt_port}"\n'
+    return {
+        "session": "",
+        "bridge": f'[[mqtt.bridge]]\nname = "hq"\n{address}forward = ["site/#"]\n',
+        "mirror": sensors.mirror_table(centre),
+        "transform": REDACTION + 'output.topics = ["clean"]\n',
+    }[kind]
+
+
+def lag(broker):
+    return broker.metrics().total("sluice_reader_lag_records")
+
+
+# A mirror's intent and a transform's output need a flush of their own.
+@pytest.mark.timed
+@pytest.mark.parametrize(
+    ("kind", "flushes"), [("session", 1), ("bridge", 1), ("mirror", 2), ("transform", 2)]
+)
+def test_a_position_takes_no_flush_between_rare_readings(tmp_path, kind, flushes):
+    with (
+        Broker(tmp_path / "centre", sensors.SETTINGS) as centre,
+        Broker(tmp_path / "edge", FLASH, reader_table(kind, centre)) as edge,
+    ):
+        device, reader = Client(edge.mqtt_port, "device"), Client(edge.mqtt_port, "r", clean=False)
+        reader.subscribe(1, ("site/#", 1))
+        counts = []
+        for _ in range(5):
+            before = commits(edge)
+            publish(device, "{}")
+            reader.message()
+            time.sleep(7.5)
+            counts.append(commits(edge) - before)
+        assert statistics.median_low(counts[1:]) == flushes, counts
+        assert kind == "session" or lag(edge) == 0
+        # The stop stores the positions, so nothing lags afterwards although the centre is away.
+        edge.stop()
+        centre.stop()
+        edge.start()
+        time.sleep(3)
+        assert kind == "session" or lag(edge) == 0
+        centre.start()
+        assert sensors.mirrored(centre) == (5 if kind in ("bridge", "mirror") else 0)
 
 
 @pytest.mark.timed

@@ -155,6 +155,10 @@ impl Service for MirrorService {
         self.changed.notify();
     }
 
+    fn store_positions(&self) {
+        self.store_cursors();
+    }
+
     fn retried_end(&self, partition: &Partition) -> Option<i64> {
         let (runners, topic_id) = (self.runners.borrow(), partition.topic_id());
         let ends = runners

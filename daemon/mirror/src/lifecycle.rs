@@ -114,6 +114,16 @@ impl MirrorService {
         }
     }
 
+    pub(super) fn store_cursors(&self) {
+        let runners = self.runners.borrow().clone();
+        for runner in &runners {
+            runner.input(Mirror::store_cursors);
+            if let Some(downlink) = self.downlink(runner) {
+                downlink.input(Downlink::store_cursors);
+            }
+        }
+    }
+
     /// Gives all but the `kept` mirrors a short time for outstanding responses and writes.
     async fn settle(&self, shard: &Shard, kept: &[MirrorConfig]) {
         let mut runners = self.runners.borrow().clone();
@@ -282,6 +292,7 @@ impl MirrorService {
             keep: config.keep_after_mirrored,
             writer: state::writer(shard),
             windows: config.windows.clone(),
+            cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
             ..Options::new(
                 &config.name,
                 Site::new(&config.site_name(), incarnation)?,
@@ -316,6 +327,7 @@ impl MirrorService {
                 metadata_age: config.downlink.metadata_age,
                 fetch_wait: config.downlink.fetch_wait,
                 lanes_max: saturated(shard.budgets().plan.mirror_lanes_max()),
+                cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
                 ..DownlinkOptions::new(&config.name, site, config.bootstrap.clone(), topics)
             })
         });

@@ -336,7 +336,7 @@ impl Runner {
             Output::Note { key, value } => {
                 let shard = Rc::clone(&self.shard);
                 task::spawn(async move {
-                    write_state_with(&shard, (key, value), Urgency::POSITION).await;
+                    write_state_with(&shard, (key, value), Urgency::PROGRESS).await;
                 });
             }
             Output::DeadLetter { lane, topic, batch } => {

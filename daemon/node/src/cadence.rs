@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use storage::Urgency;
 use storage::disk::Clock;
-use storage::flush::{Cadence, Pump, Reactions};
+use storage::flush::{Cadence, POSITION_DELAY, Pump, Reactions};
 
 use crate::shard::Shard;
 
@@ -55,6 +55,23 @@ pub fn may_have_budget(shard: &Shard) -> bool {
     shard.process().is_on_flash || shard.is_clustered()
 }
 
+/// How long a service with few new records may put off storing its position.
+pub fn position_delay(shard: &Shard, usual: Duration) -> Duration {
+    match shard.process().is_on_flash {
+        true => POSITION_DELAY,
+        false => usual,
+    }
+}
+
+/// Has the services append the positions that they have put off.
+pub fn store_positions(shard: &Shard) {
+    if shard.process().is_on_flash {
+        for service in shard.services() {
+            service.store_positions();
+        }
+    }
+}
+
 impl WriteCadence {
     /// The urgency of what a client stores by connecting, as some devices do for each reading.
     /// Keep the second result until the client gets its response.
@@ -85,10 +102,9 @@ impl WriteCadence {
             (urgency, writes.address_hash) = (of_address, first.0);
             writes.first = Some(first);
         }
-        match writes.with_reactions(|one| one.handle_write(now, is_pipelined)) {
-            Some(true) => Urgency::Awaited,
-            Some(false) | None => urgency,
-        }
+        writes
+            .with_reactions(|one| one.handle_write(now, urgency, is_pipelined))
+            .unwrap_or(urgency)
     }
 
     /// A write has arrived that gets no acknowledgement.

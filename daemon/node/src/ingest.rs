@@ -104,6 +104,8 @@ impl Incoming {
 
     /// Appends the batch without a check against schemas.
     pub fn append_validated(self) {
+        self.observer
+            .handle_accepted(self.number, &self.request.batch);
         (self.partition).append(self.request, self.observer, self.number);
     }
 
@@ -153,6 +155,10 @@ struct Watched<F> {
 }
 
 impl<F: FnOnce(Option<i64>)> AppendObserver for Watched<F> {
+    fn handle_accepted(&self, number: usize, batch: &Bytes) {
+        self.observer.handle_accepted(number, batch);
+    }
+
     fn is_aborted(&self) -> bool {
         self.observer.is_aborted()
     }

@@ -39,6 +39,12 @@ pub(super) fn revise_shards(config: &Config, root: &Path, device: Device, sizes:
     let is_flash = config.storage_flash.unwrap_or(device.is_card);
     let is_slow = || if is_flash { Some(true) } else { measure(root) };
     let has_one = has_one_shard(stored_shards(root), device.is_card, is_slow);
+    if is_flash && !has_one {
+        warn!(
+            "the data directory keeps its shards, and each flushes on its own; set shards = 1 to \
+             reduce the wear of the flash"
+        );
+    }
     let shards = if has_one { 1 } else { most };
     // The configuration was checked only with the earlier number.
     if shards != sizes.shards && check_memory(config, sizes.memory_bytes, shards).is_ok() {

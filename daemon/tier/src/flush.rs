@@ -88,6 +88,17 @@ impl LeaderCall for FlushLog {
         partition: &Rc<Partition>,
         _: Bytes,
     ) -> Answered<Self> {
+        if self.wanted_end.is_none()
+            && !shard.service::<TierService>().wants_positions.replace(true)
+        {
+            let shard = Rc::clone(shard);
+            task::spawn(async move {
+                // After the last records are forwarded, and before the state is saved.
+                task::sleep(CURSOR_DELAY / 2).await;
+                shard.service::<TierService>().wants_positions.set(false);
+                node::cadence::store_positions(&shard);
+            });
+        }
         (self.advance(shard, partition), Vec::new())
     }
 

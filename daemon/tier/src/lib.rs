@@ -79,6 +79,8 @@ pub struct TierService {
     jobs: jobs::Jobs,
     /// The upload task verifies the claim without waiting for the end of its pause.
     wants_verification: Cell<bool>,
+    /// A flush is about to have the services store their positions.
+    wants_positions: Cell<bool>,
     late: RefCell<Option<Late>>,
     /// On shard 0 of the controller, the state of its claim for this run.
     claim: RefCell<site::ClaimState>,
@@ -157,6 +159,7 @@ impl TierService {
             site: site::SiteFacts::default(),
             jobs: jobs::Jobs::default(),
             wants_verification: Cell::new(false),
+            wants_positions: Cell::new(false),
             late: RefCell::default(),
             claim: RefCell::default(),
             fenced: RefCell::default(),

@@ -25,7 +25,7 @@ use transform::state::{Checkpoint, StateKey};
 use transform::{Builtin, Output, Pass, PassOptions};
 
 use super::births::BirthLog;
-use super::limits::{BACKOFF, CHECKPOINT_INTERVAL, READ_BYTES};
+use super::limits::{BACKOFF, CHECKPOINT_INTERVAL, READ_BYTES, SPARSE_RECORDS};
 use super::running::{Backoff, Running};
 use super::{LaneKey, TransformService, metrics, store, writer};
 
@@ -45,6 +45,8 @@ pub(super) struct Lane {
     pub(super) fault: RefCell<Option<String>>,
     /// The last committed checkpoint, and when it was written.
     stored: RefCell<(Checkpoint, Duration)>,
+    /// A checkpoint below this offset is replaced without delay.
+    wanted_offset: Cell<i64>,
     is_stopped: Cell<bool>,
     /// Ends the wait for records.
     signal: RefCell<Rc<ReadSignal>>,
@@ -104,6 +106,7 @@ impl Lane {
             next_offset: Cell::new(None),
             fault: RefCell::default(),
             stored: RefCell::default(),
+            wanted_offset: Cell::new(0),
             is_stopped: Cell::new(false),
             signal: RefCell::default(),
         });
@@ -128,6 +131,11 @@ impl Lane {
 
     pub(super) fn stop(&self) {
         self.is_stopped.set(true);
+        self.signal.borrow().signal();
+    }
+
+    pub(super) fn hasten_checkpoint(&self) {
+        self.wanted_offset.set(self.next_offset.get().unwrap_or(0));
         self.signal.borrow().signal();
     }
 
@@ -344,13 +352,17 @@ impl Lane {
     /// The time until the next checkpoint; `None` if the stored one is up to date.
     fn checkpoint_due(&self) -> Option<Duration> {
         let (stored, written_at) = &*self.stored.borrow();
-        let is_ahead = self.next_offset.get()? > stored.next_offset;
+        let records = self.next_offset.get()?.saturating_sub(stored.next_offset);
         // A lane that resumes below the log start would list delivered records as lost.
-        let due = match stored.next_offset < self.partition.first_offset() {
+        let wanted_offset = self.partition.first_offset().max(self.wanted_offset.get());
+        let due = match stored.next_offset < wanted_offset {
             true => *written_at,
+            false if records < SPARSE_RECORDS => {
+                *written_at + node::cadence::position_delay(&self.shard, CHECKPOINT_INTERVAL)
+            }
             false => *written_at + CHECKPOINT_INTERVAL,
         };
-        is_ahead.then(|| due.saturating_sub(self.shard.clock().now()))
+        (records > 0).then(|| due.saturating_sub(self.shard.clock().now()))
     }
 
     /// Commits the offset and a newly chosen partition, and learns what is stored.

@@ -120,6 +120,12 @@ impl Service for TransformService {
         });
     }
 
+    fn store_positions(&self) {
+        for lane in self.lanes.borrow().values() {
+            lane.hasten_checkpoint();
+        }
+    }
+
     fn handle_leadership_gained(
         &self,
         shard: &Rc<Shard>,

@@ -44,3 +44,6 @@ pub(super) const UNDER_WAY_MAX: Duration = Duration::from_secs(600);
 /// Time for another replica to tell a new leader its transforms. The links declare a silent node
 /// down within it.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// On flash, the checkpoint of fewer records waits longer, to save a flush.
+pub(super) const SPARSE_RECORDS: i64 = 64;

@@ -406,6 +406,14 @@ impl Cursors {
         self.unsaved.iter().map(save).collect()
     }
 
+    /// The new offset of a save that only moves a stored cursor over delivered messages.
+    pub(super) fn plain_move(&self, save: &Save) -> Option<i64> {
+        let source = self.sources.get(&save.key)?;
+        let has_deferred = save.has_deferred || source.has_stored_deferred;
+        (source.is_stored && !has_deferred && source.stored_offset <= save.offset)
+            .then_some(save.offset)
+    }
+
     pub(super) fn handle_saved(&mut self, saves: &[Save]) {
         for save in saves {
             let is_current = match self.sources.get_mut(&save.key) {

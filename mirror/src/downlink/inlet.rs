@@ -12,7 +12,7 @@ use super::InletStart;
 use super::divergence::Check;
 use super::records::{Fetched, Taken};
 use crate::backoff::Backoff;
-use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, WRITE_PAUSE};
+use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
 use crate::output::SourceKey;
 use crate::progress::{Cursor, Identity};
 use crate::random::Random;
@@ -103,7 +103,8 @@ pub(super) struct Inlet {
     retry: Backoff,
     pub(super) refused: Streak,
     pub(super) retry_at: Option<Duration>,
-    write_at: Option<Duration>,
+    pub(super) write_at: Option<Duration>,
+    pub(super) cursor_delay: Duration,
     writing: Option<i64>,
     /// The last write before a stop was started. If it fails, it is not repeated at once.
     is_hastened: bool,
@@ -164,6 +165,7 @@ impl Inlet {
             refused: Streak::default(),
             retry_at: None,
             write_at: None,
+            cursor_delay: CURSOR_DELAY,
             writing: None,
             is_hastened: false,
         };
@@ -304,7 +306,14 @@ impl Inlet {
     }
 
     pub(super) fn write_soon(&mut self, now: &Now) {
-        self.write_at.get_or_insert(now.monotonic + CURSOR_DELAY);
+        let is_sparse = self.cursor.local_offset.saturating_sub(self.held_from) < SPARSE_RECORDS;
+        let at = now.monotonic
+            + if is_sparse {
+                self.cursor_delay
+            } else {
+                CURSOR_DELAY
+            };
+        self.write_at = Some(self.write_at.map_or(at, |planned| planned.min(at)));
     }
 
     /// A write that is planned happens now.

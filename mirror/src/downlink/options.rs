@@ -64,6 +64,8 @@ pub struct DownlinkOptions {
     pub batch_bytes: usize,
     /// Partitions at most on this shard.
     pub lanes_max: usize,
+    /// Replaces [`limits::CURSOR_DELAY`] for a cursor that has moved by only a few records.
+    pub cursor_delay: Duration,
 }
 
 impl DownlinkOptions {
@@ -82,6 +84,7 @@ impl DownlinkOptions {
             fetch_wait: limits::FETCH_WAIT_DEFAULT,
             batch_bytes: limits::BATCH_BYTES_DEFAULT,
             lanes_max: limits::LANES_DEFAULT,
+            cursor_delay: limits::CURSOR_DELAY,
         }
     }
 }

@@ -14,6 +14,15 @@ impl Downlink {
         self.drive(now);
     }
 
+    /// Stores the cursors that have moved without further delay.
+    pub fn store_cursors(&mut self, now: &Now) {
+        for inlet in self.inlets.values_mut() {
+            inlet.write_at = inlet.write_at.map(|_| now.monotonic);
+        }
+        self.wake_all();
+        self.drive(now);
+    }
+
     /// Whether no append and no write is under way.
     #[must_use]
     pub fn is_settled(&self) -> bool {

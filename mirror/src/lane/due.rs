@@ -1,12 +1,12 @@
 //! What of a lane is due: writes of its progress, pauses, timers.
 //!
 //! Invariants        1. one write is under way at a time; a failed one is made again after a pause.
-//!                   2. a cursor that nothing followed is written down within [`CURSOR_DELAY`].
+//!                   2. a cursor that nothing followed is written down within `cursor_delay`.
 
 use std::time::Duration;
 
 use super::Lane;
-use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, WRITE_PAUSE};
+use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
 use crate::random::Random;
 use crate::time::Now;
 
@@ -103,8 +103,25 @@ impl Lane {
         self.progress.cursor = cursor;
         self.read_offset = self.read_offset.max(cursor);
         self.touch();
-        self.cursor_write_at
-            .get_or_insert(now.monotonic + CURSOR_DELAY);
+        self.plan_cursor_write(now);
+    }
+
+    /// The cursor has moved. The next intent carries it, unless that takes too long.
+    pub(super) fn plan_cursor_write(&mut self, now: &Now) {
+        let is_sparse = self.progress.cursor.saturating_sub(self.persisted_cursor) < SPARSE_RECORDS;
+        let may_wait = is_sparse && self.replay().is_none() && !self.key.source.is_retry();
+        let at = now.monotonic
+            + if may_wait {
+                self.cursor_delay
+            } else {
+                CURSOR_DELAY
+            };
+        self.cursor_write_at = Some(self.cursor_write_at.map_or(at, |planned| planned.min(at)));
+    }
+
+    /// A write that is planned happens now.
+    pub(crate) fn hasten_write(&mut self, now: &Now) {
+        self.cursor_write_at = self.cursor_write_at.map(|_| now.monotonic);
     }
 
     /// When something behind `after` is due without an input.

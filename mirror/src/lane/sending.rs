@@ -10,7 +10,7 @@ use kafka_lite::error_code::ErrorCode;
 use super::refusal::{Refused, verdict};
 use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
 use crate::batching::{Built, Timestamps};
-use crate::limits::{CURSOR_DELAY, IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
+use crate::limits::{IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
 use crate::outcomes::Outcome;
 use crate::progress::{Intent, Receipt};
 use crate::sequence;
@@ -241,8 +241,7 @@ impl Lane {
 
     pub(super) fn handle_progress(&mut self, now: &Now) {
         self.touch();
-        self.cursor_write_at
-            .get_or_insert(now.monotonic + CURSOR_DELAY);
+        self.plan_cursor_write(now);
         self.is_proven = true;
         self.checks = 0;
         self.forget_losses();

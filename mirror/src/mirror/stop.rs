@@ -23,6 +23,15 @@ impl Mirror {
         self.drive(now);
     }
 
+    /// Stores the cursors that have moved without further delay.
+    pub fn store_cursors(&mut self, now: &Now) {
+        self.lanes
+            .values_mut()
+            .for_each(|lane| lane.hasten_write(now));
+        self.wake_all();
+        self.drive(now);
+    }
+
     /// Whether no batch awaits a response, and all progress is stored.
     #[must_use]
     pub fn is_settled(&self) -> bool {

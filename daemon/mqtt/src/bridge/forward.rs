@@ -175,6 +175,7 @@ impl Forward {
             self.read(control, selector, routes),
             self.write_letters(control),
             self.keep_saving(control),
+            self.keep_retrying(),
         );
     }
 
@@ -444,15 +445,21 @@ impl Forward {
         }
     }
 
-    async fn keep_saving(&self, control: &Control) {
-        let mut swept_at: Option<Instant> = None;
-        self.record_outcomes(control).await;
+    async fn keep_retrying(&self) {
         loop {
             sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
             self.core().handle_tick(&self.now());
             self.sendable.notify_one();
             self.core().retry_reads();
             self.readable.notify_one();
+        }
+    }
+
+    async fn keep_saving(&self, control: &Control) {
+        let mut swept_at: Option<Instant> = None;
+        self.record_outcomes(control).await;
+        loop {
+            sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
             let is_sweep = swept_at.is_none_or(|at| at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL);
             self.save(control, is_sweep, Urgency::PROGRESS).await;
             if self.core().has_outcomes() {
@@ -494,7 +501,12 @@ impl Forward {
         records.extend(saves.iter().flat_map(|save| save.records.clone()));
         if !records.is_empty() {
             let name = self.config.name.clone();
+            let idle = self.core().idle_saves(&now, &saves);
+            let idle = idle.filter(|_| urgency != Urgency::Prompt);
             let saved = self.on_shard(control, move |shard| {
+                let urgency = idle
+                    .and_then(|idle| state::defer(&shard, &name, &idle))
+                    .unwrap_or(urgency);
                 state::save_with(shard, name, records, urgency)
             });
             if self.note(Task::State, saved.await).is_some() {

@@ -279,6 +279,35 @@ pub(super) async fn save_with(
     Ok(())
 }
 
+/// The urgency of the cursors of an idle bridge, if the next record is sure to flush them. Their
+/// partitions show no lag meanwhile, but keep their holds.
+pub(super) fn defer(
+    shard: &Shard,
+    bridge: &str,
+    cursors: &[(SourceKey, Hold, i64)],
+) -> Option<Urgency> {
+    if !shard.process().is_on_flash || shard.is_clustered() || shard.shard_count() > 1 {
+        return None;
+    }
+    let reader = Reader::new(ReaderKind::Bridge, bridge);
+    for (key, hold, next_offset) in cursors {
+        let partition = shard
+            .state()
+            .partitions()
+            .get(key.topic_id, key.partition)?;
+        let position = Position {
+            next_offset: *next_offset,
+            keep_from: hold.keep_from,
+            ..Position::at(hold.hold_from)
+        };
+        partition.set_position(&reader, position);
+        if partition.high_watermark() > *next_offset {
+            return None;
+        }
+    }
+    Some(Urgency::POSITION)
+}
+
 async fn write(
     shard: &Rc<Shard>,
     bridge: String,

@@ -36,6 +36,10 @@ pub trait AppendObserver {
     /// The append at `place` of the request is committed, or refused.
     fn handle_append(&self, place: usize, result: AppendResult);
 
+    /// The batch at `place` has passed its topic's transform and schema, and is appended next in
+    /// this form. Only a writer on the partition's shard learns that.
+    fn handle_accepted(&self, _place: usize, _batch: &bytes::Bytes) {}
+
     /// Whether a batch that is about to be appended would overtake one that has failed.
     fn is_aborted(&self) -> bool {
         false

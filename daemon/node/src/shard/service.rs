@@ -82,6 +82,9 @@ pub trait Service: 'static {
     /// The shard has applied a change of the catalog.
     fn handle_catalog_changed(&self) {}
 
+    /// Starts to store the positions that wait for [`crate::cadence::position_delay`].
+    fn store_positions(&self) {}
+
     /// The site settings are about to become `next`: stop what changes, and store its progress.
     /// The change follows once all shards have finished, so this must end within about a second,
     /// also without a quorum or an uplink. Changes never overlap, and come only after `start`.

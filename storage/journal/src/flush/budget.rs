@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{STEADY_INTERVAL, Urgency};
+use super::{POSITION_DELAY, STEADY_INTERVAL, Urgency};
 
 /// Commits that an idle journal may write in a row: a command, its reply, and the steps of QoS 2.
 const STEADY_BURST: u32 = 4;
@@ -18,6 +18,10 @@ const LONE_BURST: u32 = 8;
 
 /// Least wait on a cluster member. A reading and its retained copy may come from two leaders.
 const REPLICA_DELAY: Duration = Duration::from_millis(2);
+
+/// Positions that keep coming for this long are those of a reader with a backlog, and wait only as
+/// long again. That bounds what a crash makes it repeat.
+const POSITION_SPAN: Duration = Duration::from_secs(3);
 
 /// A token bucket that cannot run into debt.
 #[derive(Debug)]
@@ -85,6 +89,10 @@ impl FlushBudget {
                 soonest
             }
             Urgency::Lone | Urgency::Steady => steady,
+            Urgency::Paced(ms) => steady.min(now + Duration::from_millis(ms.into())),
+            Urgency::POSITION if before.saturating_add(POSITION_SPAN) < now + POSITION_DELAY => {
+                before.min(now + POSITION_SPAN)
+            }
             Urgency::Within(ms) => before.min(now + Duration::from_millis(ms.into())),
         }
     }

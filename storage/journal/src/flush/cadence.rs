@@ -7,16 +7,11 @@
 
 use std::time::Duration;
 
-use super::{STEADY_INTERVAL, Urgency};
+use super::rhythm::Rhythm;
+use super::{LONE_SILENCE, STEADY_INTERVAL, Urgency};
 
-/// A write after this much silence is lone.
-const LONE_SILENCE: Duration = Duration::from_secs(2);
-
-/// A client that pauses longer after each acknowledgement counts as a sensor on a timer.
+/// No probe can cover a longer gap, so [`Rhythm`] judges such a client.
 const GAP_MAX: Duration = Duration::from_millis(60);
-
-/// The same while its writes are held, since it may be writing to four other nodes in turn.
-const HELD_GAP_MAX: Duration = STEADY_INTERVAL.saturating_mul(5);
 
 /// Gaps that differ by less are the same. That of a 10 Hz sensor moves by 10 ms with each commit.
 const GAP_TOLERANCE: Duration = Duration::from_millis(4);
@@ -30,8 +25,8 @@ const WINDOW_FILL_TIME: Duration = Duration::from_millis(10);
 /// Time before the first probe, and the longest between two, in multiples of a probe's delay.
 const PROBE_SPACING: (u32, u32) = (4, 64);
 
-/// Long gaps in a row that end the status of a waiting client: at first, and at most.
-const CREDIT: (u8, u8) = (3, 4);
+/// Most long gaps in a row that it takes to end the status of a waiting client.
+const CREDIT_MAX: u8 = 4;
 
 /// Wrong verdicts that count against a client. Each asks for two more rounds of evidence.
 const MISTAKES_MAX: u8 = 3;
@@ -62,6 +57,7 @@ pub struct Cadence {
     credit: u8,
     probe_at: Duration,
     probe_spacing: u32,
+    rhythm: Rhythm,
     urgency: Urgency,
 }
 
@@ -135,6 +131,7 @@ impl Cadence {
                 self.revoke();
             }
             self.is_independent = true;
+            self.rhythm.handle_overlap();
             return Urgency::Steady;
         }
         self.urgency
@@ -149,23 +146,27 @@ impl Cadence {
             self.judge_waiting(now, gap, latency);
         } else {
             let was_held = latency > WINDOW_FILL_TIME * 2;
-            let is_constant =
-                gap.abs_diff(gap_before) < GAP_TOLERANCE.max(gap / 16) && gap < HELD_GAP_MAX;
-            let follows = gap < GAP_MAX && self.mistakes == 0
-                || is_constant && (was_held || now < round_at + GAP_MAX)
-                || gap * 2 < latency && gap < GAP_MAX;
+            let is_constant = gap.abs_diff(gap_before) < GAP_TOLERANCE;
+            let follows = gap < GAP_MAX
+                && (self.mistakes == 0
+                    || is_constant && (was_held || now < round_at + GAP_MAX)
+                    || gap * 2 < latency);
             self.evidence = (self.evidence + 1) * u8::from(follows && !self.is_independent);
             if self.evidence > self.mistakes * 2 {
-                self.credit = if gap < GAP_MAX { 1 } else { CREDIT.0 };
-                (self.mean_gap, self.mean_latency) = (gap.min(GAP_MAX), Duration::ZERO);
+                self.credit = 1;
+                (self.mean_gap, self.mean_latency) = (gap, Duration::ZERO);
                 (self.window, self.probe_spacing) = (self.depth, PROBE_SPACING.0);
                 self.probe_at = now + self.probe_delay() * self.probe_spacing;
             }
         }
+        let paced = match gap < LONE_SILENCE && !self.is_independent {
+            true => self.rhythm.handle_round(latency, gap),
+            false => None,
+        };
         let is_tight = self.mean_gap < TIGHT_GAP.max(self.mean_latency / 2) && self.depth == 1;
         match self.credit {
             _ if gap >= LONE_SILENCE => Urgency::Lone,
-            0 => Urgency::Steady,
+            0 => paced.unwrap_or(Urgency::Steady),
             _ if is_tight || gap >= GAP_MAX => Urgency::Awaited,
             _ => self.serve_or_probe(now),
         }
@@ -181,7 +182,7 @@ impl Cadence {
             }
             return;
         }
-        self.credit = (self.credit + 1).min(CREDIT.1);
+        self.credit = (self.credit + 1).min(CREDIT_MAX);
         let cycle = self.mean_gap + self.mean_latency;
         if self.urgency == Urgency::Awaited {
             let latency_before = Some(self.mean_latency).filter(|mean| !mean.is_zero());

@@ -8,6 +8,7 @@ mod budget;
 mod cadence;
 mod pump;
 mod reactions;
+mod rhythm;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,14 @@ pub use self::reactions::Reactions;
 /// Time between the commits of steady traffic. It leaves 10 ms of the promised 100 for a late
 /// timer, and is no divisor of the usual periods of sensors, which [`Cadence`] relies on.
 pub const STEADY_INTERVAL: Duration = Duration::from_millis(90);
+
+/// Longest time for which the position of an idle reader waits for another commit. It spans the
+/// period of a sensor that reports once a minute.
+pub const POSITION_DELAY: Duration = Duration::from_millis(POSITION_DELAY_MS as u64);
+const POSITION_DELAY_MS: u16 = 65_000;
+
+/// A write after this much silence is lone.
+const LONE_SILENCE: Duration = Duration::from_secs(2);
 
 /// How long an append may wait for others on flash. Other disks ignore it.
 ///
@@ -40,11 +49,13 @@ pub enum Urgency {
     Steady,
     /// For this many milliseconds, unless another append causes a commit.
     Within(u16),
+    /// As steady, but for at most this many milliseconds: its client waits, and then pauses.
+    Paced(u8),
 }
 
 impl Urgency {
     /// For a reader's position, which nothing waits for.
-    pub const POSITION: Self = Self::Within(5000);
+    pub const POSITION: Self = Self::Within(POSITION_DELAY_MS);
 
     /// For a position whose writer stores no other meanwhile, and the longest wait in a cluster,
     /// where an unflushed entry delays a transfer of the leadership.
@@ -64,7 +75,8 @@ impl Urgency {
             Self::Prompt => (Duration::ZERO, 1),
             Self::Lone => (STEADY_INTERVAL, 0),
             Self::Steady => (STEADY_INTERVAL, 1),
-            Self::Within(ms) => (Duration::from_millis(ms.into()), 2),
+            Self::Paced(ms) => (Duration::from_millis(ms.into()), 2),
+            Self::Within(ms) => (Duration::from_millis(ms.into()), 3),
         })
     }
 

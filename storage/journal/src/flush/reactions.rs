@@ -2,11 +2,13 @@
 //!
 //! If the writes of an address are independent, the first after an acknowledgement comes after
 //! about their mean spacing. If it comes far sooner again and again, somebody has waited for that
-//! acknowledgement. The evidence is a cumulative sum of the logarithms of that ratio.
+//! acknowledgement. The evidence is a cumulative sum of the logarithms of that ratio. A client
+//! that also pauses is found by the [`Rhythm`] of the address.
 
 use std::time::Duration;
 
-use super::STEADY_INTERVAL;
+use super::rhythm::Rhythm;
+use super::{LONE_SILENCE, STEADY_INTERVAL, Urgency};
 
 /// A write counts for the client if it comes within this share of the spacing, else against it.
 const NEUTRAL_SHARE: f64 = 0.2;
@@ -32,12 +34,33 @@ pub struct Reactions {
     evidence: f64,
     /// Set while reactions are served at once.
     measure_at: Option<Duration>,
+    written_at: Option<Duration>,
+    rhythm: Rhythm,
 }
 
 impl Reactions {
-    /// Whether a write is to be served at once. One that `is_pipelined` is no evidence: a steady
-    /// producer with a small window also writes right after an acknowledgement.
-    pub fn handle_write(&mut self, now: Duration, is_pipelined: bool) -> bool {
+    /// The urgency of a write that has the urgency `own` by its connection alone. One that
+    /// `is_pipelined` is no evidence: a steady producer with a small window also writes right after
+    /// an acknowledgement.
+    pub fn handle_write(&mut self, now: Duration, own: Urgency, is_pipelined: bool) -> Urgency {
+        let written_at = self.written_at.replace(now);
+        let (pause, mut urgency) = (now.saturating_sub(self.answered_at), own);
+        if self.writes > 0 {
+            self.rhythm.handle_overlap();
+        } else if let Some(written_at) = written_at.filter(|_| pause < LONE_SILENCE) {
+            let latency = self.answered_at.saturating_sub(written_at);
+            let paced = self.rhythm.handle_round(latency, pause);
+            // A probe has to run its course.
+            let paced = paced.filter(|_| !matches!(own, Urgency::Within(_)));
+            urgency = paced.map_or(own, |paced| paced.max(own));
+        }
+        match self.is_reaction(now, is_pipelined) {
+            true => Urgency::Awaited,
+            false => urgency,
+        }
+    }
+
+    fn is_reaction(&mut self, now: Duration, is_pipelined: bool) -> bool {
         self.writes = self.writes.saturating_add(1);
         if self.seconds <= 0.0 {
             return false;

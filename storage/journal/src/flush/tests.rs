@@ -35,6 +35,7 @@ struct Figures {
     flushes: u32,
     writes: u32,
     wait_max: Duration,
+    wait_sum: Duration,
 }
 
 struct Site<'a> {
@@ -42,8 +43,8 @@ struct Site<'a> {
     cadences: Vec<[Cadence; 8]>,
     /// Time, client and connection of the next writes.
     planned: BinaryHeap<Reverse<(Duration, usize, usize)>>,
-    /// All clients have the same address.
-    reactions: Reactions,
+    reactions: Vec<Reactions>,
+    has_one_address: bool,
     seed: u64,
 }
 
@@ -74,18 +75,14 @@ impl Site<'_> {
         self.planned
             .extend(pause.map(|pause| Reverse((now + pause, client, 0))));
         let cadence = &mut self.cadences[client][connection];
-        let is_reaction = self.reactions.handle_write(now, cadence.is_pipelined());
-        let urgency = cadence.handle_write(now);
-        if is_reaction {
-            Urgency::Awaited
-        } else {
-            urgency
-        }
+        let is_pipelined = cadence.is_pipelined();
+        let address = if self.has_one_address { 0 } else { client };
+        self.reactions[address].handle_write(now, cadence.handle_write(now), is_pipelined)
     }
 
     fn answer(&mut self, now: Duration, client: usize, connection: usize) {
         self.cadences[client][connection].handle_answered(now, 1);
-        self.reactions.handle_answered(now);
+        self.reactions[if self.has_one_address { 0 } else { client }].handle_answered(now);
         if let Client::Waiting {
             pause, connections, ..
         } = self.clients[client]
@@ -98,11 +95,21 @@ impl Site<'_> {
 }
 
 fn run(clients: &[Client], flush_time: Duration, has_budget: bool) -> Figures {
+    run_with(clients, flush_time, has_budget, true)
+}
+
+fn run_with(
+    clients: &[Client],
+    flush_time: Duration,
+    has_budget: bool,
+    has_one_address: bool,
+) -> Figures {
     let mut site = Site {
         clients,
         cadences: vec![Default::default(); clients.len()],
         planned: BinaryHeap::new(),
-        reactions: Reactions::default(),
+        reactions: vec![Reactions::default(); clients.len()],
+        has_one_address,
         seed: 1,
     };
     (0..clients.len()).for_each(|client| site.start(client));
@@ -132,6 +139,7 @@ fn run(clients: &[Client], flush_time: Duration, has_budget: bool) -> Figures {
             assert!(wait <= STEADY_INTERVAL, "{wait:?}");
             if client == 0 && now > WARM_UP {
                 figures.writes += 1;
+                figures.wait_sum += wait;
                 figures.wait_max = figures.wait_max.max(wait);
             }
             site.answer(now, client, connection);
@@ -150,6 +158,8 @@ fn steady_traffic_stays_within_the_budget() {
         (100, 1000),
         (1000, 10_000),
         (20, 250),
+        (20, 200),
+        (50, 500),
         (10, 100),
         (5, 50),
         (5, 20),
@@ -164,7 +174,8 @@ fn steady_traffic_stays_within_the_budget() {
                 (Client::Timer(MS * period_ms), 15),
                 (Client::Random(MS * period_ms), 25),
             ] {
-                let flushes = run(&vec![client; count], flush_time, true).flushes;
+                let flushes = |one| run_with(&vec![client; count], flush_time, true, one).flushes;
+                let flushes = flushes(true).max(flushes(false));
                 if flushes > limit * SECONDS {
                     exceeded.push(format!("{count} of {client:?}, {flush_time:?}: {flushes}"));
                 }
@@ -211,6 +222,39 @@ fn a_waiting_client_keeps_its_rate() {
 }
 
 #[test]
+fn a_waiting_client_that_pauses_is_hardly_held() {
+    let mut throttled = Vec::new();
+    for (pause_ms, connections) in [(55, 1), (70, 1), (100, 1), (150, 1), (250, 1), (100, 4)] {
+        let client = Client::Waiting {
+            window: 1,
+            pause: MS * pause_ms,
+            connections,
+        };
+        for flush_time in FLUSH_TIMES {
+            let figures = run_with(
+                &beside_sensors(client, 100),
+                flush_time,
+                true,
+                connections == 1,
+            );
+            // 5 % of its time.
+            if figures.wait_sum > MS * 50 * SECONDS {
+                throttled.push(format!("{client:?}, {flush_time:?}: {figures:?}"));
+            }
+        }
+    }
+    assert!(throttled.is_empty(), "{throttled:#?}");
+}
+
+#[test]
+fn positions_that_keep_moving_are_flushed() {
+    let mut budget = FlushBudget::new(false);
+    let first = budget.due_at(MS, Urgency::POSITION, None);
+    let later = [1000, 4000].map(|ms| budget.due_at(MS * ms, Urgency::POSITION, Some(first)));
+    assert_eq!(later, [first, MS * 7000]);
+}
+
+#[test]
 fn a_lone_command_waits_only_for_the_flush_in_progress() {
     for (period_ms, sensors) in [(150, 0), (2500, 100)] {
         let figures = run(
@@ -226,7 +270,7 @@ fn a_lone_command_waits_only_for_the_flush_in_progress() {
 fn a_position_shares_the_next_commit() {
     let mut budget = FlushBudget::new(false);
     let due_at = budget.due_at(MS, Urgency::POSITION, None);
-    assert_eq!(due_at, MS * 5001);
+    assert_eq!(due_at, MS * 65_001);
     assert_eq!(
         budget.due_at(MS * 700, Urgency::Steady, Some(due_at)),
         MS * 700

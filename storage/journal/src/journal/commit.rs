@@ -32,7 +32,7 @@ pub(super) struct Commit {
     pub(super) is_urgent: bool,
     /// On flash: when it becomes urgent.
     pub(super) due_at: Option<Duration>,
-    /// It has an append of [`Urgency::Awaited`].
+    /// It has an append of a client that waits for each acknowledgement.
     pub(super) is_awaited: bool,
     /// Its length before compression, once that has been tried.
     pub(super) plain_bytes: Option<usize>,
@@ -75,7 +75,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         let mut guard = self.state.borrow_mut();
         let State { open, budget, .. } = &mut *guard;
         open.waiters = open.waiters.saturating_add(records);
-        open.is_awaited |= urgency == Urgency::Awaited;
+        open.is_awaited |= matches!(urgency, Urgency::Awaited | Urgency::Paced(_));
         // A larger commit fills its pages, so waiting would save no wear.
         let may_wait = !open.is_urgent && open.buffer.len() < limits::FLUSH_EQUIVALENT_BYTES;
         if let Some(budget) = budget.as_mut().filter(|_| may_wait) {
