@@ -1,6 +1,7 @@
-"""What programs with transactions leave behind over days: ids, markers and tombstones."""
+"""What programs leave behind over days: ids, groups, markers and tombstones."""
 
 import copy
+import uuid
 
 import pytest
 
@@ -95,3 +96,63 @@ def test_short_space_compacts_a_log_below_its_dirty_ratio(tmp_path):
 
         for _ in range(160):
             wait_until(is_accepted, "space for a record")
+
+
+def commit(kafka, group, count=1):
+    """Commits offset 7 without being a member, and returns the error code."""
+    partitions = [{"partition_index": index, "committed_offset": 7} for index in range(count)]
+    fields = {"group_id": group, "member_id": "", "generation_id_or_member_epoch": -1}
+    topics = [{"name": "t", "partitions": partitions}]
+    kafka.ask("FindCoordinator", 1, key=group, key_type=0)
+    return kafka.ask("OffsetCommit", 8, topics=topics, **fields).topics[0].partitions[0].error_code
+
+
+def has_offsets(kafka, group):
+    return bool(kafka.ask("OffsetFetch", 2, group_id=group, topics=None).topics)
+
+
+def join_and_leave(kafka, group):
+    fields = {"group_id": group, "protocol_type": "consumer", "session_timeout_ms": 10_000}
+    protocols = [{"name": "range", "metadata": bytes(1000)}]
+    joined = kafka.ask("JoinGroup", 0, member_id="", protocols=protocols, **fields)
+    assert joined.error_code == 0
+    assert kafka.ask("LeaveGroup", 0, group_id=group, member_id=joined.member_id).error_code == 0
+
+
+def test_an_empty_group_keeps_its_recent_commits(tmp_path):
+    broker, timeline = gateway(tmp_path, {"group.initial.rebalance.delay.ms": 0})
+    with broker:
+        broker.cli("topic", "create", "t")
+        with Connection(broker.bootstrap) as kafka:
+            for group in "active", "unused":
+                wait_until(lambda group=group: commit(kafka, group) == 0, "a coordinator")
+                join_and_leave(kafka, group)
+        timeline.skip(6 * DAY)
+        with Connection(broker.bootstrap) as kafka:
+            assert commit(kafka, "active") == 0
+        timeline.skip(2 * DAY)
+        with Connection(broker.bootstrap) as kafka:
+            wait_until(lambda: not has_offsets(kafka, "unused"), "the expiry")
+            assert has_offsets(kafka, "active")
+
+
+def test_a_new_group_at_each_start_displaces_no_other(tmp_path):
+    broker, timeline = gateway(tmp_path, {"group.initial.rebalance.delay.ms": 0})
+    names = (f"report-{uuid.UUID(int=number)}" for number in range(100_000))
+    kept = "billing", f"other-{uuid.UUID(int=0)}", next(names), "fourth"
+    with broker:
+        broker.cli("topic", "create", "t", "-p", "200")
+        with Connection(broker.bootstrap) as kafka:
+            for group in kept:
+                wait_until(lambda group=group: commit(kafka, group) == 0, "a coordinator")
+            join_and_leave(kafka, kept[2])
+            join_and_leave(kafka, kept[2])
+            for count in 200, 1:
+                assert any(commit(kafka, name, count) == 28 for name in names)
+            join_and_leave(kafka, "billing")
+        timeline.skip(2 * HOUR)
+        with Connection(broker.bootstrap) as kafka:
+            wait_until(lambda: commit(kafka, next(names), 200) == 0, "an eviction")
+            assert {commit(kafka, next(names), 200) for _ in range(30)} == {0}
+            assert all(has_offsets(kafka, group) for group in kept)
+        assert 'limit="group_evicted"' in broker.log()

@@ -64,6 +64,11 @@ static GROUP_MEMORY: Limit = Limit::new(
     "group request refused: the memory for groups is exhausted",
     "delete unused groups or raise `memory`",
 );
+static GROUP_EVICTED: Limit = Limit::new(
+    "group_evicted",
+    "the memory for groups is nearly full: deleting the oldest unused groups with generated ids",
+    "give the program a fixed group.id, or raise `memory`",
+);
 static GROUP_COUNT: Limit = Limit::new(
     "group_count",
     "group request refused: too many groups, members or offsets",
@@ -106,6 +111,7 @@ pub(super) fn register() {
         &IDLE_CONNECTION,
         &FETCH_SESSIONS,
         &GROUP_MEMORY,
+        &GROUP_EVICTED,
         &GROUP_COUNT,
         &GROUP_REQUEST_SIZE,
         &OFFSET_METADATA,
@@ -119,6 +125,7 @@ pub(super) fn register() {
 pub(super) fn of_group(limit: GroupLimit) -> &'static Limit {
     match limit {
         GroupLimit::Memory => &GROUP_MEMORY,
+        GroupLimit::Evicted => &GROUP_EVICTED,
         GroupLimit::Count => &GROUP_COUNT,
         GroupLimit::RequestSize => &GROUP_REQUEST_SIZE,
         GroupLimit::OffsetMetadata => &OFFSET_METADATA,

@@ -6,3 +6,8 @@
 pub mod group;
 mod name_pattern;
 pub mod transaction;
+
+/// What the ids of one program have in common: all but counters and UUIDs.
+fn series(id: &str) -> impl Iterator<Item = u8> {
+    id.bytes().filter(|byte| !byte.is_ascii_hexdigit())
+}

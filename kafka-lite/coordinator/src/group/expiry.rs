@@ -18,7 +18,7 @@ use super::state::{Deleting, Group, GroupState};
 /// From when the retention of an offset counts.
 #[derive(Clone, Copy)]
 enum RetentionStart {
-    /// From the moment at which the group became empty, if known, else from the commit.
+    /// From the moment at which the group became empty, if known, or from a later commit.
     Empty(Option<i64>),
     /// From the commit.
     Commit,
@@ -179,13 +179,13 @@ impl Group {
                 return clock.age_ms(commit_ms)
                     >= Some(expire_timestamp_ms.saturating_sub(commit_ms));
             }
-            let start_ms = match start {
-                RetentionStart::Empty(Some(timestamp_ms)) => timestamp_ms,
-                RetentionStart::Empty(None) | RetentionStart::Commit => {
-                    committed.commit_timestamp_ms
+            let is_old = |ms| clock.age_ms(ms) >= Some(context.options.offsets_retention_ms);
+            // A consumer that assigns its own partitions commits to an empty group.
+            is_old(committed.commit_timestamp_ms)
+                && match start {
+                    RetentionStart::Empty(since_ms) => since_ms.is_none_or(is_old),
+                    RetentionStart::Commit => true,
                 }
-            };
-            clock.age_ms(start_ms) >= Some(context.options.offsets_retention_ms)
         };
         let mut expired = Vec::new();
         for (topic, partitions) in self.offsets.topics() {

@@ -30,6 +30,7 @@ impl Coordinator {
         request: &JoinGroupRequest,
         uuid: u128,
     ) {
+        self.evict_for(now, &request.group_id);
         let checked = self.check_join(request);
         let partition = match checked {
             Ok(partition) => partition,
@@ -178,6 +179,7 @@ impl Coordinator {
         request: &OffsetCommitRequest,
         producer: Option<TransactionalProducer>,
     ) {
+        self.evict_for(now, &request.group_id);
         let checked = self.check_commit(request).and_then(|partition| {
             let fits = producer.is_none() || self.fits_transaction(request);
             fits.then_some(partition)

@@ -47,6 +47,7 @@ pub const COMMIT_BYTES_MAX: usize = 8 << 20;
 /// INVALID_COMMIT_OFFSET_SIZE. What is held stays, and who has a place goes on: commits of the same
 /// partitions always fit; subscriptions and assignments of members may go half above the bound,
 /// where a join is answered GROUP_MAX_SIZE_REACHED and an assignment COORDINATOR_NOT_AVAILABLE.
+/// A group with committed offsets takes new members and partitions up to a quarter above it.
 ///
 /// Appends in flight do not count here. They may hold as many bytes again: see
 /// [`APPENDS_IN_FLIGHT_MAX`].
@@ -119,4 +120,6 @@ pub enum GroupLimit {
     SessionTimeout,
     /// [`APPENDS_IN_FLIGHT_MAX`].
     AppendsInFlight,
+    /// Nothing was refused, but unused groups were deleted for a new one of their series.
+    Evicted,
 }

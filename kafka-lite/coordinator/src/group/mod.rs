@@ -28,6 +28,7 @@ mod commit;
 mod consumer;
 mod effects;
 mod error;
+mod eviction;
 mod expiry;
 mod inputs;
 mod join;
@@ -104,6 +105,8 @@ pub struct Coordinator {
     /// The groups with offsets in an open transaction, by offsets partition and producer id.
     transactions: BTreeMap<(i32, i64), BTreeSet<Arc<str>>>,
     next_expiry_ms: Option<u64>,
+    /// No search for groups to evict begins before this monotonic time.
+    eviction_at_ms: u64,
     memory_bytes: usize,
     member_count: usize,
 }
@@ -122,6 +125,7 @@ impl Coordinator {
             deletes: BTreeMap::new(),
             transactions: BTreeMap::new(),
             next_expiry_ms: None,
+            eviction_at_ms: 0,
             memory_bytes: 0,
             member_count: 0,
         }

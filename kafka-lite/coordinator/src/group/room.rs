@@ -57,7 +57,7 @@ impl Coordinator {
         // Subscriptions name what a member owns, and so grow when it rebalances.
         let bytes_max = match before {
             Some(_) => self.members_bytes_max(),
-            None => self.options.memory_bytes_max,
+            None => self.growth_bytes_max(&request.group_id),
         };
         let is_small =
             bytes <= limits::MEMBER_METADATA_BYTES_MAX && longest <= limits::NAME_BYTES_MAX;
@@ -88,7 +88,7 @@ impl Coordinator {
                 && groups <= self.options.groups_max
         });
         let bytes_max = match new_size {
-            Some(_) => self.options.memory_bytes_max,
+            Some(_) => self.growth_bytes_max(group_id),
             None => self.members_bytes_max(),
         };
         let fits = self.fits(growth_bytes + self.new_group_bytes(group_id), bytes_max);
@@ -113,7 +113,7 @@ impl Coordinator {
             offsets.growth_bytes(&request.topics) + self.new_group_bytes(&request.group_id);
         let groups = self.groups.len() + usize::from(group.is_none());
         let is_small = record_bytes(request) <= limits::COMMIT_BYTES_MAX;
-        let fits = self.fits(growth_bytes, self.options.memory_bytes_max);
+        let fits = self.fits(growth_bytes, self.growth_bytes_max(&request.group_id));
         self.passes_all(
             &request.group_id,
             [
@@ -168,6 +168,20 @@ impl Coordinator {
 
     fn fits(&self, growth_bytes: usize, bytes_max: usize) -> bool {
         growth_bytes == 0 || self.memory_bytes.saturating_add(growth_bytes) <= bytes_max
+    }
+
+    /// The bound for new members and offsets. A group with offsets has a quarter more, so that its
+    /// program can restart after new groups have filled the memory.
+    fn growth_bytes_max(&self, group_id: &str) -> usize {
+        let bytes_max = self.options.memory_bytes_max;
+        match self
+            .groups
+            .get(group_id)
+            .is_some_and(|group| !group.offsets.is_empty())
+        {
+            true => bytes_max.saturating_add(bytes_max >> 2),
+            false => bytes_max,
+        }
     }
 
     /// The bound for who has a place already: half above the one at which nobody is let in any

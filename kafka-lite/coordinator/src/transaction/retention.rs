@@ -14,11 +14,7 @@ use super::limits::{
 };
 use super::{Coordinator, Event};
 use crate::group::Now;
-
-/// What the ids of one program have in common: all but counters and UUIDs.
-fn series(id: &str) -> impl Iterator<Item = u8> {
-    id.bytes().filter(|byte| !byte.is_ascii_hexdigit())
-}
+use crate::series;
 
 impl Coordinator {
     /// Gives an idle id its entry back.

@@ -50,6 +50,7 @@ impl Coordinator {
         request: &ConsumerHeartbeatRequest,
         view: &dyn TopicView,
     ) {
+        self.evict_for(now, &request.group_id);
         let (partition, mut update) = match self.check_consumer_heartbeat(request, view) {
             Ok(checked) => checked,
             Err(Refusal(error, message)) => {

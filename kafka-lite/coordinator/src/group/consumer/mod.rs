@@ -40,7 +40,7 @@ use super::request::{LeavingMember, OffsetCommitRequest};
 #[derive(Debug, Default)]
 pub(super) struct ConsumerGroup {
     /// Rises with every change of members, subscriptions or topics.
-    epoch: i32,
+    pub(super) epoch: i32,
     /// The group epoch for which the members' targets were computed.
     assignment_epoch: i32,
     /// Of the ids and partition counts of the subscribed topics.
