@@ -19,6 +19,7 @@ pub(crate) mod eviction;
 pub(crate) mod holds;
 mod log_start_requests;
 mod pack;
+mod permanent;
 mod retention;
 mod room;
 mod scrub;

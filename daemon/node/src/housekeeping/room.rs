@@ -341,12 +341,14 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted) -> Vec<Candidate> {
         .has_refusals
         .set(wanted.refused_bytes_max > 0 || eviction::is_stalling(shard));
     let partitions = shard.state().partitions().all();
+    let exempt = super::permanent::exempt_logs(shard, &partitions);
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
         slot: partition.log().slot(),
         segments: super::ages::aged(shard, partition, partition.log().segments()).0,
         bounds: eviction::bounds(shard, partition),
         delete: partition.config().cleanup_policy.is_delete
+            && !exempt.contains(&partition.log().slot())
             && !is_kept_whole(partition)
             && !eviction::is_blocked(shard, partition)
             && is_sound(partition),
