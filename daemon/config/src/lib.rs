@@ -161,6 +161,8 @@ pub struct Config {
     pub admin_listen: Option<HostPort>,
     /// `socket.request.max.bytes`
     pub socket_request_max_bytes: u32,
+    /// It is `auto`, so a Produce request with several batches may be larger.
+    pub is_socket_request_max_auto: bool,
     /// `max.connections`; `None` chooses by memory.
     pub max_connections: Option<u64>,
     /// `max.connections.per.ip`; 0 is no limit.

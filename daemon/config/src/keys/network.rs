@@ -34,14 +34,17 @@ pub(super) static KEYS: &[Key] = &[
             let names = unless("none", text, users).map(Option::unwrap_or_default);
             set(&mut config.super_users, names)
         }),
-    Key::new("socket.request.max.bytes", "8388608", "SIZE",
-        "Maximum size of a request; a larger one closes the connection",
+    Key::new("socket.request.max.bytes", "auto", "SIZE",
+        "Maximum size of a request; a larger one closes the connection. auto is 8 MiB, or more for \
+         Produce if memory allows",
         |config, text| {
             let least = u64::try_from(FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST).unwrap_or(0);
-            let parsed = size(text, least, 1 << 30);
+            let parsed = unless("auto", text, |text| size(text, least, 1 << 30))?;
+            config.is_socket_request_max_auto = parsed.is_none();
+            let bytes = parsed.unwrap_or(FRAME_BYTES_MAX_DEFAULT as u64);
             set(
                 &mut config.socket_request_max_bytes,
-                parsed.and_then(|bytes| u32::try_from(bytes).map_err(|error| error.to_string())),
+                u32::try_from(bytes).map_err(|error| error.to_string()),
             )
         }),
     Key::new("max.connections", "auto", "N",

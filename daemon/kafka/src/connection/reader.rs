@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_lite::api::ApiKey;
 use kafka_lite::frame::{FrameError, FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::header::{RequestHeader, Support};
+use kafka_lite::limits::REQUEST_FRAME_BYTES_MIN;
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::frame_pool;
 use runtime::memory_budget::Reservation;
@@ -101,7 +102,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(shard: &'a Rc<Shard>, connection: &'a Rc<Connection>, half: stream::Reader) -> Self {
-        let frame_bytes_max = shard.config().socket_request_max_bytes;
+        let frame_bytes_max = shard.budgets().plan.produce_bytes_max(shard.config());
         Self {
             shard,
             connection,
@@ -126,6 +127,7 @@ impl<'a> Reader<'a> {
     /// Handles one frame, or reads more bytes when none is complete.
     async fn step(&mut self) -> Result<(), End> {
         let status = self.splitter.poll_frame(&self.buffer);
+        let status = status.and_then(|status| self.check_size(status));
         let status = status.map_err(|error| self.refuse_frame(&error))?;
         let (idle_bytes, busy_bytes) = self.buffer_sizes();
         match status {
@@ -160,6 +162,21 @@ impl<'a> Reader<'a> {
                 self.read_more(self.buffer.len() + missing_bytes).await
             }
         }
+    }
+
+    /// The splitter has the limit of Produce. Other requests are much larger once decoded.
+    fn check_size(&self, status: FrameStatus) -> Result<FrameStatus, FrameError> {
+        let bytes_max = self.shard.config().socket_request_max_bytes as usize;
+        if let FrameStatus::BodyMissing { frame_end, .. } = status
+            && frame_end - LENGTH_PREFIX_BYTES > bytes_max
+            && peek_key(&self.buffer).is_some_and(|key| key != ApiKey::Produce)
+        {
+            return Err(FrameError {
+                length: i32::try_from(frame_end - LENGTH_PREFIX_BYTES).unwrap_or(i32::MAX),
+                accepted: (REQUEST_FRAME_BYTES_MIN, bytes_max),
+            });
+        }
+        Ok(status)
     }
 
     /// A client that is known and sends more than is allowed would try again without a word.

@@ -79,6 +79,7 @@ fn append_all(
             None => resolve(shard, request, &topic.name, topic.topic_id, partition.index),
         };
         let target = target.map_err(AppendFault::code).and_then(|location| {
+            check_batch_size(shard, batch.len())?;
             mqtt_topics::check(shard, request.connection.session(), location, &batch)?;
             Ok(location)
         });
@@ -107,6 +108,22 @@ fn append_all(
         }
     }
     appends.send();
+}
+
+/// A request may exceed an automatic `socket.request.max.bytes`, but a batch may not: replicas and
+/// readers have memory for no more.
+fn check_batch_size(shard: &Shard, bytes: usize) -> Result<(), AppendFault> {
+    let bytes_max = shard.config().socket_request_max_bytes;
+    if bytes <= bytes_max as usize {
+        return Ok(());
+    }
+    let message =
+        format!("a batch of {bytes} bytes exceeds socket.request.max.bytes ({bytes_max})");
+    crate::refusals::PRODUCE.reached(format_args!("{message}"));
+    Err(AppendFault::with_message(
+        ErrorCode::MessageTooLarge,
+        message,
+    ))
 }
 
 /// What is wrong with the request as a whole.
