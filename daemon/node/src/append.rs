@@ -16,8 +16,11 @@ use bytes::Bytes;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::BatchHeader;
 use runtime::promise::{Promise, promise};
 use runtime::task;
+use storage::LogKey;
+use storage::disk::Clock;
 
 use crate::controller;
 use crate::ingest::Incoming;
@@ -226,7 +229,9 @@ fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObs
     let Location {
         topic_id, index, ..
     } = append.location;
-    match shard.state().partitions().get(topic_id, index) {
+    let partition = shard.state().partitions().get(topic_id, index);
+    let observer = observe_first_batch(shard, partition.as_deref(), &append, observer);
+    match partition {
         Some(partition) => {
             let mut services = shard.services();
             let is_of_client = append.request.author != Author::Broker;
@@ -251,6 +256,40 @@ fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObs
             observer.handle_append(append.number, Err(fault));
         }
     }
+}
+
+/// Reports the result to [`cluster::FirstBatches`] too, if the batch's producer is unknown.
+fn observe_first_batch(
+    shard: &Rc<Shard>,
+    partition: Option<&Partition>,
+    append: &Append,
+    observer: Rc<dyn AppendObserver>,
+) -> Rc<dyn AppendObserver> {
+    if append.request.author != Author::Producer {
+        return observer;
+    }
+    let header = BatchHeader::decode(&append.request.batch).ok();
+    let producer = header.and_then(|header| header.producer());
+    let is_unknown = |id| partition.is_none_or(|partition| !partition.knows_producer(id));
+    let Some(producer) = producer.filter(|producer| is_unknown(producer.id)) else {
+        return observer;
+    };
+    let log = LogKey {
+        topic_id: append.location.topic_id.0,
+        partition: append.location.index,
+    };
+    let (shard, number) = (Rc::clone(shard), append.number);
+    Rc::new(Callback(Cell::new(Some(move |result: AppendResult| {
+        let outcome = result
+            .as_ref()
+            .err()
+            .map_or(ErrorCode::None, |fault| fault.error);
+        let (batches, now) = (&shard.state().first_batches, shard.clock().now());
+        batches
+            .borrow_mut()
+            .handle_outcome(now, log, producer, outcome);
+        observer.handle_append(number, result);
+    }))))
 }
 
 /// A closure as the observer of one batch.

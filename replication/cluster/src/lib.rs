@@ -7,6 +7,7 @@ mod batch_file;
 pub mod control;
 pub mod controller;
 pub mod disk_health;
+mod first_batches;
 pub mod forward;
 mod groups;
 mod host;
@@ -19,6 +20,7 @@ mod state;
 mod survey;
 pub mod time;
 
+pub use first_batches::FirstBatches;
 pub use groups::{GroupStats, Groups};
 pub use host::{
     Event, GroupOptions, Host, LeaderStatus, Leadership, Members, Moving, Observer, Outcome,

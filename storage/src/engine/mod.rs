@@ -29,6 +29,7 @@ pub(crate) mod tests;
 mod write;
 mod write_back;
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -331,26 +332,49 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     /// The failure of the disk: of the journal, then the log is still there; of a removal, then the
     /// next start removes the rest.
     pub async fn delete_log(&self, key: LogKey) -> Result<(), DiskError> {
-        let Some(log) = self.log(key) else {
+        self.delete_logs(&BTreeSet::from([key])).await
+    }
+
+    /// As [`Self::delete_log`], with one flush for all. Write-back waits until it returns.
+    ///
+    /// # Errors
+    /// As there. A failed removal does not stop the others.
+    pub async fn delete_logs(&self, keys: &BTreeSet<LogKey>) -> Result<(), DiskError> {
+        let logs: Vec<_> = keys.iter().filter_map(|key| self.log(*key)).collect();
+        if logs.is_empty() {
             return Ok(());
-        };
-        let shared = &self.shared;
-        let _no_install = log.log.install_gate().enter().await;
-        // No checkpoint in between: it would bring the log back without its deletion.
-        let _no_checkpoint = shared.write_back_gate.enter().await;
-        shared.close_log(&log.log);
-        let _turn = log.log.gate.enter().await;
-        let added = shared
-            .journal
-            .add(log.slot(), &JournalEntry::Deleted, None, true);
-        let number = added.unwrap_or_else(|_| shared.journal.open_number());
+        }
+        let (shared, mut guards) = (&self.shared, Vec::new());
+        for log in &logs {
+            guards.push(log.log.install_gate().enter().await);
+        }
+        // No checkpoint in between: it would bring a log back without its deletion.
+        guards.push(shared.write_back_gate.enter().await);
+        for log in &logs {
+            shared.close_log(&log.log);
+            guards.push(log.log.gate.enter().await);
+        }
+        let mut number = 0;
+        for log in &logs {
+            let added = shared
+                .journal
+                .add(log.slot(), &JournalEntry::Deleted, None, true);
+            number = added.unwrap_or_else(|_| shared.journal.open_number());
+        }
         shared.journal.wait_released(number).await?;
-        // Until its files are gone checkpoints have it, so that a start tries again.
-        log.remove_files().await?;
-        shared.forget_log(&log.log);
-        shared.clear_suspicion(key);
-        shared.clear_losses(key);
-        Ok(())
+        let mut result = Ok(());
+        for log in &logs {
+            // Until its files are gone checkpoints have it, so that a start tries again.
+            if let Err(error) = log.remove_files().await {
+                result = Err(error);
+                continue;
+            }
+            shared.forget_log(&log.log);
+            shared.clear_suspicion(log.key());
+            shared.clear_losses(log.key());
+        }
+        guards.into_iter().rev().for_each(drop);
+        result
     }
 
     /// Sets the protocol version that the cluster agreed on. At version 1, the journal gets no

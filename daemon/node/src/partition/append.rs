@@ -18,6 +18,7 @@ use kafka_lite::record_batch::{
 use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
 use runtime::promise::promise;
 use runtime::task;
+use storage::disk::Clock;
 use storage::{AppendError, Urgency};
 
 use super::Partition;
@@ -208,6 +209,12 @@ impl Partition {
             is_client: !matches!(request.author, Author::Broker | Author::HttpClient),
         };
         match self.replica.admit(&summary.header, conditions) {
+            Ok(Admission::New) if self.overtakes_refused_batch(&summary) => {
+                Err(AppendFault::with_message(
+                    ErrorCode::OutOfOrderSequenceNumber,
+                    "an earlier batch of this producer was refused and must be sent again first",
+                ))
+            }
             Ok(Admission::New) => {
                 let (bytes, summary) = self.with_topic_codec(request, summary, &rules)?;
                 Ok(Checked::Append(
@@ -232,6 +239,23 @@ impl Partition {
             })),
             Err(refusal) => Err(AppendFault::of_refusal(&refusal)),
         }
+    }
+
+    pub(crate) fn knows_producer(&self, id: i64) -> bool {
+        self.log().with_producers(|table| table.contains(id))
+    }
+
+    fn overtakes_refused_batch(&self, summary: &BatchSummary) -> bool {
+        let unknown = summary
+            .header
+            .producer()
+            .filter(|one| !self.knows_producer(one.id));
+        unknown
+            .zip(self.shard.upgrade())
+            .is_some_and(|(producer, shard)| {
+                let batches = shard.state().first_batches.borrow();
+                batches.overtakes(shard.clock().now(), self.log().key(), producer)
+            })
     }
 
     /// On how many replicas the batch must be, beside a majority.

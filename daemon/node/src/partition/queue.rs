@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use runtime::memory_budget::Reservation;
 use runtime::task;
 
@@ -35,7 +36,7 @@ pub(super) struct WaitingAppend {
 
 impl Partition {
     /// Puts the append after those that wait; the first one starts the task that drains them.
-    pub(super) fn enqueue(self: &Rc<Self>, append: QueuedAppend) {
+    pub(super) fn enqueue(self: &Rc<Self>, mut append: QueuedAppend) {
         let size_bytes = u64::try_from(append.request.batch.len()).unwrap_or(u64::MAX);
         let memory = self.waiting_appends.try_reserve(size_bytes);
         if memory.is_none() && append.request.author == Author::Producer {
@@ -45,6 +46,10 @@ impl Partition {
             };
             limit.reached(format_args!("partition {self:?}"));
             return append.observer.handle_append(append.place, Err(fault));
+        }
+        if append.request.author == Author::Producer && self.may_outlast_request() {
+            // The budget counts only the batch, which would keep the frame of its whole request.
+            append.request.batch = Bytes::copy_from_slice(&append.request.batch);
         }
         let mut queue = self.queue.borrow_mut();
         if queue.is_empty() {
@@ -58,6 +63,13 @@ impl Partition {
         if !self.is_draining.replace(true) {
             task::spawn_unboxed(Rc::clone(self).drain_queue());
         }
+    }
+
+    /// Whether the disk is full, or so slow that the budget is nearly used up.
+    fn may_outlast_request(&self) -> bool {
+        let limit_bytes = self.waiting_appends.limit_bytes();
+        self.replica.engine().full_since().is_some()
+            || self.waiting_appends.used_bytes() > limit_bytes - (limit_bytes >> 3)
     }
 
     async fn drain_queue(self: Rc<Self>) {

@@ -4,10 +4,12 @@
 //! Invariant         a shard's catalog never goes back.
 //! Reading order     [`ShardState::open`], [`placement`].
 
+mod deletions;
 mod moves;
 mod placement;
 
 use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -32,10 +34,13 @@ use crate::{losses, shared_settings, storage_metrics};
 /// The logs and the catalog of one shard.
 pub struct ShardState {
     partitions: Rc<PartitionSet>,
+    pub(crate) first_batches: RefCell<cluster::FirstBatches>,
     remote_waits: RemoteWaits,
     room_orders: RoomOrders,
     loss_signals: losses::Signals,
     moves: moves::Moves,
+    /// Logs that are yet to be deleted. A task works on them while there are any.
+    deleting: RefCell<BTreeSet<storage::LogKey>>,
     engine: OnceCell<LogEngine>,
     controller: OnceCell<Rc<Controller>>,
     catalog: RefCell<Option<Arc<CatalogSnapshot>>>,
@@ -85,10 +90,12 @@ impl ShardState {
         let static_configs = Arc::new(static_configs);
         Self {
             partitions: PartitionSet::new(shard),
+            first_batches: RefCell::default(),
             remote_waits: RemoteWaits::default(),
             room_orders: RoomOrders::default(),
             loss_signals: losses::Signals::default(),
             moves: moves::Moves::default(),
+            deleting: RefCell::default(),
             engine: OnceCell::new(),
             controller: OnceCell::new(),
             catalog: RefCell::default(),

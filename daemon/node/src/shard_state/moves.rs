@@ -3,8 +3,8 @@
 //!
 //! What it is not    the rules: those are in `cluster::Replica` and the catalog.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -37,8 +37,6 @@ const RATE_CONFIG: &str = "leader.replication.throttled.rate";
 #[derive(Default)]
 pub(super) struct Moves {
     is_watching: Cell<bool>,
-    /// Logs whose deletion has begun and not ended.
-    deleting: RefCell<BTreeSet<LogKey>>,
 }
 
 impl ShardState {
@@ -80,12 +78,7 @@ impl ShardState {
                     "the partition has moved to other nodes; deleting its log"
                 );
                 drop(partition.update_services(shard));
-                self.moves.deleting.borrow_mut().insert(key);
-                let shard = Rc::clone(shard);
-                task::spawn(async move {
-                    shard.state().delete_log(key).await;
-                    shard.state().moves.deleting.borrow_mut().remove(&key);
-                });
+                self.queue_deletion(shard, key);
             }
         }
     }
@@ -107,7 +100,7 @@ impl ShardState {
                     && controller::home(shard, topic, key.partition).is_some())
             })
         };
-        while self.moves.deleting.borrow().iter().any(returns) {
+        while self.deleting.borrow().iter().any(returns) {
             task::sleep(DELETION_POLL_INTERVAL).await;
         }
     }

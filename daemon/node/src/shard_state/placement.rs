@@ -15,7 +15,6 @@ use kafka_lite::catalog::{Applied, Catalog, CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigMap, TopicConfig};
 use replication::NodeId;
-use runtime::task;
 use storage::{LogConfig, LogKey};
 use tracing::{error, info, warn};
 
@@ -139,6 +138,7 @@ impl ShardState {
 
     /// Logs that no topic owns: what a deletion or a move has left goes, anything else is reported.
     pub(super) async fn settle_orphans(&self, shard: &Rc<Shard>) {
+        let mut left_over = Vec::new();
         for key in self.engine().keys() {
             if self
                 .partitions
@@ -157,16 +157,13 @@ impl ShardState {
                 crate::losses::record_interrupted_deletion(shard, key).await;
             }
             if was_deleted || self.has_departed(shard, key) {
-                self.delete_log(key).await;
+                left_over.push(key);
             } else {
                 warn!(log = ?key, "ignoring a log that belongs to no topic");
             }
         }
-    }
-
-    pub(super) async fn delete_log(&self, key: LogKey) {
-        if let Err(error) = self.engine().delete_log(key).await {
-            warn!(log = ?key, %error, "failed to remove a deleted log; the next start retries");
+        for keys in left_over.chunks(super::deletions::LOGS_PER_DELETION) {
+            self.delete_logs(keys).await;
         }
     }
 
@@ -268,8 +265,7 @@ impl ShardState {
                 continue;
             };
             drop(partition.update_services(shard));
-            let (shard, key) = (Rc::clone(shard), partition.log().key());
-            task::spawn(async move { shard.state().delete_log(key).await });
+            self.queue_deletion(shard, partition.log().key());
         }
         for service in shard.services() {
             service.handle_topic_deleted(shard, topic);
