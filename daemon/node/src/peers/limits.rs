@@ -91,3 +91,9 @@ pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Partitions that the health report lists by name for each problem; it counts all.
 pub(super) const LISTED_PARTITIONS_MAX: usize = 100;
+
+/// Empty queues of forwarded batches that a shard keeps. A new one costs a task and its buffers.
+pub(super) const IDLE_FORWARD_QUEUES_MAX: usize = 128;
+
+/// A queue that has taken more batches since it was last empty may have grown, and is not kept.
+pub(super) const IDLE_FORWARD_BATCHES_MAX: usize = 16;

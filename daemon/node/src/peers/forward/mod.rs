@@ -23,7 +23,7 @@ use self::leader::{ChainedAppend, ForwardedAppend, Origin, Outcome, Sender, appe
 use super::CallError;
 use super::calls::exchange;
 use super::fence::{FencedWriter, Order, count_unknown_outcome, current_fence};
-use super::limits::{FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, LEADER_WAIT};
+use super::limits::{FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, IDLE_FORWARD_BATCHES_MAX, IDLE_FORWARD_QUEUES_MAX, LEADER_WAIT};
 use crate::append::{Location, append_request, own_request};
 use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use crate::route::{Route, route};
@@ -205,9 +205,10 @@ fn enqueue(shard: &Rc<Shard>, key: LogKey, waiting: Waiting) {
     queue.changed.notify();
 }
 
-/// Works on the queue of a partition until it is empty.
+/// Works on the queue of a partition. An empty one stays if it is small and one of few.
 async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
     let forwards = &shard.peers().forwards;
+    let mut finished_count = 0_usize;
     loop {
         let (route, destination) = find_leader(&shard, key);
         let (now, new_chain) = (shard.clock().now(), || forwards.new_chain());
@@ -215,6 +216,8 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
             .pipeline
             .borrow_mut()
             .poll(now, destination, new_chain);
+        let is_finished = matches!(step, Step::Finish(..) | Step::Withdraw(_));
+        finished_count = finished_count.saturating_add(is_finished.into());
         match step {
             Step::Finish(waiting, result) => waiting.finish(result),
             Step::Withdraw(waiting) => waiting.finish(Err(not_leader())),
@@ -243,7 +246,13 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
                 });
             }
             Step::Wait(pause) => queue.changed.wait_at_most(pause).await,
-            Step::Idle => break,
+            Step::Idle => {
+                let is_small = std::mem::take(&mut finished_count) <= IDLE_FORWARD_BATCHES_MAX;
+                if !is_small || forwards.queues.borrow().len() > IDLE_FORWARD_QUEUES_MAX {
+                    break;
+                }
+                queue.changed.wait().await;
+            }
         }
     }
     forwards.queues.borrow_mut().remove(&key);
