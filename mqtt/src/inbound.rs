@@ -5,12 +5,13 @@
 //! What it is not    the log: a message is appended by the owner, who says when it is committed.
 //! Invariants        1. acknowledgements of one kind leave in the order of their publishes
 //!                      [MQTT-4.6.0-2, -3].
-//!                   2. an identifier is in at most one of: waiting, received.
+//!                   2. an identifier is in at most one of: waiting, received. Only an inherited
+//!                      one is queued as well, until its repeated PUBREC may leave.
 //!                   3. a publish that is sent again while its first copy waits, or whose
 //!                      acknowledgement has just left on this connection, is not published twice.
 //! Source            MQTT 5.0 §4.3, §4.4, §4.9; esp-mqtt resends on the same connection.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
 
@@ -41,7 +42,7 @@ pub struct Inbound {
     at_least_once: VecDeque<Entry>,
     exactly_once: VecDeque<Entry>,
     /// Identifiers behind their PUBREC, each with whether its release is under way.
-    received: BTreeMap<u16, bool>,
+    received: VecDeque<(u16, bool)>,
     /// Those of them that an earlier connection has left.
     inherited: BTreeSet<u16>,
     acknowledged: VecDeque<Acknowledged>,
@@ -79,7 +80,7 @@ impl Inbound {
     pub fn with_received(ids: impl IntoIterator<Item = u16>) -> Self {
         let inherited: BTreeSet<u16> = ids.into_iter().collect_by_insert();
         Self {
-            received: inherited.iter().map(|id| (*id, false)).collect_by_insert(),
+            received: inherited.iter().map(|id| (*id, false)).collect(),
             inherited,
             ..Self::default()
         }
@@ -95,10 +96,10 @@ impl Inbound {
     ) -> Admission {
         let again = Acknowledged { packet_id, digest };
         if qos == Qos::ExactlyOnce {
-            if self.received.contains_key(&packet_id) {
-                return Admission::Again;
+            if let Some((_, is_releasing)) = self.received.iter().find(|one| one.0 == packet_id) {
+                return self.handle_repeated(packet_id, *is_releasing);
             }
-            if self.received.len() + self.exactly_once.len() >= RECEIVED_IDS_MAX {
+            if self.received.len() + self.exactly_once.len() - self.repeats() >= RECEIVED_IDS_MAX {
                 return Admission::Exceeded;
             }
         } else if dup && self.acknowledged.contains(&again) {
@@ -124,6 +125,38 @@ impl Inbound {
         Admission::Publish(token)
     }
 
+    /// A stored message comes again. Its first PUBREC on this connection follows the earlier ones.
+    fn handle_repeated(&mut self, packet_id: u16, is_releasing: bool) -> Admission {
+        if is_releasing || self.exactly_once.is_empty() || !self.inherited.contains(&packet_id) {
+            return Admission::Again;
+        }
+        if !self
+            .exactly_once
+            .iter()
+            .any(|one| one.packet_id == packet_id)
+        {
+            self.exactly_once.push_back(Entry {
+                token: PublishToken(self.next_token),
+                packet_id,
+                digest: 0,
+                outcome: Some(ReasonCode::Success),
+            });
+            self.next_token += 1;
+        }
+        Admission::Waiting
+    }
+
+    /// Queued PUBRECs of messages that an earlier connection has stored.
+    fn repeats(&self) -> usize {
+        if self.inherited.is_empty() {
+            return 0;
+        }
+        self.exactly_once
+            .iter()
+            .filter(|one| self.inherited.contains(&one.packet_id))
+            .count()
+    }
+
     /// The publish is committed, or refused with a reason.
     pub fn handle_outcome(&mut self, token: PublishToken, outcome: ReasonCode) {
         let queues = [&mut self.at_least_once, &mut self.exactly_once];
@@ -143,8 +176,11 @@ impl Inbound {
         let queue = self.queue(qos);
         let reason = queue.front()?.outcome?;
         let entry = queue.pop_front()?;
-        if qos == Qos::ExactlyOnce && !reason.is_error() {
-            self.received.insert(entry.packet_id, false);
+        if qos == Qos::ExactlyOnce
+            && !reason.is_error()
+            && !self.inherited.contains(&entry.packet_id)
+        {
+            self.received.push_back((entry.packet_id, false));
         } else if qos == Qos::AtLeastOnce && !reason.is_error() {
             self.remember(entry);
         }
@@ -168,13 +204,19 @@ impl Inbound {
     /// PUBREL came: whether the release is to be stored. `None` for an identifier that is not
     /// known; `Some(false)` when its release is under way already.
     pub fn handle_pubrel(&mut self, packet_id: u16) -> Option<bool> {
-        let is_releasing = self.received.get_mut(&packet_id)?;
+        let (_, is_releasing) = self.received.iter_mut().find(|one| one.0 == packet_id)?;
+        if self.inherited.contains(&packet_id) {
+            // A late PUBREC would acknowledge the next message with this identifier.
+            self.exactly_once.retain(|one| one.packet_id != packet_id);
+        }
         Some(!std::mem::replace(is_releasing, true))
     }
 
     /// The release is stored; PUBCOMP may leave.
     pub fn handle_released(&mut self, packet_id: u16) {
-        self.received.remove(&packet_id);
+        if let Some(index) = self.received.iter().position(|one| one.0 == packet_id) {
+            self.received.remove(index);
+        }
         self.inherited.remove(&packet_id);
     }
 
@@ -188,19 +230,19 @@ impl Inbound {
     /// Publishes whose outcome is not acknowledged yet.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.at_least_once.len() + self.exactly_once.len()
+        self.at_least_once.len() + self.exactly_once.len() - self.repeats()
     }
 
     /// Identifiers that wait for their PUBREL.
     pub fn received(&self) -> impl Iterator<Item = u16> {
-        self.received.keys().copied()
+        self.received.iter().map(|one| one.0)
     }
 
     /// Whether a publish with this identifier waits or was received.
     #[must_use]
     pub fn knows(&self, packet_id: u16) -> bool {
         let mut entries = self.at_least_once.iter().chain(&self.exactly_once);
-        self.received.contains_key(&packet_id) || entries.any(|one| one.packet_id == packet_id)
+        self.received().any(|id| id == packet_id) || entries.any(|one| one.packet_id == packet_id)
     }
 
     fn queue(&mut self, qos: Qos) -> &mut VecDeque<Entry> {
@@ -338,11 +380,29 @@ mod tests {
         let mut inbound = Inbound::with_received([1, 2]);
         publish(&mut inbound, Q2, 3);
         assert_eq!(inbound.unfinished(), 1);
-        assert_eq!(inbound.handle_publish(Q2, 1, true, 0), Admission::Again);
+        assert_eq!(inbound.handle_publish(Q2, 1, true, 0), Admission::Waiting);
+        assert_eq!(inbound.unfinished(), 1);
         assert_eq!(inbound.handle_pubrel(1), Some(true));
         inbound.handle_released(1);
         assert_eq!(inbound.unfinished(), 1);
         assert_eq!(inbound.received().collect::<Vec<_>>(), [2]);
+    }
+
+    #[test]
+    fn the_pubrec_of_a_stored_message_follows_earlier_ones_unless_it_is_released() {
+        let mut inbound = Inbound::with_received([2, 3]);
+        let token = publish(&mut inbound, Q2, 1);
+        for id in [2, 3, 2] {
+            assert_eq!(inbound.handle_publish(Q2, id, true, 0), Admission::Waiting);
+        }
+        assert_eq!(inbound.handle_pubrel(3), Some(true));
+        inbound.handle_released(3);
+        publish(&mut inbound, Q2, 3);
+        inbound.handle_outcome(token, ReasonCode::Success);
+        for expected in [finished(Q2, 1), finished(Q2, 2), None] {
+            assert_eq!(inbound.poll_finished(), expected);
+        }
+        assert_eq!((inbound.waiting(), inbound.unfinished()), (1, 2));
     }
 
     #[test]

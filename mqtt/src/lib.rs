@@ -45,6 +45,7 @@ pub mod mapping;
 pub mod message;
 pub mod ordering;
 pub mod outbound;
+pub mod packed;
 pub mod packet;
 pub mod password;
 #[cfg(feature = "planted-bugs")]

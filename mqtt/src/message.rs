@@ -69,6 +69,19 @@ pub struct MessageProperties {
 }
 
 impl MessageProperties {
+    /// Bytes of memory that they take, roughly.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let strings = self
+            .user_properties
+            .iter()
+            .flat_map(|(name, value)| [name, value]);
+        let strings = strings
+            .chain(&self.content_type)
+            .chain(&self.response_topic);
+        let strings: usize = strings.map(|text| size_of_val(text) + text.len()).sum();
+        size_of::<Self>() + strings + self.correlation_data.as_ref().map_or(0, Bytes::len)
+    }
+
     /// In a box, or nothing when all is empty.
     #[must_use]
     pub fn boxed(self) -> Option<Box<Self>> {

@@ -153,19 +153,6 @@ pub struct StoredMessage {
 }
 
 impl StoredMessage {
-    /// Its record in `__mqtt_retained`, where an empty payload deletes.
-    #[must_use]
-    pub fn retained_record(&self) -> RecordParts<'_> {
-        RecordParts {
-            message: self.message.view(),
-            client_id: self.client_id.as_deref().unwrap_or_default(),
-            target: None,
-            is_tombstone: self.message.payload.is_empty(),
-            delivery: None,
-            timestamp_ms: self.timestamp_ms,
-        }
-    }
-
     /// Reads the message of a record that names an MQTT topic; `None` for any other record. MQTT
     /// always says the quality; a Kafka client that does not means QoS 1.
     #[must_use]
@@ -256,13 +243,11 @@ impl StoredMessage {
     /// Bytes of its topic, payload and properties: roughly what a subscriber is sent.
     #[must_use]
     pub fn content_bytes(&self) -> usize {
-        let properties = self.message.properties.as_deref().map_or(0, |all| {
-            let pairs = all.user_properties.iter();
-            let strings = pairs.flat_map(|(name, value)| [name, value]);
-            let strings = strings.chain(&all.content_type).chain(&all.response_topic);
-            let strings: usize = strings.map(|text| size_of_val(text) + text.len()).sum();
-            size_of_val(all) + strings + all.correlation_data.as_ref().map_or(0, Bytes::len)
-        });
+        let properties = self
+            .message
+            .properties
+            .as_deref()
+            .map_or(0, MessageProperties::size_bytes);
         self.message.topic.len() + self.message.payload.len() + properties
     }
 
@@ -303,7 +288,11 @@ mod tests {
             timestamp_ms: 1_000,
         };
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        published.retained_record().append_to(&mut builder).unwrap();
+        crate::packed::Packer::default()
+            .pack_stored(&published)
+            .retained_record()
+            .append_to(&mut builder)
+            .unwrap();
         let batch = builder.finish().unwrap();
         let (view, _) = BatchView::split_first(&batch).unwrap().unwrap();
         let mut scratch = Vec::new();

@@ -4,8 +4,10 @@
 //! Invariants        1. what encodes decodes to the same. 2. bytes of a later version are refused.
 //! Source            MQTT 5.0 §4.1.
 
+use kafka_lite::record_batch::{BatchBuilder, BuildError};
 use kafka_lite::wall_clock::ExpiryClock;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use crate::filter::is_shared;
@@ -433,6 +435,27 @@ impl Group {
 }
 
 impl Intent {
+    /// Adds the record of an intent to a batch, or with `None` its tombstone.
+    ///
+    /// # Errors
+    /// The batch is too large for the format.
+    pub fn append_to(
+        builder: &mut BatchBuilder,
+        (client_id, packet_id): (&str, u16),
+        intent: Option<&Self>,
+        now_ms: i64,
+    ) -> Result<(), BuildError> {
+        let mut key = SmallVec::<[u8; 512]>::from_slice(&[INTENT]);
+        key.extend_from_slice(&packet_id.to_be_bytes());
+        key.extend_from_slice(client_id.as_bytes());
+        let head = SmallVec::<[u8; 64]>::from_slice(&[VERSION]);
+        let value = intent
+            .map(|intent| postcard::to_extend(intent, head))
+            .transpose();
+        let value = value.map_err(|_| BuildError::TooLarge)?;
+        builder.append(now_ms, Some(&key), value.as_deref(), &[])
+    }
+
     /// The bytes of the value.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -453,7 +476,6 @@ impl Intent {
     reason = "postcard writes these types to a vector without failing"
 )]
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    // Enough for an intent, which is written for each message.
     let mut bytes = Vec::with_capacity(64);
     bytes.push(VERSION);
     postcard::to_extend(value, bytes).expect("a vector takes everything")

@@ -6,9 +6,11 @@
 //! Invariants        1. a message is with one member at a time. 2. the cursor never passes a
 //!                      message that nobody acknowledged. 3. what a member gave back, or had when
 //!                      it was lost, is given away before anything newer, the oldest first.
-//!                      4. members are served in the order in which they became ready.
+//!                      4. a round serves each member that was ready at its start: shard by shard,
+//!                      and within a shard in the order in which they became ready.
 //! Source            MQTT 5.0 §4.8.2.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
@@ -22,6 +24,11 @@ pub struct ShareGroup<M> {
     ready: VecDeque<M>,
     /// The same members, for lookups.
     is_ready: BTreeSet<M>,
+    /// How many of the first of them belong to the present round.
+    round_count: usize,
+    shard_of: fn(&M) -> u16,
+    /// False if no partition has returned offsets.
+    may_have_returned: Cell<bool>,
 }
 
 /// How far a partition was read for the group.
@@ -48,7 +55,16 @@ impl<M: Copy + Ord> ShareGroup<M> {
                 .collect_by_insert(),
             ready: VecDeque::new(),
             is_ready: BTreeSet::new(),
+            round_count: 0,
+            shard_of: |_| 0,
+            may_have_returned: Cell::new(false),
         }
+    }
+
+    /// Makes the members of a shard neighbours in the rotation, so that one wake-up serves several.
+    #[must_use]
+    pub fn with_shards(self, shard_of: fn(&M) -> u16) -> Self {
+        Self { shard_of, ..self }
     }
 
     /// A partition is read: from where the group is in it, or else from `first` on. Returns the
@@ -84,10 +100,17 @@ impl<M: Copy + Ord> ShareGroup<M> {
         !self.ready.is_empty()
     }
 
-    /// Gives a message to the member that has waited longest.
+    /// Gives a message to the member whose turn it is.
     pub fn give(&mut self, name: PartitionName, offset: i64) -> Option<M> {
         let progress = self.partitions.get_mut(&name)?;
+        if self.round_count == 0 {
+            self.round_count = self.ready.len();
+            if !self.ready.iter().is_sorted_by_key(self.shard_of) {
+                self.ready.make_contiguous().sort_by_key(self.shard_of);
+            }
+        }
         let member = self.ready.pop_front()?;
+        self.round_count -= 1;
         self.is_ready.remove(&member);
         progress.returned.remove(&offset);
         progress.held.insert(offset, member);
@@ -104,6 +127,7 @@ impl<M: Copy + Ord> ShareGroup<M> {
     pub fn handle_returned(&mut self, member: M, name: PartitionName, offset: i64) {
         if let Some(progress) = self.take_back(member, name, offset) {
             progress.returned.insert(offset);
+            self.may_have_returned.set(true);
         }
     }
 
@@ -124,12 +148,16 @@ impl<M: Copy + Ord> ShareGroup<M> {
     /// The member takes no further message; what it has stays with it.
     pub fn handle_left(&mut self, member: M) {
         self.is_ready.remove(&member);
-        self.ready.retain(|other| *other != member);
+        if let Some(index) = self.ready.iter().position(|other| *other == member) {
+            self.ready.remove(index);
+            self.round_count -= usize::from(index < self.round_count);
+        }
     }
 
     /// The member is gone, and what it had is given to others.
     pub fn handle_lost(&mut self, member: M) {
         self.handle_left(member);
+        self.may_have_returned.set(true);
         for progress in self.partitions.values_mut() {
             let held = progress.held.iter();
             let lost = held.filter(|(_, holder)| **holder == member);
@@ -143,6 +171,10 @@ impl<M: Copy + Ord> ShareGroup<M> {
     /// until it is given, or said to be gone or unreadable.
     #[must_use]
     pub fn returned(&self) -> Option<(PartitionName, i64)> {
+        if !self.may_have_returned.get() {
+            return None;
+        }
+        self.may_have_returned.set(self.returned_count() > 0);
         let partitions = self.partitions.iter().filter(|(_, one)| one.is_readable);
         let mut first = partitions.filter_map(|(name, progress)| {
             let offset = progress.returned.first()?;
@@ -246,6 +278,21 @@ mod tests {
         let cursors = group.cursors();
         let found = cursors.iter().find(|cursor| cursor.name == name);
         found.map(|cursor| cursor.offset).unwrap()
+    }
+
+    #[test]
+    fn each_round_serves_all_members_shard_by_shard() {
+        let mut group = group(&[3, 2, 1, 4]).with_shards(|member| u16::from(member % 2));
+        let served = (10..21).map(|offset| {
+            let member = group.give(A, offset).unwrap();
+            group.handle_ready(member);
+            if offset == 14 {
+                group.handle_left(3);
+                group.handle_ready(6);
+            }
+            member
+        });
+        assert_eq!(Vec::from_iter(served), [2, 4, 3, 1, 2, 4, 1, 2, 6, 4, 1]);
     }
 
     #[test]

@@ -29,18 +29,18 @@ pub struct MessageView<'a> {
     pub qos: Qos,
     /// Retain flag.
     pub retain: bool,
-    properties: Properties<'a>,
+    pub(crate) properties: Properties<'a>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Properties<'a> {
+pub(crate) enum Properties<'a> {
     /// Valid properties, as in a packet.
     Encoded(&'a [u8]),
     Decoded(&'a MessageProperties),
 }
 
 /// The properties that a message has at most once.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(crate) struct SingleProperties<'a> {
     pub(crate) payload_is_utf8: Option<bool>,
     pub(crate) expiry_seconds: Option<u32>,
@@ -57,6 +57,17 @@ pub struct PublishView<'a> {
     pub(crate) dup: bool,
     pub(crate) packet_id: Option<u16>,
     pub(crate) topic_alias: Option<u16>,
+}
+
+impl SingleProperties<'_> {
+    /// Whether there is none that is stored.
+    pub(crate) fn is_empty(&self) -> bool {
+        *self
+            == Self {
+                topic_alias: self.topic_alias,
+                ..Self::default()
+            }
+    }
 }
 
 impl Message {

@@ -46,10 +46,13 @@ class Load(NamedTuple):
     is_persistent: bool = False
 
 
+EVERYTHING = Load(
+    "QoS 2, persistent, retained", 0.5, "plant/ada/line/{}", 2, is_retained=True, is_persistent=True
+)
 ONE_SHARD = [
     Load("QoS 0", 0.2, qos=0),
     Load("QoS 1", 0.2),
-    Load("QoS 2", 0.5, qos=2),
+    Load("QoS 2", 0.2, qos=2),
     Load("a rule", 0.2, "plant/ada/line/{}"),
     Load("Sparkplug", 0.2, "spBv1.0/hall/DDATA/edge/{}"),
     Load("properties", 0.5, properties=PROPERTIES),
@@ -57,9 +60,13 @@ ONE_SHARD = [
     Load("TLS and an ACL", 0.5, "plant/ada/line/{}", properties=properties(), is_secure=True),
     Load("one in flight", 0.9, window=1),
     Load("one in flight, 1 KB", 0.9, window=1, payload_bytes=1000),
-    # These two also change stored state for each message.
-    Load("retained", 10, is_retained=True),
-    Load("QoS 2, persistent", 40, qos=2, is_persistent=True),
+    Load("retained", 0.2, is_retained=True),
+    Load("retained, 1 KB", 0.5, payload_bytes=1000, is_retained=True),
+    Load("retained, properties", 0.5, properties=PROPERTIES, is_retained=True),
+    Load("retained, one in flight", 0.9, window=1, is_retained=True),
+    Load("QoS 2, persistent", 0.5, qos=2, is_persistent=True),
+    Load("QoS 2, persistent, one in flight", 0.9, qos=2, window=1, is_persistent=True),
+    EVERYTHING,
 ]
 
 
@@ -121,6 +128,9 @@ def main() -> int:
             results = [holds(site, load) for load in ONE_SHARD]
         with Broker(Path(name) / "two", {"shards": 2, "num.partitions": 2}) as broker:
             results.append(holds(broker, Load("two shards", 0.5)))
+            results.append(holds(broker, EVERYTHING._replace(name="two shards, all", limit=0.9)))
+        with Broker(Path(name) / "flash", {"storage.flash": "on"}) as broker:
+            results.append(holds(broker, Load("retained, on flash", 0.5, is_retained=True)))
         with contextlib.ExitStack() as stack:
             cluster = Cluster(Path(name) / "three")
             # Not `close`, which prints the logs.

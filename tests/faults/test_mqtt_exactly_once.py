@@ -1,11 +1,12 @@
-"""Deliveries with QoS 2 arrive once and in order, over lost connections and kills."""
+"""Messages with QoS 2 arrive once and in order, over lost connections and kills."""
 
 import struct
 
 import pytest
 
-from mqtt_client import PUBCOMP, PUBLISH, PUBREC, PUBREL, Client, packet
+from mqtt_client import PUBCOMP, PUBLISH, PUBREC, PUBREL, Client, packet, publish_packet
 from support import Broker
+from support.kafka import LATEST, Connection
 
 MESSAGES = 300
 
@@ -56,3 +57,29 @@ def test_a_session_gets_each_message_with_qos_2_once(tmp_path, seeded, shards):
             client.close()
         assert connections >= 4
         assert subscriber.received == list(range(MESSAGES))
+
+
+@pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.default)])
+def test_unreleased_publishes_outlive_their_connection_and_keep_their_order(tmp_path, shards):
+    def exchange(published, released):
+        """Takes the session over, and returns the number of stored messages."""
+        client = Client(broker.mqtt_port, "meter", clean=False)
+        client.send(b"".join(publish_packet("a", "x", 2, one, dup=True) for one in published))
+        for packet_id in published:
+            client.expect(PUBREC, packet_id)
+        for packet_id in released:
+            client.release(packet_id)
+            client.expect(PUBCOMP, packet_id)
+        with Connection(broker.bootstrap) as kafka:
+            return kafka.offset("mqtt", 0, LATEST)
+
+    with Broker(tmp_path, {"shards": shards, "memory": "400M"}) as broker:
+        assert exchange([2, 4], []) == 2
+        assert exchange([1, 2, 3, 4], [2, 3]) == 4
+        assert exchange([], []) == 4
+        assert exchange([1, 2, 3, 4], [1]) == 6
+        broker.kill()
+        broker.start()
+        assert exchange([1, 2, 3, 4], []) == 7
+        Client(broker.mqtt_port, "meter").disconnect()
+        assert exchange([1, 2, 3, 4], []) == 11

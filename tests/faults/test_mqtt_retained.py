@@ -136,7 +136,7 @@ def test_large_messages_and_stalled_subscribers_stay_inside_the_memory_limit(tmp
     count = 40
     with Broker(tmp_path, {"shards": shards}) as broker:
         port = broker.mqtt_port
-        stalled = [Client(port, f"stalled-{number}", timeout=120) for number in range(count)]
+        stalled = [Client(port, f"stalled-{number}", keep_alive=0) for number in range(count)]
         for number, client in enumerate(stalled):
             client.subscribe(1, (f"large/{number}", 1))
         publishers = [Client(port, f"publisher-{number}", timeout=120) for number in range(count)]

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, publish_packet
+from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, publish_packet
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
@@ -118,7 +118,7 @@ def test_an_mqtt_message(tmp_path, shards):
 
 @pytest.mark.parametrize("shards", [2, 8, 32])
 def test_an_mqtt_message_that_changes_state_also_involves_its_owner(tmp_path, shards):
-    """A group, the retained messages, a session and the sessions' log are each on one shard."""
+    """A group, the retained messages and the log of intents are each on one shard."""
 
     def retained():
         publisher.publish("to/1/a", "x", 1, 1, retain=True)
@@ -137,8 +137,48 @@ def test_an_mqtt_message_that_changes_state_also_involves_its_owner(tmp_path, sh
         clients = bystanders(broker, shards)
         publisher = Client(broker.mqtt_port, "publisher", clean=False)
         assert_traffic(broker, delivery(publisher, "to/1/shared", clients[1]), 3, 8, owners_max=1)
-        assert_traffic(broker, retained, 3, 10, owners_max=1)
-        assert_traffic(broker, exactly_once, 3, 16, owners_max=2)
+        assert_traffic(broker, retained, 3, 8, owners_max=1)
+        assert_traffic(broker, exactly_once, 3, 10, owners_max=1)
+
+
+@pytest.mark.parametrize("shards", [2, 8, 32])
+@pytest.mark.parametrize(("qos", "retain"), [(1, True), (2, False), (2, True)])
+def test_retained_values_and_intents_travel_in_batches(tmp_path, shards, qos, retain):
+    def messages(client):
+        before, ids = counters(broker), range(1, RECORDS + 1)
+        client.send(b"".join(publish_packet(str(n), "x", qos, n, retain=retain) for n in ids))
+        for packet_id in ids:
+            client.expect(PUBACK if qos == 1 else PUBREC, packet_id)
+        if qos == 2:
+            client.send(b"".join(packet(0x62, n.to_bytes(2)) for n in ids))
+            for packet_id in ids:
+                client.expect(PUBCOMP, packet_id)
+        return max(growth(broker, before)[MESSAGES].values())
+
+    with Broker(tmp_path, settings(shards)) as broker:
+        broker.cli("topic", "create", "t", "--partitions", 1)
+        # On different shards, so that not both have the internal partition.
+        for client in [Client(broker.mqtt_port, name, clean=False) for name in "ab"]:
+            assert any(messages(client) < RECORDS / 2 for _ in range(20))
+
+
+@pytest.mark.parametrize("shards", [2, 8])
+def test_a_group_rotates_over_all_shards_and_repeats_nothing_when_members_leave(tmp_path, shards):
+    with Broker(tmp_path, settings(shards)) as broker:
+        broker.cli("topic", "create", "t", "--partitions", shards)
+        members = [subscriber(broker, str(one), "$share/g/#") for one in range(2 * shards)]
+        publisher = Client(broker.mqtt_port)
+        while members:
+            topics = {f"{len(members)}/{number}" for number in range(len(members))}
+            # It passes each shard, which has then asked for its members' next messages.
+            wait_until(lambda: connected(broker) == len(members), "the members")
+            publish(publisher, topics)
+            assert {one.message(timeout=10)[0] for one in members} == topics
+            members.pop().disconnect()
+
+
+def connected(broker):
+    return broker.admin_json("/mqtt")["shared_subscriptions"][0]["connected"]
 
 
 @pytest.mark.parametrize("shards", SHARDS)

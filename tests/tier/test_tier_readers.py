@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 from test_tiered_topics import mirror_table, mirrored
 
-from mqtt_client import Client
+from mqtt_client import PUBREC, Client
 from support import Broker, page, tiered, wait_until
 from support.cluster import Cluster
 from support.forwarding import LimitedBroker, bridge_table, publish
@@ -113,6 +113,27 @@ def test_evicted_records_are_read_through_any_node_after_a_failover(tmp_path, bu
         for node, name in zip(cluster.others(leader), SESSIONS, strict=True):
             assert receive(resume(node, name), len(SENT)) == SENT
             assert_clients_get_the_history(node)
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_an_evicted_message_with_qos_2_is_not_stored_again(tmp_path, bucket, is_reachable):
+    def send(client):
+        client.publish("plant/meter", "once", 2, 1, dup=True)
+        client.expect(PUBREC, 1)
+
+    with Broker(tmp_path, bucket.settings | RULES) as broker:
+        tiered.create(broker, "t")
+        send(resume(broker, "meter"))
+        publish_history(broker)
+        assert tiered.wait_until_evicted(broker, "t") > 0
+        broker.kill()
+        bucket.fault = lambda *_: None if is_reachable else "down"
+        broker.start()
+        if not is_reachable:
+            assert Client(broker.mqtt_port, "meter", clean=False, timeout=60).code != 0
+            is_reachable = True
+        send(resume(broker, "meter"))
+        assert tiered.offset(broker, "t", -1) == 1 + len(SENT)
 
 
 def test_evicted_dead_letters_are_retried(tmp_path, bucket):

@@ -10,7 +10,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use kafka_lite::catalog::TopicId;
@@ -19,9 +19,9 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
-use node::append::{Appends, Location, append_remote, own_request};
-use node::ingest::judges_records;
-use node::partition::{AppendFault, AppendObserver, AppendRequest, AppendResult, Author};
+use node::append::{Location, own_request};
+use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
+use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use node::peers::Order;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -29,7 +29,9 @@ use runtime::notify::Notify;
 use runtime::task;
 use storage::Urgency;
 
+use crate::appender::{Handler, LocalRoute};
 use crate::connection::MqttConnection;
+use crate::exact::Worker;
 use crate::fetch::for_each_record;
 use crate::limits::{MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES, MQTT_SPARE_BYTES};
 use crate::publish::report;
@@ -43,6 +45,7 @@ use crate::{MqttService, home, topics};
 pub(super) struct Batcher {
     state: RefCell<State>,
     opened: Notify,
+    route: LocalRoute,
 }
 
 #[derive(Default)]
@@ -57,7 +60,6 @@ struct State {
     spare_members: Spares<Vec<Member>>,
     /// Reused when the log has copied the last batch.
     encoded: BytesMut,
-    observer: Option<Rc<Observer>>,
 }
 
 struct OpenBatch {
@@ -80,7 +82,9 @@ struct Batch {
 pub(super) struct Member {
     pub(super) connection: Rc<MqttConnection>,
     pub(super) token: Option<PublishToken>,
-    pub(super) retained: Option<Box<Retaining>>,
+    pub(super) retained: Option<Retaining>,
+    /// The task of a QoS 2 publish, which gets the outcome and holds the token.
+    pub(super) worker: Option<Rc<Worker>>,
     pub(super) memory: Option<Reservation>,
 }
 
@@ -89,6 +93,9 @@ impl Member {
     fn begin(&self, shard: &Shard) -> Urgency {
         let connection = &self.connection;
         connection.appends.begin();
+        if let Some(worker) = &self.worker {
+            return worker.urgency();
+        }
         match self.token {
             Some(_) => connection.cadence.begin(shard, connection.peer().ip()),
             None => connection.cadence.one_way(shard),
@@ -218,11 +225,13 @@ pub(super) async fn run(shard: Rc<Shard>) {
     loop {
         shard.service::<MqttService>().batcher.opened.wait().await;
         flush(&shard);
+        // Early writes share the flush of these batches.
+        retained::flush(&shard);
     }
 }
 
 /// Appends all open batches now.
-pub(super) fn flush(shard: &Rc<Shard>) {
+fn flush(shard: &Rc<Shard>) {
     loop {
         // An append that is refused at once lets its connections add messages.
         let mut state = state(shard).borrow_mut();
@@ -241,11 +250,9 @@ pub(super) fn flush(shard: &Rc<Shard>) {
         let retaining = batch
             .members
             .iter_mut()
-            .filter_map(|one| one.retained.as_deref_mut());
+            .filter_map(|one| one.retained.as_mut());
         retained::write_ahead(shard, place, urgency, retaining);
         let number = state.insert_sent(batch);
-        let new_observer = || Rc::new(Observer(Rc::downgrade(shard)));
-        let observer = Rc::clone(state.observer.get_or_insert_with(new_observer));
         drop(state);
         let request = |bytes: Bytes| AppendRequest {
             urgency,
@@ -253,7 +260,7 @@ pub(super) fn flush(shard: &Rc<Shard>) {
         };
         match encoded {
             Ok(bytes) if shard.is_clustered() => {
-                let own = Rc::clone(shard);
+                let (own, back) = (Rc::clone(shard), Rc::clone(shard));
                 let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
                 home::forward(
                     shard,
@@ -262,22 +269,18 @@ pub(super) fn flush(shard: &Rc<Shard>) {
                     bytes,
                     urgency,
                     move |result| {
-                        observer.handle_append(number, result);
+                        handle_result(&back, number, result);
                     },
                 );
             }
-            Ok(bytes) if place.shard == shard.id() => {
-                let mut appends = Appends::new(shard, observer);
-                appends.add(number, place, request(bytes));
-                appends.send();
+            Ok(bytes) => {
+                let route = &shard.service::<MqttService>().batcher.route;
+                route.append(shard, place, request(bytes), (HANDLER, number));
             }
-            Ok(bytes) => append_remote(shard, place, request(bytes), move |back, result| {
-                handle_result(back, number, result);
-            }),
             Err(error) => {
                 let code = ErrorCode::RecordListTooLarge;
                 let fault = AppendFault::with_message(code, error.to_string());
-                observer.handle_append(number, Err(fault));
+                handle_result(shard, number, Err(fault));
             }
         }
     }
@@ -311,13 +314,18 @@ fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
     rebuilt.is_ok() && is_whole && !batch.members.is_empty()
 }
 
-struct Observer(Weak<Shard>);
+const HANDLER: Handler = Handler {
+    accepted: handle_accepted,
+    result: handle_result,
+};
 
-impl AppendObserver for Observer {
-    fn handle_append(&self, number: usize, result: AppendResult) {
-        if let Some(shard) = self.0.upgrade() {
-            handle_result(&shard, number, result);
-        }
+fn handle_accepted(shard: &Rc<Shard>, number: usize, bytes: &Bytes) {
+    if shard.process().is_on_flash
+        && let Some(Some(batch)) = state(shard).borrow().sent.get(number)
+        && let [member] = batch.members.as_slice()
+        && let Some(retaining) = &member.retained
+    {
+        retained::write_accepted(shard, batch.place, retaining, bytes);
     }
 }
 
@@ -327,6 +335,9 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
     };
     drop(batch.appending);
     let members = &mut batch.members;
+    for worker in members.iter().filter_map(|one| one.worker.as_ref()) {
+        worker.handle_appended(&result);
+    }
     match result {
         Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
         Err(fault) => handle_failed(shard, batch.place, &fault, members),
@@ -344,25 +355,38 @@ fn handle_committed(
     (place, offset): (Location, i64),
     members: &mut Vec<Member>,
 ) {
-    let (mut messages, mut offsets) = (Vec::new(), offset..);
-    let retaining = members.extract_if(.., |member| {
-        let message = offsets.next().zip(member.retained.take());
-        message
-            .map(|(offset, message)| messages.push((offset, *message)))
-            .is_some()
-    });
-    let mut retaining = Vec::from_iter(retaining);
-    if !retaining.is_empty() {
+    let offsets = (offset..).zip(&mut *members);
+    for (offset, retained) in offsets.filter_map(|(at, one)| Some((at, one.retained.as_mut()?))) {
+        retained.offset = offset;
+    }
+    for mut member in members.extract_if(.., |one| one.retained.is_some()) {
+        let Some(message) = member.retained.take() else {
+            continue;
+        };
+        if offset != DISCARDED_OFFSET && !is_transformed(shard, place.topic_id) {
+            retained::retain_member(shard, place, message, member);
+            continue;
+        }
         let shard = Rc::clone(shard);
         task::spawn(async move {
-            let outcome = match retained::retain(&shard, place, messages).await {
-                Ok(()) => ReasonCode::Success,
-                Err(_logged) => home::failure_reason(&shard, ReasonCode::QuotaExceeded),
-            };
-            respond(&shard, &mut retaining, outcome);
+            let result = retained::retain(&shard, place, vec![(message.offset, message)]).await;
+            handle_retained(&shard, &mut vec![member], result);
         });
     }
     respond(shard, members, ReasonCode::Success);
+}
+
+/// Committed messages are retained too, or that has failed. Empties `members`.
+pub(super) fn handle_retained(
+    shard: &Rc<Shard>,
+    members: &mut Vec<Member>,
+    result: Result<(), ErrorCode>,
+) {
+    let outcome = match result {
+        Ok(()) => ReasonCode::Success,
+        Err(_logged) => home::failure_reason(shard, ReasonCode::QuotaExceeded),
+    };
+    respond(shard, members, outcome);
 }
 
 fn handle_failed(
@@ -393,6 +417,9 @@ fn respond(shard: &Rc<Shard>, members: &mut Vec<Member>, outcome: ReasonCode) {
     for member in &mut *members {
         (member.memory, member.retained) = (None, None);
         member.connection.appends.end();
+        if let Some(worker) = member.worker.take() {
+            worker.handle_outcome(outcome);
+        }
     }
     for run in members.chunk_by(|one, next| Rc::ptr_eq(&one.connection, &next.connection)) {
         if outcome.is_error() {

@@ -90,11 +90,16 @@ pub(super) async fn scan(
     while offset < end && !is_done {
         let isolation = Isolation::ReadUncommitted;
         let fetched = fetch_with(shard, place, isolation, offset, MQTT_FETCH_BYTES).await?;
+        if fetched.high_watermark == DOWNLOADING {
+            return Err(Unreadable);
+        }
         end = end.min(fetched.high_watermark);
         let is_plain = |header: &BatchHeader| !header.is_transactional();
         let next = for_each_record_of(fetched.pieces, offset, is_plain, |_, record| {
             is_done = is_done || visit(record);
         });
+        // Retention may have overtaken the read.
+        let next = next.max(fetched.log_start_offset);
         is_done |= next <= offset;
         offset = next;
     }
@@ -257,7 +262,7 @@ pub(super) async fn read(
             }
         }
         // Retention was faster.
-        Err(ReadError::OutOfRange { .. }) => {}
+        Err(ReadError::OutOfRange { .. }) => fetched.log_start_offset = partition.first_offset(),
         Ok(None) | Err(ReadError::Disk(_)) => return Err(Unreadable),
         Err(ReadError::Corrupt(_)) => {
             find_damage(shard, partition, from).await;

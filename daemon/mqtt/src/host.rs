@@ -12,8 +12,8 @@ use mqtt::store::{Change, SessionStore};
 use node::append::Location;
 use node::shard::Shard;
 
-use crate::fetch::{DOWNLOADING, Unreadable, end_offset, scan};
-use crate::{MqttService, home, leader_reads, retained, sessions};
+use crate::fetch::{Unreadable, scan};
+use crate::{MqttService, exact, home, leader_reads, retained, sessions};
 
 /// Carries out the steps whose order the core decides, and commits with this urgency.
 pub(super) struct ShardHost(pub(super) Rc<Shard>, pub(super) storage::Urgency);
@@ -48,7 +48,7 @@ impl Host for ShardHost {
     }
 
     async fn end_offset(&self, name: PartitionName) -> Option<i64> {
-        end_offset(&self.0, self.locate(name)?).await.ok()
+        exact::recent_offset(&self.0, self.locate(name)?).await
     }
 
     async fn fence(&self, name: PartitionName, term: u32) -> Option<i64> {
@@ -72,8 +72,6 @@ impl Host for ShardHost {
         let end = scanned
             .await
             .map_err(|Unreadable| ErrorCode::KafkaStorageError)?;
-        // A client does not wait for the bucket: what is only there counts as absent.
-        let end = if end == DOWNLOADING { i64::MAX } else { end };
         Ok(found.map_or(Searched::NotBelow(end), Searched::Found))
     }
 

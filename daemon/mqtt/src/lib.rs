@@ -15,6 +15,7 @@
 
 mod access;
 pub mod activity;
+mod appender;
 mod batcher;
 pub mod bridge;
 pub(crate) mod bridged;
@@ -115,6 +116,10 @@ pub struct MqttService {
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
     batcher: batcher::Batcher,
+    exact: exact::ExactState,
+    /// Copies the messages that are retained or wait for their intent.
+    packer: RefCell<mqtt::packed::Packer>,
+    acknowledgements: member::Acknowledgements,
     /// Lent to the connection that is being read.
     route_cache: Cell<Option<Box<publish::RouteCache>>>,
     sessions: Sessions,
@@ -164,6 +169,9 @@ impl MqttService {
             batch_limits: RefCell::default(),
             ready_topics: RefCell::default(),
             batcher: batcher::Batcher::default(),
+            exact: exact::ExactState::default(),
+            packer: RefCell::default(),
+            acknowledgements: member::Acknowledgements::default(),
             route_cache: Cell::new(None),
             sessions: Sessions::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
@@ -286,6 +294,8 @@ impl Service for MqttService {
         refusals::register();
         self.login.start(shard);
         task::spawn(batcher::run(Rc::clone(shard)));
+        task::spawn(exact::run(Rc::clone(shard)));
+        task::spawn(retained::run(Rc::clone(shard)));
         task::spawn(timers::run(Rc::clone(shard)));
         task::spawn(wills::run(Rc::clone(shard)));
         task::spawn(expire_sessions(Rc::clone(shard)));

@@ -284,3 +284,23 @@ pub(crate) const MQTT_RETAINED_AHEAD_BYTES_MAX: usize = 32 * 1024;
 /// Free space that this needs, above a gateway's append buffers: on a full disk, the value of a
 /// publish that is refused could not be replaced again.
 pub(crate) const MQTT_RETAINED_AHEAD_SPACE_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Tasks that a shard keeps for its next QoS 2 publishes and releases.
+pub(crate) const MQTT_IDLE_WORKERS_MAX: usize = 1024;
+
+/// Records in one batch of intents.
+pub(crate) const MQTT_INTENTS_PER_BATCH_MAX: usize = 128;
+
+/// Age up to which a known offset serves as the start of an intent. A recovery also has to search
+/// the records of this time.
+pub(crate) const MQTT_INTENT_OFFSET_AGE_MAX: Duration = Duration::from_millis(50);
+
+/// Empty lists that each writer of an internal topic keeps for its next batches.
+pub(crate) const MQTT_SPARE_LISTS_MAX: usize = 16;
+
+/// Time for which a shard collects acknowledgements for the shared subscriptions of other shards.
+pub(crate) const MQTT_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(10);
+
+/// Time for which the admission of a retained publish waits for another report to the index. A new
+/// subscription may wait twice as long for it.
+pub(crate) const MQTT_ADMISSION_DELAY: Duration = Duration::from_millis(10);

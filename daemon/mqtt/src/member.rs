@@ -18,7 +18,7 @@ use mqtt::encode::Delivery;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::session::PartitionName;
-use node::shard::Shard;
+use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
 use runtime::task;
 
@@ -26,6 +26,13 @@ use super::connection::MqttConnection;
 use super::deliver::{Deliveries, send, wait_for_room};
 use super::registry::{Holder, owner_of};
 use super::shares::{self, Given, Joining};
+use crate::MqttService;
+use crate::limits::MQTT_ACKNOWLEDGEMENT_DELAY;
+
+/// Acknowledgements for the groups of other shards, by owner. They only move a cursor that is
+/// stored later, so they are sent together: after a short time, or before a member leaves.
+#[derive(Default)]
+pub(super) struct Acknowledgements(RefCell<BTreeMap<ShardId, Vec<(Holder, InFlight)>>>);
 
 /// What a connection has of its groups.
 #[derive(Default)]
@@ -83,10 +90,37 @@ impl Memberships {
 }
 
 fn acknowledge(shard: &Rc<Shard>, group: &Arc<str>, holder: Holder, place: (PartitionName, i64)) {
-    let (owner, group) = (owner_of(shard, group), Arc::clone(group));
-    shard.send(owner, move |there| {
-        shares::acknowledge(there, &group, holder, place);
-    });
+    let owner = owner_of(shard, group);
+    if owner == shard.id() {
+        return shares::acknowledge(shard, group, holder, place);
+    }
+    let mut queued = shard
+        .service::<MqttService>()
+        .acknowledgements
+        .0
+        .borrow_mut();
+    if queued.is_empty() {
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            task::sleep(MQTT_ACKNOWLEDGEMENT_DELAY).await;
+            send_acknowledgements(&shard);
+        });
+    }
+    let group = Arc::clone(group);
+    queued
+        .entry(owner)
+        .or_default()
+        .push((holder, InFlight { group, place }));
+}
+
+fn send_acknowledgements(shard: &Rc<Shard>) {
+    for (owner, all) in shard.service::<MqttService>().acknowledgements.0.take() {
+        shard.send(owner, move |there| {
+            for (holder, one) in all {
+                shares::acknowledge(there, &one.group, holder, one.place);
+            }
+        });
+    }
 }
 
 fn give_back(shard: &Rc<Shard>, membership: &Membership, place: (PartitionName, i64)) {
@@ -203,6 +237,7 @@ pub(super) async fn end(shard: &Rc<Shard>, deliveries: &Deliveries, is_kept: boo
 }
 
 async fn leave(shard: &Rc<Shard>, membership: &Membership, is_lost: bool) {
+    send_acknowledgements(shard);
     let leaving = membership.joining.clone();
     let owner = owner_of(shard, &leaving.group);
     let left = shard.call_with(owner, move |there, answer| {

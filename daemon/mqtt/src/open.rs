@@ -306,6 +306,10 @@ impl Closed for Ended<'_> {
         self.connection.exact.ended().await;
     }
 
+    fn return_intents(&self) {
+        sessions::return_intents(self.shard, &self.client_id, self.connection.intents.take());
+    }
+
     async fn save_session(&mut self) {
         let (shard, connection) = (self.shard, self.connection);
         let Some(mut session) = self.unused.take() else {

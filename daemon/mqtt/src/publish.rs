@@ -15,33 +15,31 @@ use std::sync::Arc;
 
 use access::limits::READ_BUFFER_BYTES;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
+use kafka_lite::record_batch::{BatchBuilder, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::mapping::{Publisher, Target};
 use runtime::task;
 
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
-use mqtt::record::{RecordParts, StoredMessage};
+use mqtt::record::RecordParts;
 use mqtt::store::Outcome;
 use mqtt::view::MessageView;
 use node::append::Location;
 use node::ingest::{is_name_transformed, judges_records};
-use node::partition::{AppendFault, AppendResult};
-use node::peers::Sequence;
+use node::partition::AppendFault;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
-use runtime::promise::{Promise, promise};
-use storage::{AppendError, Urgency};
+use storage::AppendError;
 use tracing::warn;
 
-use super::batcher::{self, Member};
+use super::batcher::Member;
 use super::connection::MqttConnection;
 use super::exact;
 use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
 use super::unstorable::drop_message;
-use super::{home, refusals, rules};
+use super::{refusals, rules};
 use crate::MqttService;
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 
@@ -73,14 +71,6 @@ pub(super) struct RouteCache {
     topic: String,
     target: Target,
     place: Option<Location>,
-}
-
-/// A message that can be appended.
-pub(super) struct Ready {
-    pub(super) place: Location,
-    pub(super) record: OwnRecord,
-    pub(super) retained: Option<Retaining>,
-    pub(super) memory: Reservation,
 }
 
 impl Drop for Intake<'_> {
@@ -203,11 +193,10 @@ impl<'a> Intake<'a> {
             refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
             return Ok(());
         };
-        // Only what outlives its batch, or waits for its intent, is copied.
-        let copy = (message.retain || exact_id.is_some()).then(|| message.to_message());
-        let mut retained = None;
-        if let Some(copy) = &copy {
-            let Some(admission) = admission(shard, connection, copy) else {
+        let now_ms = *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
+        let mut admitted = None;
+        if message.retain {
+            let Some(admission) = admission(shard, connection, &message) else {
                 *connection.granted.borrow_mut() = Some(memory);
                 return Err(Obstacle::Wait);
             };
@@ -219,39 +208,45 @@ impl<'a> Intake<'a> {
             if token.is_some() && is_refused {
                 return Err(Obstacle::Refused(ReasonCode::QuotaExceeded));
             }
-            retained = retaining(shard, admission, copy, client_id).map(Box::new);
+            admitted = admission.into_admitted();
         }
         self.service.metrics.count_publish(message.qos, target.rule);
-        if let Some((ids, copy)) = token.zip(exact_id).zip(copy.as_ref()) {
-            let record = OwnRecord::new(shard, place, copy, target, client_id);
-            let retained = retained.map(|boxed| *boxed);
-            exact::start(
-                shard,
-                connection,
-                ids,
-                Ready {
-                    place,
-                    record,
-                    retained,
-                    memory,
-                },
-            );
+        // Only what outlives its batch, or waits for its intent, is copied.
+        let copy = || {
+            self.service
+                .packer
+                .borrow_mut()
+                .pack(&message, Some(client_id), now_ms)
+        };
+        let is_tombstone =
+            message.payload.is_empty() && topics::is_tombstone(shard, place.topic_id, message.retain);
+        if let Some(ids) = token.zip(exact_id) {
+            let message = copy();
+            let retained = admitted.map(|one| one.with_message(message.clone()));
+            let ready = exact::Ready {
+                place,
+                message,
+                is_tombstone,
+                retained,
+            };
+            exact::start(shard, connection, ids, (ready, target), memory);
             return Ok(());
         }
+        let retained = admitted.map(|one| one.with_message(copy()));
         let record = RecordParts {
             message,
             client_id,
             target: Some(target),
-            is_tombstone: message.payload.is_empty()
-                && topics::is_tombstone(shard, place.topic_id, message.retain),
+            is_tombstone,
             delivery: None,
-            timestamp_ms: *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms()),
+            timestamp_ms: now_ms,
         };
         let (connection, memory) = (Rc::clone(connection), Some(memory));
         let member = Member {
             connection,
             token,
             retained,
+            worker: None,
             memory,
         };
         let added = self.service.batcher.add(shard, place, &record, member);
@@ -298,15 +293,12 @@ impl<'a> Intake<'a> {
 fn admission(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
-    message: &Message,
+    message: &MessageView<'_>,
 ) -> Option<Admission> {
-    if !message.retain {
-        return Some(Admission::Unneeded);
-    }
     let known = connection.admission.take().map(|admission| *admission);
     let admission = known.or_else(|| retained::try_admit(shard, message));
     if admission.is_none() {
-        let message = message.clone();
+        let message = message.to_message();
         connection.carry_out_later(shard, async move |shard, connection| {
             let admission = retained::admit(&shard, &message).await;
             if !connection.is_closed() {
@@ -422,36 +414,13 @@ pub(super) fn retaining(
     message: &Message,
     client_id: &Arc<str>,
 ) -> Option<Retaining> {
-    let Admission::Admitted(admitted) = admission else {
-        return None;
-    };
-    let message = StoredMessage {
-        message: message.clone(),
-        client_id: Some(Arc::clone(client_id)),
-        timestamp_ms: shard.wall_clock_ms(),
-    };
-    Some(Retaining { admitted, message })
-}
-
-/// Appends one record at once, after the open batches; resolves when it is committed or refused.
-pub(super) fn append_alone(
-    shard: &Rc<Shard>,
-    place: Location,
-    sequence: &Sequence,
-    record: &OwnRecord,
-    urgency: Urgency,
-) -> Promise<AppendResult> {
-    batcher::flush(shard);
-    let (fulfil, result) = promise();
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    let built = record.append_to(&mut builder, shard.wall_clock_ms());
-    match built.and_then(|()| builder.finish()) {
-        Ok(batch) => home::append(shard, place, sequence, batch, urgency, |result| {
-            fulfil.fulfil(result)
-        }),
-        Err(_too_large) => fulfil.fulfil(Err(AppendFault::code(ErrorCode::RecordListTooLarge))),
-    }
-    result
+    let admitted = admission.into_admitted()?;
+    let mut packer = shard.service::<MqttService>().packer.borrow_mut();
+    Some(admitted.with_message(packer.pack(
+        &message.view(),
+        Some(client_id),
+        shard.wall_clock_ms(),
+    )))
 }
 
 /// Whether a batch whose append failed may be in the log after all.

@@ -20,7 +20,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::limits::SESSIONS_MAX;
 use mqtt::ordering::recovery;
 use mqtt::session::{PartitionName, SessionKey};
-use mqtt::store::{Change, Resumed, SessionStore, TooManySessions};
+use mqtt::store::{Change, Intents, Resumed, SessionStore, TooManySessions};
 use node::append::Location;
 use node::shard::{Shard, ShardId};
 use node::state::StateLog;
@@ -57,7 +57,7 @@ fn sessions(shard: &Shard) -> &Sessions {
 }
 
 /// Where the sessions are stored; `None` before the first one.
-fn place(shard: &Shard) -> Option<Location> {
+pub(super) fn place(shard: &Shard) -> Option<Location> {
     Location::find(shard, shard.catalog().topic(MQTT_SESSIONS_TOPIC)?, 0)
 }
 
@@ -284,6 +284,22 @@ pub(super) fn change_with(
             answer.send(&there, committed.await.is_ok());
         });
     })
+}
+
+/// Gives the owner the intents of a connection that has ended. A later home loads them instead.
+pub(super) fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: Intents) {
+    if !intents.is_changed() {
+        return;
+    }
+    let client_id = Arc::clone(client_id);
+    shard.send(owner_of(shard, &client_id), move |there| {
+        if home::is_loaded(there) {
+            sessions(there)
+                .store
+                .borrow_mut()
+                .return_intents(&client_id, intents);
+        }
+    });
 }
 
 /// Appends the records of a change at once; the future does the rest.

@@ -80,6 +80,23 @@ impl RuleHeaders {
 }
 
 impl Target {
+    /// Becomes a copy of `other`, in the memory that it has.
+    pub fn copy_from(&mut self, other: &Self) {
+        let Self {
+            rule,
+            topic,
+            key,
+            partition_key,
+            headers,
+        } = other;
+        self.rule = *rule;
+        self.topic.clone_from(topic);
+        self.key.clone_from(key);
+        self.partition_key.clone_from(partition_key);
+        self.headers.text.clone_from(&headers.text);
+        self.headers.bounds.clone_from(&headers.bounds);
+    }
+
     /// The bytes whose hash chooses the partition.
     #[must_use]
     pub fn hashed(&self) -> &[u8] {

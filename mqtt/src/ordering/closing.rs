@@ -9,6 +9,8 @@
 pub trait Closed {
     /// Waits until its QoS 2 publishes and releases have ended.
     async fn exact_steps_ended(&self);
+    /// Gives its intents to the store, ahead of all its later changes.
+    fn return_intents(&self);
     /// Stores its session with the time of the end, or deletes it.
     async fn save_session(&mut self);
     /// Whether its will is to be published; `None` if it has none.
@@ -26,6 +28,7 @@ pub trait Closed {
 /// Gives back all that the connection holds.
 pub async fn finish(mut connection: impl Closed) {
     connection.exact_steps_ended().await;
+    connection.return_intents();
     connection.save_session().await;
     if let Some(is_due) = connection.take_will() {
         if is_due && !planted!(WillOvertakesMessages) {

@@ -8,19 +8,21 @@
 //!    whatever order their intents are committed in. Those with QoS 0 and 1 wait until the
 //!    connection's [`Turns`](super::Turns) are idle.
 
+use std::cell::RefCell;
+
 use super::home::Role;
 use super::{Appended, Host, Publication, Turn, complete, new_intent};
 use crate::reason::ReasonCode;
-use crate::store::{Change, Outcome, SessionStore};
+use crate::session::Intent;
+use crate::store::Intents;
 
 /// The connection of a persistent session.
 pub trait Publisher {
-    /// Changes its session on the shard that owns it, in the order of the calls. Resolves to
-    /// whether the change is committed.
-    fn change(
-        &self,
-        make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
-    ) -> impl Future<Output = bool>;
+    /// The intents of its session.
+    fn intents(&self) -> &RefCell<Intents>;
+    /// Appends an intent, or with `None` its tombstone, in the order of the calls. Resolves to
+    /// whether the record is committed.
+    fn write(&self, packet_id: u16, intent: Option<Intent>) -> impl Future<Output = bool>;
     /// Refuses its messages that have not been sent yet, and all later ones.
     fn abort(&self);
 }
@@ -38,32 +40,40 @@ pub async fn publish(
         turn.wait().await;
         return fail(host, publisher, ReasonCode::ImplementationSpecific);
     };
-    // If this is not committed, the intent is settled after the next load.
-    let settle =
-        |outcome| publisher.change(move |store, id| store.settle(id, (packet_id, intent), outcome));
-    let intended = publisher.change(move |store, id| store.intend(id, packet_id, &intent));
+    publisher.intents().borrow_mut().set(packet_id, None);
+    let intended = publisher.write(packet_id, Some(intent));
     let is_intended = planted!(AppendsBeforeIntent) || intended.await;
     if !planted!(AppendsOutOfTurn) {
         turn.wait().await;
     }
     if !is_intended {
         let reason = fail(host, publisher, ReasonCode::QuotaExceeded);
-        settle(Outcome::Absent).await;
+        delete(publisher, packet_id).await;
         return reason;
     }
     publication.append(intent.delivery);
     drop(turn);
-    let (outcome, reason) = match complete(&mut publication).await {
+    let reason = match complete(&mut publication).await {
         Appended::At(_) | Appended::Refused(ReasonCode::Success) => return ReasonCode::Success,
-        Appended::Refused(reason) => (Outcome::Absent, reason),
-        Appended::Unknown if planted!(UnknownCountsAsAbsent) => {
-            (Outcome::Absent, ReasonCode::ServerUnavailable)
+        Appended::Refused(reason) => reason,
+        Appended::Unknown if planted!(UnknownCountsAsAbsent) => ReasonCode::ServerUnavailable,
+        Appended::Unknown => {
+            publisher
+                .intents()
+                .borrow_mut()
+                .set(packet_id, Some(intent));
+            return ReasonCode::ServerUnavailable;
         }
-        Appended::Unknown => (Outcome::Unknown, ReasonCode::ServerUnavailable),
     };
     drop(publication);
-    settle(outcome).await;
+    delete(publisher, packet_id).await;
     reason
+}
+
+/// Deletes an intent. If that is not committed, the intent is settled after the next load.
+async fn delete(publisher: &impl Publisher, packet_id: u16) -> bool {
+    publisher.intents().borrow_mut().remove(packet_id);
+    publisher.write(packet_id, None).await
 }
 
 /// In a cluster the client will send the message again, so no later one may be appended.
@@ -83,10 +93,7 @@ pub async fn release(
     publisher: &impl Publisher,
     packet_id: u16,
 ) -> Result<(), ReasonCode> {
-    match publisher
-        .change(move |store, id| store.release(id, packet_id))
-        .await
-    {
+    match delete(publisher, packet_id).await {
         true => Ok(()),
         false => Err(host.role().failure_reason(ReasonCode::QuotaExceeded)),
     }

@@ -1,68 +1,91 @@
 //! Lets the tasks of one thread pass a point in the order in which they were started.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{OnceCell, RefCell};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// A queue of tasks.
+/// A queue of tasks. It takes no memory before its first turn.
 #[derive(Default)]
-pub struct Turns {
-    last: RefCell<Option<Rc<Signal>>>,
-}
+pub struct Turns(OnceCell<Rc<RefCell<Queue>>>);
 
-/// A place in the queue. Dropping it lets the next task go on, so a task waits for its turn even
-/// if it has failed.
+/// A place in the queue. Dropping it ends the turn.
 pub struct Turn {
-    previous: Option<Rc<Signal>>,
-    own: Rc<Signal>,
+    queue: Rc<RefCell<Queue>>,
+    number: usize,
 }
 
 #[derive(Default)]
-struct Signal {
-    has_ended: Cell<bool>,
-    waker: Cell<Option<Waker>>,
+struct Queue {
+    /// The number of the first place, which has not ended. Numbers wrap.
+    first: usize,
+    places: VecDeque<Place>,
+}
+
+#[derive(Default)]
+struct Place {
+    has_ended: bool,
+    waker: Option<Waker>,
 }
 
 impl Turns {
     /// Takes the place after the last one.
     pub fn take(&self) -> Turn {
-        let own = Rc::default();
+        let shared = self.0.get_or_init(Rc::default);
+        let mut queue = shared.borrow_mut();
+        let number = queue.first.wrapping_add(queue.places.len());
+        queue.places.push_back(Place::default());
         Turn {
-            previous: self.last.replace(Some(Rc::clone(&own))),
-            own,
+            queue: Rc::clone(shared),
+            number,
         }
     }
 
     /// Whether all turns have ended.
     pub fn is_idle(&self) -> bool {
-        self.last
-            .borrow()
-            .as_ref()
-            .is_none_or(|last| last.has_ended.get())
+        self.0
+            .get()
+            .is_none_or(|queue| queue.borrow().places.is_empty())
     }
 }
 
 impl Turn {
-    /// Waits until the previous turn has ended.
+    /// Waits until all earlier turns have ended.
     pub async fn wait(&self) {
-        poll_fn(
-            |context| match self.previous.as_ref().filter(|one| !one.has_ended.get()) {
-                Some(previous) => {
-                    previous.waker.set(Some(context.waker().clone()));
-                    Poll::Pending
-                }
-                None => Poll::Ready(()),
-            },
-        )
-        .await;
+        let is_first = poll_fn(|context| {
+            let mut queue = self.queue.borrow_mut();
+            let index = self.number.wrapping_sub(queue.first);
+            let Some(place) = queue.places.get_mut(index).filter(|_| index > 0) else {
+                return Poll::Ready(());
+            };
+            place.waker = Some(context.waker().clone());
+            Poll::Pending
+        });
+        is_first.await;
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.own.has_ended.set(true);
-        if let Some(waker) = self.own.waker.take() {
+        let mut queue = self.queue.borrow_mut();
+        let index = self.number.wrapping_sub(queue.first);
+        let own = queue.places.get_mut(index).and_then(|place| {
+            place.has_ended = true;
+            place.waker.take()
+        });
+        while queue.places.front().is_some_and(|place| place.has_ended) {
+            queue.places.pop_front();
+            queue.first = queue.first.wrapping_add(1);
+        }
+        let next = queue
+            .places
+            .front_mut()
+            .and_then(|place| place.waker.take());
+        // The last waker of a task frees it, with the turn that it holds.
+        drop(queue);
+        drop(own);
+        if let Some(waker) = next {
             waker.wake();
         }
     }

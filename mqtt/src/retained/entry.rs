@@ -5,16 +5,31 @@
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::wall_clock::ExpiryClock;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
 use super::Located;
 use crate::message::{Message, Qos};
+use crate::packed::{PackedMessage, Packer};
 use crate::record::StoredMessage;
+use crate::view::{MessageView, Properties};
+
+/// Entries are padded to a multiple of this, as an allocator would do.
+const ALIGNMENT_BYTES: usize = 8;
+/// Bytes of replaced entries that are kept for reuse.
+const SPARE_BYTES_MAX: usize = 64 * 1024;
+
+/// Makes entries in the memory of those that were replaced.
+#[derive(Debug, Default)]
+pub(super) struct EntryPool {
+    encoded: Vec<u8>,
+    by_size: BTreeMap<usize, Vec<Entry>>,
+    spare_bytes: usize,
+}
 
 /// Entries compare by topic.
 #[derive(Debug)]
@@ -43,30 +58,70 @@ fn as_bytes<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, 
     serializer.serialize_bytes(bytes)
 }
 
-impl Entry {
+impl EntryPool {
     /// With `caches`, a message without properties is kept whole.
     #[expect(
         clippy::expect_used,
         reason = "postcard writes to a vector without failing, and a topic is an MQTT string"
     )]
-    pub(super) fn new(topic: &str, stored: &StoredMessage, offset: i64, caches: bool) -> Self {
-        let properties = stored.message.properties.as_ref();
+    pub(super) fn make(
+        &mut self,
+        topic: &str,
+        stored: &PackedMessage,
+        offset: i64,
+        caches: bool,
+    ) -> Entry {
+        let (message, mut has_user_properties) = (stored.view(), false);
+        let single = message.properties(&mut |_, _| has_user_properties = true);
         let fields = Fields {
             offset,
             timestamp_ms: stored.timestamp_ms,
-            expiry_seconds: properties.and_then(|properties| properties.expiry_seconds),
-            cached: (caches && properties.is_none()).then(|| Cached {
-                qos: stored.message.qos.level(),
-                client_id: stored.client_id.as_deref(),
-                payload: &stored.message.payload,
+            expiry_seconds: single.expiry_seconds,
+            cached: (caches && !has_user_properties && single.is_empty()).then(|| Cached {
+                qos: message.qos.level(),
+                client_id: stored.client_id(),
+                payload: message.payload,
             }),
         };
         let length = u16::try_from(topic.len()).expect("a topic has less than 64 KiB");
-        let mut head = SmallVec::<[u8; 512]>::from_slice(&length.to_le_bytes());
+        let mut head = std::mem::take(&mut self.encoded);
+        head.clear();
+        head.extend_from_slice(&length.to_le_bytes());
         head.extend_from_slice(topic.as_bytes());
-        let bytes = postcard::to_extend(&fields, head).expect("a vector takes everything");
-        // A copy of the exact size: shrinking in place would leave holes in the heap.
-        Self(bytes.as_slice().into())
+        self.encoded = postcard::to_extend(&fields, head).expect("a vector takes everything");
+        let size = self.encoded.len().next_multiple_of(ALIGNMENT_BYTES);
+        self.encoded.resize(size, 0);
+        let Some(mut entry) = self.by_size.get_mut(&size).and_then(Vec::pop) else {
+            return Entry(self.encoded.as_slice().into());
+        };
+        self.spare_bytes -= size;
+        entry.0.copy_from_slice(&self.encoded);
+        entry
+    }
+
+    pub(super) fn recycle(&mut self, entry: Entry) {
+        if self.spare_bytes > SPARE_BYTES_MAX {
+            // Their sizes are no longer in demand.
+            *self = Self::default();
+        }
+        self.spare_bytes += entry.0.len();
+        self.by_size.entry(entry.0.len()).or_default().push(entry);
+    }
+}
+
+impl Entry {
+    /// Its message, if that is cached.
+    pub(super) fn pack(&self, packer: &mut Packer) -> Option<PackedMessage> {
+        let fields = self.fields();
+        let cached = fields.cached?;
+        let message = MessageView {
+            topic: self.topic(),
+            payload: cached.payload,
+            qos: Qos::from_level(cached.qos).unwrap_or_default(),
+            retain: true,
+            properties: Properties::Encoded(&[]),
+        };
+        Some(packer.pack(&message, cached.client_id, fields.timestamp_ms))
     }
 
     pub(super) fn topic(&self) -> &str {

@@ -7,7 +7,7 @@
 //!    Other shards use [`Tickets`], and wait for the index only when it is nearly full.
 //! 2. [`Retained::handle_appended`], after the first commit. It returns the message to write.
 //! 3. [`Retained::handle_written`], after the second commit, in the order of that log.
-//! 4. [`Retained::finish`], whatever the outcome. Only now may the publish be acknowledged.
+//! 4. [`Retained::finish_committed`], and the acknowledgement; or at any step [`Retained::finish`].
 //!
 //! On flash both commits share one flush: see `ahead.rs`.
 //!
@@ -25,23 +25,28 @@ mod ahead;
 mod backlog;
 mod entry;
 mod search;
+mod table;
 #[cfg(test)]
 mod tests;
 mod tickets;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
 pub use self::ahead::Undo;
 pub use self::backlog::Backlog;
+use bytes::Bytes;
 use kafka_lite::wall_clock::ExpiryClock;
+use smallvec::SmallVec;
 
-use self::entry::Entry;
+use self::entry::{Entry, EntryPool};
+pub use self::table::{Key, Table};
 use self::tickets::Reported;
 pub use self::tickets::{Ticket, Tickets};
 use crate::filter::matches;
 use crate::limits::{RETAINED_CACHED_PAYLOAD_BYTES_MAX, RETAINED_ENTRY_BYTES};
+use crate::packed::{PackedMessage, Packer};
 use crate::record::StoredMessage;
 use crate::session::PartitionName;
 
@@ -102,12 +107,24 @@ pub struct Retained {
     cache_bytes: usize,
     /// Offset after the last record that was applied.
     end: i64,
-    tickets: BTreeMap<Ticket, Arc<str>>,
-    updates: BTreeMap<Arc<str>, Updates>,
+    tickets: Table<Ticket, Publish>,
+    updates: Table<Bytes, Updates>,
+    pool: EntryPool,
+    packer: Packer,
     shared: Arc<Tickets>,
     reported: Reported,
+    /// Committed publishes, each with the barrier below which a ticket is still to be reported.
+    lingering: VecDeque<(Ticket, Ticket)>,
     /// When expired entries were last removed, in seconds since 1970.
     purged_second: Option<i64>,
+}
+
+/// An unfinished publish.
+#[derive(Debug)]
+struct Publish {
+    topic: Bytes,
+    /// From its early write to its outcome: the corrections of its topic before that write.
+    written_ahead: Option<u64>,
 }
 
 /// The unfinished publishes of one topic.
@@ -117,9 +134,11 @@ struct Updates {
     /// One of them may need an entry.
     has_reservation: bool,
     /// The highest offset that was reported for each partition. Usually there is one partition.
-    highest: BTreeMap<PartitionName, i64>,
-    newest: Option<(Ticket, PartitionName, StoredMessage)>,
-    ahead: Option<Box<ahead::Ahead>>,
+    highest: SmallVec<[(PartitionName, i64); 1]>,
+    newest: Option<(Ticket, PartitionName, PackedMessage)>,
+    /// The topic is in the index.
+    has_entry: bool,
+    ahead: ahead::Ahead,
 }
 
 impl Retained {
@@ -132,10 +151,13 @@ impl Retained {
             index_bytes: 0,
             cache_bytes: 0,
             end: 0,
-            tickets: BTreeMap::new(),
-            updates: BTreeMap::new(),
+            tickets: Table::default(),
+            updates: Table::default(),
+            pool: EntryPool::default(),
+            packer: Packer::default(),
             shared: Arc::new(Tickets::new(limits.index_bytes)),
             reported: Reported::default(),
+            lingering: VecDeque::new(),
             purged_second: None,
         }
     }
@@ -190,7 +212,8 @@ impl Retained {
         if message.is_some() && !self.fits(topic, self.limits.index_bytes.saturating_mul(2)) {
             return Err(IndexFull);
         }
-        self.apply(topic, message, offset);
+        let message = message.map(|stored| self.packer.pack_stored(stored));
+        self.apply(topic, message.as_ref(), offset);
         Ok(())
     }
 
@@ -200,7 +223,7 @@ impl Retained {
     /// [`IndexFull`]: the topic has no retained message and cannot get one.
     pub fn admit(
         &mut self,
-        topic: &Arc<str>,
+        topic: &Bytes,
         clears: bool,
         clock: impl ExpiryClock,
     ) -> Result<Ticket, IndexFull> {
@@ -216,38 +239,52 @@ impl Retained {
     pub fn admit_ticket(
         &mut self,
         ticket: Ticket,
-        topic: &Arc<str>,
+        topic: &Bytes,
         clears: bool,
         clock: impl ExpiryClock,
     ) -> Result<(), IndexFull> {
         self.reported.insert(ticket);
-        if !clears && !self.fits(topic, self.limits.index_bytes) {
+        if !clears && !self.fits(text(topic), self.limits.index_bytes) {
             self.remove_expired(clock);
-            if !self.fits(topic, self.limits.index_bytes) {
+            if !self.fits(text(topic), self.limits.index_bytes) {
+                self.finish_lingering();
                 return Err(IndexFull);
             }
         }
         self.begin(ticket, topic, clears);
+        self.finish_lingering();
         Ok(())
     }
 
     /// Takes a publish that [`Tickets::try_reserve`] has admitted.
-    pub fn handle_reserved(&mut self, ticket: Ticket, topic: &Arc<str>, clears: bool) {
+    pub fn handle_reserved(&mut self, ticket: Ticket, topic: &Bytes, clears: bool) {
         self.reported.insert(ticket);
         self.begin(ticket, topic, clears);
+        self.finish_lingering();
         if !clears {
-            self.shared.release(topic);
+            self.shared.release(text(topic));
         }
     }
 
-    fn begin(&mut self, ticket: Ticket, topic: &Arc<str>, clears: bool) {
-        let updates = self.updates.entry(Arc::clone(topic)).or_default();
+    fn begin(&mut self, ticket: Ticket, topic: &Bytes, clears: bool) {
+        // Inserted anew, so that a busy topic does not keep the buffer of an old key.
+        let mut updates = self.updates.remove(topic).unwrap_or_else(|| Updates {
+            has_entry: self.entries.contains(&topic[..]),
+            ..Updates::default()
+        });
         updates.count += 1;
         let is_first = !clears && !std::mem::replace(&mut updates.has_reservation, true);
-        if is_first && !self.entries.contains(topic.as_bytes()) {
-            self.account(topic, true);
+        if is_first && !updates.has_entry {
+            self.account(text(topic), true);
         }
-        self.tickets.insert(ticket, Arc::clone(topic));
+        self.updates.insert(topic.clone(), updates);
+        self.tickets.insert(
+            ticket,
+            Publish {
+                topic: topic.clone(),
+                written_ahead: None,
+            },
+        );
     }
 
     /// The message is committed at this offset of a partition. Returns what to append to
@@ -257,33 +294,57 @@ impl Retained {
         &mut self,
         ticket: Ticket,
         (name, offset): (PartitionName, i64),
-        message: StoredMessage,
-    ) -> StoredMessage {
-        let Some(updates) = self.updates.get_mut(&message.message.topic) else {
+        message: PackedMessage,
+    ) -> PackedMessage {
+        let Some(updates) = self.updates.get_mut(message.topic()) else {
             return message;
         };
-        let highest = updates.highest.entry(name).or_insert(offset);
-        *highest = offset.max(*highest);
+        let mut is_overtaken = false;
+        match updates.highest.iter_mut().find(|one| one.0 == name) {
+            Some((_, highest)) if offset < *highest => is_overtaken = true,
+            Some((_, highest)) => *highest = offset,
+            None => updates.highest.push((name, offset)),
+        }
         if let Some((newest_ticket, newest_name, newest)) = &updates.newest
-            && (offset < *highest || (name != *newest_name && ticket < *newest_ticket))
+            && (is_overtaken || (name != *newest_name && ticket < *newest_ticket))
         {
             return newest.clone();
         }
         updates.newest = Some((ticket, name, message.clone()));
+        updates.ahead.before = None;
         message
     }
 
     /// A result of [`Retained::handle_appended`] is committed at this offset of
     /// `__mqtt_retained`.
-    pub fn handle_written(&mut self, stored: &StoredMessage, offset: i64) {
-        let message = Some(stored).filter(|stored| !stored.message.payload.is_empty());
-        self.apply(&stored.message.topic, message, offset);
+    pub fn handle_written(&mut self, stored: &PackedMessage, offset: i64) {
+        let message = stored.view();
+        self.apply(
+            message.topic,
+            (!message.payload.is_empty()).then_some(stored),
+            offset,
+        );
     }
 
-    /// The publish is retained, has failed, or was never appended.
+    /// Finishes a committed publish once all tickets so far are reported. One of them may have an
+    /// earlier offset, and must find this publish, or it would replace its message.
+    pub fn finish_committed(&mut self, ticket: Ticket) {
+        self.lingering.push_back((ticket, self.barrier()));
+        self.finish_lingering();
+    }
+
+    fn finish_lingering(&mut self) {
+        while let Some(&(ticket, barrier)) = self.lingering.front()
+            && self.reported.has_all_below(barrier)
+        {
+            self.lingering.pop_front();
+            self.finish(ticket);
+        }
+    }
+
+    /// The publish has failed, or was never appended.
     pub fn finish(&mut self, ticket: Ticket) {
-        self.forget_ahead(ticket);
-        let Some(topic) = self.tickets.remove(&ticket) else {
+        let Some(Publish { topic, .. }) = self.tickets.remove(&ticket) else {
             return;
         };
         let removed = match self.updates.get_mut(&topic) {
@@ -293,10 +354,8 @@ impl Retained {
             }
             Some(_) | None => self.updates.remove(&topic),
         };
-        if removed.is_some_and(|one| one.has_reservation)
-            && !self.entries.contains(topic.as_bytes())
-        {
-            self.account(&topic, false);
+        if removed.is_some_and(|one| one.has_reservation && !one.has_entry) {
+            self.account(text(&topic), false);
         }
     }
 
@@ -311,8 +370,8 @@ impl Retained {
                 return true;
             }
             self.cache_bytes -= entry.cache_bytes();
-            let updates = self.updates.get(entry.topic());
-            if !updates.is_some_and(|updates| updates.has_reservation) {
+            let updates = self.updates.get_mut(entry.topic().as_bytes());
+            if !updates.is_some_and(|updates| updates.set_entry(false)) {
                 self.index_bytes -= entry_bytes(entry.topic());
             }
             false
@@ -329,8 +388,9 @@ impl Retained {
     /// Whether all publishes before the barrier that match the filter have finished.
     #[must_use]
     pub fn is_settled(&self, filter: &str, barrier: Ticket) -> bool {
-        let mut earlier = self.tickets.range(..barrier);
-        self.reported.has_all_below(barrier) && !earlier.any(|(_, topic)| matches(filter, topic))
+        let mut earlier = self.tickets.entries().filter(|one| one.0 < barrier);
+        self.reported.has_all_below(barrier)
+            && !earlier.any(|(_, one)| matches(filter, text(&one.topic)))
     }
 
     /// The [`Missing::end`] of a new subscription; `None` if no retained message matches.
@@ -366,19 +426,38 @@ impl Retained {
         search::find(filter, from, seek, |entry| entry.offset() < end)
     }
 
-    fn apply(&mut self, topic: &str, message: Option<&StoredMessage>, offset: i64) {
+    fn apply(&mut self, topic: &str, message: Option<&PackedMessage>, offset: i64) {
         self.end = self.end.max(offset + 1);
-        let previous = self.entries.take(topic.as_bytes());
-        self.cache_bytes -= previous.as_ref().map_or(0, Entry::cache_bytes);
-        if previous.is_some() != message.is_some() && !self.is_reserved(topic) {
-            self.account(topic, message.is_some());
+        let previous = match message {
+            Some(stored) => {
+                let is_small = stored.view().payload.len() <= RETAINED_CACHED_PAYLOAD_BYTES_MAX;
+                let caches = is_small && self.may_cache(topic);
+                let entry = self.pool.make(topic, stored, offset, caches);
+                self.cache_bytes += entry.cache_bytes();
+                self.entries.replace(entry)
+            }
+            None => self.entries.take(topic.as_bytes()),
+        };
+        if previous.is_some() != message.is_some() {
+            let updates = self.updates.get_mut(topic.as_bytes());
+            if !updates.is_some_and(|updates| updates.set_entry(message.is_some())) {
+                self.account(topic, message.is_some());
+            }
         }
-        let Some(stored) = message else { return };
-        let is_small = stored.message.payload.len() <= RETAINED_CACHED_PAYLOAD_BYTES_MAX;
-        let caches = is_small && self.cache_bytes < self.limits.cache_bytes;
-        let entry = Entry::new(topic, stored, offset, caches);
-        self.cache_bytes += entry.cache_bytes();
-        self.entries.insert(entry);
+        if let Some(previous) = previous {
+            self.cache_bytes -= previous.cache_bytes();
+            self.pool.recycle(previous);
+        }
+    }
+
+    fn may_cache(&self, topic: &str) -> bool {
+        let freed_bytes = || {
+            self.entries
+                .get(topic.as_bytes())
+                .map_or(0, Entry::cache_bytes)
+        };
+        self.cache_bytes < self.limits.cache_bytes
+            || self.cache_bytes - freed_bytes() < self.limits.cache_bytes
     }
 
     /// A topic has got an entry or a reservation and had neither, or the reverse.
@@ -392,7 +471,7 @@ impl Retained {
 
     fn is_reserved(&self, topic: &str) -> bool {
         self.updates
-            .get(topic)
+            .get(topic.as_bytes())
             .is_some_and(|updates| updates.has_reservation)
     }
 
@@ -401,6 +480,18 @@ impl Retained {
             || self.is_reserved(topic)
             || self.entries.contains(topic.as_bytes())
     }
+}
+
+impl Updates {
+    /// Returns whether a reservation covers the topic, with or without its entry.
+    fn set_entry(&mut self, has_entry: bool) -> bool {
+        self.has_entry = has_entry;
+        self.has_reservation
+    }
+}
+
+fn text(topic: &[u8]) -> &str {
+    std::str::from_utf8(topic).unwrap_or_default()
 }
 
 fn entry_bytes(topic: &str) -> usize {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Backlog, IndexFull, Missing, Retained, RetainedLimits, Ticket, Undo, entry_bytes};
 use crate::message::MessageProperties;
+use crate::packed::{PackedMessage, Packer};
 use crate::record::StoredMessage;
 use crate::simulation::{Random, offset, partition, retained_message};
 
@@ -17,11 +18,23 @@ fn index(topics: usize, cache_bytes: usize) -> Retained {
     })
 }
 
+fn pack(stored: &StoredMessage) -> PackedMessage {
+    Packer::default().pack_stored(stored)
+}
+
+fn unpack(packed: &PackedMessage) -> StoredMessage {
+    StoredMessage {
+        message: packed.view().to_message(),
+        client_id: packed.client_id().map(Arc::from),
+        timestamp_ms: packed.timestamp_ms,
+    }
+}
+
 /// All steps of one publish without interleaving.
 fn publish(retained: &mut Retained, stored: &StoredMessage, now_ms: i64) -> Result<(), IndexFull> {
     let clears = stored.message.payload.is_empty();
-    let ticket = retained.admit(&stored.message.topic, clears, now_ms)?;
-    retained.handle_written(stored, retained.end);
+    let ticket = retained.admit(&stored.message.topic.to_string().into(), clears, now_ms)?;
+    retained.handle_written(&pack(stored), retained.end);
     retained.finish(ticket);
     Ok(())
 }
@@ -91,18 +104,18 @@ impl World {
             1 if !self.committed.is_empty() => {
                 let (ticket, at, stored) =
                     self.committed.remove(random.below(self.committed.len()));
-                let write = self
-                    .retained
-                    .handle_appended(ticket, (partition(0), at), stored);
+                let write =
+                    self.retained
+                        .handle_appended(ticket, (partition(0), at), pack(&stored));
                 self.reordered += usize::from(write.timestamp_ms != at);
-                self.writing.push_back((ticket, at, write));
+                self.writing.push_back((ticket, at, unpack(&write)));
             }
             _ => {
                 let Some((ticket, at, write)) = self.writing.pop_front() else {
                     return;
                 };
                 self.retained
-                    .handle_written(&write, offset(self.retained_log.len()));
+                    .handle_written(&pack(&write), offset(self.retained_log.len()));
                 self.retained.finish(ticket);
                 let highest = self.acknowledged.entry(Arc::clone(&write.message.topic));
                 let highest = highest.or_default();
@@ -239,9 +252,10 @@ fn between_partitions_the_order_of_admission_decides() {
     let topic = "a/0".into();
     let tickets = [(); 3].map(|()| retained.admit(&topic, false, 0).unwrap());
     let mut report = |ticket: usize, index, at, payload| {
-        let stored = retained_message(&topic, payload);
-        let write = retained.handle_appended(tickets[ticket], (partition(index), at), stored);
-        write.message.payload
+        let stored = retained_message("a/0", payload);
+        let write =
+            retained.handle_appended(tickets[ticket], (partition(index), at), pack(&stored));
+        unpack(&write).message.payload
     };
     assert_eq!(report(1, 1, 0, "second"), "second");
     assert_eq!(report(0, 0, 9, "first"), "second");
@@ -377,6 +391,21 @@ fn a_subscription_waits_for_tickets_that_have_not_reached_the_index() {
 }
 
 #[test]
+fn an_earlier_message_loses_even_if_the_index_hears_of_it_last() {
+    let mut retained = index(9, 0);
+    let [first, second] = [(); 2].map(|()| retained.tickets().try_reserve("a/0", false).unwrap());
+    for (ticket, at, payload) in [(second, 1, "new"), (first, 0, "old")] {
+        retained.handle_reserved(ticket, &"a/0".into(), false);
+        let message = pack(&retained_message("a/0", payload));
+        let write = retained.handle_appended(ticket, (partition(0), at), message);
+        assert_eq!(write.view().payload, b"new");
+        retained.handle_written(&write, retained.end);
+        retained.finish_committed(ticket);
+    }
+    assert!(retained.is_settled("#", retained.barrier()) && retained.updates.is_empty());
+}
+
+#[test]
 fn other_shards_admit_until_the_index_is_nearly_full() {
     let mut retained = index(16, 0);
     let (tickets, topic) = (retained.tickets(), |number: u8| format!("a/{number:x}"));
@@ -384,10 +413,11 @@ fn other_shards_admit_until_the_index_is_nearly_full() {
     let reserved: Vec<_> = (0..16).filter_map(reserve).collect();
     assert_eq!(reserved.len(), 15);
     for (ticket, topic) in &reserved {
-        retained.handle_reserved(*ticket, &topic.as_str().into(), false);
+        retained.handle_reserved(*ticket, &topic.clone().into(), false);
     }
     assert_eq!(tickets.try_reserve("a/0", false), None);
-    let mut ask = |topic: &str| retained.admit_ticket(tickets.draw(), &topic.into(), false, 0);
+    let mut ask =
+        |topic: &'static str| retained.admit_ticket(tickets.draw(), &topic.into(), false, 0);
     let answers = ["a/f", "b/0", "a/0"].map(&mut ask);
     assert_eq!(answers, [Ok(()), Err(IndexFull), Ok(())]);
     assert!(retained.is_settled("b/#", retained.barrier()));
@@ -400,7 +430,7 @@ fn other_shards_admit_until_the_index_is_nearly_full() {
 
 impl World {
     fn write(&mut self, stored: StoredMessage) {
-        (self.retained).handle_written(&stored, offset(self.retained_log.len()));
+        (self.retained).handle_written(&pack(&stored), offset(self.retained_log.len()));
         self.retained_log.push(stored);
     }
 
@@ -408,7 +438,7 @@ impl World {
         if let Some(undo) = self.retained.undo(ticket) {
             self.retained.handle_undoing(ticket);
             self.write(match undo {
-                Undo::Write(stored) => stored,
+                Undo::Write(packed) => unpack(&packed),
                 Undo::Copy(at) => self.retained_log[usize::try_from(at).unwrap()].clone(),
             });
         }
@@ -429,11 +459,11 @@ impl World {
         } else if !self.committed.is_empty() {
             let (ticket, at, stored) = self.committed.remove(pick(random, self.committed.len()));
             let position = (partition(0), at);
-            if let Some(again) = self
-                .retained
-                .handle_committed((ticket, true), position, stored)
+            if let Some(again) =
+                self.retained
+                    .handle_committed((ticket, true), position, pack(&stored))
             {
-                self.write(again);
+                self.write(unpack(&again));
             }
             self.retained.finish(ticket);
         }
@@ -453,7 +483,7 @@ fn an_early_write_is_the_only_one_unless_it_has_to_be_corrected() {
             if let Some((ticket, stored)) = world.admitted.get(count).cloned()
                 && !(has_faults && random.one_in(5))
             {
-                assert!(world.retained.write_ahead(ticket, &stored));
+                assert!(world.retained.write_ahead(ticket, &pack(&stored)));
                 world.write(stored);
             }
             assert!(world.retained.index_bytes() <= world.retained.limits().index_bytes);

@@ -3,10 +3,11 @@
 //!
 //! Invariant: every ticket that is drawn is reported to the index, once. Subscribers wait for that.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use super::entry_bytes;
+use super::{Key, entry_bytes};
 
 /// Binary logarithm of the fraction of the index that only its own shard gives out. The index
 /// decides without the reservations that are on their way to it, and this margin covers them.
@@ -31,7 +32,13 @@ pub struct Tickets {
 #[derive(Debug, Default)]
 pub(super) struct Reported {
     all_below: Ticket,
-    above: BTreeSet<Ticket>,
+    above: BinaryHeap<Reverse<Ticket>>,
+}
+
+impl Key for Ticket {
+    fn digest(&self) -> usize {
+        usize::try_from(self.0 & u64::from(u32::MAX)).unwrap_or(0)
+    }
 }
 
 impl Tickets {
@@ -82,11 +89,12 @@ impl Tickets {
 impl Reported {
     pub(super) fn insert(&mut self, ticket: Ticket) {
         if ticket != self.all_below {
-            self.above.insert(ticket);
+            self.above.push(Reverse(ticket));
             return;
         }
         self.all_below.0 += 1;
-        while self.above.remove(&self.all_below) {
+        while self.above.peek() == Some(&Reverse(self.all_below)) {
+            self.above.pop();
             self.all_below.0 += 1;
         }
     }

@@ -5,6 +5,7 @@
 //!
 //! A QoS 2 publish is exactly once by this protocol: commit an [`Intent`], append the message with
 //! the intent's delivery id, send PUBREC; on PUBREL commit the intent's tombstone, send PUBCOMP.
+//! The connection writes these two records, and returns its [`Intents`] when it ends.
 //!
 //! Invariants:
 //! 1. Replaying the returned records gives the same sessions and intents.
@@ -15,6 +16,7 @@
 //!
 //! Source: MQTT 5.0 §4.1, §4.3.3.
 
+mod intents;
 mod registry;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ mod wills;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use self::intents::Intents;
 pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
 use kafka_lite::wall_clock::ExpiryClock;
@@ -254,13 +257,6 @@ impl SessionStore {
         Change::of(SessionKey::Window(client_id.to_owned()), Some(value))
     }
 
-    /// Stores an intent. Its message may be appended after the commit.
-    pub fn intend(&mut self, client_id: &str, packet_id: u16, intent: &Intent) -> Change {
-        self.update(client_id, |client| client.intents.insert(packet_id, None));
-        let key = SessionKey::Intent(client_id.to_owned(), packet_id);
-        Change::of(key, Some(intent.encode()))
-    }
-
     /// Records the outcome of an append, or of a search in the log. An intent counts as
     /// [`Outcome::Stored`] until something else is reported.
     pub fn settle(
@@ -282,7 +278,7 @@ impl SessionStore {
     }
 
     /// Frees a packet identifier.
-    pub fn release(&mut self, client_id: &str, packet_id: u16) -> Change {
+    fn release(&mut self, client_id: &str, packet_id: u16) -> Change {
         self.update(client_id, |client| client.intents.remove(&packet_id));
         Change::of(SessionKey::Intent(client_id.to_owned(), packet_id), None)
     }

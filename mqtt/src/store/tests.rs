@@ -81,6 +81,17 @@ struct Publishing {
     deliveries: u128,
 }
 
+impl SessionStore {
+    /// As a connection that writes an intent and returns it at once.
+    fn intend(&mut self, client_id: &str, packet_id: u16, intent: &Intent) -> Change {
+        self.update(client_id, |client| client.intents.insert(packet_id, None));
+        Change::of(
+            SessionKey::Intent(client_id.to_owned(), packet_id),
+            Some(intent.encode()),
+        )
+    }
+}
+
 impl Publishing {
     fn send(&mut self, random: &mut Random, may_publish: bool) {
         let id = u16::try_from(1 + random.below(3)).unwrap();

@@ -22,6 +22,7 @@ use mqtt::ordering::Turns;
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
+use mqtt::store::Intents;
 use mqtt::websocket::{WebSocket, WebSocketError};
 use node::cadence::WriteCadence;
 use node::peers::Sequence;
@@ -66,6 +67,8 @@ pub(super) struct MqttConnection {
     pub(super) exact: UnderWay,
     /// Orders the appends of publishes with QoS 2.
     pub(super) exact_turns: Turns,
+    /// Those of its session, from CONNACK to its end.
+    pub(super) intents: RefCell<Intents>,
     /// Other publishes whose outcome is not known yet.
     pub(super) appends: UnderWay,
     /// In a cluster, keeps its messages from overtaking one whose outcome is unknown.
@@ -122,6 +125,7 @@ impl MqttConnection {
             deliveries: RefCell::default(),
             exact: UnderWay::default(),
             exact_turns: Turns::default(),
+            intents: RefCell::default(),
             appends: UnderWay::default(),
             sequence: Sequence::default(),
             cadence: WriteCadence::default(),
@@ -463,6 +467,8 @@ impl MqttConnection {
         *self.client_id.borrow_mut() = opened.client_id;
         crate::activity::report(shard, self, None);
         self.expiry_seconds.set(connect.session_expiry_seconds);
+        self.intents
+            .replace(Intents::resumed(&opened.opened.received_ids));
         let session = opened.session;
         self.core
             .borrow_mut()

@@ -7,38 +7,37 @@
 //! is nearly full. In a cluster it lives on shard 0 of the home node, wherever the partition is
 //! led.
 
-mod ahead;
+mod publisher;
+mod writer;
 
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cluster::OnCorruption;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, Record};
+use kafka_lite::record_batch::Record;
 use mqtt::message::Message;
+use mqtt::packed::PackedMessage;
 use mqtt::record::{RETAIN, StoredMessage};
 use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket, Tickets};
-use mqtt::session::PartitionName;
+use mqtt::view::MessageView;
 use node::append::Location;
 use node::controller;
-use node::ingest::{DISCARDED_OFFSET, is_transformed};
-use node::peers::Sequence;
 use node::shard::Shard;
 use node::state::StateLog;
 use runtime::notify::{Notify, Step};
-use runtime::promise::{Promise, promise};
 use runtime::task;
-use storage::Urgency;
 
-use self::ahead::EarlyWrite;
-pub(super) use self::ahead::write_ahead;
+pub(super) use self::publisher::{
+    Admitted, Retaining, retain, retain_member, write_accepted, write_ahead,
+};
+use self::writer::Report;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
-use super::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_LOAD_WAIT};
+use super::limits::MQTT_RETAINED_LOAD_WAIT;
 use super::messages::{self, Deliverable};
-use super::sessions::name_of;
 use super::{MqttService, home, leader_reads, refusals};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
@@ -52,6 +51,11 @@ pub(super) struct RetainedIndex {
     loaded: Step,
     /// A ticket has been reported or has finished.
     finished: Notify,
+    writer: writer::Writer,
+    /// Those of this shard, wherever the index is.
+    publishes: publisher::Publishes,
+    /// Reports, writes or results are queued.
+    has_work: Notify,
 }
 
 /// The answer to a retained publish.
@@ -65,24 +69,6 @@ pub(super) enum Admission {
     Refused,
 }
 
-/// A ticket of the index. Dropping it finishes the ticket.
-pub(super) struct Admitted {
-    shard: Rc<Shard>,
-    place: Location,
-    ticket: Ticket,
-    /// The home's term; the index of another one does not know the ticket.
-    term: Option<u32>,
-    /// That of its publish.
-    urgency: Urgency,
-    early_write: Option<Rc<EarlyWrite>>,
-}
-
-/// An admitted message on its way into the partition of its topic.
-pub(super) struct Retaining {
-    pub(super) admitted: Admitted,
-    pub(super) message: StoredMessage,
-}
-
 impl RetainedIndex {
     pub(super) fn new(memory_bytes: u64) -> Self {
         Self {
@@ -92,6 +78,9 @@ impl RetainedIndex {
             is_loaded: Cell::new(false),
             loaded: Step::default(),
             finished: Notify::default(),
+            writer: writer::Writer::default(),
+            publishes: publisher::Publishes::default(),
+            has_work: Notify::default(),
         }
     }
 
@@ -112,34 +101,50 @@ impl RetainedIndex {
     }
 }
 
-impl Admitted {
-    fn new(shard: &Rc<Shard>, place: Location, ticket: Ticket) -> Self {
-        Self {
-            term: home::term(shard),
-            shard: Rc::clone(shard),
-            place,
-            ticket,
-            urgency: Urgency::Prompt,
-            early_write: None,
+impl Admission {
+    pub(super) fn into_admitted(self) -> Option<Admitted> {
+        match self {
+            Self::Admitted(admitted) => Some(admitted),
+            Self::Unneeded | Self::Full | Self::Refused => None,
         }
     }
 }
 
-impl Drop for Admitted {
-    fn drop(&mut self) {
-        let ticket = self.ticket;
-        match self.early_write.take() {
-            Some(write) => ahead::undo_and_finish(self, write),
-            None => self
-                .shard
-                .send(self.place.shard, move |there| finish(there, ticket)),
-        }
+/// Passes on what each round of tasks has queued, for ever.
+pub(super) async fn run(shard: Rc<Shard>) {
+    let mut members = Vec::new();
+    loop {
+        index(&shard)
+            .has_work
+            .wait_at_most(publisher::time_left(&shard))
+            .await;
+        flush(&shard);
+        publisher::respond(&shard, &mut members);
     }
 }
 
-fn finish(shard: &Shard, ticket: Ticket) {
-    index(shard).core().finish(ticket);
-    index(shard).finished.notify();
+/// Sends the reports that are due, and appends the queued writes now.
+pub(super) fn flush(shard: &Rc<Shard>) {
+    if publisher::time_left(shard).is_some_and(|left| left.is_zero()) {
+        publisher::send_reports(shard);
+    }
+    writer::flush(shard);
+}
+
+fn pack(shard: &Shard, stored: &StoredMessage) -> PackedMessage {
+    shard
+        .service::<MqttService>()
+        .packer
+        .borrow_mut()
+        .pack_stored(stored)
+}
+
+fn copy_topic(shard: &Shard, topic: &str) -> Bytes {
+    shard
+        .service::<MqttService>()
+        .packer
+        .borrow_mut()
+        .join(&[topic.as_bytes()])
 }
 
 fn index(shard: &Shard) -> &RetainedIndex {
@@ -227,7 +232,7 @@ pub(super) fn unload(shard: &Shard) {
 }
 
 /// Admits a retained publish if that needs no waiting.
-pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admission> {
+pub(super) fn try_admit(shard: &Rc<Shard>, message: &MessageView<'_>) -> Option<Admission> {
     let clears = message.payload.is_empty();
     let Some(place) = place(shard) else {
         return clears.then_some(Admission::Unneeded);
@@ -236,32 +241,28 @@ pub(super) fn try_admit(shard: &Rc<Shard>, message: &Message) -> Option<Admissio
         return Some(Admission::Refused);
     }
     let tickets = index(shard).tickets.get()?;
+    let topic = copy_topic(shard, message.topic);
     if place.shard == shard.id() {
         let admitted = Admitted::new(shard, place, tickets.draw());
-        return Some(
-            match decide(shard, admitted.ticket, &message.topic, clears) {
-                true => Admission::Admitted(admitted),
-                false => Admission::Full,
-            },
-        );
+        return Some(match decide(shard, admitted.ticket, &topic, clears) {
+            true => Admission::Admitted(admitted),
+            false => Admission::Full,
+        });
     }
-    let ticket = tickets.try_reserve(&message.topic, clears)?;
-    let topic = Arc::clone(&message.topic);
-    shard.send(place.shard, move |there| {
-        index(there).core().handle_reserved(ticket, &topic, clears);
-        index(there).finished.notify();
-    });
-    Some(Admission::Admitted(Admitted::new(shard, place, ticket)))
+    let admitted = Admitted::new(shard, place, tickets.try_reserve(message.topic, clears)?);
+    publisher::report(shard, admitted.ticket, Report::Reserved { topic, clears });
+    Some(Admission::Admitted(admitted))
 }
 
 /// Whether the index, which is on this shard, admits a publish. A refusal is logged.
-fn decide(shard: &Shard, ticket: Ticket, topic: &Arc<str>, clears: bool) -> bool {
+fn decide(shard: &Shard, ticket: Ticket, topic: &Bytes, clears: bool) -> bool {
     let mut core = index(shard).core();
     let admitted = core.admit_ticket(ticket, topic, clears, shard.expiry_clock());
     let (count, limit) = (core.count(), core.limits().index_bytes);
     drop(core);
     index(shard).finished.notify();
     if admitted.is_err() {
+        let topic = String::from_utf8_lossy(topic);
         refusals::RETAINED.reached(format_args!(
             "{count} topics fill the index of {limit} bytes; topic {topic:?}"
         ));
@@ -272,12 +273,12 @@ fn decide(shard: &Shard, ticket: Ticket, topic: &Arc<str>, clears: bool) -> bool
 /// Admits a retained publish, after creating `__mqtt_retained` or waiting for its index.
 pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
     let mut created = Ok(());
-    let mut admission = try_admit(shard, message);
+    let mut admission = try_admit(shard, &message.view());
     if admission.is_none() && index(shard).tickets.get().is_none() {
         let ensured = controller::ensure_internal_topic(shard, MQTT_RETAINED_TOPIC).await;
         created = ensured.map(drop);
         wait_until_loaded(shard).await;
-        admission = try_admit(shard, message);
+        admission = try_admit(shard, &message.view());
     }
     if let Some(admission) = admission {
         return admission;
@@ -287,9 +288,11 @@ pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
         refusals::APPEND.reached(format_args!("opening {MQTT_RETAINED_TOPIC}: {cause}"));
         return Admission::Refused;
     };
+    // The index decides with the earlier tickets of this shard.
+    publisher::send_reports(shard);
     // Made first, so that the ticket is finished even if the caller stops waiting.
     let admitted = Admitted::new(shard, place, tickets.draw());
-    let (ticket, topic) = (admitted.ticket, Arc::clone(&message.topic));
+    let (ticket, topic) = (admitted.ticket, copy_topic(shard, &message.topic));
     let clears = message.payload.is_empty();
     let decided = shard.call(place.shard, move |there| {
         decide(there, ticket, &topic, clears)
@@ -298,157 +301,6 @@ pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
         true => Admission::Admitted(admitted),
         false => Admission::Full,
     }
-}
-
-/// Retains messages that are committed at these offsets of a partition.
-///
-/// Errors: why `__mqtt_retained` did not take them.
-pub(super) async fn retain(
-    shard: &Rc<Shard>,
-    partition: Location,
-    messages: Vec<(i64, Retaining)>,
-) -> Result<(), ErrorCode> {
-    let (mut tickets, mut committed) = (Vec::new(), Vec::new());
-    for (offset, Retaining { admitted, message }) in messages {
-        let Some(message) = as_stored(shard, partition, offset, message).await? else {
-            continue;
-        };
-        // A transform that was deployed meanwhile may have changed the message.
-        let is_written = match &admitted.early_write {
-            Some(write) => write.is_committed().await && !is_transformed(shard, partition.topic_id),
-            None => false,
-        };
-        committed.push(((admitted.ticket, is_written), offset, message));
-        tickets.push(admitted);
-    }
-    let Some((place, term, urgency)) = tickets
-        .first()
-        .map(|one| (one.place, one.term, one.urgency))
-    else {
-        return Ok(());
-    };
-    for admitted in &mut tickets {
-        admitted.early_write = None;
-    }
-    let written = shard.call_with(place.shard, move |there, answer| {
-        if home::term(there) != term {
-            return answer.send(there, Err(ErrorCode::NotLeaderOrFollower));
-        }
-        let newest = newest_of(there, name_of(partition), committed);
-        let (written, there) = (
-            write_all(there, place, newest.into_values(), urgency),
-            Rc::clone(there),
-        );
-        task::spawn(async move { answer.send(&there, written.await) });
-    });
-    written.await.inspect_err(|code| {
-        refusals::APPEND.reached(format_args!("topic {MQTT_RETAINED_TOPIC}: {}", code.name()));
-    })
-}
-
-/// The message as a transform on ingest stored it; `None` if it was dropped or lost its topic.
-async fn as_stored(
-    shard: &Rc<Shard>,
-    partition: Location,
-    offset: i64,
-    published: StoredMessage,
-) -> Result<Option<StoredMessage>, ErrorCode> {
-    if offset == DISCARDED_OFFSET {
-        return Ok(None);
-    }
-    if !is_transformed(shard, partition.topic_id) {
-        return Ok(Some(published));
-    }
-    let mut stored = None;
-    let scanned = scan(shard, partition, offset, |record| {
-        stored = StoredMessage::read(record).filter(|_| record.offset == offset);
-        true
-    });
-    let unreadable = |Unreadable| ErrorCode::KafkaStorageError;
-    scanned.await.map_err(unreadable)?;
-    Ok(stored.filter(|stored| stored.message.topic == published.message.topic))
-}
-
-/// The newest message of each topic, unless an early write has stored it.
-fn newest_of(
-    shard: &Shard,
-    name: PartitionName,
-    committed: Vec<((Ticket, bool), i64, StoredMessage)>,
-) -> BTreeMap<Arc<str>, StoredMessage> {
-    let (mut newest, mut core) = (BTreeMap::new(), index(shard).core());
-    for (ticket, offset, message) in committed {
-        if let Some(stored) = core.handle_committed(ticket, (name, offset), message) {
-            newest.insert(Arc::clone(&stored.message.topic), stored);
-        }
-    }
-    newest
-}
-
-/// Appends messages at the call, in batches small enough to read for one of them.
-fn write_all<I: Iterator<Item = StoredMessage>>(
-    shard: &Rc<Shard>,
-    place: Location,
-    messages: I,
-    urgency: Urgency,
-) -> impl Future<Output = Result<(), ErrorCode>> + use<I> {
-    let (mut writes, mut batch, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
-    for stored in messages {
-        let bytes = stored.size_bytes();
-        if !batch.is_empty() && batch_bytes + bytes > MQTT_RETAINED_BATCH_BYTES {
-            writes.push(write(shard, place, std::mem::take(&mut batch), urgency));
-            batch_bytes = 0;
-        }
-        batch_bytes += bytes;
-        batch.push(stored);
-    }
-    writes.extend((!batch.is_empty()).then(|| write(shard, place, batch, urgency)));
-    async move {
-        let mut result = Ok(());
-        for write in writes {
-            result = result.and(write.await);
-        }
-        result
-    }
-}
-
-/// The index changes in the callback of the commit, and so in the order of the log.
-fn write(
-    shard: &Rc<Shard>,
-    place: Location,
-    messages: Vec<StoredMessage>,
-    urgency: Urgency,
-) -> Promise<Result<(), ErrorCode>> {
-    let (fulfil, result) = promise();
-    let Ok(batch) = encode(&messages) else {
-        fulfil.fulfil(Err(ErrorCode::RecordListTooLarge));
-        return result;
-    };
-    let (own, term) = (Rc::clone(shard), home::term(shard));
-    home::append(
-        shard,
-        place,
-        &Sequence::default(),
-        batch,
-        urgency,
-        move |result| {
-            if let Some(appended) = result.as_ref().ok().filter(|_| home::term(&own) == term) {
-                let mut core = index(&own).core();
-                for (offset, stored) in (appended.base_offset..).zip(&messages) {
-                    core.handle_written(stored, offset);
-                }
-            }
-            fulfil.fulfil(result.map(drop).map_err(|fault| fault.error));
-        },
-    );
-    result
-}
-
-fn encode(messages: &[StoredMessage]) -> Result<Vec<u8>, BuildError> {
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    for stored in messages {
-        stored.retained_record().append_to(&mut builder)?;
-    }
-    builder.finish()
 }
 
 /// Finishes a QoS 2 publish that is in its partition and perhaps not retained: its client will not
@@ -494,7 +346,7 @@ pub(super) async fn restore(
     retain(
         shard,
         partition,
-        vec![(offset, Retaining { admitted, message })],
+        vec![(offset, admitted.with_message(pack(shard, &message)))],
     )
     .await
 }

@@ -16,7 +16,7 @@ mod kept;
 mod reading;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ struct Group {
     filter: Arc<str>,
     rules: RefCell<ShareGroup<Holder>>,
     /// By client identifier.
-    members: RefCell<BTreeMap<Arc<str>, Member>>,
+    members: RefCell<HashMap<Arc<str>, Member>>,
     questions: RefCell<BTreeMap<Holder, CallAnswer<Option<Given>>>>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
     registration: OnceCell<Registration>,
@@ -181,7 +181,9 @@ impl Group {
         Rc::new(Self {
             name,
             filter,
-            rules: RefCell::new(ShareGroup::new(kept.cursors)),
+            rules: RefCell::new(
+                ShareGroup::<Holder>::new(kept.cursors).with_shards(|one| one.shard),
+            ),
             members: RefCell::default(),
             questions: RefCell::default(),
             sources: RefCell::default(),
@@ -235,7 +237,7 @@ impl Group {
         }
     }
 
-    /// Gives a message to the member that has waited longest; false when none waits.
+    /// Gives a message to the member whose turn it is; false when none waits.
     fn give(
         self: &Rc<Self>,
         shard: &Rc<Shard>,

@@ -13,7 +13,7 @@ use mqtt::filter::matches;
 use mqtt::history::History;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
-use mqtt::routing::Progress;
+use mqtt::routing::{Pending, Progress};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::partition::DownloadPause;
@@ -126,10 +126,19 @@ impl Subscriber for Group {
         self: Rc<Self>,
         shard: &Rc<Shard>,
         name: PartitionName,
-        _read: Option<&Messages>,
+        read: Option<&Messages>,
     ) -> usize {
         let source = self.sources.borrow().get(&name).cloned();
-        if let Some(source) = source.filter(|source| !source.is_reading.replace(true)) {
+        let idle = source.as_ref().filter(|source| !source.is_reading.get());
+        let count = idle
+            .zip(read)
+            .and_then(|(source, read)| give_at_once(shard, &self, source, read));
+        let is_done = count.is_some()
+            && self
+                .registration
+                .get()
+                .is_some_and(|one| one.pending(name).is_none());
+        if let Some(source) = source.filter(|source| !is_done && !source.is_reading.replace(true)) {
             let shard = Rc::clone(shard);
             task::spawn_unboxed(async move {
                 run_source(&shard, &self, &source).await;
@@ -140,7 +149,7 @@ impl Subscriber for Group {
                 }
             });
         }
-        0
+        count.unwrap_or(0)
     }
 
     fn persistent_name(&self) -> Option<Arc<str>> {
@@ -158,6 +167,76 @@ impl Subscriber for Group {
     }
 }
 
+/// Gives the pending messages of a read to the members that wait, without a task. Returns how many
+/// it has examined, or `None` if the cursor has not moved.
+fn give_at_once(
+    shard: &Rc<Shard>,
+    group: &Rc<Group>,
+    source: &Source,
+    read: &Messages,
+) -> Option<usize> {
+    let (name, registration) = (name_of(source.place), group.registration.get()?);
+    let pending = registration
+        .pending(name)
+        .filter(|one| read.holds(one.offsets.start))?;
+    let offsets = admit(shard, (group, registration), (name, pending))
+        .ok()?
+        .offsets;
+    let (mut end, mut count) = (offsets.end.min(read.end), 0);
+    for (offset, message) in read.range(offsets.start..end) {
+        let is_handled = !matches(&group.filter, &message.stored.message.topic)
+            || group.can_give(false) && offer(shard, group, source, (*offset, message));
+        if !is_handled {
+            end = *offset;
+            break;
+        }
+        count += 1;
+    }
+    if end <= offsets.start {
+        return None;
+    }
+    consume(shard, (group, registration), name, end);
+    Some(count)
+}
+
+/// The part of the pending records that may be given now, or the partition that has to go first.
+fn admit(
+    shard: &Shard,
+    (group, registration): (&Group, &Registration),
+    pending: (PartitionName, Pending),
+) -> Result<Pending, PartitionName> {
+    // Until the group is open, any partition may still be added.
+    let unopened = (group.made_behind.get() < u64::MAX).then_some(0);
+    group.gate.admit(shard, pending, |other| {
+        registration.cursor(other).or(unopened)
+    })
+}
+
+fn consume(
+    shard: &Rc<Shard>,
+    (group, registration): (&Rc<Group>, &Registration),
+    name: PartitionName,
+    end: i64,
+) {
+    registration.consume(shard, name, end);
+    group.gate.handle_moved(name);
+    kept::schedule_save(shard, group);
+}
+
+/// Gives a message to a member, or skips it if it is outdated. False if nobody took it.
+fn offer(
+    shard: &Rc<Shard>,
+    group: &Rc<Group>,
+    source: &Source,
+    (offset, message): (i64, &Arc<Deliverable>),
+) -> bool {
+    let stored = &message.stored;
+    let was_missed = stored.message.qos == Qos::AtMostOnce && offset < source.live_from.get();
+    was_missed
+        || stored.expiry_left(shard.expiry_clock()).is_err()
+        || group.give(shard, name_of(source.place), (offset, message))
+}
+
 /// Gives away the pending messages of one partition.
 async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
     let name = name_of(source.place);
@@ -169,10 +248,7 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
         && wait_for_question(group, &source.room, false).await
         && let Some(pending) = registration.pending(name)
     {
-        // Until the group is open, any partition may still be added.
-        let unopened = (group.made_behind.get() < u64::MAX).then_some(0);
-        let cursor = |other| registration.cursor(other).or(unopened);
-        let pending = match group.gate.admit(shard, (name, pending), cursor) {
+        let pending = match admit(shard, (group, registration), (name, pending)) {
             Ok(pending) => pending,
             Err(first) => {
                 group.gate.wait(shard, first, pause.next_pause()).await;
@@ -192,13 +268,11 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
         };
         pause = DownloadPause::default();
         for (offset, stored) in &read.messages {
-            if !give_one(shard, group, source, name, (*offset, stored)).await {
+            if !give_one(shard, group, source, (*offset, stored)).await {
                 return;
             }
         }
-        registration.consume(shard, name, read.end);
-        group.gate.handle_moved(name);
-        kept::schedule_save(shard, group);
+        consume(shard, (group, registration), name, read.end);
     }
 }
 
@@ -207,16 +281,10 @@ async fn give_one(
     shard: &Rc<Shard>,
     group: &Rc<Group>,
     source: &Source,
-    name: PartitionName,
-    (offset, message): (i64, &Arc<Deliverable>),
+    message: (i64, &Arc<Deliverable>),
 ) -> bool {
-    let stored = &message.stored;
     while wait_for_question(group, &source.room, false).await {
-        let was_missed = stored.message.qos == Qos::AtMostOnce && offset < source.live_from.get();
-        if was_missed || stored.expiry_left(shard.expiry_clock()).is_err() {
-            return true;
-        }
-        if group.give(shard, name, (offset, message)) {
+        if offer(shard, group, source, message) {
             return true;
         }
     }
@@ -230,11 +298,8 @@ async fn wait_for_question(group: &Group, room: &Notify, is_returned: bool) -> b
         if group.ended.get() {
             return false;
         }
-        {
-            let rules = group.rules.borrow();
-            if rules.has_ready() && (is_returned || rules.returned().is_none()) {
-                return true;
-            }
+        if group.can_give(is_returned) {
+            return true;
         }
         room.wait().await;
     }
@@ -301,6 +366,11 @@ fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location, of
 }
 
 impl Group {
+    fn can_give(&self, is_returned: bool) -> bool {
+        let rules = self.rules.borrow();
+        rules.has_ready() && (is_returned || rules.returned().is_none())
+    }
+
     /// Waits before a partition is read again; false when its topic or the group is gone.
     async fn wait_until_retry(&self, shard: &Rc<Shard>, place: Location) -> bool {
         task::select! {

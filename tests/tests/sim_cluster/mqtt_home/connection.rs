@@ -13,8 +13,8 @@ use mqtt::ordering::exact::{self, Publisher};
 use mqtt::ordering::wills::{self, Connecting, WillHost};
 use mqtt::ordering::{Appended, Host, Publication, Turns, recovery};
 use mqtt::reason::ReasonCode;
-use mqtt::session::Session;
-use mqtt::store::{Change, SessionStore};
+use mqtt::session::{Intent, Session, SessionKey};
+use mqtt::store::{Change, Intents, SessionStore};
 use mqtt::will::LastWill;
 use storage::notify::Changes;
 
@@ -44,6 +44,7 @@ pub(super) struct Connection {
     requests: RefCell<Vec<(u16, Request)>>,
     pub(super) responses: RefCell<Vec<Response>>,
     inbound: RefCell<Inbound>,
+    intents: RefCell<Intents>,
     turns: Turns,
     sequence: Sequence,
     next_index: Cell<u32>,
@@ -65,6 +66,7 @@ impl Connection {
             requests: RefCell::default(),
             responses: RefCell::default(),
             inbound: RefCell::default(),
+            intents: RefCell::default(),
             turns: Turns::default(),
             sequence: Sequence::default(),
             next_index: Cell::new(0),
@@ -123,6 +125,8 @@ impl Connection {
             self.close();
             return Closed::release(&*self);
         };
+        self.intents
+            .replace(Intents::resumed(&resumed.received_ids));
         self.inbound
             .replace(Inbound::with_received(resumed.received_ids));
         self.set_will(resumed.is_present).await;
@@ -199,6 +203,9 @@ impl Connection {
             self.inbound
                 .borrow_mut()
                 .handle_publish(qos, packet_id, false, reading.number);
+        if admission == Admission::Waiting {
+            return;
+        }
         let Admission::Publish(token) = admission else {
             assert_eq!(admission, Admission::Again);
             return self.respond(Response::Acknowledged(packet_id, ReasonCode::Success));
@@ -275,9 +282,7 @@ impl Connection {
             self.changed.notify();
         });
     }
-}
 
-impl Publisher for Connection {
     fn change(
         &self,
         make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
@@ -294,6 +299,22 @@ impl Publisher for Connection {
             }
         }
     }
+}
+
+impl Publisher for Connection {
+    fn intents(&self) -> &RefCell<Intents> {
+        &self.intents
+    }
+
+    fn write(&self, packet_id: u16, intent: Option<Intent>) -> impl Future<Output = bool> {
+        self.change(move |_, id| Change {
+            records: vec![(
+                SessionKey::Intent(id.to_owned(), packet_id),
+                intent.map(|one| one.encode()),
+            )],
+            ..Change::default()
+        })
+    }
 
     fn abort(&self) {
         self.sequence.abort();
@@ -303,6 +324,15 @@ impl Publisher for Connection {
 impl Closed for &Connection {
     async fn exact_steps_ended(&self) {
         self.changed.until(|| self.exact_steps.get() == 0).await;
+    }
+
+    fn return_intents(&self) {
+        if self.service.role().is_loaded() {
+            self.service
+                .sessions()
+                .borrow_mut()
+                .return_intents(&self.client_id, self.intents.take());
+        }
     }
 
     async fn save_session(&mut self) {
