@@ -75,10 +75,13 @@ fn serve(shard: &Rc<Shard>, socket: TcpStream, ticket: ConnectionTicket, listene
                 mqtt_server::relay::serve(shard, stream, session, id, framing).await;
                 drop(ticket);
             }),
-            Some(framing) => task::spawn(async move {
-                mqtt_server::serve(shard, stream, session, id, framing).await;
-                drop(ticket);
-            }),
+            Some(framing) => {
+                let served = mqtt_server::serve(shard, stream, session, id, framing);
+                task::spawn(async move {
+                    served.await;
+                    drop(ticket);
+                });
+            }
         }
     });
 }

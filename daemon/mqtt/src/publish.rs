@@ -218,8 +218,8 @@ impl<'a> Intake<'a> {
                 .borrow_mut()
                 .pack(&message, Some(client_id), now_ms)
         };
-        let is_tombstone =
-            message.payload.is_empty() && topics::is_tombstone(shard, place.topic_id, message.retain);
+        let is_tombstone = message.payload.is_empty()
+            && topics::is_tombstone(shard, place.topic_id, message.retain);
         if let Some(ids) = token.zip(exact_id) {
             let message = copy();
             let retained = admitted.map(|one| one.with_message(message.clone()));

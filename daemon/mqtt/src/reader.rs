@@ -8,6 +8,7 @@
 //!                   2. a packet larger than the read buffer is read only after its memory is
 //!                      reserved.
 
+use std::pin::Pin;
 use std::rc::Rc;
 
 use access::Session;
@@ -30,16 +31,17 @@ pub enum Framing {
     WebSocket,
 }
 
-/// Serves one connection until it ends.
-pub async fn serve(
+/// Serves one connection until it ends. Not an `async fn`, whose state would keep space for the
+/// arguments for as long as the client is connected.
+pub fn serve(
     shard: Rc<Shard>,
     stream: Stream,
     session: Session,
     id: ConnectionId,
     framing: Framing,
-) {
+) -> Pin<Box<dyn Future<Output = ()>>> {
     if !session.count_before_connect(&shard) || session.is_revoked(&shard) {
-        return;
+        return Box::pin(async {});
     }
     let descriptor = stream.descriptor();
     let (half, write_half) = stream.split();
@@ -52,11 +54,13 @@ pub async fn serve(
     );
     service.add(&connection);
     connection.watch_timeout(&shard);
-    let half = read_all(&shard, &connection, half).await;
-    // Apart, so that its state takes memory at the end of a connection only.
-    Box::pin(end(&shard, &connection)).await;
-    service.remove(&connection);
-    drop(half);
+    Box::pin(async move {
+        let half = read_all(&shard, &connection, half).await;
+        // Apart, so that its state takes memory at the end of a connection only.
+        Box::pin(end(&shard, &connection)).await;
+        service.remove(&connection);
+        drop(half);
+    })
 }
 
 /// Gives back what the connection held.

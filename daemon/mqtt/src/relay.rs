@@ -93,7 +93,7 @@ pub async fn serve(
     let client = RelayedClient::of(&shard, &session, framing);
     // Each step is boxed, so that a connection takes the memory of its current one only.
     match Box::pin(find_home(&shard, &session, client)).await {
-        Some(Found::Here) => Box::pin(reader::serve(shard, stream, session, id, framing)).await,
+        Some(Found::Here) => reader::serve(shard, stream, session, id, framing).await,
         Some(Found::There(tunnel)) => {
             let revocable = Relayed::new(&shard, id, &session, stream.descriptor());
             // This frees its login slot.

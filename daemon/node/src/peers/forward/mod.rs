@@ -23,7 +23,10 @@ use self::leader::{ChainedAppend, ForwardedAppend, Origin, Outcome, Sender, appe
 use super::CallError;
 use super::calls::exchange;
 use super::fence::{FencedWriter, Order, count_unknown_outcome, current_fence};
-use super::limits::{FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, IDLE_FORWARD_BATCHES_MAX, IDLE_FORWARD_QUEUES_MAX, LEADER_WAIT};
+use super::limits::{
+    FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, IDLE_FORWARD_BATCHES_MAX, IDLE_FORWARD_QUEUES_MAX,
+    LEADER_WAIT,
+};
 use crate::append::{Location, append_request, own_request};
 use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use crate::route::{Route, route};
