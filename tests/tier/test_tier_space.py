@@ -9,6 +9,7 @@ from test_tier_faults import produce_all, produce_until_refused
 
 from support import Broker, losses, tiered, wait_until
 from support.kafka import EARLIEST
+from support.s3 import error
 from support.tiered import EARLIEST_LOCAL
 
 # About 5,800 records.
@@ -65,3 +66,17 @@ def test_what_was_dropped_in_an_outage_is_read_back_afterwards(tmp_path, bucket)
         wait_until(lambda: tiered.offset(one, "t", EARLIEST_LOCAL) >= end_of(key), "the budget")
         bucket.fail_all(None)
         losses.wait_for_entries(one, ("t", 0, end_of(key) - 1, "all", "", "object_lost", "lost"))
+
+
+@pytest.mark.parametrize("refusal", [error(403, "QuotaExceeded"), error(500, "InternalError")])
+def test_expired_objects_are_deleted_from_a_full_bucket(broker, bucket, refusal):
+    tiered.create(broker, "t")
+    tiered.fill(broker, "t", range(1000))
+    tiered.wait_until_evicted(broker, "t")
+    oldest = bucket.log_keys()[-1]
+    bucket.fault = lambda method, _: method == "PUT" and oldest in bucket.objects and refusal
+    tiered.fill(broker, "t", range(1000, 1200))
+    broker.cli("topic", "trim", "t", "--offset", 1000)
+    tiered.wait_until_evicted(broker, "t")
+    assert [offset for offset, _ in tiered.consume(broker.bootstrap, "t")] == [*range(1000, 1200)]
+    assert not losses.entries(broker)

@@ -172,3 +172,7 @@ pub const SIGNATURE_VALIDITY: Duration = Duration::from_secs(3600);
 
 /// A refusal whose `Date` is further than this from the signing time is blamed on the clock.
 pub const CLOCK_SKEW_MAX_MS: u64 = 60_000;
+
+/// Expired objects are deleted without a published log start after so many denials to publish it,
+/// or so many failed uploads in a row between successful listings. A full store may say 500.
+pub const PUBLISH_ATTEMPTS: (usize, usize) = (2, 12);

@@ -16,7 +16,9 @@ use crate::deletion::Deletion;
 use crate::expiry::Cutoff;
 use crate::footer::{Aborted, Footer, ObjectRef, Run};
 use crate::key::{ObjectId, Site};
-use crate::limits::{COMMIT_FRACTION, EXPECTED_RATIO, FLUSH_OBJECTS_METERED, FOOTER_ATTEMPTS};
+use crate::limits::{
+    COMMIT_FRACTION, EXPECTED_RATIO, FLUSH_OBJECTS_METERED, FOOTER_ATTEMPTS, PUBLISH_ATTEMPTS,
+};
 use crate::loss::Unreadable;
 use crate::object::ObjectWriter;
 use crate::planted::{Bug, is_planted};
@@ -146,6 +148,9 @@ pub struct Uploader {
     written_generation: Option<u32>,
     /// Footers in a row that a reachable store has failed to deliver.
     failed_footer_count: usize,
+    /// Uploads that have failed in a row, and how many of them were denied and had no records.
+    failed_put_count: usize,
+    denied_publish_count: usize,
     deletion: Deletion,
     verifier: Verifier,
     /// Uploads take turns with verification, so that neither starves.
@@ -175,6 +180,8 @@ impl Uploader {
             oldest: None,
             written_generation: None,
             failed_footer_count: 0,
+            failed_put_count: 0,
+            denied_publish_count: 0,
             deletion: Deletion::default(),
             verifier: Verifier::default(),
             has_just_verified: false,
@@ -277,20 +284,33 @@ impl Uploader {
         let start = facts.state.log_start;
         let verification =
             (self.tip).and_then(|tip| self.verifier.poll(now, &facts, tip.id.end_offset));
-        if verification.is_some() && !self.has_just_verified {
+        let is_refused = verification == Some(Step::Publish) && self.failed_put_count > 0;
+        if verification.is_some() && !self.has_just_verified && !is_refused {
             return verification;
         }
+        let is_deletable = self.deletable_end(&facts.state) >= start;
         let has_deleted = self.tip.is_some()
             && start > self.deletion.done_below
-            && (self.published_start < start || self.deletion.retry.is_due(now));
-        if has_deleted && self.published_start >= start && !facts.is_disk_full {
-            return Some(Step::Delete);
+            && (!is_deletable || self.deletion.retry.is_due(now));
+        // A full store takes no upload until expired objects are deleted.
+        let deletes_first = self.failed_put_count > 0 || is_deletable && !facts.is_disk_full;
+        if has_deleted && (deletes_first || !is_upload_due) {
+            return Some(if is_deletable {
+                Step::Delete
+            } else {
+                Step::Publish
+            });
         }
-        match (is_upload_due, has_deleted) {
-            (true, _) => Some(Step::Upload),
-            (false, true) if self.published_start < start => Some(Step::Publish),
-            (false, true) => Some(Step::Delete),
-            (false, false) => verification,
+        is_upload_due.then_some(Step::Upload).or(verification)
+    }
+
+    /// Objects up to this offset may be deleted. The log start is published first, so that a
+    /// restore does not take them for lost, unless the store has no space even for that.
+    fn deletable_end(&self, state: &State) -> i64 {
+        let (denied_max, failed_max) = PUBLISH_ATTEMPTS;
+        match self.denied_publish_count >= denied_max || self.failed_put_count >= failed_max {
+            true => state.log_start.max(self.published_start),
+            false => self.published_start,
         }
     }
 
@@ -417,7 +437,9 @@ impl Uploader {
             Step::Publish => self.publish(log, reader).await?,
             Step::Delete => {
                 let kept = self.oldest.map_or(tip?, |(run, _)| run.last).id;
-                let (time, start) = ((now, settings.upload_interval), self.published_start);
+                let start = self.deletable_end(&log.facts().state);
+                self.verifier.needs_publish |= start > self.published_start;
+                let time = (now, settings.upload_interval);
                 self.deletion.run(time, reader, (kept, start)).await?;
             }
         }
@@ -646,7 +668,13 @@ impl Uploader {
     ) -> Result<(), TierError> {
         let (object, footer, body) = writer.finish();
         let key = reader.key(object.id);
-        reader.store.send(Request::Put(key.clone(), body)).await?;
+        if let Err(error) = reader.store.send(Request::Put(key.clone(), body)).await {
+            let is_denied = footer.blocks.is_empty() && matches!(error, TierError::Denied(_));
+            self.denied_publish_count += usize::from(is_denied);
+            self.failed_put_count += 1;
+            return Err(error);
+        }
+        (self.failed_put_count, self.denied_publish_count) = (0, 0);
         self.follow(object, &footer);
         self.written_generation = Some(object.id.generation);
         reader.footers.insert(key, Rc::new(footer));
