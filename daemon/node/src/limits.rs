@@ -71,6 +71,16 @@ pub const RETENTION_FIRST_CHECK_DELAY: Duration = Duration::from_secs(30);
 /// [`HOUSEKEEPING_INTERVAL`] while the disk is full: what waits shall go on soon.
 pub const HOUSEKEEPING_INTERVAL_FULL: Duration = Duration::from_secs(1);
 
+/// `storage.bytes.max = "auto"` is at least this fraction of the disk, so that a program that takes
+/// all free space does not cost all records.
+pub const AUTO_DISK_LIMIT_PARTS: u64 = 10;
+
+/// A node that was at `storage.bytes.max` counts as short of space for some rounds of compaction.
+pub const PEER_SHORTAGE_TIME: Duration = Duration::from_secs(60);
+
+/// A smaller backlog may be in flight, and is not worth compacting for space.
+pub const COMPACTED_BACKLOG_BYTES_MIN: u64 = 1024 * 1024;
+
 /// Pause after an attempt to make room in which nothing could go.
 pub const ROOM_RETRY_PAUSE: Duration = Duration::from_secs(1);
 

@@ -25,7 +25,11 @@ fn limit_bytes(space: &DeviceSpace, own_bytes: u64) -> u64 {
         .saturating_add(own_bytes)
         .saturating_sub(space.reserve_bytes());
     // A disk that is full for a moment must not leave the whole run without space for a backlog.
-    (available.div_euclid(4) * 3).max(space.total_bytes.div_euclid(10))
+    (available.div_euclid(4) * 3).max(
+        space
+            .total_bytes
+            .div_euclid(node::limits::AUTO_DISK_LIMIT_PARTS),
+    )
 }
 
 fn allocated_bytes(directory: &Path) -> u64 {

@@ -26,6 +26,7 @@ use crate::limits::{
     COMPACTION_SHORT_SPACE_PARTS,
 };
 use crate::partition::Partition;
+use crate::readers::ReaderKind;
 use crate::shard::Shard;
 
 /// Runs until the broker stops.
@@ -128,7 +129,7 @@ impl Cleaner {
         let held = partition
             .replica()
             .has_peers()
-            .then(|| holds::hold_from(&self.shard, partition));
+            .then(|| holds::compaction_end(&self.shard, partition));
         let end_offset = end_offset.min(held.flatten().unwrap_or(i64::MAX));
         let segments = partition.log().segments();
         if segments.closed.is_empty() {
@@ -150,7 +151,9 @@ impl Cleaner {
 
     async fn compact(&mut self, partition: &Partition) {
         let key = partition.log().key();
-        Box::pin(crate::readers::refresh_transforms(&self.shard, partition)).await;
+        for kind in [ReaderKind::Mirror, ReaderKind::Transform] {
+            Box::pin(crate::readers::refresh(&self.shard, partition, kind)).await;
+        }
         let permit = partition.replica().begin_compaction().await;
         let planned = permit.and_then(|permit| {
             // First the part that all readers have, so that a steady lag keeps no old tombstones.

@@ -1,5 +1,8 @@
 //! The holds of a partition's readers, as each kind of deletion needs them.
 
+use storage::disk::Clock;
+
+use crate::limits::{COMPACTED_BACKLOG_BYTES_MIN, COMPACTION_SHORT_SPACE_PARTS};
 use crate::partition::Partition;
 use crate::readers::ReaderKind;
 use crate::shard::Shard;
@@ -14,14 +17,35 @@ pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
         .compaction_end(|| has_space(shard, partition))
 }
 
+/// [`hold_from`], unless a node is short of space and the readers prefer a loss to refused appends.
+/// Their backlog is then compacted as on a single node, because nothing else shrinks such a log.
+pub(crate) fn compaction_end(shard: &Shard, partition: &Partition) -> Option<i64> {
+    let is_short = || {
+        let state = shard.state();
+        let budget = state.engine().disk_budget();
+        budget.has_at_most_left(COMPACTION_SHORT_SPACE_PARTS)
+            || shard.clock().now() < state.room_orders().peer_short_until.get()
+    };
+    let is_large = |held| partition.log().bytes_from(held) >= COMPACTED_BACKLOG_BYTES_MIN;
+    let gives_way = partition.config().cleanup_policy.is_compact
+        && partition.is_ready()
+        && is_short()
+        && local_hold_from(shard, partition).is_some_and(is_large)
+        && when_full(shard, partition) != storage::room::Unmirrored::Stays;
+    hold_from(shard, partition).filter(|_| !gives_way)
+}
+
 /// First offset whose tombstone must stay, or else a destination would keep the deleted key.
 pub(super) fn tombstones_from(shard: &Shard, partition: &Partition) -> Option<i64> {
-    let readers = partition.readers().into_iter();
-    readers
-        .filter(|one| one.reader.kind == ReaderKind::Transform && has_space(shard, partition))
-        .map(|one| one.hold_from)
-        .chain(hold_from(shard, partition))
-        .min()
+    let held = partition.readers().into_iter().filter_map(|one| {
+        if one.reader.kind == ReaderKind::Transform {
+            return has_space(shard, partition).then_some(one.hold_from);
+        }
+        // The floor, which a follower takes for the hold, may have passed it for lack of space.
+        let stored = || partition.position(&one.reader).map_or(0, |at| at.hold_from);
+        (one.when_full.is_some() && super::is_follower(partition)).then(stored)
+    });
+    held.chain(hold_from(shard, partition)).min()
 }
 
 fn has_space(shard: &Shard, partition: &Partition) -> bool {

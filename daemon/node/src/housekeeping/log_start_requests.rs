@@ -1,8 +1,8 @@
 //! A follower that has reached `storage.bytes.max` asks its leader to move the log start.
 //!
 //! What it is        the leader's queue of such requests, and the follower's wait for the result.
-//! Invariants        1. a request never deletes what a retention hold covers: the follower does not
-//!                   know the holds, so its plan could not prefer other records.
+//! Invariants        1. a request deletes what a retention hold covers only if the follower has
+//!                   planned with [that hold](super::leader_holds), and `when.full` allows it.
 //! Why               a follower that trimmed alone could become the leader without records that the
 //!                   mirror has not sent. So the smallest disk decides what all replicas keep.
 
@@ -15,6 +15,7 @@ use kafka_lite::primitive::Uuid;
 use runtime::notify::Notify;
 use runtime::task;
 use storage::disk::Clock;
+use storage::room::Unmirrored;
 use storage::{ChangeError, LogKey};
 use tracing::warn;
 
@@ -27,12 +28,17 @@ use crate::shard::Shard;
 /// The highest log start that followers have requested for each partition of a shard.
 #[derive(Default)]
 pub(super) struct LogStartRequests {
-    offsets: RefCell<BTreeMap<LogKey, i64>>,
+    /// By partition, and by whether the request may pass holds.
+    offsets: RefCell<BTreeMap<(LogKey, bool), i64>>,
     added: Notify,
 }
 
 /// Queues a follower's request for the partition `key`, which this shard leads.
 pub(crate) fn handle_log_start_request(shard: &Shard, key: LogKey, offset: i64) {
+    queue(shard, (key, false), offset);
+}
+
+pub(super) fn queue(shard: &Shard, key: (LogKey, bool), offset: i64) {
     let requests = &shard.state().room_orders().from_followers;
     let mut offsets = requests.offsets.borrow_mut();
     let highest = offsets.entry(key).or_insert(offset);
@@ -46,13 +52,13 @@ pub(super) async fn run(shard: Rc<Shard>) {
     let (mut unlogged_records, mut next_warning_at) = (0, Duration::ZERO);
     while !shard.is_stopping() {
         requests.added.wait().await;
-        for (key, offset) in requests.offsets.take() {
+        for ((key, passes_holds), offset) in requests.offsets.take() {
             let partitions = shard.state().partitions();
             let Some(partition) = partitions.get(Uuid(key.topic_id), key.partition) else {
                 continue;
             };
             let before = partition.first_offset();
-            let result = grant(&shard, &partition, offset).await;
+            let result = grant(&shard, &partition, offset, passes_holds).await;
             let records = partition.first_offset().abs_diff(before);
             if records > 0 {
                 STORAGE_BYTES_MAX.count();
@@ -76,14 +82,26 @@ pub(super) async fn run(shard: Rc<Shard>) {
     }
 }
 
-async fn grant(shard: &Shard, partition: &Partition, offset: i64) -> Result<(), ChangeError> {
+async fn grant(
+    shard: &Shard,
+    partition: &Partition,
+    mut offset: i64,
+    passes_holds: bool,
+) -> Result<(), ChangeError> {
     let may_delete = partition.config().cleanup_policy.is_delete && !is_kept_whole(partition);
     if !may_delete || !partition.is_ready() || !is_sound(partition) {
         return Ok(());
     }
-    let offset = offset.min(holds::local_hold_from(shard, partition).unwrap_or(i64::MAX));
+    let drops_held = passes_holds && holds::when_full(shard, partition) != Unmirrored::Stays;
+    if !drops_held {
+        offset = offset.min(holds::local_hold_from(shard, partition).unwrap_or(i64::MAX));
+    }
     if partition.tier_state().is_some() && !eviction::may_drop(shard, partition) {
-        return eviction::request(shard, partition, offset).await;
+        let end = offset.min(eviction::evictable_end(shard, partition));
+        // What is uploaded is read back first. A later request takes the rest.
+        if !drops_held || end > partition.log().log_start_offset() {
+            return eviction::request(shard, partition, end).await;
+        }
     }
     partition.set_log_start_offset(offset).await?;
     shard.state().engine().handle_space_freed();

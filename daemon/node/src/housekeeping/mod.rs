@@ -17,6 +17,7 @@ mod compaction;
 mod cursors;
 pub(crate) mod eviction;
 pub(crate) mod holds;
+mod leader_holds;
 mod log_start_requests;
 mod pack;
 mod permanent;
@@ -53,6 +54,7 @@ pub fn start(shard: &Rc<Shard>) {
         task::spawn(room::run(Rc::clone(shard)));
     }
     if shard.is_clustered() {
+        leader_holds::serve(shard);
         task::spawn(log_start_requests::run(Rc::clone(shard)));
     }
     if let Some(interval) = shard.config().storage_scrub_interval {

@@ -84,10 +84,9 @@ pub(super) async fn run(shard: Rc<Shard>) {
 }
 
 /// Waits until `storage.bytes.max` has `wanted_bytes` free, or no shard has anything left to pack.
-pub(super) async fn before_deleting(shard: &Rc<Shard>, wanted_bytes: u64) {
+pub(super) async fn before_deleting(shard: &Rc<Shard>, limit_bytes: u64, wanted_bytes: u64) {
     let has_space = move |shard: &Shard| {
         let used_bytes = shard.process().disk_use.bytes();
-        let limit_bytes = shard.config().storage_bytes_max.unwrap_or(u64::MAX);
         used_bytes.saturating_add(wanted_bytes) <= limit_bytes
     };
     if has_space(shard) || shard.config().storage_pack == PackMode::Off {

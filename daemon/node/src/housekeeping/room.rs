@@ -17,16 +17,18 @@ use runtime::notify::Notify;
 use runtime::task;
 use storage::cache::LogSlot;
 use storage::disk::Clock;
-use storage::disk_budget::RoomWanted;
+use storage::disk_budget::{DeviceSpace, RoomWanted};
 use storage::room::{BudgetLog, BudgetPlan, Unmirrored, plan_room};
-use storage::{ChangeError, SegmentFacts};
+use storage::{ChangeError, LogKey, SegmentFacts};
 use tracing::warn;
 
+use super::leader_holds::{self, LeaderHolds};
 use super::log_start_requests::{LogStartRequests, wait_for_start};
 use super::{Bounds, eviction, holds, is_follower, is_kept_whole, is_sound, log_facts, pack};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
-    HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL,
+    AUTO_DISK_LIMIT_PARTS, HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE,
+    ROOM_TOLD_INTERVAL,
 };
 use crate::partition::Partition;
 use crate::refusals::STORAGE_BYTES_MAX;
@@ -45,6 +47,8 @@ pub(crate) struct RoomOrders {
     pub(super) has_refusals: Cell<bool>,
     /// What followers on other nodes want of this shard.
     pub(super) from_followers: LogStartRequests,
+    /// Until then another node counts as short of space.
+    pub(super) peer_short_until: Cell<Duration>,
     /// What makes room without deleting.
     pub(super) packing: pack::Packing,
 }
@@ -119,12 +123,33 @@ impl CarriedOut {
 struct Candidate {
     shard: ShardId,
     slot: LogSlot,
+    /// `None` if this node leads it.
+    followed: Option<LogKey>,
+    /// Its holds are those that its leader on another node has reported.
+    has_leader_holds: bool,
     segments: SegmentFacts,
     bounds: Bounds,
     yielding_from: Option<i64>,
     delete: bool,
     is_tiered: bool,
     unmirrored: Unmirrored,
+}
+
+impl Candidate {
+    fn adopt(&mut self, reported: &BTreeMap<LogKey, LeaderHolds>) {
+        if let Some(holds) = self.followed.and_then(|key| reported.get(&key)) {
+            (self.bounds.hold_from, self.yielding_from) = (holds.firm, holds.yielding);
+            self.unmirrored = (holds.priority)
+                .map_or(Unmirrored::Stays, |priority| Unmirrored::Goes { priority });
+            self.has_leader_holds = true;
+        }
+    }
+
+    /// The request to its leader, if `start` passes a hold that the leader has reported.
+    fn passing(&self, start: Option<i64>) -> Option<(LogKey, i64)> {
+        let (key, start) = (self.followed?, start?);
+        (self.has_leader_holds && start > self.bounds.hold_from?).then_some((key, start))
+    }
 }
 
 /// What becomes of one log.
@@ -190,9 +215,10 @@ impl RoomMaker {
         let answers = orders.answers.take();
         let mut is_made = false;
         let mut failed = BTreeSet::new();
+        let limit_bytes = self.limit_bytes().await;
         for _ in 0..PLANS_MAX {
-            pack::before_deleting(&self.shard, wanted.ahead_bytes).await;
-            let Some((plan, candidates)) = self.plan(wanted, &failed).await else {
+            pack::before_deleting(&self.shard, limit_bytes, wanted.ahead_bytes).await;
+            let Some((plan, candidates)) = self.plan(limit_bytes, wanted, &failed).await else {
                 is_made = true;
                 break;
             };
@@ -208,19 +234,41 @@ impl RoomMaker {
         is_made
     }
 
+    /// `storage.bytes.max`. With `auto`, it is at most what other programs leave now.
+    async fn limit_bytes(&self) -> u64 {
+        let config = self.shard.config();
+        let limit_bytes = config.storage_bytes_max.unwrap_or(u64::MAX);
+        let used_bytes = self.shard.process().disk_use.bytes();
+        if config.is_storage_bytes_max_auto
+            && let Ok((free_bytes, total_bytes)) = self.shard.disk().space().await
+        {
+            let space = DeviceSpace {
+                free_bytes,
+                total_bytes,
+                reserve: config.storage_reserve_bytes,
+            };
+            let left = used_bytes
+                .saturating_add(free_bytes)
+                .saturating_sub(space.reserve_bytes());
+            return limit_bytes.min(left.max(total_bytes.div_euclid(AUTO_DISK_LIMIT_PARTS)));
+        }
+        limit_bytes
+    }
+
     /// A plan whose slots are the places of the candidates; `None` when nothing has to go. What
     /// `failed` stays.
     async fn plan(
         &self,
+        limit_bytes: u64,
         wanted: RoomWanted,
         failed: &BTreeSet<(ShardId, LogSlot)>,
     ) -> Option<(BudgetPlan, Vec<Candidate>)> {
         let process = self.shard.process();
-        let limit_bytes = process.config.storage_bytes_max?;
-        let used_bytes = process.disk_use.bytes();
-        if used_bytes.saturating_add(wanted.ahead_bytes) <= limit_bytes {
+        if process.disk_use.bytes().saturating_add(wanted.ahead_bytes) <= limit_bytes {
             return None;
         }
+        let reported = leader_holds::ask(&self.shard).await;
+        let used_bytes = process.disk_use.bytes();
         let shards = 0..self.shard.shard_count();
         let asked: Vec<_> = shards
             .map(|shard| {
@@ -231,6 +279,16 @@ impl RoomMaker {
         let mut candidates = Vec::new();
         for answer in asked {
             candidates.append(&mut answer.await);
+        }
+        // Foreign files on one node must not cost the backlog of all.
+        let spares_held = self.shard.is_clustered()
+            && Some(used_bytes.saturating_add(wanted.ahead_bytes))
+                <= process.config.storage_bytes_max;
+        for candidate in &mut candidates {
+            candidate.adopt(&reported);
+            if spares_held {
+                candidate.unmirrored = Unmirrored::Stays;
+            }
         }
         let logs = candidates.iter().zip(0..).map(|(one, slot)| BudgetLog {
             slot,
@@ -253,16 +311,19 @@ impl RoomMaker {
         failed: &mut BTreeSet<(ShardId, LogSlot)>,
     ) -> bool {
         let mut removals: BTreeMap<ShardId, Vec<Removal>> = BTreeMap::new();
+        let mut passing = Vec::new();
         for (candidate, place) in candidates.iter().zip(0..) {
             let removal = Removal {
                 slot: candidate.slot,
                 log_start_offset: plan.log_start_offsets.get(&place).copied(),
                 closes_segment: plan.roll.contains(&place),
             };
+            passing.extend(candidate.passing(removal.log_start_offset));
             if removal.log_start_offset.is_some() || removal.closes_segment {
                 removals.entry(candidate.shard).or_default().push(removal);
             }
         }
+        leader_holds::pass(&self.shard, passing);
         let begin = |(owner, removals): (ShardId, Vec<Removal>)| {
             let done = self.shard.call_with(owner, move |shard, answer| {
                 let shard = Rc::clone(shard);
@@ -345,6 +406,8 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted) -> Vec<Candidate> {
     let candidate = |partition: &Rc<Partition>| Candidate {
         shard: shard.id(),
         slot: partition.log().slot(),
+        followed: is_follower(partition).then(|| partition.log().key()),
+        has_leader_holds: false,
         segments: super::ages::aged(shard, partition, partition.log().segments()).0,
         bounds: eviction::bounds(shard, partition),
         delete: partition.config().cleanup_policy.is_delete

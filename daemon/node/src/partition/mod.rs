@@ -100,7 +100,7 @@ impl std::fmt::Debug for Partition {
 
 impl Observer for Partition {
     fn hold_from(&self) -> Option<i64> {
-        crate::housekeeping::holds::hold_from(&*self.shard.upgrade()?, self)
+        crate::housekeeping::holds::compaction_end(&*self.shard.upgrade()?, self)
     }
 
     fn may_return_to(&self, node: replication::NodeId) -> bool {
@@ -344,7 +344,12 @@ impl Partition {
     pub(crate) fn set_config(&self, config: Arc<TopicConfig>) {
         self.replica
             .set_log_config(log_config(&self.topic, &config));
+        let first_offset = self.first_offset();
         *self.config.borrow_mut() = config;
+        // Tiering is turned off, which gives up the evicted records.
+        if self.first_offset() > first_offset {
+            self.wake_readers();
+        }
     }
 
     /// Why the partition accepts nothing, if so.

@@ -149,10 +149,10 @@ pub fn reload(shard: &Shard) {
     shard.readers.changed.notify();
 }
 
-/// Updates a follower's positions of transforms, which the floor does not cover. After a failure
-/// the earlier ones stay, which hold more.
-pub(crate) async fn refresh_transforms(shard: &Rc<Shard>, partition: &Partition) {
-    let (kind, role) = (ReaderKind::Transform, partition.role());
+/// Updates a follower's positions of one kind, which the floor may not cover. After a failure the
+/// earlier ones stay, which hold more.
+pub(crate) async fn refresh(shard: &Rc<Shard>, partition: &Partition, kind: ReaderKind) {
+    let role = partition.role();
     let is_due = !partition.decides_start()
         && partition
             .readers()

@@ -26,7 +26,7 @@ pub use storage::readers::{
 use storage::room::Unmirrored;
 
 pub use self::forget::{ForgetError, forget};
-pub(crate) use self::load::refresh_transforms;
+pub(crate) use self::load::refresh;
 pub use self::load::{announce, reload};
 pub(crate) use self::report::sample;
 pub use self::report::{of_cluster, of_node, of_shard};

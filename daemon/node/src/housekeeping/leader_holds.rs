@@ -1,0 +1,110 @@
+//! What lets a node at `storage.bytes.max` treat the logs that it follows like those that it leads.
+//!
+//! It plans with the leaders' holds, and may then ask them to pass these. Otherwise it would delete
+//! even the newest records of its own partitions, and then stop those of the other leaders.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use runtime::task;
+use serde::{Deserialize, Serialize};
+use storage::LogKey;
+use storage::disk::Clock;
+use storage::room::Unmirrored;
+
+use super::eviction;
+use super::log_start_requests::queue;
+use crate::limits::{LOG_START_REQUEST_TIMEOUT, PEER_SHORTAGE_TIME};
+use crate::peers::{self, Call};
+use crate::shard::Shard;
+
+/// The first offsets that a partition's readers hold.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct LeaderHolds {
+    pub(super) firm: Option<i64>,
+    pub(super) yielding: Option<i64>,
+    /// `None` if the firm hold never gives way.
+    pub(super) priority: Option<u8>,
+}
+
+/// Asks a node for the holds of the partitions that it leads.
+#[derive(Serialize, Deserialize)]
+struct AskHolds;
+
+impl Call for AskHolds {
+    const ID: u16 = 210;
+    type Response = Vec<(LogKey, LeaderHolds)>;
+}
+
+/// Asks the leaders for these log starts, although they pass holds.
+#[derive(Clone, Serialize, Deserialize)]
+struct PassHolds(Vec<(LogKey, i64)>);
+
+impl Call for PassHolds {
+    const ID: u16 = 211;
+    type Response = ();
+}
+
+pub(super) fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _, _: AskHolds, _| async move {
+        let mut all = Vec::new();
+        for id in 0..shard.shard_count() {
+            all.extend(shard.call(id, |there| of_shard(there)).await);
+        }
+        (all, Bytes::new())
+    });
+    peers::serve(shard, |shard, _, request: PassHolds, _| async move {
+        for id in 0..shard.shard_count() {
+            let PassHolds(starts) = request.clone();
+            shard.send(id, move |there| {
+                for (key, offset) in starts {
+                    queue(there, (key, true), offset);
+                }
+            });
+        }
+        ((), Bytes::new())
+    });
+}
+
+fn of_shard(shard: &Shard) -> Vec<(LogKey, LeaderHolds)> {
+    let until = shard.clock().now() + PEER_SHORTAGE_TIME;
+    shard.state().room_orders().peer_short_until.set(until);
+    let partitions = shard.state().partitions().all();
+    let led = partitions
+        .iter()
+        .filter(|one| one.is_ready() && !one.awaits_positions());
+    led.map(|partition| {
+        let holds = LeaderHolds {
+            firm: eviction::bounds(shard, partition).hold_from,
+            yielding: partition.holds(shard).yielding_from(),
+            priority: match super::holds::when_full(shard, partition) {
+                Unmirrored::Goes { priority } => Some(priority),
+                Unmirrored::Stays => None,
+            },
+        };
+        (partition.log().key(), holds)
+    })
+    .collect()
+}
+
+/// The holds on the other nodes, as far as they respond. Release 0.2.0 does not.
+pub(super) async fn ask(shard: &Rc<Shard>) -> BTreeMap<LogKey, LeaderHolds> {
+    let mut all = BTreeMap::new();
+    if shard.is_clustered() {
+        for (_, response) in peers::call_others(shard, AskHolds, LOG_START_REQUEST_TIMEOUT).await {
+            all.extend(response.into_iter().flat_map(|(holds, _)| holds));
+        }
+    }
+    all
+}
+
+/// Requests log starts beyond the holds. Each leader's own `when.full` still decides.
+pub(super) fn pass(shard: &Rc<Shard>, starts: Vec<(LogKey, i64)>) {
+    if !starts.is_empty() {
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            peers::call_others(&shard, PassHolds(starts), LOG_START_REQUEST_TIMEOUT).await;
+        });
+    }
+}

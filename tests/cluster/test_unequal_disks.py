@@ -1,0 +1,66 @@
+"""`when.full = "drop_oldest"` in an outage, on nodes whose `storage.bytes.max` differ."""
+
+import os
+
+import pytest
+from confluent_kafka import Producer
+
+from support import Broker, losses, tiered, wait_until
+from support.kafka import EARLIEST, Connection
+from support.s3 import Bucket
+
+
+def start(make_cluster, settings=None, tables=""):
+    cluster = make_cluster(settings=settings, start=False)
+    for node, limit in zip(cluster.nodes, ("40M", "8M", "8M"), strict=True):
+        node.settings |= {"storage.bytes.max": limit, "storage.pack": "off"}
+        node.tables = tables
+    cluster.start()
+    return cluster
+
+
+def produce(cluster, pairs):
+    """Each key and value to all three partitions."""
+    settings = {"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True}
+    producer, errors = Producer(settings | {"on_delivery": lambda one, _: errors.append(one)}), []
+    for key, value in pairs:
+        for partition in range(3):
+            producer.produce("t", value, key, partition)
+        assert producer.flush(90) == 0, "appends are refused"
+    assert not any(errors)
+
+
+@pytest.mark.parametrize("reader", ["mirror", "upload"])
+def test_the_oldest_records_of_all_leaders_go_and_intake_continues(make_cluster, tmp_path, reader):
+    with Bucket(tmp_path) as bucket:
+        if reader == "mirror":
+            table = losses.mirror_table(Broker(tmp_path / "centre").bootstrap)
+            cluster, configs = start(make_cluster, tables=table), {}
+        else:
+            cluster = start(make_cluster, bucket.settings)
+            configs = {"remote.storage.enable": "true"}
+        cluster.create_topic("t", 3, configs=configs)
+        bucket.fail_all("down")
+        produce(cluster, [(None, os.urandom(50_000))] * 130)
+
+        def starts():
+            return [tiered.offset(cluster.leader("t", one), "t", EARLIEST, one) for one in range(3)]
+
+        assert all(50 < one < 115 for one in starts()), starts()
+        listed = cluster.nodes[0].admin_json
+        wait_until(lambda: listed("/losses")["lost_records"] == sum(starts()), "the losses")
+
+
+def test_a_compacted_backlog_shrinks_and_keeps_its_tombstones(make_cluster, tmp_path):
+    centre = Broker(tmp_path / "centre")
+    cluster = start(make_cluster, tables=losses.mirror_table(centre.bootstrap))
+    cluster.create_topic("t", 3, configs={"cleanup.policy": "compact", "delete.retention.ms": 1})
+    pairs = [(b"deleted", None), *((b"%d" % (n % 3), os.urandom(50_000)) for n in range(180))]
+    produce(cluster, pairs)
+    cluster.wait_until_in_sync("t")
+    cluster.leader("t").kill()
+    with centre, Connection(centre.bootstrap) as kafka:
+        wait_until(lambda: "t" in centre.cli("topic", "list").stdout.split(), "the target")
+        wait_until(lambda: pairs[-1] in [one[:2] for one in kafka.read("t")], "the mirror")
+        found = [one[:2] for one in kafka.read("t")]
+        assert dict(found) == dict(pairs) and len(set(found)) == len(found)
