@@ -16,8 +16,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kafka_lite::catalog::{
-    CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, OFFSETS_TOPIC, SCHEMAS_TOPIC,
-    TRANSFORMS_TOPIC,
+    CatalogSnapshot, MIRROR_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC,
+    SCHEMAS_TOPIC, TRANSFORMS_TOPIC,
 };
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::{
@@ -34,14 +34,18 @@ use crate::store::{Request, Store, TierError};
 use crate::sweep::Sweep;
 
 /// The topics whose live records are saved. MQTT sessions and transactions cannot continue on a
-/// restored site, so theirs are not.
-pub const SAVED_TOPICS: [&str; 5] = [
+/// restored site, so of `__mqtt_sessions` only the keys of bridges are.
+pub const SAVED_TOPICS: [&str; 6] = [
     OFFSETS_TOPIC,
     MIRROR_TOPIC,
     MQTT_RETAINED_TOPIC,
     TRANSFORMS_TOPIC,
     SCHEMAS_TOPIC,
+    MQTT_SESSIONS_TOPIC,
 ];
+
+/// What the keys of bridges begin with; see docs/formats/mqtt-sessions.md.
+const BRIDGE_KEYS: &[u8] = b"F";
 
 const MAGIC: [u8; 4] = *b"SLST";
 const VERSION: [u8; 4] = 1_u32.to_be_bytes();
@@ -368,13 +372,19 @@ impl<S: Store> Upload<'_, S> {
 
     /// The offsets of the latest record of each key, unless that is a tombstone. Only a hash of
     /// each key is kept, so that memory does not depend on the size of the records.
-    async fn live_offsets(&mut self, logs: &impl Logs, log: LogKey) -> Result<Vec<i64>, TierError> {
+    async fn live_offsets(
+        &mut self,
+        logs: &impl Logs,
+        log: LogKey,
+        key_prefix: &[u8],
+    ) -> Result<Vec<i64>, TierError> {
         let (mut latest, mut unread) = (BTreeMap::new(), 0..i64::MAX);
         while !unread.is_empty() {
             let term = read_on(logs, log, &mut unread, |record| {
                 let mut hasher = DefaultHasher::new();
-                hasher.write(record.key.unwrap_or_default());
-                match record.value {
+                let key = record.key.unwrap_or_default();
+                hasher.write(key);
+                match record.value.filter(|_| key.starts_with(key_prefix)) {
                     Some(_) => latest.insert(hasher.finish(), record.offset),
                     None => latest.remove(&hasher.finish()),
                 };
@@ -387,8 +397,13 @@ impl<S: Store> Upload<'_, S> {
         Ok(offsets)
     }
 
-    async fn add_log(&mut self, logs: &impl Logs, log: LogKey) -> Result<(), TierError> {
-        let live = self.live_offsets(logs, log).await?;
+    async fn add_log(
+        &mut self,
+        logs: &impl Logs,
+        log: LogKey,
+        key_prefix: &[u8],
+    ) -> Result<(), TierError> {
+        let live = self.live_offsets(logs, log, key_prefix).await?;
         let Some((first, last)) = live.first().zip(live.last()) else {
             return Ok(());
         };
@@ -463,16 +478,16 @@ impl Backup {
         upload.add_catalog(catalog).await?;
         for topic in SAVED_TOPICS.iter().filter_map(|name| catalog.topic(name)) {
             let topic_id = topic.topic_id;
+            let key_prefix = match &*topic.name {
+                MQTT_SESSIONS_TOPIC => BRIDGE_KEYS,
+                _ => &[],
+            };
             for partition in (0..).take(topic.partitions.len()) {
-                upload
-                    .add_log(
-                        logs,
-                        LogKey {
-                            topic_id,
-                            partition,
-                        },
-                    )
-                    .await?;
+                let log = LogKey {
+                    topic_id,
+                    partition,
+                };
+                upload.add_log(logs, log, key_prefix).await?;
             }
         }
         let key = self.save_manifest(&mut upload, now_ms).await?;

@@ -241,7 +241,10 @@ pub(crate) async fn run(shard: &Rc<Shard>) -> Result<Flushed, TierError> {
     };
     let mut partitions: Vec<_> = tiered_logs(&catalog).into_iter().filter_map(new).collect();
     flush_logs(shard, &mut partitions).await;
-    if !shard.settings().mirrors.is_empty() || catalog.topic(TRANSFORMS_TOPIC).is_some() {
+    if !shard.settings().mirrors.is_empty()
+        || !shard.settings().mqtt_bridges.is_empty()
+        || catalog.topic(TRANSFORMS_TOPIC).is_some()
+    {
         task::sleep((began + CURSOR_DELAY).saturating_sub(shard.clock().now())).await;
     }
     let state_error = save_state(shard).await.err();

@@ -74,6 +74,20 @@ impl History {
         self.index_cuts();
     }
 
+    /// The site is restored, and its partitions have these ends. The catalog's versions begin anew,
+    /// so the changes are numbered from 1.
+    pub fn handle_restored(&mut self, ends: &[(PartitionName, i64)]) {
+        for &(name, end) in ends {
+            self.lower_cuts(name, end);
+        }
+        let spans = self.topics.values().flatten();
+        let versions: BTreeSet<_> = spans.map(|span| span.closed_at).collect_by_insert();
+        for span in self.topics.values_mut().flatten() {
+            span.closed_at = versions.range(..=span.closed_at).count() as u64;
+        }
+        self.index_cuts();
+    }
+
     fn lower_cuts(&mut self, name: PartitionName, end: i64) {
         let index = usize::try_from(name.partition).unwrap_or(usize::MAX);
         let spans = self.topics.get_mut(&name.topic_id).into_iter().flatten();

@@ -3,6 +3,7 @@
 mod check;
 mod downlink;
 mod restore;
+mod rules;
 
 use std::future::Future;
 use std::path::PathBuf;

@@ -96,6 +96,7 @@ impl RestoreArguments {
             node_id,
         ))?;
         let downlinks = continue_downlinks(&mut restored, &state.catalog)?;
+        super::rules::fit_history(&mut restored, &state.catalog);
         if let Some(empty) = empty {
             write(config, empty, &restored).map_err(failed)?;
         }
