@@ -276,5 +276,31 @@ def test_a_local_topic_made_anew_on_another_shard_goes_on_where_the_old_one_was(
     assert min(metric(gateway, "downlink_records_total")) > 0, "it is on the same shard"
 
 
+def test_latest_skips_nothing_of_a_named_topic_that_is_created_later(mirrored):
+    pair = mirrored("sluice", **KEYS | {"downlink.start": "latest", "downlink.topics": [TOPIC]})
+    gateway, centre = pair.gateway, pair.centre
+    wait_for(lambda: "does not exist at the centre" in gateway.log())
+    mirror_command(gateway, "pause", "hq")
+    create_topic(centre, TOPIC, {}, partitions=1)
+    send(centre, [b"first"])
+    mirror_command(gateway, "resume", "hq")
+    wait_until_brought(gateway, 1, seconds=20)
+
+
+def test_a_topic_that_returns_with_fewer_partitions_leaves_no_fault(mirrored):
+    pair = mirrored("sluice", **KEYS)
+    gateway, centre = pair.gateway, pair.centre
+
+    def faults():
+        return [bool(one["fault"]) for one in lanes(gateway)[1]]
+
+    create_topic(centre, TOPIC, {}, partitions=2)
+    wait_for(lambda: faults() == [False, False])
+    delete_topic(centre, TOPIC)
+    wait_for(lambda: faults() == [True, True])
+    create_topic(centre, TOPIC, {}, partitions=1)
+    wait_for(lambda: faults() == [False, False], 20)
+
+
 def values(broker):
     return [message.value() for message in read_messages(broker.bootstrap, TOPIC)]

@@ -246,3 +246,24 @@ def test_a_site_that_is_not_ascii_keeps_its_own_label_over_restarts(mirrored):
     (name,) = [one for one in admin_of(pair.centre).list_topics(timeout=20).topics if "." in one]
     assert re.fullmatch(r"_____-[0-9a-f]{8}\.other", name)
     wait_for(lambda: [value for _, value in placed(pair.centre, name)] == [b"1", b"2"])
+
+
+@pytest.mark.parametrize("mapping", ["sticky", "key"])
+def test_idle_partitions_follow_a_target_that_returns_smaller(mirrored, mapping):
+    pair = mirrored("sluice", partitions=mapping)
+    gateway, centre = pair.gateway, pair.centre
+
+    def deliver(partitions, total):
+        for partition in partitions:
+            produce(gateway, "events", b"1", partition, key=b"%d" % partition)
+        wait_for(lambda: len(read_messages(centre.bootstrap, "events")) == total, 30)
+
+    for broker in (centre, gateway):
+        create_topic(broker, "events", {}, partitions=4)
+    deliver(range(4), 4)
+    delete_topic(centre, "events")
+    create_topic(centre, "events", {}, partitions=1)
+    # The others learn of the change from this one's metadata, and get no error themselves.
+    deliver([0], 1)
+    deliver([1, 2, 3], 4)
+    wait_for(lambda: "cannot deliver" not in gateway.status_text(), 30)

@@ -112,6 +112,9 @@ impl Downlink {
             let fault = self.link.metadata.fault(&inlet.topic);
             if let Some(fault) = fault {
                 inlet.fault = Some(fault.to_owned());
+            } else if self.link.metadata.topic(&inlet.topic).is_some() {
+                // The topic has fewer partitions now, so there is nothing to fetch.
+                inlet.fault = None;
             }
             return;
         };
@@ -241,6 +244,8 @@ impl Downlink {
             return;
         }
         let info = self.link.metadata.topic(&inlet.topic);
+        // A topic that was created while the downlink waited for it has no history to skip.
+        let info = info.filter(|_| !self.link.metadata.was_awaited(&inlet.topic));
         let partitions = info.map_or(0, |info| info.leaders.len());
         self.outputs.push_back(DownlinkOutput::Find {
             topic: inlet.topic.clone(),

@@ -63,6 +63,8 @@ pub(crate) struct Metadata {
     /// Topics that lanes want, and how many partitions one that is missing gets.
     wanted: BTreeMap<String, i32>,
     missing: BTreeSet<String>,
+    /// Full names of the selection that were missing before they were first found.
+    awaited: BTreeSet<String>,
     /// Missing topics for which there are records.
     needed: BTreeSet<String>,
     topics: BTreeMap<String, TopicInfo>,
@@ -106,6 +108,7 @@ impl Metadata {
             absence: Backoff::default(),
             wanted: BTreeMap::new(),
             missing: BTreeSet::new(),
+            awaited: BTreeSet::new(),
             needed: BTreeSet::new(),
             topics: BTreeMap::new(),
             brokers: BTreeMap::new(),
@@ -147,6 +150,11 @@ impl Metadata {
     /// Whether the centre has said that a topic does not exist.
     pub(crate) fn is_missing(&self, topic: &str) -> bool {
         self.missing.contains(topic)
+    }
+
+    /// Whether a selected topic did not exist when it was first requested by name.
+    pub(crate) fn was_awaited(&self, topic: &str) -> bool {
+        self.awaited.contains(topic)
     }
 
     /// Requests the metadata again at this time at the latest.
@@ -366,9 +374,10 @@ impl Metadata {
         // Why a topic could not be created stays visible between the attempts.
         let fault = self.faults.remove(name);
         if topic.error_code == ErrorCode::UnknownTopicOrPartition {
-            self.topics.remove(name);
-            self.missing.insert(name.to_owned());
+            let was_known = self.topics.remove(name).is_some();
+            let is_first = self.missing.insert(name.to_owned()) && !was_known;
             if self.selection.is_some() {
+                self.awaited.extend(is_first.then(|| name.to_owned()));
                 self.faults.insert(name.to_owned(), missing_fault(name));
                 return true;
             }

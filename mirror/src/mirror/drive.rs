@@ -168,6 +168,10 @@ impl Mirror {
         if !must_wait && !is_resting(now, &self.options, lane) {
             self.advance_phase(now, lane);
         }
+        if !lane.is_lagging() && !lane.is_unconfirmed() && !lane.needs_check() {
+            // No request is left whose success would clear it.
+            lane.last_fault = None;
+        }
         self.pace_refusals(now, lane);
         self.send_dead_letter(now, lane);
         self.write_lane(now, lane);
@@ -175,8 +179,14 @@ impl Mirror {
     }
 
     fn advance_phase(&mut self, now: &Now, lane: &mut Lane) {
-        if self.link.metadata.is_unneeded(&lane.target_topic) && lane.outstanding() == 0 {
-            // It does not exist, or was deleted.
+        let metadata = &self.link.metadata;
+        let has_shrunk = !matches!(lane.phase, Phase::Placing)
+            && lane.progress.target.as_ref().is_some_and(|target| {
+                self.is_replaced(target)
+                    && metadata.target(&target.topic, target.partition).is_none()
+            });
+        if (has_shrunk || metadata.is_unneeded(&lane.target_topic)) && lane.outstanding() == 0 {
+            // The target partition does not exist, so no response would move the lane.
             lane.enter_placing();
         }
         match lane.phase {

@@ -109,7 +109,7 @@ impl Mirror {
     }
 
     /// Whether the target's name now stands for another log. An upgrade may give a topic its id.
-    fn is_replaced(&self, target: &Target) -> bool {
+    pub(super) fn is_replaced(&self, target: &Target) -> bool {
         let metadata = &self.link.metadata;
         metadata.topic(&target.topic).is_some_and(|info| {
             let has_ids = !info.topic_id.is_zero() && !target.topic_id.is_zero();
