@@ -373,7 +373,10 @@ pub const BRIDGE_SLOW_LOSS: (Duration, u32) = (Duration::from_secs(5), 4);
 /// after it has accepted a later one of the topic. Then it becomes a dead letter.
 pub const BRIDGE_REPEATS: u32 = 8;
 
-/// Pause of all sending after the broker has reported an exceeded quota.
+/// A connection that ends this soon after a negative PUBACK was closed for that message.
+pub const BRIDGE_CLOSING_TIME: Duration = Duration::from_secs(2);
+
+/// Pause of all sending after an exceeded quota, or a refusal that is likely to end the connection.
 pub const BRIDGE_QUOTA_PAUSE: Duration = Duration::from_millis(500);
 
 /// Bytes above which messages that keep closing the connection may be too large for the broker.

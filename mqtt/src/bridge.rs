@@ -201,6 +201,11 @@ impl Bridge {
         self.handle_echo(packet_id);
     }
 
+    /// A message of a batch can never be stored. Its outcome acknowledges it.
+    pub fn handle_skipped(&mut self) {
+        self.counts.skipped += 1;
+    }
+
     fn overflows(&mut self, packet_id: Option<u16>) -> bool {
         let is_full = !self.can_receive();
         self.has_overflowed |= is_full && packet_id.is_some();

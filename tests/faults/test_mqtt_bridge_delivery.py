@@ -7,6 +7,7 @@ import signal
 import pytest
 
 from mqtt_client import Client
+from relay import Relay
 from support import Broker, wait_until
 from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
 from support.kafka import Connection
@@ -252,3 +253,48 @@ def test_forwarding_continues_while_inbound_messages_cannot_be_stored(tmp_path, 
         gateway.cli("transform", "resume", "t")
         wait_until(lambda: status(gateway)["stored"] >= 15, "the commands")
         assert [json.loads(one)["n"] for one in stored(gateway, "down")] == list(range(15))
+
+
+@pytest.mark.parametrize("cause", ["acl", "size"])
+def test_a_close_after_each_refusal_does_not_hold_other_topics(tmp_path, make_mosquitto, cause):
+    acl = tmp_path / "acl"
+    acl.write_text("topic read #\ntopic write plant/a\n")
+    limit = {"acl": f"acl_file {acl}", "size": "message_size_limit 5"}[cause]
+    mosquitto = make_mosquitto(limit, "max_queued_messages 0")
+    reader = subscriber(mosquitto.port, "#")
+    with Broker(tmp_path, tables=bridge_table(mosquitto.port)) as gateway:
+        refused = [(f"plant/b{number}", b"refused") for number in range(15)]
+        publish(gateway.mqtt_port, [*refused, *numbered(0, 3)])
+        assert take(reader, 3) == numbered(0, 3)
+        wait_for_counts(gateway, **{{"acl": "denied_topics", "size": "dead_letters"}[cause]: 15})
+
+
+def test_an_inbound_message_that_fits_no_topic_is_skipped(tmp_path, make_mosquitto):
+    mosquitto = make_mosquitto()
+    table = bridge_table(mosquitto.port, filters=["cmd/#"])
+    with Broker(tmp_path, {"message.max.bytes": 10_000}, table) as gateway:
+        wait_until_running(gateway)
+        reader = subscriber(gateway.mqtt_port, "#")
+        publish(mosquitto.port, [("cmd/a", bytes(20_000)), ("cmd/a", b"next")])
+        assert take(reader, 1) == [("cmd/a", b"next")]
+        assert stored(gateway, "mqtt.dead-letter") == [None]
+        wait_until(lambda: "bridge cloud skipped" in gateway.status_text(), "the warning")
+
+
+def test_both_sides_retain_the_same_value_after_an_outage(tmp_path, make_mosquitto, request):
+    mosquitto = make_mosquitto()
+    link = Relay(f"127.0.0.1:{mosquitto.port}")
+    request.addfinalizer(link.close)
+    table = bridge_table(0, address=link.bootstrap, filters=["plant/#"])
+    with Broker(tmp_path, tables=table) as gateway:
+        wait_until_running(gateway)
+        link.cut()
+        publish(mosquitto.port, [("plant/a", b"centre")], retain=True)
+        publish(gateway.mqtt_port, [("plant/a", b"site")], retain=True)
+        wait_for_counts(gateway, lag_records=1)
+        link.mend()
+        wait_until(lambda: status(gateway)["acknowledged"] == 1, "the centre's message")
+        wait_for_counts(gateway, messages=1)
+        assert stored(gateway) == [b"site", b"centre"]
+        for port in (mosquitto.port, gateway.mqtt_port):
+            assert take(subscriber(port, "#"), 1) == [("plant/a", b"site")]

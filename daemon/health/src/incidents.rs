@@ -108,7 +108,7 @@ const COUNTERS: &[Counter] = counters! {
         "enable persistence at the bridged broker";
     "sluice_mqtt_bridge_skipped_total" => Loss,
         "bridge {name} skipped {count} of the other broker", "message",
-        "see mqtt.dead-letter; raise mqtt.packet.max.bytes, or free the disk";
+        "see mqtt.dead-letter; raise the limit that it names, or free the disk";
     "sluice_transform_rejected_records_total" => Refusal,
         "transform {name} rejected {count}", "record", "see `sluice transform logs`";
     "sluice_disk_failures_total" => Repeated,

@@ -295,6 +295,14 @@ async fn append_one(
         Urgency::Prompt,
     )
     .await;
+    if matches!(&result, Ok(Err(fault)) if self::is_too_large(fault.error))
+        && !topics::is_limit_too_low(shard, place, &message.payload)
+    {
+        // The remote broker would send it for ever, ahead of all others.
+        let reason = format!("it exceeds max.message.bytes of topic {}", member.1.topic);
+        crate::bridge::report_too_large(shard, client_id, &message.topic, &reason).await;
+        return Ok(None);
+    }
     told(shard, &member.1.topic, (place, 0), &result)
 }
 

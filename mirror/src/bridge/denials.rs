@@ -64,6 +64,8 @@ struct Trial {
 struct Denial {
     name: Arc<str>,
     refusal: Refusal,
+    /// The broker has closed a connection after its reason code.
+    has_closed: bool,
     since: Duration,
     first_timestamp_ms: i64,
     phase: Phase,
@@ -107,9 +109,14 @@ impl Trial {
 }
 
 impl Denial {
+    /// Whether each attempt costs a connection.
+    fn closes(&self) -> bool {
+        self.has_closed || self.refusal == Refusal::Closed
+    }
+
     /// The messages of a long trial.
     fn trial_max(&self) -> usize {
-        let is_expensive = self.refusal == Refusal::Closed || self.trial.bytes > LARGE_BATCH_BYTES;
+        let is_expensive = self.closes() || self.trial.bytes > LARGE_BATCH_BYTES;
         if is_expensive {
             2
         } else {
@@ -174,9 +181,7 @@ impl Denials {
                 denial.trial.has_untried = true;
                 Turn::Wait
             }
-            Phase::Trial if denial.refusal == Refusal::Closed || !denial.wants_more() => {
-                Turn::SendAlone
-            }
+            Phase::Trial if denial.closes() || !denial.wants_more() => Turn::SendAlone,
             Phase::Trial => Turn::Send,
         }
     }
@@ -215,6 +220,7 @@ impl Denials {
         let denial = self.topics.entry(key).or_insert_with(|| Denial {
             name: String::from_iter(message.topic.chars().take(NAME_CHARACTERS)).into(),
             refusal,
+            has_closed: false,
             since: now.monotonic,
             first_timestamp_ms: message.timestamp_ms,
             phase: Phase::Trial,
@@ -230,6 +236,17 @@ impl Denials {
             denial.trial.add(message);
         }
         key
+    }
+
+    /// The connection has ended right after the reason code for a message of this topic.
+    pub(super) fn handle_closed(&mut self, topic: TopicKey) {
+        if let Some(denial) = self.topics.get_mut(&topic) {
+            denial.has_closed = true;
+        }
+    }
+
+    pub(super) fn has_closed(&self, topic: TopicKey) -> bool {
+        self.topics.get(&topic).is_some_and(|one| one.has_closed)
     }
 
     pub(super) fn handle_accepted(&mut self, now: &Now, topic: TopicKey, has_overtaken: bool) {
@@ -262,11 +279,7 @@ impl Denials {
             return;
         };
         let (packets, connection) = BRIDGE_ATTEMPT_BYTES;
-        let each = if denial.refusal == Refusal::Closed {
-            connection
-        } else {
-            packets
-        };
+        let each = if denial.closes() { connection } else { packets };
         let bytes = denial.trial.bytes + denial.trial.messages * each;
         let factor = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         let spent_until = match denial.trial.bytes > LARGE_BATCH_BYTES {

@@ -7,9 +7,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::deferred::TopicKey;
 use super::refusal::{Next, Refusal};
 use super::{ForwardOptions, Forwarder, Message, State};
-use crate::limits::{ANSWER_TIMEOUT, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK, SILENCE_TIMEOUT};
+use crate::limits::{
+    ANSWER_TIMEOUT, BRIDGE_CLOSING_TIME, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK, SILENCE_TIMEOUT,
+};
 use crate::pace::{Pace, Passage};
 use crate::rate::Rate;
 use crate::time::Now;
@@ -56,6 +59,8 @@ pub(super) struct Window {
     size: usize,
     pub(super) limits: BrokerLimits,
     paused_until: Duration,
+    /// If the last PUBACK was a refusal: its topic and time.
+    refused: Option<(TopicKey, Duration)>,
     next_number: u64,
     next_packet_id: u16,
     /// Since when the oldest message in flight is the oldest.
@@ -73,6 +78,7 @@ impl Window {
             size: 1,
             limits: BrokerLimits::NONE,
             paused_until: Duration::ZERO,
+            refused: None,
             next_number: 0,
             next_packet_id: FIRST_PACKET_ID,
             waiting_since: Duration::ZERO,
@@ -197,6 +203,7 @@ impl Forwarder {
             return false;
         };
         window.pace.handle_answered(now, sent.passage);
+        window.refused = None;
         if index == Some(0) {
             if now.monotonic < window.waiting_since + SILENCE_TIMEOUT {
                 window.timeout = SILENCE_TIMEOUT;
@@ -210,13 +217,16 @@ impl Forwarder {
             let refusal = Refusal::Code(code);
             let topic = self.entry(sent.number).map(|entry| entry.topic_key);
             // The quota of one topic must not slow the others for good.
-            if refusal == Refusal::QUOTA
-                && topic.and_then(|one| self.denials.refusal(one)).is_none()
-            {
+            let is_throttled = refusal == Refusal::QUOTA
+                && topic.and_then(|one| self.denials.refusal(one)).is_none();
+            // A message on a connection that is about to end would count as tried.
+            if is_throttled || topic.is_some_and(|one| self.denials.has_closed(one)) {
                 (self.window.size, self.window.paused_until) =
                     (1, now.monotonic + BRIDGE_QUOTA_PAUSE);
             }
-            self.deny(now, sent.number, refusal);
+            if self.deny(now, sent.number, refusal) {
+                self.window.refused = topic.map(|topic| (topic, now.monotonic));
+            }
             return false;
         }
         let bytes = self
@@ -240,6 +250,12 @@ impl Forwarder {
             self.reopen(one.number);
         }
         (self.window.size, self.window.next_number) = (1, 0);
+        if let Some((topic, at)) = self.window.refused.take()
+            && now.monotonic < at + BRIDGE_CLOSING_TIME
+        {
+            self.denials.handle_closed(topic);
+            return true;
+        }
         let alone = sent.front().filter(|_| sent.len() == 1 && !has_other_cause);
         let time = now.monotonic.saturating_sub(self.window.waiting_since);
         alone.is_some_and(|one| self.blame(now, one.number, time))

@@ -143,6 +143,14 @@ impl<'a> OwnMessages<'a> {
             || is_early && waiting.any(|one| one.payload == *payload)
     }
 
+    /// Whether the site is about to replace the broker's retained message of `remote` with that of
+    /// `local`. Retaining the broker's would leave each side with the value of the other.
+    pub(super) fn replaces(&self, remote: &str, local: &str) -> bool {
+        let is_newer = |one: &mirror::bridge::Message| one.is_retained && &*one.topic == remote;
+        self.local_topic(remote) == Some(local)
+            && (self.bridge.forward.as_ref()).is_some_and(|one| one.core().waiting().any(is_newer))
+    }
+
     /// The topic whose messages are forwarded to this one.
     fn local_topic<'t>(&self, remote: &'t str) -> Option<&'t str> {
         let selection = &self.bridge.config.forward.selection;

@@ -150,25 +150,47 @@ fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
     })
 }
 
+/// Leaves a dead letter without a value for a message of the broker that cannot be stored.
+async fn report_skipped(shard: &Rc<Shard>, bridge: &str, topic: &str, reason: &str) {
+    refusals::BRIDGE_SKIPPED.reached(format_args!("bridge {bridge}, topic {topic:?}: {reason}"));
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    let headers = [(BRIDGE_HEADER, bridge), (ERROR_HEADER, reason)].map(header);
+    let added = builder.append(
+        shard.wall_clock_ms(),
+        Some(topic.as_bytes()),
+        None,
+        &headers,
+    );
+    if added.is_ok() {
+        // The log and the counter have it in any case.
+        let _unwritten = append(shard, CATCH_ALL_TOPIC, builder).await;
+    }
+}
+
+/// [`report_skipped`] for the bridge with this client identifier.
+pub(crate) async fn report_too_large(
+    shard: &Rc<Shard>,
+    client_id: &str,
+    topic: &str,
+    reason: &str,
+) {
+    let bridges = super::state::forwarding(shard).bridges.borrow().clone();
+    let bridge = bridges.iter().find(|one| &*one.client_id == client_id);
+    if let Some(bridge) = bridge {
+        bridge.core().handle_skipped();
+    }
+    let name = bridge.map_or(client_id, |one| one.config.name.as_str());
+    report_skipped(shard, name, topic, reason).await;
+}
+
 impl BridgeTask {
-    /// Leaves a dead letter without a value for a message of the broker that cannot be stored.
+    /// [`report_skipped`] on the bridge's shard.
     pub(super) async fn report_skipped(&self, control: &Control, topic: Arc<str>, reason: String) {
         let name = self.config.name.clone();
-        refusals::BRIDGE_SKIPPED.reached(format_args!("bridge {name}, topic {topic:?}: {reason}"));
-        let written = control.ask_async(self.shard, |shard| async move {
-            let mut builder = BatchBuilder::new(BatchOptions::default());
-            let headers = [(BRIDGE_HEADER, &*name), (ERROR_HEADER, &*reason)].map(header);
-            builder
-                .append(
-                    shard.wall_clock_ms(),
-                    Some(topic.as_bytes()),
-                    None,
-                    &headers,
-                )
-                .ok()?;
-            append(&shard, CATCH_ALL_TOPIC, builder).await.ok()
+        let reported = control.ask_async(self.shard, |shard| async move {
+            report_skipped(&shard, &name, &topic, &reason).await;
         });
-        // The log and the counter have it in any case.
-        let _unwritten = written.await;
+        // A slow shard still reports it.
+        let _late = reported.await;
     }
 }

@@ -51,6 +51,7 @@ use tracing::warn;
 pub use self::commands::{Queued, Resend, ResendError, Start};
 use self::forward::Forward;
 use self::inbound::Check;
+pub(crate) use self::letters::report_too_large;
 use self::link::Link;
 pub use self::set::Bridges;
 pub(crate) use self::state::{Forwarding, load_cursor, unload_cursors};

@@ -381,11 +381,10 @@ impl<'a> Session<'a> {
         } else if self.own.contains(&inbound) {
             bridge.core().handle_echo(packet_id);
         } else {
-            inbound.message.topic = bridge
-                .config
-                .renaming()
-                .local(&inbound.message.topic)
-                .into();
+            let message = &mut inbound.message;
+            let local: Arc<str> = bridge.config.renaming().local(&message.topic).into();
+            message.retain = message.retain && !self.own.replaces(&message.topic, &local);
+            message.topic = local;
             bridge.core().handle_publish(packet_id, inbound.message);
         }
     }
