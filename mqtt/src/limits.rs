@@ -34,6 +34,9 @@ pub(crate) const WILL_PATIENCE_MS: u64 = 8_000;
 /// Persistent sessions of one shard. More are refused in CONNACK.
 pub const SESSIONS_MAX: usize = 10_000;
 
+/// Time offline, in ms, after which a session gives way to a new one on a full shard: 7 days.
+pub const SESSION_ABANDONED_MS: i64 = 7 * 86_400_000;
+
 /// Memory in bytes for the persistent sessions of one shard: about 100 per subscription and 32 per
 /// partition that they read. Beyond it their new subscriptions are refused in SUBACK. One session
 /// that takes all of it, plus one SUBSCRIBE, still fits a record of 8 MiB.

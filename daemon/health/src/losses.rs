@@ -56,6 +56,10 @@ fn of_reader(rows: &[&Row]) -> Option<Finding> {
     };
     let detail = format!("{loss}; last in {partition} ({cause})");
     let advice = match matches!(last.cause, Cause::DiskFull | Cause::Retention) {
+        true if last.reader_kind == RecipientKind::MqttSession => {
+            "see `sluice losses`; raise storage.bytes.max or the retention, or end an unused \
+             session by connecting once with its client id and a clean session"
+        }
         true => "see `sluice losses`; raise storage.bytes.max or the retention",
         false => "see `sluice losses`",
     };

@@ -27,7 +27,7 @@ limits! {
     PROTOCOL = "mqtt_protocol", "refusing an MQTT packet",
         "fix the client; no key changes this rule";
     BRIDGE_SKIPPED = "mqtt_bridge_skipped", "skipping a message of a bridged broker",
-        "raise mqtt.packet.max.bytes, or fix its publisher";
+        "raise mqtt.packet.max.bytes or max.message.bytes, or fix its publisher";
     CONNECT_SIZE = "mqtt_connect_size", "refusing an MQTT client: CONNECT is above 8 KiB",
         "shorten its will or password; no key changes this limit";
     TOPIC_NAME = "mqtt_topic_name", "refusing an MQTT packet: invalid topic name",
@@ -68,6 +68,9 @@ limits! {
         "raise memory, or lower shards";
     SESSIONS = "mqtt_sessions", "refusing an MQTT client: too many persistent sessions",
         "use clean sessions or a session expiry, or raise shards";
+    SESSION_EVICTED = "mqtt_session_evicted",
+        "too many persistent MQTT sessions: deleting one that has been offline for over 7 days",
+        "give clients fixed identifiers or clean sessions, or raise shards";
     SESSIONS_PER_USER = "mqtt_sessions_per_user",
         "refusing an MQTT client: its user has too many persistent sessions",
         "raise mqtt.sessions.per.user.max, or run `sluice user disconnect`";

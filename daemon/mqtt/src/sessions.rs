@@ -239,6 +239,9 @@ pub(super) async fn open(
             refusals::SESSIONS.reached(detail);
             ErrorCode::PolicyViolation
         })?;
+        if let Some(evicted) = &resumed.evicted {
+            refusals::SESSION_EVICTED.reached(format_args!("client {evicted:?}"));
+        }
         // Without the present version, a new session counts as older than its user's disconnect.
         let (session, catalog) = (&mut resumed.session, shard.catalog());
         let is_outdated = |user| is_disconnected(&catalog, user, session.catalog_version);

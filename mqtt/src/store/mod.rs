@@ -30,7 +30,7 @@ pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
 use kafka_lite::wall_clock::ExpiryClock;
 
-use crate::limits::{SESSION_BYTES_MAX, SESSIONS_MAX};
+use crate::limits::{SESSION_ABANDONED_MS, SESSION_BYTES_MAX, SESSIONS_MAX};
 use crate::session::{Intent, SendWindow, Session, SessionFormatError, SessionKey};
 
 /// What the caller has to do after a change.
@@ -52,6 +52,8 @@ pub struct Resumed {
     pub session: Session,
     /// Identifiers of QoS 2 publishes that are stored and wait for PUBREL.
     pub received_ids: Vec<u16>,
+    /// The client whose abandoned session was deleted for this one.
+    pub evicted: Option<Arc<str>>,
 }
 
 /// There are [`SESSIONS_MAX`] sessions already.
@@ -207,11 +209,15 @@ impl SessionStore {
     ) -> Result<(Resumed, Change), TooManySessions> {
         let client = self.clients.get(client_id);
         let stored = client.and_then(|client| client.session.as_ref());
-        if expiry_seconds > 0 && stored.is_none() && self.count >= SESSIONS_MAX {
-            return Err(TooManySessions);
+        let mut resumed = Resumed::default();
+        let is_full = self.count >= SESSIONS_MAX;
+        if expiry_seconds > 0 && stored.is_none() && (is_full || !self.accepts_subscriptions()) {
+            resumed.evicted = self.abandoned(&clock);
+            if is_full && resumed.evicted.is_none() {
+                return Err(TooManySessions);
+            }
         }
         let live = stored.filter(|session| !clean_start && !session.is_expired(&clock));
-        let mut resumed = Resumed::default();
         if let (Some(client), Some(session)) = (client, live) {
             resumed.is_present = true;
             resumed.session = session.clone();
@@ -221,6 +227,9 @@ impl SessionStore {
         if !resumed.is_present || expiry_seconds == 0 {
             change = self.discard(client_id);
         }
+        if let Some(evicted) = &resumed.evicted {
+            change.extend(self.discard(evicted));
+        }
         if expiry_seconds > 0 {
             resumed.session.expiry_seconds = expiry_seconds;
             resumed.session.ended_at_ms = None;
@@ -228,6 +237,16 @@ impl SessionStore {
             change.extend(self.save(client_id, resumed.session.clone()));
         }
         Ok((resumed, change))
+    }
+
+    /// The client that has been offline the longest, if for [`SESSION_ABANDONED_MS`]. Sessions of
+    /// MQTT 3 never expire, so clients with random identifiers would fill the store for good.
+    fn abandoned(&self, clock: impl ExpiryClock) -> Option<Arc<str>> {
+        let ages = self
+            .sessions()
+            .filter_map(|(id, one)| Some((clock.age_ms(one.ended_at_ms?)?, id)));
+        let (age_ms, client_id) = ages.max()?;
+        (age_ms >= SESSION_ABANDONED_MS).then(|| Arc::clone(client_id))
     }
 
     /// The user to whom the session of this client belongs, unless it has expired.

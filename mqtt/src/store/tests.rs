@@ -530,3 +530,30 @@ fn restarts_do_not_renew_a_session_that_was_connected_at_a_crash() {
     });
     assert_eq!(counts, [1, 1, 0]);
 }
+
+#[test]
+fn a_full_store_gives_up_only_its_longest_abandoned_session() {
+    use crate::limits::{SESSION_ABANDONED_MS, SESSIONS_MAX};
+
+    let mut broker = Broker::default();
+    for number in 0..SESSIONS_MAX {
+        broker.open(&number.to_string(), false, u32::MAX, 0);
+    }
+    for (client_id, ended_at_ms) in [("7", 1), ("8", 2)] {
+        let mut session = broker.store.session(client_id).unwrap().clone();
+        session.ended_at_ms = Some(ended_at_ms);
+        broker.append(|store| store.save(client_id, session));
+    }
+    let mut open = |client_id, now_ms| broker.store.open((client_id, None), false, 60, now_ms).ok();
+    assert!(open("a", SESSION_ABANDONED_MS).is_none());
+    let later_ms = SESSION_ABANDONED_MS + 2;
+    let (resumed, change) = open("a", later_ms).unwrap();
+    assert_eq!(resumed.evicted.as_deref(), Some("7"));
+    assert!(
+        change
+            .records
+            .contains(&(SessionKey::Session("7".to_owned()), None))
+    );
+    assert!(open("8", later_ms).unwrap().0.is_present);
+    assert!(open("b", later_ms).is_none(), "all are connected");
+}
