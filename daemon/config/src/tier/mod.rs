@@ -80,7 +80,10 @@ impl TierConfig {
             return fault("tier.credentials.file", "tier.endpoint needs it");
         }
         if !self.link.as_ref().is_none_or(is_known) {
-            return fault("tier.link", "no [[mirror]] has this name; an applied one must be in the files too");
+            return fault(
+                "tier.link",
+                "no [[mirror]] has this name; an applied one must be in the files too",
+            );
         }
         if !has_tls && self.tls_files != TlsFiles::default() {
             return fault("tier.endpoint", "tier.ssl.* is of no use without https://");

@@ -157,6 +157,8 @@ struct Removal {
     slot: LogSlot,
     log_start_offset: Option<i64>,
     closes_segment: bool,
+    /// The leader's holds allow it. If the leader is slow, more urgent records must not go instead.
+    is_agreed: bool,
 }
 
 impl RoomMaker {
@@ -317,6 +319,7 @@ impl RoomMaker {
                 slot: candidate.slot,
                 log_start_offset: plan.log_start_offsets.get(&place).copied(),
                 closes_segment: plan.roll.contains(&place),
+                is_agreed: candidate.has_leader_holds,
             };
             passing.extend(candidate.passing(removal.log_start_offset));
             if removal.log_start_offset.is_some() || removal.closes_segment {
@@ -451,7 +454,7 @@ async fn remove_all(shard: &Rc<Shard>, removals: Vec<Removal>) -> CarriedOut {
     let deadline = shard.clock().now() + LOG_START_REQUEST_TIMEOUT;
     for (partition, start, removal) in requested {
         let mut moved = wait_for_start(shard, partition, start, deadline).await;
-        if moved.is_err() && eviction::is_expected(partition, start) {
+        if moved.is_err() && (removal.is_agreed || eviction::is_expected(partition, start)) {
             continue;
         }
         if moved.is_ok() && removal.closes_segment {
