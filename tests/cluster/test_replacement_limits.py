@@ -37,8 +37,8 @@ def test_a_node_that_waits_during_a_promotion_becomes_the_standby(make_cluster):
     first.spawn()
     wait_until(lambda: "admission by" in first.log(), "the empty node to wait")
     second.cli("cluster", "promote", "--force")
-    # Its id is 4 if the promotion overtook a request of its own.
-    expected = [{2: "data", new: "standby"} for new in (3, 4)]
+    # If the promotion overtook a request of its own, the id 3 is used up.
+    expected = [{2: "data", new: "standby"} for new in (3, 1001)]
     wait_until(lambda: roles(second) in expected, "a new standby")
     wait_for_health(second, healthy=True, critical_nodes=[2])
     assert first.wait_until_serving() is None

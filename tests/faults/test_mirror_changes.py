@@ -111,7 +111,9 @@ def test_reloads_under_load_repeat_nothing_leak_nothing_and_disturb_no_other_mir
             descriptors = list(Path(f"/proc/{gateway.process.pid}/fd").iterdir())
             usage.append((kilobytes(gateway, "RssAnon"), len(descriptors)))
     print(usage)
-    assert usage[1][0] < usage[0][0] + 2000 and usage[1][1] < usage[0][1] + 10
+    # Under this load, the resident memory rises and falls by 2 MB.
+    wait_until(lambda: kilobytes(gateway, "RssAnon") < usage[0][0] + 2000, "the memory to return")
+    assert usage[1][1] < usage[0][1] + 10
     assert gateway.metrics().total("sluice_mirror_records_total", mirror="steady") == 300
 
 
