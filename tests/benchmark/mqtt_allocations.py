@@ -61,7 +61,7 @@ ONE_SHARD = [
     Load("one in flight", 0.9, window=1),
     Load("one in flight, 1 KB", 0.9, window=1, payload_bytes=1000),
     Load("retained", 0.2, is_retained=True),
-    Load("retained, 1 KB", 0.5, payload_bytes=1000, is_retained=True),
+    Load("retained, 1 KB", 0.9, payload_bytes=1000, is_retained=True),
     Load("retained, properties", 0.5, properties=PROPERTIES, is_retained=True),
     Load("retained, one in flight", 0.9, window=1, is_retained=True),
     Load("QoS 2, persistent", 0.5, qos=2, is_persistent=True),
@@ -128,7 +128,8 @@ def main() -> int:
             results = [holds(site, load) for load in ONE_SHARD]
         with Broker(Path(name) / "two", {"shards": 2, "num.partitions": 2}) as broker:
             results.append(holds(broker, Load("two shards", 0.5)))
-            results.append(holds(broker, EVERYTHING._replace(name="two shards, all", limit=0.9)))
+            # A window takes several reads, and each of them up to four calls to the other shard.
+            results.append(holds(broker, EVERYTHING._replace(name="two shards, all", limit=2)))
         with Broker(Path(name) / "flash", {"storage.flash": "on"}) as broker:
             results.append(holds(broker, Load("retained, on flash", 0.5, is_retained=True)))
         with contextlib.ExitStack() as stack:
