@@ -138,6 +138,23 @@ def test_a_restore_fences_the_old_broker_until_it_claims_again(tmp_path, broker,
         tiered.wait_for_status(new, "another broker has claimed")
 
 
+def test_a_flush_saves_the_cursor_that_a_mirror_puts_off_on_flash(tmp_path, bucket):
+    settings = {**bucket.settings, "storage.flash": "on"}
+    with Broker(tmp_path / "centre") as centre:
+        table = mirror_table(centre, "")
+        with Broker(tmp_path / "old", settings, table) as old:
+            tiered.create(old, "t")
+            tiered.fill(old, "t", range(20))
+            mirrored(centre, 20)
+            old.cli("tier", "flush")
+    new = Broker(tmp_path / "new", settings, table)
+    report(new, "restore")
+    with new:
+        # The centre is away, so only the saved cursor says what it has.
+        tiered.fill(new, "t", range(20, 40))
+        tiered.wait_for_status(new, "lag 20 records")
+
+
 def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path, bucket):
     with Broker(tmp_path / "centre") as centre:
         table = mirror_table(centre, "")
