@@ -211,7 +211,7 @@ def test_a_primary_with_a_torn_write_goes_on_without_its_standby(make_cluster):
     first.start()
     send(cluster, "t", b"late")
     assert values(cluster, "t") == [b"early", b"late"]
-    assert "may have lost acknowledged records" in first.log()
+    assert "the journal head is corrupt" in first.log()
 
 
 def test_a_primary_that_was_only_paused_stops_after_a_promotion_and_returns_empty(make_cluster):
