@@ -7,6 +7,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 
+from faults.loop_disk import UNSHARE_MOUNTS
 from support import PATIENCE_SECONDS, Broker, wait_until
 
 FAST_CLOCK = {"SLUICE_TEST_TIMEOUT_DIVISOR": "10"}
@@ -33,7 +34,7 @@ def put_on_encrypted_emmc(broker):
     for name, text in {"type": "MMC", "life_time": "0x01 0x03", "pre_eol_info": "0x01"}.items():
         (card / "device" / name).write_text(f"{text}\n")
     mount = 'mount --bind "$0" /sys/dev/block && exec "$@"'
-    broker.prefix = ["unshare", "--mount", "sh", "-c", mount, str(root / "block")]
+    broker.prefix = [*UNSHARE_MOUNTS, "sh", "-c", mount, str(root / "block")]
     return card / "device"
 
 

@@ -10,6 +10,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from faults.loop_disk import UNSHARE_MOUNTS
+
 from .command import binary
 from .guide import ROOT, blocks
 from .waiting import PATIENCE_SECONDS, wait_until
@@ -48,7 +50,7 @@ class Machine:
             one.mkdir(parents=True)
         lines = [f"{address} {host}\n" for host, address in hosts.items()]
         (directory / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
-        unshare = ["unshare", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc"]
+        unshare = [*UNSHARE_MOUNTS, "--uts", "--pid", "--kill-child", "--mount-proc"]
         self._init = subprocess.Popen(
             [*network, *unshare, "bash", "-ec", _BOOT, "boot", name, ROOT, binary()],
             cwd=directory,

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from faults.loop_disk import UNSHARE_MOUNTS
+
 from .cluster import Cluster, Node
 from .network import CLIENTS
 from .waiting import wait_until
@@ -28,7 +30,7 @@ class NamedCluster(Cluster):
         self._name_server.bind((self.network.address(CLIENTS), 53))
         self.set_names(NAMES)
         for node, (name, address) in zip(self.nodes, NAMES.items(), strict=True):
-            node.prefix += ["unshare", "--mount", "sh", "-c", MOUNT, str(directory)]
+            node.prefix += [*UNSHARE_MOUNTS, "sh", "-c", MOUNT, str(directory)]
             self.move(node, address)
             node.seeds = [f"{one}:{PORT}" for one in NAMES]
             node.rpc_address = f"{name if own_name == 'listen' else '0.0.0.0'}:{PORT}"
