@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use access::{Client, Listener};
 use config::listener::Authentication;
 use kafka_lite::order::CollectByInsert;
-use mqtt::limits::SESSIONS_MAX;
+use mqtt::limits::{SESSION_ABANDONED_MS, SESSIONS_MAX};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
@@ -294,8 +294,10 @@ async fn exceeded_limit(
         if total < default_share(total_max, 0) {
             return None;
         }
-        let count = count_on(owner).await;
-        let limit = default_share(total_max, total.saturating_sub(count));
+        let name = Arc::clone(user);
+        let counts = shard.call(owner, move |there| count_in_use(there, &name));
+        let (count, of_others) = counts.await;
+        let limit = default_share(total_max, of_others);
         return (count >= limit).then_some(limit);
     };
     let mut count = others.len() as u64;
@@ -303,4 +305,20 @@ async fn exceeded_limit(
         count += count_on(target).await;
     }
     (count >= limit).then_some(limit)
+}
+
+/// This shard's sessions of the user, and of all others. Abandoned ones take nobody's share,
+/// because a full store replaces them.
+fn count_in_use(shard: &Shard, user: &str) -> (u64, u64) {
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let (mut own, mut others) = (0, 0);
+    for (_, session) in store.sessions() {
+        let offline_ms = (session.ended_at_ms).and_then(|ms| shard.expiry_clock().age_ms(ms));
+        let count = u64::from(offline_ms < Some(SESSION_ABANDONED_MS));
+        match session.user.as_deref() == Some(user) {
+            true => own += count,
+            false => others += count,
+        }
+    }
+    (own, others)
 }
