@@ -55,3 +55,15 @@ def test_messages_that_wait_are_not_sent_after_the_right_is_removed(site):
     site.cli("acl", "delete", "--mqtt", "secret")
     set_quota(site, "consumer_byte_rate", None, user="ada")
     assert ada.message().topic == "open"
+
+
+def test_a_throttled_packet_is_not_stalled_and_goes_on_when_the_quota_is_removed(site):
+    site.allow("ada", "write", "--mqtt", "#")
+    set_quota(site, "producer_byte_rate", 1, user="ada")
+    ada = SecureMqtt(site, "ada")
+    ada.publish("image", bytes(50_000), qos=1, packet_id=1)
+    # Two checks of the packet's progress.
+    with pytest.raises(TimeoutError):
+        ada.receive(timeout=65)
+    set_quota(site, "producer_byte_rate", None, user="ada")
+    assert ada.receive(timeout=10)[0] == PUBACK

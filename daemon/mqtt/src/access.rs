@@ -6,6 +6,7 @@
 //!                      wide filter that is routine.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use mqtt::filter::is_shared;
 use mqtt::packet::Connect;
@@ -17,7 +18,6 @@ use security::quota::Direction;
 
 use super::connection::MqttConnection;
 use super::limits::MQTT_THROTTLE_STEP;
-use super::now_ms;
 
 impl MqttConnection {
     /// Whether the client gets the ACLs of `User:ANONYMOUS`. Firmware often sends an empty name.
@@ -110,15 +110,19 @@ impl MqttConnection {
         if !self.core.borrow().is_open() {
             return;
         }
-        self.session
-            .select_quota(shard, Direction::Produce, &self.client_id());
-        let mut pause = self.session.charge(shard, Direction::Produce, bytes);
+        let mut pause = self.pause_after(shard, bytes);
         while !pause.is_zero() && !self.is_closed() {
             let step = pause.min(MQTT_THROTTLE_STEP);
             Box::pin(task::sleep(step)).await;
-            pause -= step;
-            // The silence is ours, so it does not count against the keep alive.
-            self.core.borrow_mut().handle_progress(now_ms(shard));
+            // A raised quota shortens the pause.
+            pause = (pause - step).min(self.pause_after(shard, 0));
+            self.handle_own_pause(shard);
         }
+    }
+
+    fn pause_after(&self, shard: &Shard, bytes: usize) -> Duration {
+        self.session
+            .select_quota(shard, Direction::Produce, &self.client_id());
+        self.session.charge(shard, Direction::Produce, bytes)
     }
 }

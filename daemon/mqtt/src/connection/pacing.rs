@@ -44,6 +44,14 @@ impl MqttConnection {
         self.watch_timeout(shard);
     }
 
+    /// The broker is not reading, so the client is neither silent nor stalled in a packet.
+    pub(crate) fn handle_own_pause(&self, shard: &Shard) {
+        self.core.borrow_mut().handle_progress(now_ms(shard));
+        if let Some(memory) = self.packet_memory.borrow_mut().as_mut() {
+            memory.read_bytes = 0;
+        }
+    }
+
     /// A large packet may take any time while it makes progress and nobody needs its memory.
     fn is_packet_overdue(&self, shard: &Shard, now_ms: u64) -> bool {
         let mut memory = self.packet_memory.borrow_mut();
