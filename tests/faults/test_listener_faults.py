@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from support import Broker, network, wait_until
+from support.named_cluster import MOUNT
 from support.secure import Site
 
 
@@ -74,3 +75,26 @@ def test_a_listener_waits_for_its_interface(tmp_path, host):
             run(f"ip address add {host} dev lo")
             run(f"mosquitto_pub -h {host} -q 1 -t boiler -m 21.5")
             assert not findings(broker, "listeners")
+
+
+def test_a_name_does_not_wait_for_an_address_that_it_may_have_left(tmp_path):
+    if reason := network.why_not():
+        pytest.skip(reason)
+    hosts = tmp_path / "hosts"
+    hosts.write_text("10.77.0.1 gateway\n")
+    (tmp_path / "resolv").write_text("nameserver 127.0.0.1\n")
+    with contextlib.closing(network.Network(1)) as plant:
+        settings = {"mqtt.listen": "gateway:1883", "mqtt.anonymous": True}
+        broker = Broker(tmp_path, settings, host=plant.address(0))
+        broker.prefix = [*plant.prefix(0), "unshare", "-m", "sh", "-c", MOUNT, str(tmp_path)]
+        change = [*plant.prefix(0), "ip", "address"]
+        subprocess.run([*change, "add", "10.77.0.1/32", "dev", "lo"], check=True)
+        with broker:
+            wait_until_remembered(broker)
+            broker.kill()
+            subprocess.run([*change, "del", "10.77.0.1/32", "dev", "lo"], check=True)
+            for text in ("", "10.77.0.2 gateway\n"):
+                hosts.write_text(text)
+                assert broker.try_start() == 1
+            hosts.write_text("10.77.0.1 gateway\n")
+            broker.start()

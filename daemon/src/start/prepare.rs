@@ -18,7 +18,7 @@ use config::listener::exposures;
 use config::load::{self, Flags};
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, memory};
-use node::peers::{Endpoint, Resolver, is_absent};
+use node::peers::{Endpoint, Resolver};
 use runtime::data_directory::{DataDirectory, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::flash::{Flash, FlashKind};
@@ -346,11 +346,8 @@ pub(super) fn bind(
         let advice = bind_advice(key, address, error.kind());
         refused(!is_final, format!("{key} {address}: {error}; {advice}"))
     };
-    let resolved = resolver.listen_addresses(address);
-    let (resolved, absent) = match served::absent_address(config, key, address, resolver) {
-        Some(absent) if resolved.iter().flatten().all(is_absent) => (Vec::new(), Some(absent)),
-        Some(_) | None => (resolved.map_err(failed)?, None),
-    };
+    let resolved = resolver.listen_addresses(address).map_err(failed)?;
+    let absent = served::absent_address(config, resolver.served_at(key, address), &resolved);
     let deadline = Instant::now() + PORT_WAIT;
     loop {
         match absent.map_or_else(

@@ -7,7 +7,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-use config::{Config, HostPort};
+use config::Config;
 use node::peers::{Resolver, is_absent};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use tracing::warn;
@@ -31,15 +31,15 @@ pub(super) fn check_files(config: &Config, resolver: &Resolver) -> Result<(), St
     check_named_files(&needed)
 }
 
-/// Where the listener `key` has served, if this machine lacks that address now.
+/// The address at which a listener has `served`, if it has to wait for that. A name must still
+/// lead there: it may come back with another address, which only a new start would bind.
 pub(super) fn absent_address(
     config: &Config,
-    key: &str,
-    address: &HostPort,
-    resolver: &Resolver,
+    served: Option<SocketAddr>,
+    resolved: &[SocketAddr],
 ) -> Option<SocketAddr> {
-    let served = resolver.served_at(key, address);
-    served.filter(|one| config.cluster.is_none() && is_absent(one))
+    let served = served.filter(|one| config.cluster.is_none() && resolved.contains(one));
+    served.filter(|_| resolved.iter().all(is_absent))
 }
 
 /// A socket that gets connections as soon as the machine has the address again.
