@@ -7,6 +7,7 @@ import pytest
 
 import mqtt_client
 from faults.wall_clock import WallClock
+from life.timeline import HOUR, Timeline
 from mqtt5_client import Client5
 from support import wait_until
 from support.cluster import Cluster
@@ -199,6 +200,19 @@ def test_a_jump_of_all_clocks_expires_nothing_even_after_a_restart(make_site, is
     assert connect(first, "display", clean=False, session_expiry=3600).session_present
 
 
+def test_a_jump_of_all_clocks_is_reported_until_they_return(make_site):
+    cluster = make_site()
+    cluster.start()
+    first = cluster.nodes[0]
+    wait_for_health(first, time_agreed=True)
+    for node in cluster.nodes:
+        node.clock.set(MONTH_SECONDS)
+    wait_until(lambda: "jumped 30 days ahead" in first.status_text(), "the warning")
+    for node in cluster.nodes:
+        node.clock.set(0)
+    wait_until(lambda: "jumped" not in first.status_text(), "its end")
+
+
 def test_a_site_on_a_saved_time_takes_correct_records_and_ages_them_across_restarts(make_site):
     cluster = make_site()
     for node in cluster.nodes:
@@ -238,6 +252,24 @@ def test_a_standby_stops_the_expiry_of_a_primary_with_another_time(make_site):
     primary.clock.set(MONTH_SECONDS)
     wait_for_health(primary, time_agreed=False, clocks_skewed=[1])
     time.sleep(20 * CHECK_SECONDS)
+    assert values(cluster, "orders") == [b"kept"]
+
+
+def test_a_primary_that_starts_without_its_standby_expires_after_an_hour(make_site, tmp_path):
+    cluster, timeline = make_site(2), Timeline(tmp_path)
+    cluster.start()
+    primary, standby = cluster.nodes
+    wait_until(lambda: roles(primary) == {1: "data", 2: "standby"}, "a standby")
+    create(cluster, "orders", primary)
+    standby.kill()
+    primary.kill()
+    primary.clock.set(MONTH_SECONDS)
+    variables = timeline.environment(primary.clock)
+    primary.prefix = ["env", *(f"{key}={text}" for key, text in variables.items())]
+    primary.start()
+    wait_for_health(primary, time_agreed=False)
+    timeline.skip(HOUR)
+    wait_for_retention(cluster, primary)
     assert values(cluster, "orders") == [b"kept"]
 
 

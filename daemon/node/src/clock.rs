@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
-use cluster::time::{LocalTime, in_words};
+use cluster::time::{LocalTime, SKEW_MAX_MS, in_words};
 use runtime::clock_files;
 use runtime::lock::lock;
 use runtime::task;
@@ -30,6 +30,8 @@ pub struct NodeClock {
     /// The contents of the files, while they wait for that agreement.
     copies: Mutex<Option<Vec<Vec<u8>>>>,
     origin_ms: AtomicI64,
+    /// The origin at the start of this run.
+    first_origin_ms: AtomicI64,
     continuous_since_ms: AtomicI64,
     /// [`ClockHistory::distrusted_jump_ms`], or 0.
     distrusted_jump_ms: AtomicI64,
@@ -52,6 +54,12 @@ impl NodeClock {
     /// How far the clock has jumped while it is not trusted; else 0.
     pub(crate) fn distrusted_jump_ms(&self) -> i64 {
         self.distrusted_jump_ms.load(SeqCst)
+    }
+
+    /// Whether the clock has jumped while this process ran, and has not returned.
+    pub(crate) fn has_jumped_in_run(&self) -> bool {
+        let origin_ms = self.origin_ms.load(SeqCst);
+        origin_ms.abs_diff(self.first_origin_ms.load(SeqCst)) > SKEW_MAX_MS
     }
 
     /// See [`ClockHistory::continuous_since_ms`].
@@ -174,6 +182,7 @@ fn start(shard: &Shard, copies: &[Vec<u8>], logs: &[RecoveredLog]) {
             Ages::new(ClockHistory::after_loss(now))
         }
     };
+    (clock.first_origin_ms).store(ages.history.origin_ms(), SeqCst);
     clock.publish(&ages.history);
     if !shard.is_clustered() && !ages.history.is_trusted() {
         clock.log_verdict(&ages.history);

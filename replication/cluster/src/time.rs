@@ -28,6 +28,10 @@ const OWN_CLOCK_SKEW_MAX_MS: u64 = 2000;
 /// For this long after the start, a member without a vote counts although it has sent no beat.
 const FIRST_BEAT_WAIT: Duration = Duration::from_secs(60);
 
+/// The same for a primary, whose standby would repeat wrong deletions. It then measures ages alone,
+/// like a single node, so that a dead standby does not end its retention for good.
+const STANDBY_WAIT: Duration = Duration::from_secs(3600);
+
 /// Both clocks of this node at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalTime {
@@ -138,9 +142,8 @@ impl ClusterTime {
 
         let mut counted = BTreeSet::<i32>::new();
         counted.extend(nodes.voters.iter().chain(nodes.up).chain(origins.keys()));
-        // A sole voter never trusts itself alone: its standby would repeat the deletions.
         let is_sole_voter = nodes.voters.len() == 1 && !planted!(PrimaryTrustsOwnClock);
-        if now.monotonic < FIRST_BEAT_WAIT || is_sole_voter {
+        if now.monotonic < FIRST_BEAT_WAIT || is_sole_voter && now.monotonic < STANDBY_WAIT {
             counted.extend(nodes.members);
         }
         let majority = counted.len().div_euclid(2) + 1;

@@ -168,11 +168,19 @@ fn a_standby_checks_its_primary_and_need_not_stay_for_expiry() {
     assert!(!Site::new(&[1]).settle(MONTH, &[Off(0)]).0);
     let mut site = Site::new(&[1]);
     assert!(!site.settle(0, &[Down]).0);
-    site.now += Duration::from_secs(3600);
+    site.now += Duration::from_secs(3000);
     assert!(!site.settle(0, &[Down]).0, "nothing has checked its clock");
     assert!(site.settle(0, &[Off(0)]).0);
     assert_eq!(site.settle(0, &[Down]), (true, 0, vec![]));
     assert_eq!(site.settle(MONTH, &[Down]), (false, 0, vec![1]));
+}
+
+#[test]
+fn a_primary_that_starts_alone_waits_an_hour_for_its_standby() {
+    let mut site = Site::new(&[1]);
+    site.now += Duration::from_secs(3600);
+    assert_eq!(site.settle(0, &[Down]), (true, 0, vec![]));
+    assert!(!site.settle(0, &[Off(MONTH)]).0, "its clock counts again");
 }
 
 #[test]

@@ -36,9 +36,13 @@ impl Shard {
         !self.is_time_agreed() || self.distrusted_jump_ms() != 0
     }
 
-    /// One sentence for the operator while a single node's clock is set but not trusted.
+    /// One sentence for the operator while the site's clock is set but not trusted.
     pub fn clock_problem(&self) -> Option<String> {
-        (self.distrusted_jump_ms() != 0).then(|| self.process.clock.problem())?
+        let has_jumped = match self.is_clustered() {
+            true => self.process.clock.has_jumped_in_run(),
+            false => self.distrusted_jump_ms() != 0,
+        };
+        has_jumped.then(|| self.process.clock.problem())?
     }
 
     /// By how much [`Shard::wall_clock_ms`] may be wrong, because the nodes' clocks disagree or a
