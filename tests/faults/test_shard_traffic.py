@@ -153,7 +153,10 @@ def test_retained_values_and_intents_travel_in_batches(tmp_path, shards, qos, re
             client.send(b"".join(packet(0x62, n.to_bytes(2)) for n in ids))
             for packet_id in ids:
                 client.expect(PUBCOMP, packet_id)
-        return max(growth(broker, before)[MESSAGES].values())
+        grown = growth(broker, before)[MESSAGES]
+        # A scrape itself brings one shard messages from all others.
+        first, second = (growth(broker, counters(broker))[MESSAGES] for _ in range(2))
+        return max((grown - (first & second)).values(), default=0)
 
     with Broker(tmp_path, settings(shards)) as broker:
         broker.cli("topic", "create", "t", "--partitions", 1)
