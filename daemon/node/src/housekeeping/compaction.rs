@@ -31,9 +31,17 @@ use crate::shard::Shard;
 
 /// Runs until the broker stops.
 pub(super) async fn run(shard: Rc<Shard>) {
+    let (mut clean_ends, expiries) = (COMPACTED.all(&shard), EXPIRY.all(&shard));
+    // 0.2 stored no expiry, and skipped large batches. Unless their keys are read now, tombstones
+    // would expire before the values that they delete.
+    for (key, end) in &mut clean_ends {
+        if !expiries.contains_key(key) {
+            *end = end.moved_to(0);
+        }
+    }
     let mut cleaner = Cleaner {
-        clean_ends: COMPACTED.all(&shard),
-        expiries: EXPIRY.all(&shard),
+        clean_ends,
+        expiries,
         shard,
         pauses: BTreeMap::new(),
         interrupted: BTreeSet::new(),

@@ -143,7 +143,7 @@ impl Filter<'_> {
     fn decide(&mut self, batch: &BatchView<'_>) -> Option<Decision> {
         let header = batch.header();
         let count = usize::try_from(header.records_count).ok()?;
-        if count > self.map.capacity() {
+        if count > self.map.batch_records_max() {
             return None;
         }
         let may_drop_tombstones = !self.unreadable_seen

@@ -3,13 +3,19 @@
 //! What it is        an open-addressed table from a 128-bit hash of the key to an offset.
 //! What it is not    a place that keeps keys: two keys with one hash would be one key, which at 128
 //!                   bits is less likely than the memory failing.
-//! Invariants        1. memory never grows. 2. at most three quarters of the slots are used.
+//! Invariants        1. only an empty map grows. 2. at most three quarters of the slots are used.
 //!                   3. an offset only ever rises.
 
 use std::hash::{DefaultHasher, Hasher};
 
 /// Two halves of the hash, and the offset plus one; an offset field of 0 is an empty slot.
 type Slot = [u64; 3];
+
+/// Slots of a map that has grown for one batch: 3.8 MB.
+const GROWN_SLOTS: usize = 160_000;
+
+/// The keys that fit then, which are more than an uncompressed batch of 1 MiB has.
+const GROWN_KEYS: usize = GROWN_SLOTS - (GROWN_SLOTS >> 2);
 
 /// The map of one round.
 #[derive(Debug)]
@@ -34,6 +40,19 @@ impl KeyMap {
     /// Keys that fit.
     pub(crate) fn capacity(&self) -> usize {
         self.slots.len() - (self.slots.len() >> 2)
+    }
+
+    /// Records of the largest batch that can be compacted. Growing does not change it.
+    pub(crate) fn batch_records_max(&self) -> usize {
+        self.capacity().max(GROWN_KEYS)
+    }
+
+    /// Whether `count` more keys fit. An empty map grows, since a round cannot end inside a batch.
+    pub(crate) fn reserve(&mut self, count: usize) -> bool {
+        if self.used == 0 && count > self.capacity() && count <= GROWN_KEYS {
+            self.slots = vec![[0; 3]; GROWN_SLOTS];
+        }
+        count <= self.remaining()
     }
 
     /// Keys that still fit.

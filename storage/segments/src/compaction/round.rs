@@ -153,7 +153,7 @@ async fn fill_map<D: Disk, C: Clock>(
     let is_dirty = |segment: &&ClosedSegment| {
         segment.next_offset > plan.first_dirty_offset && segment.base_offset < plan.end_offset
     };
-    let mut scratch = Vec::new();
+    let (mut scratch, mut has_warned) = (Vec::new(), false);
     for segment in job.closed.iter().filter(is_dirty) {
         let reader = store.reader(directory, segment).await?;
         let start = reader.lookup(plan.first_dirty_offset).await?;
@@ -171,9 +171,17 @@ async fn fill_map<D: Disk, C: Clock>(
                 return Ok(header.base_offset.min(plan.end_offset));
             }
             let count = usize::try_from(header.records_count).unwrap_or(usize::MAX);
-            let fits = count <= map.remaining();
-            if !fits && count <= map.capacity() {
+            let fits = map.reserve(count);
+            if !fits && count <= map.batch_records_max() {
                 return Ok(header.base_offset);
+            }
+            if !fits && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    %directory,
+                    offset = header.base_offset,
+                    records = count,
+                    "a batch has too many records to be compacted; lower the producer's batch size"
+                );
             }
             if fits && !header.is_control() && aborted.find(header).is_none() {
                 note_keys(&batch, map, &mut scratch);
