@@ -253,7 +253,7 @@ def test_members_beyond_the_memory_are_refused_and_the_others_go_on(tmp_path):
     with Broker(tmp_path) as broker, Connection(broker.bootstrap) as kafka:
         members = start_group(broker, kafka)
         names = [f"{number:0200}" for number in range(500)]
-        codes = [Member(kafka, f"big-{number}", topics=names).heartbeat() for number in range(40)]
+        codes = [Member(kafka, f"big-{number}", topics=names).heartbeat() for number in range(90)]
         assert codes[0] == 0 and codes[-1] == GROUP_MAX_SIZE_REACHED
         assert "the memory for groups is exhausted" in broker.log()
         assert members[1].heartbeat(epoch=-1) == 0

@@ -3,6 +3,7 @@
 import pathlib
 import sys
 import time
+from itertools import islice
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -120,12 +121,12 @@ def test_the_log_says_once_that_groups_have_no_room_and_deleting_one_makes_some(
     broker = start_broker(flags=[*FLAGS, "--memory", "51M"])
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     admin.create_topics([NewTopic(TOPIC, 1, 1)])[TOPIC].result(20)
-    groups = [f"{number:04000}" for number in range(150)]
+    groups = [f"{number:04000}" for number in range(450)]
     with Wire(broker.bootstrap) as wire:
         patiently(lambda: wire.ask("FindCoordinator", 2, key=groups[0], key_type=0),
                   lambda answer: answer.error_code != 0)
-        refused = [group for group in groups if try_commit(wire, group, 1) != 0]
-        assert 2 <= len(refused) < len(groups)
+        refused = list(islice((group for group in groups if try_commit(wire, group, 1) != 0), 5))
+        assert len(refused) == 5 and groups[0] not in refused
         assert broker.log().count("the memory for groups is exhausted") == 1
         admin.delete_consumer_groups(groups[:1])[groups[0]].result(20)
         commit(wire, refused[0], 1)

@@ -8,6 +8,7 @@ import pytest
 from life.timeline import DAY, HOUR, MINUTE, WEEK, Timeline
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
+from support.old_releases import old_binary
 from support.transactions import Transactor
 
 
@@ -82,6 +83,33 @@ def test_tombstones_expire_in_a_log_that_gets_no_more_records(tmp_path):
         wait_for_keys(b"kept")
 
 
+@pytest.mark.parametrize("is_upgrade", [False, True], ids=["current", "upgrade"])
+def test_a_batch_with_more_keys_than_the_map_revives_no_deleted_key(tmp_path, is_upgrade):
+    broker, timeline = gateway(tmp_path, {"memory": "60M"})
+    current = broker.program
+    if is_upgrade:
+        broker.program = old_binary()
+    with broker:
+        broker.cli("topic", "create", "t", "-c", "cleanup.policy=compact", "-c", "segment.ms=60000")
+        with Connection(broker.bootstrap) as kafka:
+            now_ms = int(timeline.now() * 1000)
+            keys = [b"%d" % number for number in range(25_000)]
+            kafka.produce("t", 0, batch(Record(key, b"v", now_ms) for key in keys))
+            kafka.produce("t", 0, batch([Record(b"0", None, now_ms), Record(b"1", b"w", now_ms)]))
+        wait_until(lambda: timeline.skip(MINUTE) or "clean_end=25002" in broker.log(), "a round")
+        broker.stop()
+        broker.program, broker.settings["memory"] = current, "130M"
+        broker.start()
+
+        def values_after_a_day():
+            timeline.skip(DAY)
+            with Connection(broker.bootstrap) as kafka:
+                return [one.value for one in kafka.read("t") if one.key == b"0"]
+
+        wait_until(lambda: None not in values_after_a_day(), "the expiry of the tombstone")
+        assert values_after_a_day() == []
+
+
 def test_short_space_compacts_a_log_below_its_dirty_ratio(tmp_path):
     broker, timeline = gateway(tmp_path, {"storage.bytes.max": "8M"})
     with broker:
@@ -150,7 +178,12 @@ def test_a_new_group_at_each_start_displaces_no_other(tmp_path):
             for count in 200, 1:
                 assert any(commit(kafka, name, count) == 28 for name in names)
             join_and_leave(kafka, "billing")
-        timeline.skip(2 * HOUR)
+        timeline.skip(DAY)
+        with Connection(broker.bootstrap) as kafka:
+            assert commit(kafka, next(names), 200) == 28
+            assert {commit(kafka, group) for group in kept[:2]} == {0}
+            assert has_offsets(kafka, f"report-{uuid.UUID(int=1)}"), "it may read once a day"
+        timeline.skip(3 * HOUR)
         with Connection(broker.bootstrap) as kafka:
             wait_until(lambda: commit(kafka, next(names), 200) == 0, "an eviction")
             assert {commit(kafka, next(names), 200) for _ in range(30)} == {0}

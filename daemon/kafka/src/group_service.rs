@@ -54,7 +54,7 @@ impl GroupHost for Host {
     fn handle_input(&self, coordinator: &mut Coordinator) {
         if let Some((limit, group_id)) = coordinator.poll_limit_reached() {
             let used = coordinator.memory_bytes();
-            let budget = self.0.budgets().plan.groups_bytes;
+            let budget = memory_bytes_max(&self.0);
             refusals::of_group(limit).reached(format_args!(
                 "groups use {used} of {budget} bytes; group '{group_id}'"
             ));
@@ -95,6 +95,12 @@ async fn run_timers(shard: Rc<Shard>) {
     }
 }
 
+/// Groups may take three times their planned share, which holds only four groups on 1,000 topics.
+/// As with idle transactional ids, the rest is taken only as it fills.
+fn memory_bytes_max(shard: &Shard) -> usize {
+    usize::try_from(3 * shard.budgets().plan.groups_bytes).unwrap_or(usize::MAX)
+}
+
 /// The options of the group coordinator.
 fn group_options(shard: &Shard) -> Options {
     let catalog = Catalog::new();
@@ -116,7 +122,7 @@ fn group_options(shard: &Shard) -> Options {
         offset_metadata_length_max: count("offset.metadata.max.bytes"),
         offsets_retention_ms: number("offsets.retention.minutes").saturating_mul(60_000),
         offsets_retention_check_interval_ms: time_ms("offsets.retention.check.interval.ms"),
-        memory_bytes_max: usize::try_from(shard.budgets().plan.groups_bytes).unwrap_or(usize::MAX),
+        memory_bytes_max: memory_bytes_max(shard),
         ..base
     }
 }

@@ -19,8 +19,8 @@ const GENERATED_DIGITS_MIN: usize = 8;
 /// The highest generation or epoch after one member has joined and left.
 const SINGLE_USE_GENERATION_MAX: i32 = 3;
 
-/// How long a group must have been unused.
-const IDLE_MIN_MS: i64 = 3_600_000;
+/// How long a group must have been unused. One with a serial number may be used daily.
+const IDLE_MIN_MS: i64 = 26 * 3_600_000;
 
 /// One of so many candidates is evicted, so a shorter series loses none.
 const CANDIDATES_PER_EVICTION: usize = 8;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Coordinator;
 use super::error::GroupError;
-use super::offsets::OffsetEntry;
+use super::offsets::{Entries, OffsetEntry};
 use super::records::CommittedOffset;
 use super::state::{Group, GroupState};
 
@@ -87,7 +87,7 @@ fn fetched(entry: Option<&OffsetEntry>, is_stable_required: bool) -> FetchedOffs
 }
 
 fn all_offsets(group: &Group, is_stable_required: bool) -> Vec<FetchedTopic<'_>> {
-    let topic = |(name, partitions): (&str, &BTreeMap<i32, OffsetEntry>)| {
+    let topic = |(name, partitions): (&str, &Entries)| {
         let known: Vec<i32> = partitions
             .iter()
             .filter(|(_, entry)| entry.committed.is_some())
@@ -126,7 +126,7 @@ fn listed_offsets<'a>(
 ) -> FetchedTopic<'a> {
     let known = group.and_then(|group| group.offsets.partitions(&name));
     let one = |partition: &i32| {
-        let entry = known.and_then(|map| map.get(partition));
+        let entry = known.and_then(|map| map.get(partition)).map(Box::as_ref);
         (*partition, fetched(entry, is_stable_required))
     };
     FetchedTopic {

@@ -34,10 +34,13 @@ impl OffsetEntry {
     }
 }
 
+/// By partition. Boxed, because even a map with one entry allocates eleven.
+pub(super) type Entries = BTreeMap<i32, Box<OffsetEntry>>;
+
 /// Offsets by topic and partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offsets {
-    topics: BTreeMap<String, BTreeMap<i32, OffsetEntry>>,
+    topics: BTreeMap<String, Entries>,
     by_producer: BTreeSet<(i64, String, i32)>,
     count: usize,
     bytes: usize,
@@ -56,7 +59,7 @@ impl Offsets {
         self.bytes
     }
 
-    pub(super) fn topics(&self) -> impl Iterator<Item = (&str, &BTreeMap<i32, OffsetEntry>)> {
+    pub(super) fn topics(&self) -> impl Iterator<Item = (&str, &Entries)> {
         self.topics
             .iter()
             .map(|(name, partitions)| (name.as_str(), partitions))
@@ -69,17 +72,17 @@ impl Offsets {
         entries.filter_map(|entry| entry.committed.as_mut())
     }
 
-    pub(super) fn partitions(&self, topic: &str) -> Option<&BTreeMap<i32, OffsetEntry>> {
+    pub(super) fn partitions(&self, topic: &str) -> Option<&Entries> {
         self.topics.get(topic)
     }
 
     pub(super) fn get(&self, topic: &str, partition: i32) -> Option<&OffsetEntry> {
-        self.topics.get(topic)?.get(&partition)
+        self.topics.get(topic)?.get(&partition).map(Box::as_ref)
     }
 
     /// Returns every partition with an entry.
     pub(super) fn keys(&self) -> Vec<(String, i32)> {
-        let one = |(topic, partitions): (&String, &BTreeMap<i32, OffsetEntry>)| {
+        let one = |(topic, partitions): (&String, &Entries)| {
             partitions
                 .keys()
                 .map(|partition| (topic.clone(), *partition))
@@ -117,7 +120,7 @@ impl Offsets {
         let entry = partitions.entry(partition).or_insert_with(|| {
             self.count += 1;
             self.bytes += limits::OFFSET_OVERHEAD_BYTES;
-            OffsetEntry::default()
+            Box::default()
         });
         entry.pending += 1;
     }
@@ -219,7 +222,10 @@ impl Offsets {
     }
 
     fn entry_mut(&mut self, topic: &str, partition: i32) -> Option<&mut OffsetEntry> {
-        self.topics.get_mut(topic)?.get_mut(&partition)
+        self.topics
+            .get_mut(topic)?
+            .get_mut(&partition)
+            .map(Box::as_mut)
     }
 
     fn drop_if_unused(&mut self, topic: &str, partition: i32) {
