@@ -1,11 +1,15 @@
 """Ordinary Kafka programs at a full disk, with a backlog, and with many partitions."""
 
+import contextlib
 import random
+import re
 import time
+from pathlib import Path
 
 import pytest
 
 from support import Broker, wait_until
+from support.http_ingest import NDJSON, Http, listen
 from support.kafka import EARLIEST, Connection, Record, batch
 
 TIMED_OUT, TOO_LARGE, NOT_ENOUGH_REPLICAS, OUT_OF_ORDER = 7, 10, 19, 45
@@ -104,3 +108,51 @@ def test_deleted_partitions_share_their_flushes(tmp_path):
         kafka.ask("DeleteTopics", 4, topic_names=["t"], timeout_ms=30_000)
         wait_until(lambda: change("sluice_storage_logs") == -300, "the deletion")
         assert change("sluice_storage_journal_commits_total") < 50
+
+
+@pytest.mark.parametrize("is_needed", [True, False])
+def test_a_producer_that_dies_inside_a_request_releases_its_memory(tmp_path, is_needed):
+    broker = Broker(tmp_path, GATEWAY)
+    address = listen(broker)
+    with broker, Connection(broker.bootstrap, 60) as kafka:
+        kafka.ask("ApiVersions", 2)
+        kafka.socket.sendall((20_000_000).to_bytes(4, "big") + b"\0\0\0\3" + bytes(100_000))
+        create(broker, "t")
+        if is_needed:
+            lines = (b'"' + b"x" * 97 + b'"\n') * 20_000
+            assert Http(address).post("/topics/t", lines, NDJSON).status == 200
+        assert kafka.is_closed()
+
+
+def test_twenty_groups_commit_offsets_of_a_thousand_topics(tmp_path):
+    names = [f"sensor-{number}" for number in range(1000)]
+    offsets = [{"partition_index": 0, "committed_offset": 0}]
+    topics = [{"name": name, "partitions": offsets} for name in names]
+    fields = {"member_id": "", "generation_id_or_member_epoch": -1, "topics": topics}
+    with Broker(tmp_path, GATEWAY) as broker, Connection(broker.bootstrap) as kafka:
+        new = [{"name": name, "num_partitions": 1, "replication_factor": 1} for name in names]
+        kafka.ask("CreateTopics", 4, topics=new, timeout_ms=30_000)
+
+        def commits(group):
+            kafka.ask("FindCoordinator", 1, key=group, key_type=0)
+            results = kafka.ask("OffsetCommit", 8, group_id=group, **fields).topics
+            return {result.partitions[0].error_code for result in results} == {0}
+
+        before = broker.metrics().total("sluice_resident_memory_bytes")
+        for number in range(20):
+            wait_until(lambda number=number: commits(f"app-{number}"), "a commit", 20)
+        assert broker.metrics().total("sluice_resident_memory_bytes") - before < 20e6
+
+
+def test_the_largest_requests_to_a_full_disk_stay_inside_the_memory_limit(tmp_path):
+    with Broker(tmp_path, GATEWAY | {"storage.bytes.max": "90M"}) as broker:
+        create(broker, "idle", "-p", "9900")
+        create(broker, "t", "-p", "33", "-c", "cleanup.policy=compact")
+        batches = [one(1_000_000)] * 33
+        for _ in range(9):
+            # The broker may close the connection while the request is being sent.
+            with contextlib.suppress(ConnectionError), Connection(broker.bootstrap) as kafka:
+                produce(kafka, "t", batches, 1)
+        assert broker.stored_bytes() > 60e6
+        status = Path(f"/proc/{broker.process.pid}/status").read_text()
+        assert int(re.search(r"VmHWM:\s+(\d+)", status)[1]) * 1024 < 130e6

@@ -8,6 +8,11 @@ pub(super) static REQUEST_BYTES: Limit = Limit::new(
     "closing connection: request is larger than socket.request.max.bytes",
     "raise it, or lower the client's request size",
 );
+pub(super) static REQUEST_MEMORY: Limit = Limit::new(
+    "request_memory",
+    "closing connection: too little memory is free for a Produce request above 8 MiB",
+    "lower the client's request size, or raise `memory`",
+);
 pub(super) static REQUEST_ELEMENTS: Limit = Limit::new(
     "request_elements",
     "closing connection: request has too many elements for the memory limit",
@@ -35,7 +40,7 @@ pub(super) static TOPIC_NOT_CREATED: Limit = Limit::new(
 );
 pub(super) static SLOW_REQUEST: Limit = Limit::new(
     "slow_request",
-    "closing connection: timeout reading a request while others wait for memory",
+    "closing connection: timeout reading a request that holds shared memory",
     "check the client's link or raise `memory`",
 );
 pub(super) static UNREAD_RESPONSES: Limit = Limit::new(
@@ -100,6 +105,7 @@ static GROUP_APPENDS: Limit = Limit::new(
 pub(super) fn register() {
     let all = [
         &REQUEST_BYTES,
+        &REQUEST_MEMORY,
         &REQUEST_ELEMENTS,
         &UNSUPPORTED_VERSION,
         &INVALID_REQUEST,

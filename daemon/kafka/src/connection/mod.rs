@@ -81,6 +81,8 @@ pub struct Connection {
     last_active: Cell<Instant>,
     /// When memory was reserved for the large frame that is being read.
     frame_since: Cell<Option<Instant>>,
+    /// Checks for stalled connections since the last byte of that frame arrived.
+    silent_checks: Cell<u32>,
     /// Set while the writer waits for a socket that is full.
     stall: Cell<Option<Stall>>,
     /// Topic and index of the first partition of which the last large fetch got its fill.
@@ -146,6 +148,7 @@ impl Connection {
             reading: Cell::new(true),
             last_active: Cell::new(Instant::now()),
             frame_since: Cell::new(None),
+            silent_checks: Cell::new(0),
             stall: Cell::new(None),
             first_served: Cell::new(None),
         })

@@ -153,6 +153,7 @@ impl<'a> Reader<'a> {
             }
             FrameStatus::BodyMissing { frame_end, .. } => {
                 let memory = self.wait_for_room(frame_end).await?;
+                self.check_spare_memory(frame_end - LENGTH_PREFIX_BYTES)?;
                 self.connection.frame_since.set(Some(Instant::now()));
                 let frame = self.read_large_frame(frame_end).await?;
                 self.connection.frame_since.set(None);
@@ -177,6 +178,18 @@ impl<'a> Reader<'a> {
             });
         }
         Ok(status)
+    }
+
+    /// The budgets do not cover a Produce request above an automatic `socket.request.max.bytes`.
+    /// On a full disk, the batches of an earlier one may still hold its whole frame.
+    fn check_spare_memory(&self, bytes: usize) -> Result<(), End> {
+        let is_covered = bytes <= self.shard.config().socket_request_max_bytes as usize;
+        if is_covered || self.shard.has_spare_memory(bytes as u64) {
+            return Ok(());
+        }
+        let peer = self.connection.peer();
+        refusals::REQUEST_MEMORY.reached(format_args!("client {peer}, {bytes} bytes"));
+        Err(End::Close("no memory for a large request"))
     }
 
     /// A client that is known and sends more than is allowed would try again without a word.
@@ -332,6 +345,7 @@ impl<'a> Reader<'a> {
             let (result, slice) = self.half.read(frame.slice_mut(start..frame_end)).await;
             frame = slice.into_inner();
             self.handle_read(result)?;
+            self.connection.silent_checks.set(0);
         }
         Ok(frame_pool::freeze(frame))
     }

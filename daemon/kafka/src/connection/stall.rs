@@ -57,6 +57,7 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
         for connection in &connections {
             connection.end_stalled(looks_max);
             connection.end_deserted();
+            connection.end_silent_frame(crowded_looks > 0);
         }
         if crowded_looks > 0 {
             give_way(&connections, shard.budgets(), crowded_looks);
@@ -65,6 +66,22 @@ pub(crate) async fn end_stalled_connections(shard: Rc<Shard>) {
 }
 
 impl Connection {
+    /// Closes a connection that has stopped inside a large frame, as after its client's power
+    /// failed. MQTT and HTTP clients need the same memory, and not all of them can wait for it.
+    fn end_silent_frame(&self, is_crowded: bool) {
+        if self.frame_since.get().is_none() || self.is_closed() {
+            return;
+        }
+        let checks_max = match is_crowded {
+            true => ANSWER_LOOKS_MAX_CROWDED,
+            false => ANSWER_LOOKS_MAX,
+        };
+        if self.silent_checks.replace(self.silent_checks.get() + 1) >= checks_max {
+            refusals::SLOW_REQUEST.reached(format_args!("client {}", self.peer()));
+            self.close("timeout reading a request");
+        }
+    }
+
     /// Closes a connection whose client has gone while requests queue behind one that may wait for
     /// minutes: the reader, if it waits for room, does not see that.
     fn end_deserted(&self) {

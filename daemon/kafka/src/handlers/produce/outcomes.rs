@@ -87,10 +87,10 @@ impl Outcomes {
             return;
         };
         let mut response = self.response.take();
-        report_refusal(&response, self.wants_answer.get());
         response.throttle_time_ms = reply.connection().throttle_time_ms();
         let shard = self.shard.take().upgrade();
         if let Some(shard) = &shard {
+            report_refusal(shard, &response, self.wants_answer.get());
             reply.connection().cadence.end(shard, 1);
         }
         if self.wants_answer.get() {
@@ -143,7 +143,7 @@ fn add_leader_hints(shard: &Shard, client: &Connection, response: &mut ProduceRe
 
 /// Counts a response with an error, unless producers meet that error in normal operation, such as
 /// after a change of the leader, or a limit of its own counts it.
-fn report_refusal(response: &ProduceResponse<'_>, wants_answer: bool) {
+fn report_refusal(shard: &Shard, response: &ProduceResponse<'_>, wants_answer: bool) {
     for topic in &response.responses {
         let refused = topic.partition_responses.iter().find(|one| {
             let is_normal = matches!(
@@ -157,7 +157,10 @@ fn report_refusal(response: &ProduceResponse<'_>, wants_answer: bool) {
             !is_normal && (wants_answer || one.error_code != ErrorCode::RequestTimedOut)
         });
         if let Some(one) = refused {
-            let (name, index, error) = (&topic.name, one.index, one.error_code);
+            let (catalog, index, error) = (shard.catalog(), one.index, one.error_code);
+            // From version 13 on, a request has only the topic's id.
+            let by_id = catalog.topic_by_id(&topic.topic_id.0);
+            let name = by_id.map_or(&*topic.name, |found| &*found.name);
             let message = one.error_message.as_deref().unwrap_or_default();
             return refusals::PRODUCE.reached(format_args!(
                 "topic {name:?}, partition {index}: {error:?} {message}"
