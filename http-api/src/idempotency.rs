@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::str::FromStr;
 
 use kafka_lite::producer::Watermark;
+use kafka_lite::record_batch::{BatchView, DecompressLimits};
 use sha2::{Digest, Sha256};
 
 use crate::Refusal;
@@ -90,4 +91,35 @@ pub fn admit(counter: i64, stored: Option<Watermark>, high_watermark: i64) -> Ad
         Ordering::Equal => Admission::Duplicate,
         Ordering::Less => Admission::Stale(stored.input_offset),
     }
+}
+
+/// Whether a batch with the counter of a stored one has other record keys. After a topic has gained
+/// partitions, a retry may bring records whose former partition has never stored them.
+/// False if that cannot be judged, as after compaction.
+#[must_use]
+pub fn has_other_keys(retry: &[u8], stored: &[u8], limits: &DecompressLimits) -> bool {
+    let compare = || {
+        let (retry, (stored, _)) = (
+            BatchView::new(retry).ok()?,
+            BatchView::split_first(stored).ok()??,
+        );
+        let header = stored.header();
+        if header.producer_id != retry.header().producer_id
+            || header.records_count <= header.last_offset_delta
+        {
+            return None;
+        }
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let mut stored = stored
+            .records(limits, &mut first)
+            .ok()?
+            .map_while(Result::ok);
+        let mut retry = retry
+            .records(limits, &mut second)
+            .ok()?
+            .map_while(Result::ok);
+        // Both are in the order of the body.
+        Some(!retry.all(|new| stored.any(|old| old.key == new.key)))
+    };
+    compare() == Some(true)
 }

@@ -100,6 +100,25 @@ def test_a_retry_with_its_key_is_stored_once_also_after_a_crash(broker, client):
     assert texts(read(broker, "t")) == ["a", "1", "2", "c"]
 
 
+@pytest.mark.parametrize("count, status", [(2, 200), (3, 409), (4, 200)])
+def test_a_retry_skips_no_record_after_partitions_were_added(broker, client, count, status):
+    broker.cli("topic", "create", "t", "--partitions", "2", "--config", "cleanup.policy=compact")
+    # Partition 1 refuses its batch, because a record has no key.
+    records = [{"key": n, "value": n} for n in range(30)] + [{"partition": 1, "value": 30}]
+    body = json.dumps({"records": records})
+    assert client.post("/topics/t", body, V2 | once("d:1")).status == 422
+    assert read(broker, "t", 0)
+    broker.cli("topic", "alter", "t", "--config", "cleanup.policy=delete")
+    if count > 2:
+        broker.cli("topic", "alter", "t", "--partitions", str(count))
+    reply = client.post("/topics/t", body, V2 | once("d:1"))
+    if reply.status == 409:
+        assert client.post("/topics/t", body, V2 | once("d:2")).status == 200
+    stored = [int(one.value) for index in range(count) for one in read(broker, "t", index)]
+    assert set(stored) == set(range(31)) and reply.status == status
+    assert count > 2 or len(stored) == 31
+
+
 def test_one_time_keys_displace_no_kafka_producer(broker):
     broker.stop()
     broker.settings.update({"shards": 1, "memory": "48Mi"})

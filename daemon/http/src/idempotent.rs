@@ -9,10 +9,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_api::idempotency::{Admission, admit};
+use http_api::idempotency::{Admission, admit, has_other_keys};
 use http_api::outcome::Outcome;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::DecompressLimits;
 use node::append::{Location, append_request, own_request};
 use node::leader_call::{Answered, LeaderCall, LeaderError};
 use node::partition::{AppendFault, AppendRequest, Author, Partition};
@@ -89,7 +90,13 @@ impl AppendOnce {
                 partition.last_base_offset(id),
             );
             match admit(self.counter, stored, partition.high_watermark()) {
-                Admission::Duplicate => return Outcome::Duplicate(base_offset.unwrap_or(-1)),
+                Admission::Duplicate => {
+                    let offset = base_offset.unwrap_or(-1);
+                    return match Box::pin(differs(shard, partition, offset, &batch)).await {
+                        true => Outcome::Stale(self.counter),
+                        false => Outcome::Duplicate(offset),
+                    };
+                }
                 Admission::Stale(counter) => return Outcome::Stale(counter),
                 Admission::Append if appending.borrow_mut().insert((self.key, id)) => {
                     break leadership.term;
@@ -114,6 +121,31 @@ impl AppendOnce {
         appending.borrow_mut().remove(&(self.key, id));
         outcome_of(result)
     }
+}
+
+/// Whether a retry is known to have records that the batch at this offset lacks. Only records of a
+/// topic with several partitions can have moved, and a transform may have changed the stored ones.
+async fn differs(shard: &Rc<Shard>, partition: &Partition, offset: i64, retry: &[u8]) -> bool {
+    let name = partition.topic();
+    let has_several = shard
+        .catalog()
+        .topic(name)
+        .is_some_and(|one| one.partitions.len() > 1);
+    if !has_several
+        || offset < partition.first_offset()
+        || node::ingest::is_name_transformed(shard, name)
+    {
+        return false;
+    }
+    let _memory = shard.budgets().reserve_first_batch(0, 1).await;
+    let limits = DecompressLimits {
+        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+    };
+    let read = partition.try_read_stable(offset..offset + 1, 1).await;
+    let pieces = read.ok().flatten().unwrap_or_default();
+    pieces
+        .first()
+        .is_some_and(|stored| has_other_keys(retry, stored, &limits))
 }
 
 /// Appends a batch that carries this producer id and counter, unless its partition has it.
