@@ -3,6 +3,7 @@
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from time import sleep
 
 import pytest
 from two_registries import Centre
@@ -22,9 +23,13 @@ class Counting(HTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.fields, self.requests = [], 0
         self.hides = self.rewrites = self.is_down = False
+        self.latency, self.throttled = 0, ()
 
     def respond(self, path, body):
         self.requests += 1
+        sleep(self.latency)
+        if self.requests in self.throttled:
+            return 429, {}
         if self.is_down:
             return 503, {}
         if body:
@@ -124,6 +129,49 @@ def test_a_false_mapping_is_found_and_listed_while_the_newest_holds(
             remote.fields[-1] = None
             forward_after(HOUR)
             wait_until(lambda: "schema_lost" in gateway.status_text(), "the second warning")
+
+
+@pytest.mark.parametrize("fault", ["queued", "slow", "throttled"])
+def test_a_difficult_check_keeps_no_false_mapping(centre, remote, tmp_path, fault):
+    names = "abcdefghijkl" if fault == "queued" else "a"
+    remote.latency, timeline = 6 if fault == "slow" else 0, Timeline(tmp_path)
+    gateway = gateway_of(centre, remote, tmp_path)
+    gateway.settings["shards"] = 1
+    with gateway:
+        gateway.stop()
+        gateway.start(variables=timeline.environment())
+        ids = {name: gateway.registry.register(f"{name}-value", avro(name)) for name in names}
+        gateway.cli("topic", "create", *ids)
+
+        def forward():
+            counts = {name: write(gateway, name, local) for name, local in ids.items()}
+            copies = [centre.records(f"plant.{name}", counts[name])[-1] for name in names]
+            return "".join(remote.fields[id_of(copy.value) - 1] for copy in copies)
+
+        assert forward() == names
+        remote.fields, remote.requests = list(names.upper()), 0
+        if fault == "queued":
+            remote.latency = 0.6
+        elif fault == "throttled":
+            # The first two requests find that the mapping is false.
+            remote.throttled = (3, 4)
+        timeline.skip(HOUR)
+        assert forward() == names
+
+
+def test_checks_that_keep_failing_give_a_warning(centre, remote, tmp_path):
+    timeline = Timeline(tmp_path)
+    with gateway_of(centre, remote, tmp_path) as gateway:
+        gateway.stop()
+        gateway.start(variables=timeline.environment())
+        local = gateway.registry.register("a-value", avro("a"))
+        gateway.cli("topic", "create", "a")
+        for failures in range(10):
+            timeline.skip(HOUR // 3)
+            centre.records("plant.a", write(gateway, "a", local))
+            assert failures > 3 or "cannot check" not in gateway.status_text()
+            remote.is_down = True
+        wait_until(lambda: "cannot check" in gateway.status_text(), "the warning", 20)
 
 
 def test_commands_get_the_schema_that_their_id_names_now(centre, remote, tmp_path):

@@ -101,6 +101,12 @@ pub(crate) const MIRROR_REGISTRY_THREADS: usize = 8;
 /// Time that forwarding waits for such a check.
 pub(crate) const MIRROR_SCHEMA_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What that time rises to for a registry whose responses are slow.
+pub(crate) const MIRROR_SCHEMA_CHECK_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+
+/// Checks that may fail in a row without a warning. Their pauses add up to at least five minutes.
+pub(crate) const MIRROR_SCHEMA_CHECK_FAILURES_MAX: u32 = 6;
+
 /// Ids in the keys, or in the values, of one batch of a downlink that the centre's registry may not
 /// know. Further ones are asked for later, unless they look like binary keys.
 pub(crate) const MIRROR_UNKNOWN_IDS_MAX: usize = 8;

@@ -15,14 +15,15 @@ use mirror::schemas::{Mapping, Part, Wanted, generation_key};
 use node::losses::RecipientKind;
 use node::shard::Shard;
 use runtime::notify::Notify;
-use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 
 use super::connection::Host;
-use super::limits::{MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_TIMEOUT};
+use super::limits::{
+    MIRROR_SCHEMA_CHECK_FAILURES_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_TIMEOUT,
+};
 use super::runner::Runner;
-use super::schemas::{Absence, REPLACED, stored};
+use super::schemas::{Absence, REPLACED, UNCHECKED, stored};
 
 /// A local id with the centre's.
 type Watched = (Wanted, i32);
@@ -47,6 +48,10 @@ pub(super) struct Mappings {
     unreachable_until: Cell<Duration>,
     /// The length of that pause. A registry usually starts soon after its Kafka cluster.
     pause: Cell<Duration>,
+    /// Checks in a row that have failed while the centre's brokers could be reached.
+    failures: Cell<u32>,
+    /// A mapping has seemed false, so from now on none is loaded unchecked.
+    is_distrusted: Cell<bool>,
     /// Attempts to connect to the centre, and lost connections, since the last one was opened.
     link_events: Cell<u32>,
 }
@@ -95,7 +100,8 @@ impl Runner {
         let next = (count, mapping.as_ref().map(|one| one.remote_id));
         let is_known_false = mappings.next.borrow().get(wanted) == Some(&next);
         if let Some(mapping) = mapping.filter(|_| !is_known_false)
-            && !self.seems_false(wanted, mapping.remote_id).await
+            && (self.check_mapping(wanted, mapping.remote_id).await)
+                .unwrap_or_else(|| !mappings.is_distrusted.get())
         {
             self.watch_mapping(wanted, mapping.remote_id);
             return Some(mapping.encode());
@@ -197,13 +203,18 @@ impl Runner {
         if let Some((wanted, remote_id)) = newest.flatten() {
             mappings.check_at.set(now + MIRROR_SCHEMA_CHECK_INTERVAL);
             mappings.is_checking.set(true);
-            if self.seems_false(&wanted, remote_id).await || self.another_seems_false(now).await {
+            if self.check_mapping(&wanted, remote_id).await == Some(false)
+                || self.another_seems_false(now).await
+            {
                 mappings.newest.take();
                 mappings.others.take();
                 self.input(mirror::Mirror::forget_mappings);
             }
             mappings.is_checking.set(false);
             mappings.checked.notify();
+        } else if mappings.failures.get() > MIRROR_SCHEMA_CHECK_FAILURES_MAX {
+            // This keeps the warning of `sluice status` alive between checks.
+            UNCHECKED.count();
         }
     }
 
@@ -222,7 +233,7 @@ impl Runner {
                 break;
             };
             mappings.others.borrow_mut().rotate_left(1);
-            if self.seems_false(&wanted, remote_id).await {
+            if self.check_mapping(&wanted, remote_id).await == Some(false) {
                 return true;
             }
         }
@@ -230,27 +241,39 @@ impl Runner {
         false
     }
 
-    /// Whether the centre says that its id names no schema or another one. Forwarding does not wait
-    /// for a registry that cannot be reached.
-    async fn seems_false(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> bool {
+    /// As [`Self::judge_mapping`], but forwarding does not wait for an unreachable registry.
+    async fn check_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
         let (mappings, clock) = (&self.registry.mappings, self.shard().clock());
         if clock.now() < mappings.unreachable_until.get() || !self.may_use_link() {
-            return false;
+            return None;
         }
         let verdict = Box::pin(self.judge_mapping(wanted, remote_id)).await;
-        if verdict.is_none() {
+        if let Some(holds) = verdict {
+            mappings.is_distrusted.update(|was| was || !holds);
+            mappings.failures.set(0);
+        } else if clock.now() >= mappings.unreachable_until.get() {
+            // Checks that fail together count once.
+            if mappings.link_events.get() <= 1 {
+                mappings.failures.update(|count| count.saturating_add(1));
+            }
+            if mappings.failures.get() > MIRROR_SCHEMA_CHECK_FAILURES_MAX {
+                UNCHECKED.reached(format_args!(
+                    "mirror {}, id {remote_id}",
+                    self.config().name
+                ));
+            }
             let pause = (2 * mappings.pause.get())
                 .clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_INTERVAL);
             mappings.pause.set(pause);
             mappings.unreachable_until.set(clock.now() + pause);
             mappings.check_at.set(mappings.unreachable_until.get());
         }
-        verdict == Some(false)
+        verdict
     }
 
     /// Whether a mapping may stay in use; `None` if the centre does not say.
     async fn judge_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
-        let Ok(Some(local)) = schema_service::find(self.shard(), wanted.id.1).await else {
+        let Some(local) = schema_service::find(self.shard(), wanted.id.1).await.ok()? else {
             return Some(true);
         };
         let suspicion = match self.download_briefly(remote_id).await? {
@@ -261,17 +284,17 @@ impl Runner {
                 let compared = schema_service::with_parser(self.shard(), move |parser| {
                     parser.is_same(&local.bundle, &remote)
                 });
-                if compared.await != Ok(false) {
-                    return Some(true);
+                match compared.await {
+                    Ok(true) => return Some(true),
+                    other => other.ok(),
                 }
-                Some(false)
             }
             Err(Absence::Unknown | Absence::Unusable(_)) => Some(false),
             Err(Absence::Denied) => None,
         };
         // A registry may rewrite a schema, or hide an id that it has given to another subject.
         let lookup = Rc::clone(self).is_registered_as(wanted.clone(), remote_id);
-        let found = task::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, task::spawn_joinable(lookup)).await;
-        found.ok().and_then(Result::ok).or(suspicion)
+        let found = self.while_responding(lookup).await;
+        found.and_then(Result::ok).or(suspicion)
     }
 }

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,7 +26,10 @@ use tracing::warn;
 
 use super::MirrorService;
 use super::connection::Host;
-use super::limits::{MIRROR_FETCHED_IDS_MAX, MIRROR_REGISTRY_THREADS, MIRROR_SCHEMA_CHECK_TIMEOUT};
+use super::limits::{
+    MIRROR_FETCHED_IDS_MAX, MIRROR_REGISTRY_THREADS, MIRROR_SCHEMA_CHECK_TIMEOUT,
+    MIRROR_SCHEMA_CHECK_TIMEOUT_MAX,
+};
 use super::runner::Runner;
 use super::schema_fetches::Fetches;
 use super::schema_mappings::{self, Mappings};
@@ -41,6 +45,11 @@ pub(super) static NOT_FETCHED: Limit = Limit::new(
     "mirror_schema_fetch",
     "a record came from the centre whose schema cannot be stored here, so it cannot be decoded",
     "the log names the schema and the reason; leave topics with binary data out of schemas.topics",
+);
+pub(super) static UNCHECKED: Limit = Limit::new(
+    "mirror_schema_check",
+    "the centre's schema registry keeps failing, so a mirror forwards ids that it cannot check",
+    "check the mirror's schemas.url, its login and its certificates",
 );
 pub(super) static REPLACED: Limit = Limit::new(
     "mirror_schema_lost",
@@ -71,6 +80,8 @@ impl std::fmt::Display for Absence {
 pub(super) struct Registry {
     /// One request at a time, so that a silent registry takes only one of the threads.
     lock: OnceCell<Rc<MemoryBudget>>,
+    /// When the last useful response arrived, and how long it had taken.
+    last_response: Cell<(Duration, Duration)>,
     /// Failed registrations: until when none is tried again, and the reason.
     refusals: RefCell<BTreeMap<Wanted, (Streak, Duration, String)>>,
     pub(super) fetches: Fetches,
@@ -372,7 +383,7 @@ impl Runner {
         );
         let helper = helper.map_err(|error| error.to_string())?;
         shared.replace(Some(helper.clone()));
-        let config = self.config().clone();
+        let (config, start) = (self.config().clone(), self.shard().clock().now());
         let (response, (sent, received)) = helper
             .run(move || {
                 let meter = outbound::Meter::default();
@@ -380,6 +391,12 @@ impl Runner {
                 (response, meter.totals())
             })
             .await;
+        if response.as_ref().is_ok_and(|one| one.status < 500) {
+            let now = self.shard().clock().now();
+            self.registry
+                .last_response
+                .set((now, now.saturating_sub(start)));
+        }
         self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
         response.map(|response| (response.status, response.body, sent + received))
     }
@@ -390,12 +407,28 @@ impl Runner {
         id: i32,
     ) -> Option<Result<Bundle, Absence>> {
         let runner = Rc::clone(self);
-        // As a task, its bytes are counted even if it ends late.
-        let download = task::spawn_joinable(async move { runner.download(id).await });
-        task::timeout(MIRROR_SCHEMA_CHECK_TIMEOUT, download)
-            .await
-            .ok()?
+        self.while_responding(async move { runner.download(id).await })
+            .await?
             .ok()
+    }
+
+    /// Waits for a check until the registry falls silent. A fixed time would end each check on a
+    /// slow link, and those that queue behind others.
+    pub(super) async fn while_responding<T: 'static>(
+        &self,
+        check: impl Future<Output = T> + 'static,
+    ) -> Option<T> {
+        // As a task, its bytes are counted even if it ends late.
+        let mut check = pin!(task::spawn_joinable(check));
+        loop {
+            let last @ (_, latency) = self.registry.last_response.get();
+            let time =
+                (2 * latency).clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_TIMEOUT_MAX);
+            let result = task::timeout(time, &mut check).await.ok();
+            if result.is_some() || self.registry.last_response.get() == last {
+                return result;
+            }
+        }
     }
 
     /// The centre's schema of an id. The outer error says that no registry has responded.
