@@ -183,6 +183,12 @@ impl<M: Copy + Ord> ShareGroup<M> {
         first.next()
     }
 
+    /// The offsets of a partition that wait for another member.
+    pub fn returned_offsets(&self, name: PartitionName) -> impl Iterator<Item = i64> {
+        let progress = self.partitions.get(&name).into_iter();
+        progress.flat_map(|one| &one.returned).copied()
+    }
+
     /// A message that came back is not in the log any more, or nobody is to get it.
     pub fn handle_gone(&mut self, name: PartitionName, offset: i64) {
         if let Some(progress) = self.partitions.get_mut(&name) {

@@ -14,6 +14,7 @@ import pytest
 from mqtt_client import PUBACK, Client
 from support import Broker, run_sluice, wait_until
 from support.kafka import Connection, Record, batch, checked
+from support.losses import entries
 from support.secure import (
     HASHES,
     PASSWORD,
@@ -181,6 +182,21 @@ def test_a_user_is_thrown_out_with_its_client_ids_and_sessions(site, command):
         assert (taker.code, taker.session_present) == (0, False)
     assert bystander.is_quiet()
     assert SecureMqtt(site, "ada").code == (BAD_PASSWORD if command == "delete" else 0)
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_the_backlog_of_a_disconnected_user_is_listed(site, is_connected):
+    site.allow("ada", "all", "--mqtt", "#")
+    valve = SecureMqtt(site, "ada", "valve", **PERSISTENT)
+    assert valve.subscribe(1, ("a", 1)) == [1]
+    if not is_connected:
+        valve.disconnect()
+    sensor = SecureMqtt(site, "ada", "sensor")
+    sensor.publish("a", "open", qos=1, packet_id=1)
+    assert sensor.acknowledged(PUBACK, 1) == 0
+    site.cli("user", "disconnect", "ada")
+    wait_until(lambda: entries(site), "the loss")
+    assert [one[1:6] for one in entries(site)] == [(0, 0, "mqtt_session", "valve", "forgotten")]
 
 
 def test_a_session_from_after_a_disconnect_outlives_a_crash(site):

@@ -389,6 +389,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         sessions::expire(&shard).await;
         users::sweep(&shard).await;
         router::offline::sweep(&shard);
+        Box::pin(shares::open_loaded(&shard)).await;
         Box::pin(router::misses::check_offline_sessions(&shard)).await;
     }
 }

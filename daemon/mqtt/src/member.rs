@@ -82,6 +82,11 @@ impl Memberships {
         }
     }
 
+    /// The partition and offset of a group's message that is in flight.
+    pub(super) fn place_of(&self, packet_id: u16) -> Option<(PartitionName, i64)> {
+        Some(self.in_flight.borrow().get(&packet_id)?.place)
+    }
+
     fn number(&self) -> i64 {
         let number = self.next_number.get();
         self.next_number.set(number + 1);

@@ -14,6 +14,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Resumed;
 use node::controller;
+use node::losses::Cause;
 use node::shard::Shard;
 use runtime::task;
 use security::acl::Operation;
@@ -23,6 +24,7 @@ use tracing::debug;
 use super::connection::MqttConnection;
 use super::limits::MQTT_TAKEOVER_PAUSE;
 use super::registry::{self, owner_of};
+use super::router::offline;
 use super::sessions;
 use super::{member, refusals, users, wills};
 use crate::MqttService;
@@ -256,6 +258,7 @@ async fn save(
         deliveries.snapshot(&mut session);
     }
     if connection.session.is_disconnected(shard) {
+        offline::record_backlog(shard, &connection.client_id(), &session, Cause::Forgotten);
         session.expiry_seconds = 0;
     }
     save_session(shard, &connection.client_id(), session, urgency).await
@@ -318,6 +321,7 @@ impl Closed for Ended<'_> {
         if connection.expiry_seconds.get() > 0 {
             session.ended_at_ms = Some(shard.wall_clock_ms());
             if connection.session.is_disconnected(shard) {
+                offline::record_backlog(shard, &self.client_id, &session, Cause::Forgotten);
                 session.expiry_seconds = 0;
             }
             // If it cannot be stored, the session has no end until its client comes again.

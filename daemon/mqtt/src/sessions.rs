@@ -22,6 +22,7 @@ use mqtt::ordering::recovery;
 use mqtt::session::{PartitionName, SessionKey};
 use mqtt::store::{Change, Intents, Resumed, SessionStore, TooManySessions};
 use node::append::Location;
+use node::losses::Cause;
 use node::shard::{Shard, ShardId};
 use node::state::StateLog;
 use runtime::notify::Step;
@@ -35,6 +36,7 @@ use super::fetch::CORRUPT_STATE;
 use super::host::ShardHost;
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
+use super::router::offline;
 use super::{MqttService, bridge, home, refusals, shares, wills};
 
 /// A key with its value; `None` is a tombstone.
@@ -198,7 +200,7 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
     shares::settle_loaded(shard, &members);
     sessions.is_loaded.set(true);
     sessions.loaded.take();
-    task::spawn(crate::router::offline::add_loaded(Rc::clone(shard)));
+    task::spawn(offline::add_loaded(Rc::clone(shard)));
 }
 
 /// Returns when this shard knows the stored sessions and groups.
@@ -239,7 +241,8 @@ pub(super) async fn open(
             refusals::SESSIONS.reached(detail);
             ErrorCode::PolicyViolation
         })?;
-        if let Some(evicted) = &resumed.evicted {
+        if let Some((evicted, session)) = resumed.evicted.take().as_deref() {
+            offline::record_backlog(shard, evicted, session, Cause::SessionLimit);
             refusals::SESSION_EVICTED.reached(format_args!("client {evicted:?}"));
         }
         // Without the present version, a new session counts as older than its user's disconnect.

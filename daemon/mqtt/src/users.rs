@@ -19,6 +19,7 @@ use mqtt::limits::{SESSION_ABANDONED_MS, SESSIONS_MAX};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
+use node::losses::Cause;
 use node::shard::{ConnectionId, Protocol, Shard};
 use runtime::lock::lock;
 use runtime::sys::socket;
@@ -30,6 +31,7 @@ use tracing::info;
 
 use super::connection::MqttConnection;
 use super::registry::owner_of;
+use super::router::offline;
 use super::{MqttService, home, refusals, sessions};
 
 /// Users and client identifiers whose first session is being opened.
@@ -183,6 +185,10 @@ fn is_void(shard: &Shard, session: &Session, lacks_rights: impl Fn(&str) -> bool
 
 /// Deletes a session of this shard at once; the future waits for the commit.
 fn delete(shard: &Rc<Shard>, client_id: Arc<str>) -> impl Future<Output = ()> + use<> {
+    let store = &shard.service::<MqttService>().sessions.store;
+    if let Some(session) = store.borrow().session(&client_id) {
+        offline::record_backlog(shard, &client_id, session, Cause::Forgotten);
+    }
     let deleted = sessions::change(shard, client_id, |store, client_id| {
         store.save(client_id, Session::default())
     });

@@ -52,8 +52,8 @@ pub struct Resumed {
     pub session: Session,
     /// Identifiers of QoS 2 publishes that are stored and wait for PUBREL.
     pub received_ids: Vec<u16>,
-    /// The client whose abandoned session was deleted for this one.
-    pub evicted: Option<Arc<str>>,
+    /// The abandoned session that was deleted for this one, and its client.
+    pub evicted: Option<Box<(Arc<str>, Session)>>,
 }
 
 /// There are [`SESSIONS_MAX`] sessions already.
@@ -212,7 +212,10 @@ impl SessionStore {
         let mut resumed = Resumed::default();
         let is_full = self.count >= SESSIONS_MAX;
         if expiry_seconds > 0 && stored.is_none() && (is_full || !self.accepts_subscriptions()) {
-            resumed.evicted = self.abandoned(&clock);
+            resumed.evicted = self.abandoned(&clock).and_then(|id| {
+                let session = self.session(&id)?.clone();
+                Some(Box::new((id, session)))
+            });
             if is_full && resumed.evicted.is_none() {
                 return Err(TooManySessions);
             }
@@ -227,7 +230,7 @@ impl SessionStore {
         if !resumed.is_present || expiry_seconds == 0 {
             change = self.discard(client_id);
         }
-        if let Some(evicted) = &resumed.evicted {
+        if let Some((evicted, _)) = resumed.evicted.as_deref() {
             change.extend(self.discard(evicted));
         }
         if expiry_seconds > 0 {

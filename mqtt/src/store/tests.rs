@@ -548,7 +548,7 @@ fn a_full_store_gives_up_only_its_longest_abandoned_session() {
     assert!(open("a", SESSION_ABANDONED_MS).is_none());
     let later_ms = SESSION_ABANDONED_MS + 2;
     let (resumed, change) = open("a", later_ms).unwrap();
-    assert_eq!(resumed.evicted.as_deref(), Some("7"));
+    assert_eq!(&*resumed.evicted.unwrap().0, "7");
     assert!(
         change
             .records

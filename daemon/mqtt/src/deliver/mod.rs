@@ -31,6 +31,7 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use mqtt::subscriptions::{Match, Subscriptions};
 use node::append::Location;
+use node::losses::{Cause, Certainty};
 use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
@@ -40,7 +41,7 @@ use super::connection::MqttConnection;
 use super::member::Memberships;
 use super::owed::Owed;
 use super::refusals;
-use super::router::{Registration, Subscriber};
+use super::router::{Registration, Subscriber, misses};
 use super::rules::order::Gate;
 use super::sessions::name_of;
 use super::sys::SysFeed;
@@ -144,6 +145,16 @@ impl Deliveries {
                 .handle_acknowledged(packet_id);
             schedule_save(shard, self);
             self.give_room();
+        }
+    }
+
+    /// Lists a message in flight as one that the session cannot receive.
+    fn record_refused(&self, shard: &Rc<Shard>, client_id: &str, packet_id: u16) {
+        let mut all = self.outbound.borrow().unacknowledged().into_iter();
+        let own = all.find(|one| one.packet_id == packet_id && one.name.is_partition());
+        let own = own.map(|one| (one.name, one.offset));
+        if let Some(place) = own.or_else(|| self.memberships.place_of(packet_id)) {
+            misses::record_message(shard, client_id, place, Certainty::Lost, Cause::Refused);
         }
     }
 

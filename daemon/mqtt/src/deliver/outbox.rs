@@ -190,6 +190,9 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
         refusals::UNDELIVERABLE.reached(format_args!(
             "topic {topic:?}: the message exceeds the Maximum Packet Size of client {client_id:?}"
         ));
+        if connection.expiry_seconds.get() > 0 {
+            deliveries.record_refused(shard, &client_id, delivery.packet_id);
+        }
         // It counts as delivered [MQTT-3.1.2-25].
         return deliveries.handle_acknowledged(shard, delivery.packet_id);
     }

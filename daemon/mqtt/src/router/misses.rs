@@ -11,13 +11,16 @@ use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
 use mqtt::message::Qos;
 use mqtt::routing::SubscriberId;
-use mqtt::session::PartitionName;
+use mqtt::session::{Cursor, PartitionName};
 use node::losses::{self, Cause, Certainty, Loss, LostFrom, Recipient, RecipientKind};
 use node::shard::Shard;
+use runtime::task;
 use storage::LogKey;
 
 use super::router;
-use crate::fetch::{Fetched, fetch};
+use crate::fetch::{Fetched, end_offset, fetch, wait_until_retry};
+use crate::rules::order::{Opening, openings};
+use crate::sessions::name_of;
 
 /// The offsets that a read has found missing.
 #[derive(Clone)]
@@ -95,7 +98,14 @@ impl Observed {
     fn record(&self, shard: &Rc<Shard>, id: SubscriberId, gone: &Range<i64>, cause: Cause) {
         let (router, name) = (router(shard), self.name);
         let missed = router.core.borrow().missed(id, name, gone);
-        let missed = missed.filter(|one| !one.matched.is_empty() || !one.unscanned.is_empty());
+        let mut returned = router
+            .subscriber(id)
+            .map(|one| one.returned(name))
+            .unwrap_or_default();
+        returned.retain(|offset| gone.contains(offset));
+        let missed = missed.filter(|one| {
+            !one.matched.is_empty() || !one.unscanned.is_empty() || !returned.is_empty()
+        });
         let Some(missed) = missed else { return };
         let session = match router.subscriber(id) {
             Some(online) => online.persistent_name(),
@@ -104,20 +114,82 @@ impl Observed {
         let Some(session) = session else { return };
         let matched = missed.matched.into_iter();
         let matched = matched.filter_map(|one| Some((self.certainty_of(&one)?, one)));
-        let key = LogKey {
-            topic_id: name.topic_id,
-            partition: name.partition,
-        };
-        for (certainty, offsets) in matched.chain([(Certainty::Possible, missed.unscanned)]) {
-            let source = LostFrom {
-                key,
-                topic: self.topic.clone(),
-            };
-            let recipient = Recipient::new(RecipientKind::MqttSession, &session);
-            let loss = Loss::new(source, recipient, offsets, cause);
-            losses::record_skip(shard, loss.with_certainty(certainty));
+        let possible = returned
+            .into_iter()
+            .map(|offset| offset..offset + 1)
+            .chain([missed.unscanned]);
+        for part in matched.chain(possible.map(|one| (Certainty::Possible, one))) {
+            self.list(shard, &session, part, cause);
         }
     }
+
+    fn list(
+        &self,
+        shard: &Rc<Shard>,
+        session: &str,
+        (certainty, offsets): (Certainty, Range<i64>),
+        cause: Cause,
+    ) {
+        let source = LostFrom {
+            key: LogKey {
+                topic_id: self.name.topic_id,
+                partition: self.name.partition,
+            },
+            topic: self.topic.clone(),
+        };
+        let recipient = Recipient::new(RecipientKind::MqttSession, session);
+        let loss = Loss::new(source, recipient, offsets, cause);
+        losses::record_skip(shard, loss.with_certainty(certainty));
+    }
+}
+
+/// Lists one message that a session or a shared subscription skips.
+pub(crate) fn record_message(
+    shard: &Rc<Shard>,
+    session: &str,
+    (name, offset): (PartitionName, i64),
+    certainty: Certainty,
+    cause: Cause,
+) {
+    Observed::new(shard, name).list(shard, session, (certainty, offset..offset + 1), cause);
+}
+
+/// Lists all that waits for a session or a shared subscription. What the router has not matched for
+/// it is a possible loss. `reading` is as for [`openings`].
+pub(crate) fn record_backlog(
+    shard: &Rc<Shard>,
+    (session, id): (&str, Option<SubscriberId>),
+    reading: (&[&str], u64),
+    cursors: &[Cursor],
+    cause: Cause,
+) {
+    let (router, mut unmatched) = (router(shard), Vec::new());
+    let cursor = |name| Some(cursors.iter().find(|one| one.name == name)?.offset);
+    for topic in shard.catalog().topics() {
+        for Opening { place, start, .. } in openings(shard, topic, reading, cursor) {
+            let name = name_of(place);
+            router.refresh(name);
+            let feed = router.feeds.borrow().get(&name).cloned();
+            let id = id.filter(|id| router.core.borrow().cursor(*id, name).is_some());
+            let head = router.core.borrow().head(name);
+            if let (Some(feed), Some(id), Some(head)) = (feed, id, head) {
+                feed.observed.record(shard, id, &(0..head), cause);
+            } else if let Some(start) = start {
+                unmatched.push((place, start));
+            }
+        }
+    }
+    let (shard, session) = (Rc::clone(shard), session.to_owned());
+    task::spawn(async move {
+        for (place, start) in unmatched {
+            let mut end = end_offset(&shard, place).await;
+            while end.is_err() && wait_until_retry(&shard, place).await {
+                end = end_offset(&shard, place).await;
+            }
+            let part = (Certainty::Possible, start..end.unwrap_or(start));
+            Observed::new(&shard, name_of(place)).list(&shard, &session, part, cause);
+        }
+    });
 }
 
 /// To be called with every read for subscribers, before it moves any of them.
@@ -147,7 +219,7 @@ pub(crate) fn handle_read(shard: &Rc<Shard>, name: PartitionName, gone: &Gone) {
     }
 }
 
-/// Looks up the start of each partition in which an offline session has pending records, since a
+/// Looks up the start of each partition in which a session or a group has pending records, since a
 /// partition without new records is not read.
 pub(crate) async fn check_offline_sessions(shard: &Rc<Shard>) {
     let router = router(shard);
@@ -155,8 +227,14 @@ pub(crate) async fn check_offline_sessions(shard: &Rc<Shard>) {
     for feed in feeds {
         let name = feed.observed.name;
         let is_waiting = |id| {
-            router.offline.client_id(id).is_some()
-                && router.core.borrow().pending(id, name).is_some()
+            let is_pending = router.core.borrow().pending(id, name).is_some();
+            match router.subscriber(id) {
+                Some(one) => {
+                    one.persistent_name().is_some()
+                        && (is_pending || !one.returned(name).is_empty())
+                }
+                None => is_pending && router.offline.client_id(id).is_some(),
+            }
         };
         let ids = router.core.borrow().subscribers_of(name);
         if ids.into_iter().any(is_waiting)

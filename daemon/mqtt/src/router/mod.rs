@@ -49,6 +49,11 @@ pub(super) trait Subscriber {
     /// Its name in the loss list; `None` if its position ends with its connections.
     fn persistent_name(&self) -> Option<Arc<str>>;
 
+    /// Offsets below its cursor that it has to send again.
+    fn returned(&self, _name: PartitionName) -> Vec<i64> {
+        Vec::new()
+    }
+
     /// A partition that it reads was deleted.
     fn handle_deleted(&self, name: PartitionName);
 
@@ -133,7 +138,7 @@ impl Router {
 /// [`Registration::end`], after which the other methods do nothing.
 pub(super) struct Registration {
     router: Rc<Router>,
-    id: SubscriberId,
+    pub(super) id: SubscriberId,
 }
 
 impl Registration {

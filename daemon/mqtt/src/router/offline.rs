@@ -16,16 +16,17 @@ use kafka_lite::order::CollectByInsert;
 use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
+use node::losses::Cause;
 use node::shard::Shard;
 use runtime::task;
 
-use super::{Registration, router};
+use super::{Registration, misses, router};
 use crate::limits::{
     MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_PARTITION_BYTES, MQTT_OFFLINE_SCAN_DELAY,
 };
 use crate::registry::owner_of;
 use crate::sessions::name_of;
-use crate::{MqttService, home, messages};
+use crate::{MqttService, home, messages, shares};
 
 /// What is known of a session's records, by partition.
 pub(crate) type Known = BTreeMap<PartitionName, Progress>;
@@ -149,6 +150,28 @@ pub(crate) fn handle_disconnected(shard: &Rc<Shard>, client_id: Arc<str>) {
     });
 }
 
+/// Lists what waits for a session that the broker ends. To be called before it leaves its groups.
+pub(crate) fn record_backlog(shard: &Rc<Shard>, client_id: &str, session: &Session, cause: Cause) {
+    let (offline, mut filters) = (&router(shard).offline, Vec::new());
+    for one in session.subscriptions.iter().filter(|one| one.qos > 0) {
+        match one.is_shared() {
+            true => shares::handle_member_removed(shard, one.filter.clone(), cause),
+            false => filters.push(one.filter.as_str()),
+        }
+    }
+    if filters.is_empty() {
+        return;
+    }
+    let id = offline
+        .entries
+        .borrow()
+        .get(client_id)
+        .map(|one| one.registration.id);
+    let reading = (&filters[..], session.catalog_version);
+    misses::record_backlog(shard, (client_id, id), reading, &session.cursors, cause);
+    offline.remove(client_id);
+}
+
 /// A topic was created, or has more partitions.
 pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
     for entry in router(shard).offline.entries.borrow_mut().values_mut() {
@@ -192,6 +215,7 @@ pub(crate) async fn add_loaded(shard: Rc<Shard>) {
     if shard.is_clustered() || shard.settings().serves_mqtt() {
         router(&shard).offline.is_complete.set(false);
         add_all(&shard);
+        shares::open_loaded(&shard).await;
     }
 }
 

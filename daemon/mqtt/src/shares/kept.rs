@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::session::{Group as KeptGroup, SessionKey};
+use node::losses::Cause;
 use node::shard::Shard;
 use runtime::task;
 use storage::Urgency;
@@ -16,9 +17,10 @@ use tracing::warn;
 
 use super::super::registry::owner_of;
 use super::super::sessions;
-use super::{Group, Member};
-use crate::MqttService;
+use super::{Group, Member, reading};
 use crate::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use crate::router::misses;
+use crate::{MqttService, home, rules};
 
 /// Takes a group that was kept.
 pub(crate) fn receive(shard: &Rc<Shard>, name: &str, value: Option<&[u8]>) {
@@ -72,6 +74,30 @@ pub(crate) fn unload(shard: &Rc<Shard>) {
     }
 }
 
+/// Matches the backlogs of stored groups, so that a deletion is listed even if no member returns.
+pub(crate) async fn open_loaded(shard: &Rc<Shard>) {
+    for group in shard.service::<MqttService>().shares.all() {
+        let is_serving = home::is_here(shard)
+            && !rules::is_changing(shard)
+            && (shard.is_clustered() || shard.settings().serves_mqtt());
+        let is_due = is_serving && group.made_behind.get() < u64::MAX && !group.has_connections();
+        if is_due && !reading::open(shard, &group, false).await {
+            // A partition has no leader. The next sweep tries again.
+            return;
+        }
+    }
+}
+
+/// The broker is about to end a member's session. If the group ends too, its backlog is lost.
+pub(crate) fn handle_member_removed(shard: &Rc<Shard>, name: String, cause: Cause) {
+    shard.send(owner_of(shard, &name), move |there| {
+        let group = there.service::<MqttService>().shares.group(&name);
+        if let Some(group) = group.filter(|one| !one.has_connections()) {
+            group.removal.set(Some(cause));
+        }
+    });
+}
+
 /// Deletes groups that lost their last member in a crash.
 pub(crate) async fn sweep(shard: &Rc<Shard>) {
     let service = Rc::clone(shard.service::<MqttService>());
@@ -123,6 +149,17 @@ pub(super) async fn settle(shard: &Rc<Shard>, group: &Rc<Group>) {
         (members.is_empty(), is_wanted)
     };
     if is_empty {
+        if let Some(cause) = group.removal.take() {
+            let id = group.registration.get().map(|one| one.id);
+            let cursors = group.rules.borrow().cursors();
+            misses::record_backlog(
+                shard,
+                (&group.name, id),
+                (&[&*group.filter], group.made_behind.get()),
+                &cursors,
+                cause,
+            );
+        }
         end(shard, group);
     }
     if !is_wanted && group.is_kept.replace(false) {

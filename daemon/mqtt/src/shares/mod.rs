@@ -29,7 +29,10 @@ use mqtt::share::ShareGroup;
 
 use crate::MqttService;
 
-pub(super) use self::kept::{forget, receive, settle_loaded, sweep, unload};
+pub(super) use self::kept::{
+    forget, handle_member_removed, open_loaded, receive, settle_loaded, sweep, unload,
+};
+use node::losses::Cause;
 use node::shard::{CallAnswer, Shard};
 use runtime::notify::Notify;
 
@@ -77,6 +80,8 @@ struct Group {
     is_stored: Cell<bool>,
     /// Its cursors have moved, and a task will store them.
     is_unsaved: Cell<bool>,
+    /// Why the broker has ended a member's session since the last one was connected.
+    removal: Cell<Option<Cause>>,
 }
 
 /// A client of a group.
@@ -197,6 +202,7 @@ impl Group {
             is_kept: Cell::new(is_kept),
             is_stored: Cell::new(is_kept),
             is_unsaved: Cell::new(false),
+            removal: Cell::new(None),
         })
     }
 
@@ -277,6 +283,7 @@ pub(super) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), Reas
     let service = Rc::clone(shard.service::<MqttService>());
     let group = service.shares.enter(&joining.group, None);
     let group = group.ok_or(ReasonCode::QuotaExceeded)?;
+    group.removal.set(None);
     let was_idle = !group.has_connections();
     let member = Member {
         holder: Some(joining.holder),

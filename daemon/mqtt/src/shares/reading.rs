@@ -16,6 +16,7 @@ use mqtt::record::StoredMessage;
 use mqtt::routing::{Pending, Progress};
 use mqtt::session::PartitionName;
 use node::append::Location;
+use node::losses::{Cause, Certainty};
 use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -23,7 +24,7 @@ use runtime::task;
 
 use super::super::fetch::{start_offset, wait_until_retry};
 use super::super::messages::{self, Deliverable, Messages};
-use super::super::router::{Registration, Subscriber};
+use super::super::router::{Registration, Subscriber, misses};
 use super::super::rules::order::{self, Opening};
 use super::super::sessions::name_of;
 use super::{Group, kept};
@@ -154,6 +155,10 @@ impl Subscriber for Group {
 
     fn persistent_name(&self) -> Option<Arc<str>> {
         self.is_kept.get().then(|| Arc::clone(&self.name))
+    }
+
+    fn returned(&self, name: PartitionName) -> Vec<i64> {
+        self.rules.borrow().returned_offsets(name).collect()
     }
 
     fn handle_deleted(&self, name: PartitionName) {
@@ -337,6 +342,15 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
             give_returned_later(shard, group, place, offset);
             continue;
         };
+        if found.is_none() && group.is_kept.get() {
+            misses::record_message(
+                shard,
+                &group.name,
+                (name, offset),
+                Certainty::Possible,
+                Cause::Unknown,
+            );
+        }
         let found = found.filter(|one| one.stored.expiry_left(shard.expiry_clock()).is_ok());
         match found {
             // It stays the next one when nobody asks any more.

@@ -39,6 +39,8 @@ pub enum Cause {
     Unknown,
     /// They have arrived, but the centre's registry has lost the schema of their id.
     SchemaLost,
+    /// Their MQTT session was ended at the limit of sessions.
+    SessionLimit,
 }
 
 impl Cause {
@@ -58,6 +60,7 @@ impl Cause {
             Self::CentreDeleted => "centre_deleted",
             Self::Unknown => "unknown",
             Self::SchemaLost => "schema_lost",
+            Self::SessionLimit => "session_limit",
         }
     }
 }
