@@ -1,6 +1,8 @@
 """`when.full = "drop_oldest"` in an outage, on nodes whose `storage.bytes.max` differ."""
 
 import os
+import shutil
+import time
 
 import pytest
 from confluent_kafka import Producer
@@ -8,6 +10,7 @@ from confluent_kafka import Producer
 from support import Broker, losses, tiered, wait_until
 from support.kafka import EARLIEST, Connection
 from support.s3 import Bucket
+from support.two_gateways import roles
 
 
 def start(make_cluster, settings=None, tables=""):
@@ -64,3 +67,58 @@ def test_a_compacted_backlog_shrinks_and_keeps_its_tombstones(make_cluster, tmp_
         wait_until(lambda: pairs[-1] in [one[:2] for one in kafka.read("t")], "the mirror")
         found = [one[:2] for one in kafka.read("t")]
         assert dict(found) == dict(pairs) and len(set(found)) == len(found)
+
+
+@pytest.mark.parametrize("count", [2, 3], ids=["standby", "voter"])
+def test_one_small_node_does_not_cost_the_backlog_of_the_others(make_cluster, tmp_path, count):
+    centre, cluster = Broker(tmp_path / "centre"), make_cluster(count, start=False)
+    for node in cluster.nodes:
+        node.settings["storage.bytes.max"] = "4M" if node is cluster.nodes[-1] else "100M"
+        node.tables = losses.mirror_table(centre.bootstrap)
+    cluster.start()
+    first = cluster.nodes[0]
+    wait_until(lambda: count == 3 or roles(first)[2] == "standby", "the standby")
+    cluster.create_topic("t", 3)
+    for _ in range(30):
+        produce(cluster, [(None, os.urandom(50_000))] * 2)
+        # A standby must keep up to reach its limit.
+        time.sleep(0.3)
+    first.stop()
+    time.sleep(5)
+    cluster.start(first)
+    assert [len(cluster.read("t", one)) for one in range(3)] == [60] * 3
+    with centre:
+        wait_until(cluster.nodes[-1].is_ready, "space on the small node")
+        cluster.wait_until_in_sync("t")
+    assert first.admin_json("/losses")["lost_records"] == 0
+
+
+def test_an_idle_leader_whose_disk_is_filled_hands_over(make_cluster):
+    cluster = make_cluster(settings={"log.retention.check.interval.ms": 1000}, disks=True)
+    cluster.create_topic("t", 3)
+    node = cluster.leader("t")
+    with (cluster.disks[node.index].mount / "syslog").open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(node.data_dir).free - (8 << 20))
+    cluster.leader("t", among=cluster.others(node))
+    produce(cluster, [(None, os.urandom(100_000))] * 3)
+
+
+def test_full_nodes_do_not_pass_the_leadership_round(make_cluster, tmp_path):
+    cluster = make_cluster(settings={"storage.bytes.max": "4M"}, start=False)
+    table = losses.mirror_table(Broker(tmp_path / "centre").bootstrap)
+    for node in cluster.nodes:
+        node.tables = table + 'when.full = "reject"\n'
+    cluster.start()
+    cluster.create_topic("t", 12)
+    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    while producer.flush(10) == 0:
+        for partition in range(12):
+            producer.produce("t", os.urandom(70_000), partition=partition)
+    producer.purge()
+    del producer
+    cluster.nodes[0].kill()
+    time.sleep(4)
+    cluster.nodes[0].start()
+    time.sleep(20)
+    epochs = [one.epoch for one in cluster.partitions("t")]
+    assert all(0 < one < 15 for one in epochs), epochs

@@ -52,3 +52,22 @@ def test_intake_goes_on_when_other_files_grow_after_the_start(tmp_path):
             assert kafka.offset("t", 0, -1) - kafka.offset("t", 0, -2) > 30
     finally:
         disk.remove()
+
+
+def test_the_limit_rises_when_other_files_are_deleted_after_the_start(tmp_path):
+    if reason := loop_disk.why_not():
+        pytest.skip(reason)
+    disk = loop_disk.LoopDisk(tmp_path, 400)
+    settings = {"data.dir": str(disk.mount / "data"), "storage.bytes.max": "auto"}
+    records = batch([Record(None, os.urandom(1_000_000), time.time_ns() // 10**6)])
+    try:
+        with (disk.mount / "update").open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk.mount).free - (110 << 20))
+        with Broker(tmp_path, settings) as broker, Connection(broker.bootstrap) as kafka:
+            (disk.mount / "update").unlink()
+            broker.cli("topic", "create", "t")
+            for _ in range(60):
+                kafka.produce("t", 0, records)
+            assert kafka.offset("t", 0, -2) == 0
+    finally:
+        disk.remove()

@@ -75,6 +75,9 @@ pub const HOUSEKEEPING_INTERVAL_FULL: Duration = Duration::from_secs(1);
 /// all free space does not cost all records.
 pub const AUTO_DISK_LIMIT_PARTS: u64 = 10;
 
+/// How long a small node counts on a larger one that is absent, so that a reboot costs no backlog.
+pub const PEER_CAPACITY_TIME: Duration = Duration::from_secs(300);
+
 /// A node that was at `storage.bytes.max` counts as short of space for some rounds of compaction.
 pub const PEER_SHORTAGE_TIME: Duration = Duration::from_secs(60);
 

@@ -8,7 +8,7 @@ use config::Config;
 use runtime::io::mount;
 use storage::disk_budget::DeviceSpace;
 
-/// The limit for this run of the broker.
+/// The limit at the start; housekeeping adapts it to later changes of the free space.
 pub(super) fn resolve(config: &Config) -> io::Result<Option<u64>> {
     if !config.is_storage_bytes_max_auto {
         return Ok(config.storage_bytes_max);

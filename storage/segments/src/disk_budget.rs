@@ -48,20 +48,33 @@ impl DeviceSpace {
 
 /// Bytes that the shards of a process take together; clones share the account.
 #[derive(Clone, Debug, Default)]
-pub struct DiskUse(Arc<AtomicU64>);
+pub struct DiskUse {
+    used: Arc<AtomicU64>,
+    raised_limit: Arc<AtomicU64>,
+}
 
 impl DiskUse {
+    /// Raises the limit of all shards to at least `bytes`.
+    pub fn raise_limit(&self, bytes: u64) {
+        self.raised_limit.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// The limit in force, given the one at the start.
+    pub fn limit_bytes(&self, initial: Option<u64>) -> Option<u64> {
+        initial.map(|bytes| bytes.max(self.raised_limit.load(Ordering::Relaxed)))
+    }
+
     /// Bytes taken and adopted by all shards.
     pub fn bytes(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.used.load(Ordering::Relaxed)
     }
 
     fn add(&self, bytes: u64) {
-        self.0.fetch_add(bytes, Ordering::Relaxed);
+        self.used.fetch_add(bytes, Ordering::Relaxed);
     }
 
     fn remove(&self, bytes: u64) {
-        self.0.fetch_sub(bytes, Ordering::Relaxed);
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
@@ -152,7 +165,7 @@ impl DiskBudget {
             self.note_refused(bytes);
             return false;
         }
-        let mark = self.0.limit_bytes.get().unwrap_or(0) >> 5;
+        let mark = self.limit_bytes().unwrap_or(0) >> 5;
         let was_above = self.limit_left_bytes() >= mark;
         self.note_taken(bytes);
         if was_above && self.limit_left_bytes() < mark {
@@ -196,7 +209,7 @@ impl DiskBudget {
     /// budget; or all that was refused, up to an eighth, or the largest part of that. 0 without a
     /// budget.
     pub fn take_room_wanted(&self) -> RoomWanted {
-        let limit = self.0.limit_bytes.get().unwrap_or(0);
+        let limit = self.limit_bytes().unwrap_or(0);
         let refused = self.0.refused_bytes.take().min(limit >> 3);
         let wanted = self.0.room_wanted_bytes.take();
         RoomWanted {
@@ -208,11 +221,7 @@ impl DiskBudget {
     /// Bytes at which a segment is closed though its topic allows more, so that what goes for lack
     /// of room is a small part of all: a 64th of the byte budget.
     pub fn segment_bytes_max(&self) -> u32 {
-        let part = self
-            .0
-            .limit_bytes
-            .get()
-            .map_or(u64::MAX, |limit| limit >> 6);
+        let part = self.limit_bytes().map_or(u64::MAX, |limit| limit >> 6);
         let bytes = u32::try_from(part).unwrap_or(SEGMENT_BYTES_MAX);
         bytes.clamp(PREALLOCATION_BYTES_MIN, SEGMENT_BYTES_MAX)
     }
@@ -299,8 +308,12 @@ impl DiskBudget {
         self.limit_left_bytes().min(self.device_bytes())
     }
 
+    fn limit_bytes(&self) -> Option<u64> {
+        self.0.all.borrow().limit_bytes(self.0.limit_bytes.get())
+    }
+
     fn limit_left_bytes(&self) -> u64 {
-        match self.0.limit_bytes.get() {
+        match self.limit_bytes() {
             Some(limit) => limit.saturating_sub(self.0.all.borrow().bytes()),
             None => u64::MAX,
         }

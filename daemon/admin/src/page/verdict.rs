@@ -92,7 +92,7 @@ pub(super) async fn gather(admin: &Admin, scope: Scope) -> (Facts, Mirrors) {
     let disk = volume.as_ref().ok().map(|volume| Disk {
         usable_bytes: volume.free_bytes.saturating_sub(volume.reserve_bytes),
         segment_bytes: admin.process.disk_use.bytes(),
-        bytes_max: admin.process.config.storage_bytes_max,
+        bytes_max: (admin.process.disk_use).limit_bytes(admin.process.config.storage_bytes_max),
         lag_bytes: lags.map(|one| one.lag_bytes).fold(own_lag, u64::max),
         saved_bytes: shards.iter().map(|one| one.storage.saved_bytes).sum(),
         tier: tier.as_ref().ok().and_then(tier_bytes),

@@ -45,7 +45,7 @@ pub(super) static KEYS: &[Key] = &[
         }),
     Key::new("storage.bytes.max", "off", "SIZE|auto|off",
         "Disk limit for all records; above it the oldest are deleted, whatever the retention of \
-         their topics; auto is 75 % of the space that other programs leave at the start",
+         their topics; auto is 75 % of the space that other programs leave",
         |config, text| {
             config.is_storage_bytes_max_auto = crate::value::is_word(text, "auto");
             let text = if config.is_storage_bytes_max_auto {

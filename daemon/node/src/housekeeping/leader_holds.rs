@@ -13,6 +13,7 @@ use storage::LogKey;
 use storage::disk::Clock;
 use storage::room::Unmirrored;
 
+use super::capacity::{self, Capacities};
 use super::eviction;
 use super::log_start_requests::queue;
 use crate::limits::{LOG_START_REQUEST_TIMEOUT, PEER_SHORTAGE_TIME};
@@ -28,13 +29,13 @@ pub(super) struct LeaderHolds {
     pub(super) priority: Option<u8>,
 }
 
-/// Asks a node for the holds of the partitions that it leads.
+/// Asks a node for the holds of the partitions that it leads, and for the bytes that it can store.
 #[derive(Serialize, Deserialize)]
 struct AskHolds;
 
 impl Call for AskHolds {
     const ID: u16 = 210;
-    type Response = Vec<(LogKey, LeaderHolds)>;
+    type Response = (Vec<(LogKey, LeaderHolds)>, u64);
 }
 
 /// Asks the leaders for these log starts, although they pass holds.
@@ -52,7 +53,7 @@ pub(super) fn serve(shard: &Shard) {
         for id in 0..shard.shard_count() {
             all.extend(shard.call(id, |there| of_shard(there)).await);
         }
-        (all, Bytes::new())
+        ((all, capacity::own_bytes(&shard).await), Bytes::new())
     });
     peers::serve(shard, |shard, _, request: PassHolds, _| async move {
         for id in 0..shard.shard_count() {
@@ -89,11 +90,18 @@ fn of_shard(shard: &Shard) -> Vec<(LogKey, LeaderHolds)> {
 }
 
 /// The holds on the other nodes, as far as they respond. Release 0.2.0 does not.
-pub(super) async fn ask(shard: &Rc<Shard>) -> BTreeMap<LogKey, LeaderHolds> {
+pub(super) async fn ask(
+    shard: &Rc<Shard>,
+    capacities: &Capacities,
+) -> BTreeMap<LogKey, LeaderHolds> {
     let mut all = BTreeMap::new();
     if shard.is_clustered() {
-        for (_, response) in peers::call_others(shard, AskHolds, LOG_START_REQUEST_TIMEOUT).await {
-            all.extend(response.into_iter().flat_map(|(holds, _)| holds));
+        for (node, response) in peers::call_others(shard, AskHolds, LOG_START_REQUEST_TIMEOUT).await
+        {
+            if let Ok(((holds, bytes), _)) = response {
+                all.extend(holds);
+                capacities.handle_report(shard.clock().now(), node, bytes);
+            }
         }
     }
     all

@@ -13,6 +13,7 @@
 //! Source            Kafka 4.3 `LogManager`.
 
 pub(crate) mod ages;
+mod capacity;
 mod compaction;
 mod cursors;
 pub(crate) mod eviction;

@@ -31,7 +31,8 @@ use super::{Bounds, is_follower, is_kept_whole, is_sound, log_facts};
 use super::{ages, holds};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
-    HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL, RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
+    FIRST_BATCH_BYTES, HOUSEKEEPING_INTERVAL, HOUSEKEEPING_INTERVAL_FULL,
+    RETENTION_FIRST_CHECK_DELAY, SETTLE_AFTER,
 };
 use crate::losses::Cause;
 use crate::partition::Partition;
@@ -156,6 +157,11 @@ impl Keeper {
         self.measure().await;
         if self.shard.id() == CONTROLLER_SHARD {
             self.tell_short_device().await;
+            // A replica does not see the appends that wait for space in front of it.
+            let usable_bytes = self.shard.state().engine().disk_budget().device_bytes();
+            if self.shard.is_clustered() && usable_bytes < FIRST_BATCH_BYTES {
+                task::spawn(crate::repair::give_up_leaderships(Rc::clone(&self.shard)));
+            }
             self.end_if_replaced().await;
             crate::clock::save_if_due(&self.shard).await;
         }

@@ -17,18 +17,18 @@ use runtime::notify::Notify;
 use runtime::task;
 use storage::cache::LogSlot;
 use storage::disk::Clock;
-use storage::disk_budget::{DeviceSpace, RoomWanted};
+use storage::disk_budget::RoomWanted;
 use storage::room::{BudgetLog, BudgetPlan, Unmirrored, plan_room};
 use storage::{ChangeError, LogKey, SegmentFacts};
 use tracing::warn;
 
+use super::capacity::{self, Capacities};
 use super::leader_holds::{self, LeaderHolds};
 use super::log_start_requests::{LogStartRequests, wait_for_start};
 use super::{Bounds, eviction, holds, is_follower, is_kept_whole, is_sound, log_facts, pack};
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{
-    AUTO_DISK_LIMIT_PARTS, HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE,
-    ROOM_TOLD_INTERVAL,
+    HOUSEKEEPING_INTERVAL, LOG_START_REQUEST_TIMEOUT, ROOM_RETRY_PAUSE, ROOM_TOLD_INTERVAL,
 };
 use crate::partition::Partition;
 use crate::refusals::STORAGE_BYTES_MAX;
@@ -90,6 +90,7 @@ struct RoomMaker {
     gone_told_at: Cell<Option<Duration>>,
     /// What went since the log said so.
     untold: RefCell<Gone>,
+    capacities: Capacities,
 }
 
 /// Records that went.
@@ -125,8 +126,10 @@ struct Candidate {
     slot: LogSlot,
     /// `None` if this node leads it.
     followed: Option<LogKey>,
-    /// Its holds are those that its leader on another node has reported.
-    has_leader_holds: bool,
+    /// The holds that its leader on another node has reported.
+    leader_holds: Option<LeaderHolds>,
+    /// Larger nodes can keep its backlog without this one.
+    spares_held: bool,
     segments: SegmentFacts,
     bounds: Bounds,
     yielding_from: Option<i64>,
@@ -141,14 +144,14 @@ impl Candidate {
             (self.bounds.hold_from, self.yielding_from) = (holds.firm, holds.yielding);
             self.unmirrored = (holds.priority)
                 .map_or(Unmirrored::Stays, |priority| Unmirrored::Goes { priority });
-            self.has_leader_holds = true;
+            self.leader_holds = Some(*holds);
         }
     }
 
     /// The request to its leader, if `start` passes a hold that the leader has reported.
     fn passing(&self, start: Option<i64>) -> Option<(LogKey, i64)> {
         let (key, start) = (self.followed?, start?);
-        (self.has_leader_holds && start > self.bounds.hold_from?).then_some((key, start))
+        (start > self.leader_holds?.firm?).then_some((key, start))
     }
 }
 
@@ -170,6 +173,7 @@ impl RoomMaker {
             failure_told_at: Cell::default(),
             gone_told_at: Cell::default(),
             untold: RefCell::default(),
+            capacities: Capacities::new(shard),
         }
     }
 
@@ -217,7 +221,7 @@ impl RoomMaker {
         let answers = orders.answers.take();
         let mut is_made = false;
         let mut failed = BTreeSet::new();
-        let limit_bytes = self.limit_bytes().await;
+        let limit_bytes = capacity::limit_bytes(&self.shard).await;
         for _ in 0..PLANS_MAX {
             pack::before_deleting(&self.shard, limit_bytes, wanted.ahead_bytes).await;
             let Some((plan, candidates)) = self.plan(limit_bytes, wanted, &failed).await else {
@@ -236,27 +240,6 @@ impl RoomMaker {
         is_made
     }
 
-    /// `storage.bytes.max`. With `auto`, it is at most what other programs leave now.
-    async fn limit_bytes(&self) -> u64 {
-        let config = self.shard.config();
-        let limit_bytes = config.storage_bytes_max.unwrap_or(u64::MAX);
-        let used_bytes = self.shard.process().disk_use.bytes();
-        if config.is_storage_bytes_max_auto
-            && let Ok((free_bytes, total_bytes)) = self.shard.disk().space().await
-        {
-            let space = DeviceSpace {
-                free_bytes,
-                total_bytes,
-                reserve: config.storage_reserve_bytes,
-            };
-            let left = used_bytes
-                .saturating_add(free_bytes)
-                .saturating_sub(space.reserve_bytes());
-            return limit_bytes.min(left.max(total_bytes.div_euclid(AUTO_DISK_LIMIT_PARTS)));
-        }
-        limit_bytes
-    }
-
     /// A plan whose slots are the places of the candidates; `None` when nothing has to go. What
     /// `failed` stays.
     async fn plan(
@@ -269,26 +252,24 @@ impl RoomMaker {
         if process.disk_use.bytes().saturating_add(wanted.ahead_bytes) <= limit_bytes {
             return None;
         }
-        let reported = leader_holds::ask(&self.shard).await;
+        let reported = leader_holds::ask(&self.shard, &self.capacities).await;
+        let larger = self.capacities.larger_nodes(&self.shard, limit_bytes);
         let used_bytes = process.disk_use.bytes();
         let shards = 0..self.shard.shard_count();
         let asked: Vec<_> = shards
             .map(|shard| {
+                let larger = larger.clone();
                 self.shard
-                    .call(shard, move |shard| candidates(shard, wanted))
+                    .call(shard, move |shard| candidates(shard, wanted, &larger))
             })
             .collect();
         let mut candidates = Vec::new();
         for answer in asked {
             candidates.append(&mut answer.await);
         }
-        // Foreign files on one node must not cost the backlog of all.
-        let spares_held = self.shard.is_clustered()
-            && Some(used_bytes.saturating_add(wanted.ahead_bytes))
-                <= process.config.storage_bytes_max;
         for candidate in &mut candidates {
             candidate.adopt(&reported);
-            if spares_held {
+            if candidate.spares_held {
                 candidate.unmirrored = Unmirrored::Stays;
             }
         }
@@ -319,7 +300,7 @@ impl RoomMaker {
                 slot: candidate.slot,
                 log_start_offset: plan.log_start_offsets.get(&place).copied(),
                 closes_segment: plan.roll.contains(&place),
-                is_agreed: candidate.has_leader_holds,
+                is_agreed: candidate.leader_holds.is_some(),
             };
             passing.extend(candidate.passing(removal.log_start_offset));
             if removal.log_start_offset.is_some() || removal.closes_segment {
@@ -399,7 +380,7 @@ impl RoomMaker {
 }
 
 /// The logs of one shard.
-fn candidates(shard: &Rc<Shard>, wanted: RoomWanted) -> Vec<Candidate> {
+fn candidates(shard: &Rc<Shard>, wanted: RoomWanted, larger: &[i32]) -> Vec<Candidate> {
     let orders = shard.state().room_orders();
     orders
         .has_refusals
@@ -410,7 +391,8 @@ fn candidates(shard: &Rc<Shard>, wanted: RoomWanted) -> Vec<Candidate> {
         shard: shard.id(),
         slot: partition.log().slot(),
         followed: is_follower(partition).then(|| partition.log().key()),
-        has_leader_holds: false,
+        leader_holds: None,
+        spares_held: capacity::can_commit(partition, larger),
         segments: super::ages::aged(shard, partition, partition.log().segments()).0,
         bounds: eviction::bounds(shard, partition),
         delete: partition.config().cleanup_policy.is_delete

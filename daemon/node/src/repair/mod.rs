@@ -238,7 +238,7 @@ fn handle_fault(shard: &Rc<Shard>) {
     }
 }
 
-/// The caller's disk is failing.
+/// The caller's disk is failing or full.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct FailingDisk;
 
@@ -255,14 +255,19 @@ async fn announce_failing_disk(shard: Rc<Shard>) {
         state.is_announcing
     };
     while is_failing() {
-        // The others first, so that they hand nothing back.
-        if shard.state().try_catalog().is_some() {
-            drop(peers::call_others(&shard, FailingDisk, ANNOUNCE_INTERVAL).await);
-        }
-        handle_failing_disk(&shard, shard.node_id());
+        give_up_leaderships(Rc::clone(&shard)).await;
         task::sleep(ANNOUNCE_INTERVAL).await;
     }
     info!("the disk has had no frequent corruption for an hour; the node takes leaderships again");
+}
+
+/// For [`ANNOUNCEMENT_LIFETIME`], this node leads only where no other voter can.
+pub(crate) async fn give_up_leaderships(shard: Rc<Shard>) {
+    // The others first, so that they hand nothing back.
+    if shard.state().try_catalog().is_some() {
+        drop(peers::call_others(&shard, FailingDisk, ANNOUNCE_INTERVAL).await);
+    }
+    handle_failing_disk(&shard, shard.node_id());
 }
 
 fn handle_failing_disk(shard: &Rc<Shard>, node: i32) {

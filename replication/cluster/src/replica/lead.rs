@@ -297,7 +297,11 @@ impl<H: Host> Replica<H> {
         let successor = self.successor()?;
         let now = self.shared.now();
         let has_lasted = |since: Duration, limit| now.saturating_sub(since) >= limit;
+        // Full followers take the start of a term into their reserve, and report space meanwhile.
+        // Without a pause, full nodes would pass the leadership round for ever.
+        let led_since = self.leading.borrow().as_ref()?.stable_since;
         let full_since = self.engine.full_since().filter(|_| self.is_full());
+        let full_since = full_since.map(|since| since.max(led_since));
         if self.shared.is_draining.get()
             || self.shared.settings.is_witness
             || full_since.is_some_and(|since| has_lasted(since, FULL_DISK_TIMEOUT))
