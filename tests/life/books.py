@@ -92,7 +92,7 @@ class Books:
 
     def _permitted(self, loss):
         cause, place = loss["cause"], (loss["topic"], loss["partition"])
-        first, last = loss["first_offset"], loss["last_offset"]
+        first, last = loss["first_offset"], last_offset(loss)
         if first is None or last is None:
             return {}
         permits = (
@@ -124,6 +124,11 @@ class Books:
             counted = set(covered[: loss["records"]])
             left = [one for one in left if one.number not in counted]
         return left
+
+
+def last_offset(loss):
+    """The row of a lost schema has no end, and stands for its first offset."""
+    return loss["first_offset" if loss["cause"] == "schema_lost" else "last_offset"]
 
 
 def describe(readings):

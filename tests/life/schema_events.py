@@ -53,6 +53,7 @@ def replaced_registry(life, chance):
             life.pass_time(HOUR)
             forward(life, topic, central, schema, local_id)
             life.step()
+        life.books.permit("schema_lost", "mirror", topic, 0, [0])
     plant.cli("topic", "delete", topic)
     del plant.tables["mirror", "typed"]
     for node in plant.gateways:

@@ -10,7 +10,7 @@ import time
 from typing import NamedTuple
 
 from life import destinations
-from life.books import Books, Violation, describe
+from life.books import Books, Violation, describe, last_offset
 from life.clients import RETRIABLE, Sensors, leader
 from life.plant import COPIES, RETENTION_SECONDS, TOPICS, losses, places, warnings
 from life.timeline import DAY, HOUR, MINUTE, WEEK
@@ -252,7 +252,7 @@ class Life:
         listed = {
             (one["cause"], one["reader_kind"], one["topic"], one["partition"], offset): one
             for one in self.losses
-            for offset in range(one["first_offset"], one["last_offset"] + 1)
+            for offset in range(one["first_offset"], last_offset(one) + 1)
         }
         if new := listed.keys() - self._lost:
             self.log(f"  listed: {dict(collections.Counter(' '.join(one[:2]) for one in new))}")
