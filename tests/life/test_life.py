@@ -20,10 +20,10 @@ from life import (  # noqa: F401 (they fill the deck)
     schema_events,
     settings_events,
 )
-from life.books import Violation
+from life.books import ALL, Violation
 from life.deck import EVENTS, episodes
 from life.growth import Growth
-from life.plant import LAYOUTS, ONE, Plant
+from life.plant import HISTORY, LAYOUTS, ONE, Plant
 from life.story import Life
 from life.timeline import DAY, WEEK
 from support.old_releases import old_binary
@@ -67,6 +67,20 @@ def test_an_episode_that_has_found_a_fault(tmp_path, names):
         life.recover()
         play(life, 1, names)
         assert not [one for one in life.losses if one["reader_kind"] == "transform"]
+
+
+def test_records_that_were_never_uploaded_are_not_lost_again_with_an_object(tmp_path):
+    with Plant(tmp_path, ONE) as plant:
+        life = Life(plant)
+        play(life, 3, "bucket-outage disk-limit")
+        assert "upload" in {one["reader_kind"] for one in life.losses}
+        life.step(12)
+        for key, offsets in life.objects.contents().items():
+            life.books.permit("object_lost", ALL, HISTORY, 0, offsets)
+            del plant.bucket.objects[key]
+        bucket_events.read_without_cache(life)
+        life.step()
+        assert life.counts["lost by object_lost"] > 0
 
 
 @pytest.mark.timeout(0)

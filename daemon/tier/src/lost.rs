@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use node::losses::{Cause, Recipient};
+use node::losses::Cause;
 use node::partition::Partition;
 use node::shard::Shard;
 use storage::disk::Clock;
@@ -67,7 +67,7 @@ pub(crate) async fn record(
     if offsets.is_empty() || partition.leadership().is_none() || partition.is_deleted() {
         return Err(unreadable.error());
     }
-    partition.record_loss(Recipient::all(), offsets, Cause::ObjectLost);
+    partition.record_lost_objects(offsets);
     node::losses::flush(shard).await;
     Ok(())
 }

@@ -39,6 +39,25 @@ impl Partition {
         }
     }
 
+    /// Lists offsets that the bucket has lost, except those that are listed as never uploaded.
+    /// A lost object takes with it the knowledge of such gaps.
+    pub fn record_lost_objects(&self, offsets: Range<i64>) {
+        let Some(shard) = self.shard() else { return };
+        let is_gap = |one: &Loss| {
+            (one.recipient.kind, one.key()) == (RecipientKind::Upload, Some(self.log().key()))
+                && one.certainty == Certainty::Lost
+                && one.records == one.offsets.end.abs_diff(one.offsets.start)
+        };
+        let mut parts = vec![self.loss(Recipient::all(), offsets, Cause::ObjectLost)];
+        for gap in shard.process().losses.select(is_gap) {
+            let split = parts.into_iter().flat_map(|one| one.without(&gap.offsets));
+            parts = split.collect();
+        }
+        for part in parts {
+            record(&shard, part);
+        }
+    }
+
     /// See [`super::record_delivery`]. It takes no mutex for offsets above all losses.
     pub fn record_delivery(&self, recipient: &Recipient, offsets: Range<i64>) {
         let Some(shard) = self.shard() else { return };

@@ -291,7 +291,7 @@ impl Loss {
     }
 
     /// The parts of it below and above `removed`.
-    pub(super) fn without(self, removed: &Range<i64>) -> Vec<Self> {
+    pub fn without(self, removed: &Range<i64>) -> Vec<Self> {
         let shared = intersection(&self.offsets, removed);
         if shared.is_empty() {
             return vec![self];
