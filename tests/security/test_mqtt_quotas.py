@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from mqtt_client import PUBACK, Client
+from mqtt_client import PUBACK, Client, packet, string
 from support.secure import SecureMqtt, set_quota
 
 SESSION = {"clean": False, "session_expiry": 600}
@@ -59,9 +59,13 @@ def test_messages_that_wait_are_not_sent_after_the_right_is_removed(site):
 
 def test_a_throttled_packet_is_not_stalled_and_goes_on_when_the_quota_is_removed(site):
     site.allow("ada", "write", "--mqtt", "#")
-    set_quota(site, "producer_byte_rate", 1, user="ada")
     ada = SecureMqtt(site, "ada")
-    ada.publish("image", bytes(50_000), qos=1, packet_id=1)
+    # QoS 1, with the identifier 1 and no properties.
+    image = packet(0x32, string("image") + b"\0\1\0" + bytes(50_000))
+    ada.send(image[:1000])
+    time.sleep(1)
+    set_quota(site, "producer_byte_rate", 1, user="ada")
+    ada.send(image[1000:])
     # Two checks of the packet's progress.
     with pytest.raises(TimeoutError):
         ada.receive(timeout=65)

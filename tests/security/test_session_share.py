@@ -28,8 +28,9 @@ def test_abandoned_sessions_do_not_count_towards_the_default_share(tmp_path):
         broker.cli("acl", "create", "--user", "*", "--allow", "write", "--mqtt", "#")
         assert leave_sessions(port, range(9000)) == 9000
         assert leave_sessions(port, [9000]) == 0
+        assert leave_sessions(broker.mqtt_port, range(9000, 10_000)) == 1000
         broker.stop()
         # The longest downtime does not count.
         for days in (6, 12, 18):
             broker.reboot(days * DAY_SECONDS)
-        assert leave_sessions(port, range(9000, 10_010)) == 1010
+        assert leave_sessions(port, range(10_000, 10_010)) == 10
