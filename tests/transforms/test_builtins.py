@@ -189,6 +189,8 @@ def test_a_will_neither_is_thinned_nor_empties_the_state(broker):
         ("v!=[]", '{"v":[1]}', '{"v":[]}'),
         (">80", "[90]", "[90] text"),
         ("v==“ON”", '{"v":"ON"}', '{"v":"on"}'),
+        ("==true", "True", "False"),
+        ("v!=false", '{"v":"TRUE"}', '{"v":"FALSE"}'),
         ("v==True", '{"v":true}', '{"v":false}'),
         ("v>80", '{"v":90,"h":NaN}', '{"v":-nan}'),
     ],

@@ -1,6 +1,8 @@
 """Transforms that are declared, renamed, redirected and removed while the broker runs."""
 
-from support.readers import wait_for_readers
+from broker_process import free_port
+from support.forwarding import bridge_table
+from support.readers import mirror_table, wait_for_readers
 from support.site_settings import apply
 from support.transforms import deploy_builtin, produce, read_until
 
@@ -47,3 +49,38 @@ def test_a_replacement_says_that_it_skips_records(broker):
         for topic in ("raw", "raw", "rae", "raw")
     ]
     assert ["--from-offset" in one.stderr for one in results] == [False, False, False, True]
+
+
+def warnings_of(broker, text):
+    return apply(broker, text, "--dry-run", "--force")["warnings"]
+
+
+def test_a_rule_names_what_its_messages_leave_behind(broker):
+    broker.cli("topic", "create", "mqtt", "-c", "retention.ms=-1")
+    rule, alarms = 'mqtt.rules = "a/# -> a"\n', table(topic="mqtt")
+    apply(broker, mirror_table(topic="mqtt") + alarms, "--force")
+    [warning] = warnings_of(broker, rule + mirror_table(topic="mqtt") + alarms)
+    for part in ("a/# from topic mqtt to topic a", "mirror hq", "transform t", "retention.ms=-1"):
+        assert part in warning
+    broker.cli("topic", "create", "a", "-c", "retention.ms=30d")
+    assert warnings_of(broker, rule + mirror_table(topic="*") + alarms + table("u", "a")) == []
+
+
+def test_a_new_uplink_beside_a_redaction_is_named(broker):
+    text = mirror_table(topic="mqtt")
+    apply(broker, text, "--force")
+    flags = "--var FIELDS=ssn --input-topic mqtt --on mirror --mirror hq"
+    deploy_builtin(broker, "r", "redact", flags)
+    text += mirror_table(name="two", topic="*") + mirror_table(name="unrelated")
+    text += bridge_table(free_port())
+    warnings = apply(broker, text, "--force")["warnings"]
+    assert [one.split(" forwards ")[0] for one in warnings] == ["mirror two", "bridge cloud"]
+    assert warnings_of(broker, text + table()) == []
+
+
+def test_a_replacement_names_the_topic_that_it_leaves(broker):
+    results = [
+        deploy_builtin(broker, "r", "redact", f"--var FIELDS=ssn --on ingest --input-topic {topic}")
+        for topic in ("raw", "raw", "other")
+    ]
+    assert ["of raw no longer pass" in one.stderr for one in results] == [False, False, True]

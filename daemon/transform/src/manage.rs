@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use config::site::side_effects;
 use config::transform::{check_memory, check_mirror, start_once};
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
@@ -133,11 +134,29 @@ pub async fn deploy(
             "the transform is stored, but {reason}; deploy it again"
         ))
     })?;
+    notices.extend(replaced.and_then(|old| moved(&old.definition, &deployment.definition)));
     notices.extend(wait_until_applied(shard, &name).await);
     notices.extend(redaction::warnings(shard, &shard.settings(), None));
     Ok(Deployed {
         is_replacement: replaced.is_some(),
         notices,
+    })
+}
+
+/// A notice if a replacement runs elsewhere. Its author may have meant to add a second transform.
+fn moved(old: &Definition, new: &Definition) -> Option<String> {
+    let [from, to] = [old, new].map(|one| (one.on, &one.input_topic, &one.mirror));
+    let place = match (&old.mirror, old.on) {
+        (Some(mirror), _) => format!(" on mirror {mirror}"),
+        (None, Place::Ingest) => " on ingest".to_owned(),
+        (None, Place::Topic | Place::Mirror) => String::new(),
+    };
+    (from != to).then(|| {
+        format!(
+            "records of {} no longer pass through it{place}; to have both, deploy the earlier \
+             transform under another name",
+            old.input_topic
+        )
     })
 }
 
@@ -150,6 +169,9 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
     let mut warnings = redaction::warnings(shard, next, None);
     let all = deployments(&next.transforms, &catalog);
     let in_force = deployments(&current.transforms, &catalog);
+    let definitions = Vec::from_iter(all.values().map(|one| &one.definition));
+    let both = [&*current, next];
+    warnings.extend(side_effects::warnings(both, &definitions, &catalog));
     for added in next
         .transforms
         .iter()
@@ -164,7 +186,7 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
         warnings.extend(checked.map_err(|reason| next.site_text.locate(reason))?);
     }
     for Deployment { definition, .. } in all.values() {
-        let [before, after] = [&*current, next].map(|one| check_mirror(one, definition));
+        let [before, after] = both.map(|one| check_mirror(one, definition));
         if let (Ok(()), Err(reason)) = (before, after) {
             let name = &definition.name;
             warnings.push(format!(
@@ -219,7 +241,8 @@ fn check_added(
         if old.name == *name {
             return Err(format!(
                 "transform {name} is deployed, and a declared one would write its records to \
-                 {output} again; leave it out, or first run `sluice transform delete {name}`"
+                 {output} again; leave it out, or accept the duplicates and first run `sluice \
+                 transform delete {name}`"
             ));
         } else if !after.contains_key(&old.name) {
             warnings.push(format!(

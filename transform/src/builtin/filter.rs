@@ -57,8 +57,8 @@ impl Operand {
         match self {
             Self::Text(own) => {
                 // Python writes `True`, and a PLC `TRUE`.
-                let is_same_truth =
-                    matches!(text, b"true" | b"false") && text.eq_ignore_ascii_case(own.as_bytes());
+                let is_same_truth = text.eq_ignore_ascii_case(own.as_bytes())
+                    && (own.eq_ignore_ascii_case("true") || own.eq_ignore_ascii_case("false"));
                 (text == own.as_bytes() || is_same_truth).then_some(Ordering::Equal)
             }
             Self::Number(own, own_integer) => {

@@ -6,6 +6,7 @@
 pub mod changes;
 pub mod confine;
 pub mod history;
+pub mod side_effects;
 #[cfg(test)]
 mod tests;
 mod text;
