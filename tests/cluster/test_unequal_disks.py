@@ -9,7 +9,9 @@ from confluent_kafka import Producer
 
 from support import Broker, losses, tiered, wait_until
 from support.kafka import EARLIEST, Connection
+from support.readers import wait_for_readers
 from support.s3 import Bucket
+from support.site_settings import apply
 from support.two_gateways import roles
 
 
@@ -122,3 +124,20 @@ def test_full_nodes_do_not_pass_the_leadership_round(make_cluster, tmp_path):
     time.sleep(20)
     epochs = [one.epoch for one in cluster.partitions("t")]
     assert all(0 < one < 15 for one in epochs), epochs
+
+
+def test_an_orphan_gives_way_to_a_full_follower_without_a_limit(make_cluster, tmp_path):
+    cluster = make_cluster(settings={"log.retention.check.interval.ms": 200}, disks=True)
+    first, mount = cluster.nodes[0], cluster.disks[2].mount
+    apply(first, losses.mirror_table(Broker(tmp_path / "centre").bootstrap), "--force")
+    cluster.create_topic("t", 3, configs={"retention.ms": 1})
+    produce(cluster, [(None, os.urandom(50_000))] * 10)
+    apply(first, "# No settings.\n")
+    wait_for_readers(first, "orphaned_records", mirror=30)
+    with (mount / "ballast").open("wb") as ballast:
+        os.posix_fallocate(ballast.fileno(), 0, shutil.disk_usage(mount).free - (16 << 20))
+
+    def trimmed():
+        return {one["partition"] for one in first.admin_json("/losses")["losses"]}
+
+    wait_until(lambda: trimmed() == {0, 1, 2}, "retention on all leaders")

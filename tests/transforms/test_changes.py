@@ -71,7 +71,7 @@ def test_a_new_uplink_beside_a_redaction_is_named(broker):
     apply(broker, text, "--force")
     flags = "--var FIELDS=ssn --input-topic mqtt --on mirror --mirror hq"
     deploy_builtin(broker, "r", "redact", flags)
-    text += mirror_table(name="two", topic="*") + mirror_table(name="unrelated")
+    text += mirror_table(name="two", topic="*") + mirror_table(name="unrelated", topic="other")
     text += bridge_table(free_port())
     warnings = apply(broker, text, "--force")["warnings"]
     assert [one.split(" forwards ")[0] for one in warnings] == ["mirror two", "bridge cloud"]

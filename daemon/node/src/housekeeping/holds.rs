@@ -63,11 +63,17 @@ pub fn keep_from(shard: &Shard, partition: &Partition) -> Option<i64> {
     partition.holds(shard).keep_from()
 }
 
-/// The offset below which orphans stop holding retention: on a nearly full device, the end of the
-/// oldest segment. One segment at a time keeps as much as fits.
-pub(super) fn orphans_yield_below(shard: &Shard, partition: &Partition) -> Option<i64> {
+/// Whether this node's device is so full that orphans stop holding retention.
+pub(super) fn is_nearly_full(shard: &Shard) -> bool {
     let budget = shard.state().engine().disk_budget();
-    if budget.device_bytes().saturating_mul(NEARLY_FULL_RATIO) > budget.used_bytes() {
+    budget.device_bytes().saturating_mul(NEARLY_FULL_RATIO) <= budget.used_bytes()
+}
+
+/// The offset below which orphans stop holding retention: if the device of a replica is nearly
+/// full, the end of the oldest segment. One segment at a time keeps as much as fits.
+pub(super) fn orphans_yield_below(shard: &Shard, partition: &Partition) -> Option<i64> {
+    let reported = &shard.state().room_orders().on_nearly_full_peers;
+    if !reported.borrow_mut().remove(&partition.log().key()) && !is_nearly_full(shard) {
         return None;
     }
     let segments = partition.log().segments();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::primitive::Uuid;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -47,7 +48,28 @@ impl Call for PassHolds {
     type Response = ();
 }
 
+/// Names the logs that a node follows on a nearly full device, so that their orphans give way.
+#[derive(Clone, Serialize, Deserialize)]
+struct NearlyFull(Vec<LogKey>);
+
+impl Call for NearlyFull {
+    const ID: u16 = 217;
+    type Response = ();
+}
+
 pub(super) fn serve(shard: &Shard) {
+    peers::serve(shard, |shard, _, request: NearlyFull, _| async move {
+        for id in 0..shard.shard_count() {
+            let NearlyFull(mut keys) = request.clone();
+            shard.send(id, move |there| {
+                let partitions = there.state().partitions();
+                keys.retain(|key| partitions.get(Uuid(key.topic_id), key.partition).is_some());
+                let reported = &there.state().room_orders().on_nearly_full_peers;
+                reported.borrow_mut().extend(keys);
+            });
+        }
+        ((), Bytes::new())
+    });
     peers::serve(shard, |shard, _, _: AskHolds, _| async move {
         let mut all = Vec::new();
         for id in 0..shard.shard_count() {
@@ -113,6 +135,24 @@ pub(super) fn pass(shard: &Rc<Shard>, starts: Vec<(LogKey, i64)>) {
         let shard = Rc::clone(shard);
         task::spawn(async move {
             peers::call_others(&shard, PassHolds(starts), LOG_START_REQUEST_TIMEOUT).await;
+        });
+    }
+}
+
+/// Tells the leaders of this shard's logs if the device is nearly full, with or without a limit.
+pub(super) fn report_if_nearly_full(shard: &Rc<Shard>) {
+    if shard.config().is_witness || !super::holds::is_nearly_full(shard) {
+        return;
+    }
+    let partitions = shard.state().partitions().all();
+    let followed = partitions
+        .iter()
+        .filter(|one| super::is_follower(one) && one.log().size_bytes() > 0);
+    let keys = Vec::from_iter(followed.map(|one| one.log().key()));
+    if !keys.is_empty() {
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            peers::call_others(&shard, NearlyFull(keys), LOG_START_REQUEST_TIMEOUT).await;
         });
     }
 }

@@ -155,6 +155,7 @@ impl Keeper {
             self.memos.retain(|key, _| here(key));
         }
         self.measure().await;
+        super::leader_holds::report_if_nearly_full(&self.shard);
         if self.shard.id() == CONTROLLER_SHARD {
             self.tell_short_device().await;
             // A replica does not see the appends that wait for space in front of it.

@@ -49,6 +49,8 @@ pub(crate) struct RoomOrders {
     pub(super) from_followers: LogStartRequests,
     /// Until then another node counts as short of space.
     pub(super) peer_short_until: Cell<Duration>,
+    /// The logs that a follower with a nearly full device has reported since the last round.
+    pub(super) on_nearly_full_peers: RefCell<BTreeSet<LogKey>>,
     /// What makes room without deleting.
     pub(super) packing: pack::Packing,
 }
