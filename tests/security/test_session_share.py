@@ -10,7 +10,7 @@ def leave_sessions(port, numbers):
     """Returns how many are accepted. A hundred at a time share their flushes."""
     accepted = 0
     for first in range(0, len(numbers), 100):
-        clients = {one: Client(port, connect=False) for one in numbers[first:first + 100]}
+        clients = {one: Client(port, connect=False) for one in numbers[first : first + 100]}
         for number, client in clients.items():
             client.send(connect_packet(f"sensor-{number}", clean=False))
         for client in clients.values():
