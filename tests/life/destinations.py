@@ -78,6 +78,10 @@ class TransformOutput(Destination):
         self.subject = f"{self.name}|transform id-"
         self.cursors = [Cursor(self.name, partition) for _, partition in places([topic])]
 
+    def is_concerned(self, loss):
+        is_by_id = loss["reader_kind"] == self.kind and loss["reader"].startswith("id-")
+        return super().is_concerned(loss) or (is_by_id and loss["topic"] in self.topics)
+
     def poll(self, _topic):
         for cursor in self.cursors:
             for record in cursor.read(self.plant.live()):

@@ -90,6 +90,7 @@ def test_a_long_life_accounts_for_every_record(tmp_path, layout):
     chance, began = random.Random(f"{SEED} {layout}"), time.monotonic()
     with Plant(tmp_path, layout, MEMORY_BYTES) as plant:
         life, growth = Life(plant), Growth(plant)
+        plant.stack.callback(life.log, growth)
         for episode in episodes(plant, chance, NAMES):
             life.run_episode(episode, chance)
             life.recover()
@@ -101,7 +102,7 @@ def test_a_long_life_accounts_for_every_record(tmp_path, layout):
             if progress == 1:
                 break
         assert life.counts, f"none of {NAMES} can happen to this site"
-        life.log(f"{len(life.books.readings)} readings, {dict(life.counts)}\n{growth}")
+        life.log(f"{len(life.books.readings)} readings, {dict(life.counts)}")
         # In a shorter run, most events happen for the first time.
         if SECONDS >= 1200:
             growth.check()
