@@ -81,6 +81,10 @@ class Relay:
     def mend(self):
         self._is_cut = False
 
+    @property
+    def is_cut(self) -> bool:
+        return self._is_cut
+
     def close(self):
         self._call(self._end())
         self._loop.call_soon_threadsafe(self._loop.stop)

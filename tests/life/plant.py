@@ -4,6 +4,7 @@ import contextlib
 import json
 import shutil
 import subprocess
+import time
 
 from life.books import Violation
 from life.growth import cpu_milliseconds
@@ -185,6 +186,17 @@ class Plant(Cluster):
         for node in nodes or self.living():
             if not node.is_running():
                 raise Violation(f"flow: {node} has exited with {node.process.returncode}")
+
+    def skip(self, seconds):
+        """No request to the centre stays in transit for so long that its producer expires."""
+        must_drain = seconds > DAY / 2 and not self.uplink.is_cut
+        if must_drain:
+            self.uplink.cut()
+            # The centre handles what it has already received.
+            time.sleep(0.5)
+        self.timeline.skip(seconds)
+        if must_drain:
+            self.uplink.mend()
 
     def restart(self):
         """Puts the configuration in force, one node at a time."""

@@ -157,7 +157,7 @@ class Life:
                 if one.written_at >= limit:
                     ends[topic, one.partition] = min(ends[topic, one.partition], one.offset)
         self.permit("retention", [self.session], ends)
-        self.plant.timeline.skip(seconds)
+        self.plant.skip(seconds)
 
     def remove(self, readings):
         """A rule may delete these from both tiers. The other destinations are still owed them."""
