@@ -8,8 +8,8 @@ use kafka_lite::topic_config::{BROKER_CONFIGS, broker_config, read_only_advice, 
 use crate::{files, read};
 
 /// Settings of clients and of remote brokers, and the beginnings of our keys.
-const FOREIGN: &str = "advertised.listeners cluster.secret group.protocol sasl.oauthbearer \
-                       session.timeout.ms tier.ssl transaction.timeout.ms";
+const FOREIGN: &str = "advertised.listeners cluster.secret group.id group.protocol \
+                       sasl.oauthbearer session.timeout.ms tier.ssl transaction.timeout.ms";
 
 fn is_alterable(name: &str) -> bool {
     broker_config(name).is_some_and(|one| !one.is_read_only)
