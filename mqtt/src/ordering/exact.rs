@@ -7,6 +7,8 @@
 //! 3. The messages of a connection are appended in the order of their arrival [MQTT-4.6.0-2],
 //!    whatever order their intents are committed in. Those with QoS 0 and 1 wait until the
 //!    connection's [`Turns`](super::Turns) are idle.
+//! 4. An identifier stays in use until its release is committed. Otherwise the next load would find
+//!    its intent, and take a new message with that identifier for a duplicate.
 
 use std::cell::RefCell;
 
@@ -93,8 +95,9 @@ pub async fn release(
     publisher: &impl Publisher,
     packet_id: u16,
 ) -> Result<(), ReasonCode> {
-    match delete(publisher, packet_id).await {
-        true => Ok(()),
-        false => Err(host.role().failure_reason(ReasonCode::QuotaExceeded)),
+    if delete(publisher, packet_id).await {
+        return Ok(());
     }
+    publisher.intents().borrow_mut().set(packet_id, None);
+    Err(host.role().failure_reason(ReasonCode::QuotaExceeded))
 }

@@ -34,9 +34,9 @@ const TOPICS: [usize; 2] = [0, 2];
 /// A bug, the check that must find it, and a seed with which it does.
 const BUGS: [(Bug, &str, u64); 10] = [
     (Bug::AppendsBeforeIntent, "[intent]", 0),
-    (Bug::AppendsOutOfTurn, "[order]", 0),
+    (Bug::AppendsOutOfTurn, "[order]", 1),
     (Bug::UnknownCountsAsAbsent, "[duplicate]", 1),
-    (Bug::SearchesWithoutFence, "[duplicate]", 0),
+    (Bug::SearchesWithoutFence, "[duplicate]", 5),
     (Bug::ResumesUnsettled, "[lost message]", 0),
     (Bug::WillWithoutConfirmation, "[deposed will]", 1),
     (Bug::WillRepeatedBlindly, "[duplicate]", 3),
