@@ -116,12 +116,14 @@ class Books:
         for loss in filter(account.is_concerned, losses):
             permitted, place = self._permitted(loss), (loss["topic"], loss["partition"])
             covered = [
-                one.number
+                one
                 for one in left
                 if (one.topic, one.partition) == place and one.number < permitted.get(one.offset, 0)
             ]
-            # A merged range spans more offsets than it counts.
-            counted = set(covered[: loss["records"]])
+            # A merged range spans more offsets than it counts. After a restore, one offset can
+            # have had two readings.
+            offsets = set(sorted({one.offset for one in covered})[: loss["records"]])
+            counted = {one.number for one in covered if one.offset in offsets}
             left = [one for one in left if one.number not in counted]
         return left
 
