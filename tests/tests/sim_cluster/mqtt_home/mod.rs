@@ -38,9 +38,9 @@ const BUGS: [(Bug, &str, u64); 10] = [
     (Bug::UnknownCountsAsAbsent, "[duplicate]", 1),
     (Bug::SearchesWithoutFence, "[duplicate]", 5),
     (Bug::ResumesUnsettled, "[lost message]", 0),
-    (Bug::WillWithoutConfirmation, "[deposed will]", 1),
-    (Bug::WillRepeatedBlindly, "[duplicate]", 3),
-    (Bug::WillOvertakesMessages, "[early will]", 1),
+    (Bug::WillWithoutConfirmation, "[deposed will]", 3),
+    (Bug::WillRepeatedBlindly, "[duplicate]", 12),
+    (Bug::WillOvertakesMessages, "[early will]", 3),
     (Bug::AdmitsBeforeLoad, "[early client]", 0),
     (Bug::UnloadsBeforeDrained, "[early unload]", 0),
 ];
@@ -158,6 +158,6 @@ fn qos_2_and_wills_keep_their_guarantees_through_every_failover() {
 #[test]
 fn the_planted_bugs_of_mqtt_are_found() {
     planted::assert_found_with(plant, &BUGS, DEFAULT_SEEDS, |seed| simulate(seed, false));
-    let bugs = [(replication::planted::Bug::ChainIsNotChecked, "[order]", 0)];
+    let bugs = [(replication::planted::Bug::ChainIsNotChecked, "[order]", 1)];
     planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }
