@@ -15,7 +15,8 @@ def cloud_denies_everything(life, chance):
         yield
         linger(life, chance)
     life.plant.cloud.is_allowed = lambda _topic: True
-    life.pass_time(HOUR)
+    # The budget for retries takes 3.5 hours to pay for 16 messages of each topic.
+    life.pass_time(5 * HOUR)
 
 
 @event("bridge", "clock")
