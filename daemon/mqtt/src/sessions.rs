@@ -318,12 +318,17 @@ pub(super) fn commit(
         write_with(shard, &change.records, urgency),
         Rc::clone(shard),
     );
-    let left_groups = change.left_groups;
+    let (deleted_intents, left_groups) = (change.deleted_intents(), change.left_groups);
     async move {
         for (group, client_id) in left_groups {
             shares::forget(&shard, &group, &client_id).await;
         }
-        written.await
+        written.await.inspect_err(|_| {
+            if home::is_loaded(&shard) {
+                let mut store = sessions(&shard).store.borrow_mut();
+                store.deletion_failed(&deleted_intents);
+            }
+        })
     }
 }
 

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use kafka_lite::order::CollectByInsert;
 
-use super::SessionStore;
-use crate::session::Intent;
+use super::{Change, SessionStore};
+use crate::session::{Intent, SessionKey};
 
 /// What a connection gives to [`SessionStore::return_intents`].
 #[derive(Debug, Default)]
@@ -49,7 +49,42 @@ impl Intents {
     }
 }
 
+impl Change {
+    /// The clients and packet identifiers whose intents it deletes.
+    #[must_use]
+    pub fn deleted_intents(&self) -> Vec<(String, u16)> {
+        let deleted = self.records.iter().filter_map(|record| match record {
+            (SessionKey::Intent(client_id, id), None) => Some((client_id.clone(), *id)),
+            _ => None,
+        });
+        deleted.collect()
+    }
+}
+
 impl SessionStore {
+    /// The commit of these [`Change::deleted_intents`] failed. Their client's next CONNECT repeats
+    /// it. Otherwise a load would attach them to a later session, and drop its messages with these
+    /// identifiers as duplicates.
+    pub fn deletion_failed(&mut self, intents: &[(String, u16)]) {
+        for (client_id, packet_id) in intents {
+            self.update(client_id, |client| client.undeleted.push(*packet_id));
+        }
+    }
+
+    /// The failed tombstones of a client, except for identifiers that are in use again.
+    pub(super) fn repeat_tombstones(&mut self, client_id: &str) -> Change {
+        let records = self.update(client_id, |client| {
+            let undeleted = std::mem::take(&mut client.undeleted).into_iter();
+            let unused = undeleted.filter(|id| !client.intents.contains_key(id));
+            let tombstone = |id| (SessionKey::Intent(client_id.to_owned(), id), None);
+            unused.map(tombstone).collect()
+        });
+        Change {
+            records,
+            left_groups: Vec::new(),
+        }
+    }
+
     /// Takes the intents of a connection that has ended. It has written their records itself.
     pub fn return_intents(&mut self, client_id: &str, intents: Intents) {
         if intents.is_changed {

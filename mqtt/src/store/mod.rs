@@ -89,6 +89,8 @@ struct Client {
     is_end_unstored: bool,
     /// An intent is kept only while it is unsettled, since a client may have many.
     intents: BTreeMap<u16, Option<Box<Intent>>>,
+    /// Identifiers of deleted intents whose tombstones the log may lack.
+    undeleted: Vec<u16>,
 }
 
 impl Change {
@@ -226,10 +228,10 @@ impl SessionStore {
             resumed.session = session.clone();
             resumed.received_ids = client.intents.keys().copied().collect();
         }
-        let mut change = Change::default();
-        if !resumed.is_present || expiry_seconds == 0 {
-            change = self.discard(client_id);
-        }
+        let mut change = match resumed.is_present && expiry_seconds > 0 {
+            true => self.repeat_tombstones(client_id),
+            false => self.discard(client_id),
+        };
         if let Some((evicted, _)) = resumed.evicted.as_deref() {
             change.extend(self.discard(evicted));
         }
@@ -332,7 +334,7 @@ impl SessionStore {
         let name = || client_id.to_owned();
         let session = client.session.as_ref().map(|_| SessionKey::Session(name()));
         let window = client.has_window.then(|| SessionKey::Window(name()));
-        let intents = client.intents.keys();
+        let intents = client.intents.keys().chain(&client.undeleted);
         let intents = intents.map(|packet_id| SessionKey::Intent(name(), *packet_id));
         let keys = session.into_iter().chain(window).chain(intents);
         let groups = client
@@ -353,7 +355,8 @@ impl SessionStore {
         let result = change(&mut client);
         self.count += usize::from(client.session.is_some());
         self.list_bytes += client.session.as_ref().map_or(0, Session::list_bytes);
-        if client.session.is_some() || client.has_window || !client.intents.is_empty() {
+        let has_intents = !client.intents.is_empty() || !client.undeleted.is_empty();
+        if client.session.is_some() || client.has_window || has_intents {
             self.clients.insert(name, client);
         }
         result

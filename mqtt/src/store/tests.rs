@@ -557,3 +557,20 @@ fn a_full_store_gives_up_only_its_longest_abandoned_session() {
     assert!(open("8", later_ms).unwrap().0.is_present);
     assert!(open("b", later_ms).is_none(), "all are connected");
 }
+
+#[test]
+fn a_failed_clean_start_leaves_no_intent_to_the_next_session() {
+    for is_retry_clean in [true, false] {
+        let mut broker = Broker::default();
+        broker.open(CLIENT, false, 60, 0);
+        broker.append(|store| store.intend(CLIENT, 7, &any_intent()));
+        for _ in 0..2 {
+            let (_, failed) = broker.store.open((CLIENT, None), true, 60, 0).unwrap();
+            broker.store.deletion_failed(&failed.deleted_intents());
+        }
+        let retried = broker.open(CLIENT, is_retry_clean, 60, 0);
+        assert!(retried.received_ids.is_empty());
+        broker.crash(&mut Random(1), 0);
+        assert!(broker.open(CLIENT, false, 60, 0).received_ids.is_empty());
+    }
+}
