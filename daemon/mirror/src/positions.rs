@@ -64,8 +64,8 @@ impl PositionStore for MirrorService {
     fn forget(&self, shard: Rc<Shard>, name: String, topic_id: [u8; 16]) -> StoreTask<()> {
         Box::pin(async move {
             crate::centre_loss::list_forgotten(&shard, &name, topic_id).await?;
-            let (key, value) = StateKeeper::registration(&name, Uuid(topic_id), false);
-            let is_stored = state::write_state(&shard, key, value).await;
+            let record = StateKeeper::registration(&name, Uuid(topic_id), false);
+            let is_stored = state::write_registration(&shard, record).await;
             is_stored
                 .then_some(())
                 .ok_or_else(|| "failed to store the change".to_owned())
@@ -138,11 +138,11 @@ impl Runner {
             return;
         }
         let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
-        let (key, value) = StateKeeper::registration(&self.config().name, topic_id, true);
+        let record = StateKeeper::registration(&self.config().name, topic_id, true);
         let shard = Rc::clone(self.shard());
         self.spawn(async move {
             while shard.catalog().topic_by_id(&topic_id.0).is_some()
-                && !state::write_state(&shard, key.clone(), value.clone()).await
+                && !state::write_registration(&shard, record.clone()).await
             {
                 task::sleep(MIRROR_STATE_RETRY).await;
             }

@@ -34,6 +34,9 @@ pub(super) struct MirrorState {
     next_sequence: Cell<u64>,
     /// Counts the claims and writes under way, not bytes.
     turns: OnceCell<Rc<MemoryBudget>>,
+    /// The same for registrations. Until a topic's registration is stored, removing its mirror
+    /// would release its records, so it must not queue after the claims of other topics.
+    registration_turns: OnceCell<Rc<MemoryBudget>>,
 }
 
 struct Led {
@@ -224,6 +227,15 @@ async fn send(shard: &Rc<Shard>, request: StateRequest, urgency: Urgency) -> Opt
 /// Makes a state record durable; returns whether it is known to be.
 pub(super) async fn write_state(shard: &Rc<Shard>, key: Vec<u8>, value: Vec<u8>) -> bool {
     write_state_with(shard, (key, value), Urgency::Prompt).await
+}
+
+/// As [`write_state`], for a [`StateKeeper::registration`].
+pub(super) async fn write_registration(shard: &Rc<Shard>, record: mirror::StateRecord) -> bool {
+    let turns = &shard.service::<MirrorService>().state.registration_turns;
+    let new = || MemoryBudget::new("mirror registrations", MIRROR_STATE_REQUESTS_MAX);
+    let _turn = turns.get_or_init(new).reserve(1).await;
+    let written = Box::pin(send(shard, StateRequest::Write(record), Urgency::Prompt));
+    written.await.is_some()
 }
 
 /// As [`write_state`], for a record that may wait for other appends on flash.
