@@ -75,3 +75,21 @@ def test_failed_partial_and_mixed_runs_are_not_published(monkeypatch, tmp_path, 
     assert "no figures for auto, kafka, nats" in capsys.readouterr().err
     with pytest.raises(SystemExit, match="was measured with"):
         run("--resume", "--cells", "shards", "--scale", "2")
+
+
+@pytest.mark.parametrize(("rates", "code"), [([90, 10, 20], 0), ([90, 10], 1)])
+def test_rounds_give_a_median_and_a_range_unless_one_fails(monkeypatch, tmp_path, rates, code):
+    import card
+
+    def cell(_plan):
+        yield "auto", 200, {"rate": rates.pop()}
+
+    monkeypatch.setenv("SLUICE", __file__)
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr("tempfile.tempdir", None)
+    monkeypatch.setattr("sys.argv", ["card", f"--work={tmp_path}", "--cells=fast", "--rounds=3"])
+    monkeypatch.setitem(card.CELLS, "fast", cell)
+    assert card.main() == code
+    rows = (tmp_path / "card.md").read_text().splitlines()
+    expected = [] if code else ["| Sluice | 20 (10–90) |"]
+    assert [row for row in rows if row.startswith("| Sluice |")] == expected

@@ -24,8 +24,12 @@ sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
 import plot  # noqa: E402
 import report  # noqa: E402
-from cells import CELLS, HEADLINE, Plan, Results  # noqa: E402
+from cells import CELLS, HEADLINE, Plan, Results, spread  # noqa: E402
 from disk import Timing  # noqa: E402
+from systems import Figures  # noqa: E402
+
+# What each round of a cell has measured, by series and number of producers.
+Rounds = dict[tuple[str, int], list[Figures]]
 
 
 def numbers(text: str) -> list[int]:
@@ -42,6 +46,7 @@ def parse_options() -> argparse.Namespace:
     add("--producers", type=numbers, default="1,20,200,2000", help="numbers of connections")
     add("--intervals", type=numbers, default="0,5,15", help="fixed commit intervals in ms")
     add("--scale", type=float, default=1, help="multiplies the time of each measurement")
+    add("--rounds", type=int, default=1, help="repeats all cells in turn; figures are medians")
     add("--card", type=numbers, default="5000,2000,10000000", help=",".join(Timing._fields))
     add("--resume", action="store_true", help="add to the results in the work directory")
     add("--publish", action="store_true", help="put the figures into docs/")
@@ -51,6 +56,8 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"unknown cells {sorted(unknown)}; there are {', '.join(CELLS)}")
     if len(options.card) != len(Timing._fields):
         parser.error(f"--card takes {','.join(Timing._fields)}")
+    if options.rounds < 1:
+        parser.error("--rounds must be at least 1")
     if not options.cells and not options.resume:
         parser.error("--cells none needs --resume")
     if options.resume and not (options.work / "card.json").exists():
@@ -60,21 +67,34 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def run_cell(name: str, plan: Plan) -> bool:
+def combine(rounds: list[Figures]) -> Figures:
+    """The median and range of each figure. A cell's own ranges are merged."""
+    if len(rounds) == 1:
+        return rounds[0]
+    combined: Figures = {}
+    for name in sorted(rounds[0]):
+        values = [one[name] for one in rounds]
+        if name.endswith((" min", " max")):
+            combined[name] = min(values) if name.endswith(" min") else max(values)
+        else:
+            combined |= spread(name, values)
+    return combined
+
+
+def run_cell(name: str, plan: Plan, rounds: Rounds) -> bool:
     """A cell that fails leaves no figures: its last check is that no record was lost."""
     started, succeeded = time.monotonic(), True
-    measured = set()
     try:
         for series, producers, figures in CELLS[name](plan):
-            plan.results.setdefault(series, {})[producers] = figures
-            measured.add(series)
+            rounds.setdefault((series, producers), []).append(figures)
+            plan.results.setdefault(series, {})[producers] = combine(rounds[series, producers])
             text = ", ".join(f"{key} {report.number(value)}" for key, value in figures.items())
             print(f"{series}, {producers} producers: {text}", file=sys.stderr)
     except Exception:
         traceback.print_exc()
         succeeded = False
-        for series in measured:
-            del plan.results[series]
+        for series, _ in rounds:
+            plan.results.pop(series, None)
     outcome = "took" if succeeded else "FAILED after"
     print(f"cell {name} {outcome} {time.monotonic() - started:.0f} s", file=sys.stderr)
     return succeeded
@@ -84,7 +104,7 @@ def conditions(options: argparse.Namespace) -> dict[str, Any]:
     """What must be the same for all figures of a run."""
     with Path(os.environ["SLUICE"]).open("rb") as binary:
         digest = hashlib.file_digest(binary, "sha256").hexdigest()[:12]
-    return {"binary": digest, "card": options.card, "scale": options.scale}
+    return {"binary": digest} | {name: vars(options)[name] for name in ("card", "scale", "rounds")}
 
 
 def load_run(options: argparse.Namespace, saved: Path) -> dict[str, Any]:
@@ -105,7 +125,8 @@ def describe(run: dict[str, Any], is_brief: bool = False) -> str:
     text = f"Run from commit {run['commit'] or 'unknown'} (binary SHA-256 {binary}) with "
     if is_brief:
         text = "Measured with "
-    text += f"`--card {','.join(map(str, card))} --scale {scale:g}`."
+    rounds = run["conditions"].get("rounds", 1)
+    text += f"`--card {','.join(map(str, card))} --scale {scale:g} --rounds {rounds}`."
     if run["failed"]:
         text += f"\nThese cells failed and have no figures: {', '.join(run['failed'])}."
     return text
@@ -143,10 +164,13 @@ def main() -> int:
         for series, by_count in run["results"].items()
     }
     plan = Plan(Timing(*options.card), options.producers, options.intervals, options.scale, results)
-    failed = []
-    for name in (name for name in CELLS if name in options.cells):
+    failed: list[str] = []
+    rounds: dict[str, Rounds] = {name: {} for name in CELLS if name in options.cells}
+    for name in list(rounds) * options.rounds:
+        if name in failed:
+            continue
         run["failed"] = [other for other in run["failed"] if other != name]
-        if not run_cell(name, plan):
+        if not run_cell(name, plan, rounds[name]):
             failed.append(name)
             run["failed"].append(name)
         saved.write_text(json.dumps(run | {"results": results}, indent=1))

@@ -135,6 +135,13 @@ def target_rows(results: Results) -> Iterator[list[str]]:
         yield [what, f"{comparison} {bound:g}", number(measured), verdict]
 
 
+def with_range(results: Results, series: str, name: str, producers: int) -> str:
+    value, low, high = (
+        number(figure(results, series, name + end, producers)) for end in ("", " min", " max")
+    )
+    return f"{value} ({low}–{high})" if low != high else value
+
+
 def by_producers(results: Results, corner: str, *names: str) -> str:
     titles = list(TITLES.items())
     titles[4:4] = [
@@ -143,6 +150,8 @@ def by_producers(results: Results, corner: str, *names: str) -> str:
     counts = producer_counts(results)
 
     def cell(series: str, count: int) -> str:
+        if len(names) == 1:
+            return with_range(results, series, names[0], count)
         texts = [number(figure(results, series, name, count)) for name in names]
         return " / ".join(texts) if all(texts) else ""
 
@@ -160,10 +169,7 @@ def by_series(
     """A row for each series and a column for each figure, with its range if it has one."""
 
     def cell(series: str, name: str) -> str:
-        value, low, high = (
-            number(figure(results, series, name + end, producers)) for end in ("", " min", " max")
-        )
-        return f"{value} ({low}–{high})" if low else value
+        return with_range(results, series, name, producers)
 
     rows = ([title, *(cell(series, name) for name in columns)] for series, title in titles.items())
     return table([corner, *columns.values()], rows)
