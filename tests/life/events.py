@@ -124,6 +124,10 @@ def mistyped(life, chance, destination, table, key, topic):
         plant.tables[table] = right | {key: wrong}
     life.log(f"  {table}: {plant.tables.get(table, {}).get(key)}")
     topics = destination.topics if is_gone else [topic]
+    if destination is life.cloud:
+        # When a filter returns that nothing held, such as an earlier typing error, the bridge lists
+        # what has expired since. Every filter reads the default topic, which has no readings.
+        life.books.permit("retention", "bridge", "mqtt", 0, range(life.books.next_number))
     plant.restart()
     with life.blocked(destination, topics):
         yield topics
