@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -261,6 +262,11 @@ func TestKafkaGoAdmin(t *testing.T) {
 	must(t, err)
 	equal(t, "80000", described.Resources[0].ConfigEntries[0].ConfigValue, "retention.ms")
 	groups, err := client.ListGroups(within(t), &kafka.ListGroupsRequest{})
+	// It asks every broker of its cached metadata, which lists dead ones during an election.
+	for wait := within(t); errors.Is(err, syscall.ECONNREFUSED) && wait.Err() == nil; {
+		time.Sleep(time.Second)
+		groups, err = client.ListGroups(within(t), &kafka.ListGroupsRequest{})
+	}
 	must(t, err)
 	must(t, groups.Error)
 	elected, err := client.ElectLeaders(within(t), &kafka.ElectLeadersRequest{
