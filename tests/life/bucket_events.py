@@ -158,7 +158,12 @@ def unreadable_object(life, chance):
     response = chance.choice([DENIED, s3.error(500, "InternalError")])
     bucket.fault = lambda method, key: response if (method, key) == ("GET", doomed) else None
     read_without_cache(life)
-    with life.blocked(life.consumer, [HISTORY], is_reported=False):
+    # After the restart, the transform reads its input again from its last checkpoint.
+    [output] = [one for one in life.outputs if HISTORY in one.topics]
+    with (
+        life.blocked(life.consumer, [HISTORY], is_reported=False),
+        life.blocked(output, [HISTORY], is_reported=False),
+    ):
         yield
         linger(life, chance)
     bucket.fail_all(None)
