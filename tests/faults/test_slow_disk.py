@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from fault_disk import FaultDisk, why_not
+from benchmark.card.disk import Timing, mounted_card
+from fault_disk import FaultDisk, faultfs_binary, why_not
 from support import Broker
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
@@ -35,23 +36,22 @@ def commits(cluster: Cluster) -> list[float]:
 
 
 @pytest.mark.timed
-def test_every_node_commits_about_once_for_all_producers(tmp_path: Path) -> None:
+def test_every_node_commits_about_once_for_all_producers(tmp_path: Path, monkeypatch) -> None:
+    """On block devices: a write straight to FUSE blocks the shard, which then sees no arrivals."""
     if reason := why_not():
         pytest.skip(reason)
+    monkeypatch.setenv("FAULTFS", str(faultfs_binary()))
     with contextlib.ExitStack() as stack:
         cluster, disks = Cluster(tmp_path / "cluster", 3, {"shards": 1}), []
         for node in cluster.nodes:
-            directory = tmp_path / f"disk-{len(disks)}"
-            directory.mkdir()
-            disks.append(FaultDisk(directory))
-            stack.callback(disks[-1].detach)
+            disks.append(stack.enter_context(mounted_card(tmp_path / f"disk-{len(disks)}")))
             node.data_dir = disks[-1].mount / "data"
             node.settings["data.dir"] = str(node.data_dir)
         stack.enter_context(cluster)
         cluster.create_topic("sensors", 1, 3)
         leader = cluster.leader("sensors").bootstrap
         for disk in disks:
-            disk.tell(f"slow {FLUSH_MICROSECONDS} 0 0")
+            disk.slow_down(Timing(FLUSH_MICROSECONDS, 0, 0))
         # The nodes learn that their disks have become slow.
         produce_rounds(leader)
         before = commits(cluster)
