@@ -8,6 +8,9 @@
 //! The rule          after a commit, the next waits until as many records have arrived as were
 //!                   acknowledged, for at most the time of a flush. After each wait in vain, twice
 //!                   as many commits in a row must show split groups before the next wait.
+//! In a cluster      an acknowledgement also needs another node's flush, so producers return late
+//!                   and in parts. A wait for a group therefore starts with the first arrival, and is
+//!                   in vain only if nothing joins.
 
 use std::time::Duration;
 
@@ -17,6 +20,9 @@ use crate::limits::{
     THROTTLED_FLUSH_TIME, THROTTLED_STALLS,
 };
 use crate::options::CommitInterval;
+
+/// Fewer expected waiters may be independent arrivals that met by chance, which a wait only delays.
+const GROUP_WAITERS_MIN: u32 = 6;
 
 /// What the writer does with the open commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +45,8 @@ pub(super) struct CommitScheduler {
     last_end: Duration,
     /// Waiters that the last commit has released, and those that arrived during it.
     expected: u32,
-    is_gathering: bool,
+    /// Since when the open commit gathers, and its waiters at that time.
+    gathering: Option<(Duration, u32)>,
     /// Commits in a row during which something arrived, and how many gathering needs.
     split_commits: u32,
     split_commits_min: u32,
@@ -58,7 +65,7 @@ impl CommitScheduler {
             last_start: None,
             last_end: Duration::ZERO,
             expected: 0,
-            is_gathering: false,
+            gathering: None,
             split_commits: 0,
             split_commits_min: 0,
             stalls: 0,
@@ -104,20 +111,29 @@ impl CommitScheduler {
             CommitInterval::Auto if is_writing => return Decision::WaitForCommit,
             CommitInterval::Auto => {
                 let waits = waiters < self.expected && self.split_commits >= self.split_commits_min;
-                waits.then(|| self.last_end + self.commit_cost().min(GATHER_TIME_MAX))
+                waits.then(|| self.gathering_start(now) + self.commit_cost().min(GATHER_TIME_MAX))
             }
         };
         let due = due.filter(|due| *due > now);
-        self.is_gathering |= due.is_some();
+        self.gathering = self.gathering.or_else(|| due.map(|_| (now, waiters)));
         due.map_or(Decision::Write, Decision::WaitUntil)
+    }
+
+    fn gathering_start(&self, now: Duration) -> Duration {
+        let first_arrival = self.gathering.map_or(now, |(since, _)| since);
+        match self.expected >= GROUP_WAITERS_MIN {
+            true => first_arrival.min(self.last_end + self.flush_time * 2),
+            false => self.last_end,
+        }
     }
 
     /// A commit with `waiters` is being written.
     pub(super) fn handle_started(&mut self, now: Duration, waiters: u32) {
         (self.last_start, self.deferred_at) = (Some(now), None);
-        if std::mem::take(&mut self.is_gathering) {
+        if let Some((_, waiters_before)) = self.gathering.take() {
             self.split_commits = 0;
-            self.split_commits_min = match waiters >= self.expected {
+            let has_part_joined = self.expected >= GROUP_WAITERS_MIN && waiters > waiters_before;
+            self.split_commits_min = match waiters >= self.expected || has_part_joined {
                 true => 0,
                 false => (self.split_commits_min * 2).clamp(1, GATHER_BACKOFF_COMMITS_MAX),
             };
@@ -187,6 +203,18 @@ mod tests {
         assert_eq!(decide(8, 100), Decision::WaitUntil(MS * 16));
         assert_eq!(decide(11, 150), Decision::WaitUntil(MS * 16));
         assert_eq!(decide(12, 200), Decision::Write);
+    }
+
+    #[test]
+    fn producers_that_return_late_and_in_parts_are_gathered() {
+        let mut scheduler = trained(AUTO, MS * 8, (8, 0));
+        let decision = scheduler.decide(MS * 17, 1, false);
+        assert_eq!(decision, Decision::WaitUntil(MS * 25));
+        scheduler.handle_started(MS * 25, 6);
+        scheduler.handle_finished(MS * 8, 0, 6, 0);
+        assert_ne!(scheduler.decide(MS * 34, 1, false), Decision::Write);
+        let mut idle = trained(AUTO, MS * 8, (8, 0));
+        assert_eq!(idle.decide(MS * 40, 1, false), Decision::Write);
     }
 
     #[test]
