@@ -10,7 +10,7 @@ import time
 from typing import NamedTuple
 
 from life import destinations
-from life.books import Books, Violation, describe, last_offset
+from life.books import ALL, Books, Violation, describe, last_offset
 from life.clients import RETRIABLE, Sensors, leader
 from life.plant import COPIES, RETENTION_SECONDS, TOPICS, losses, places, warnings
 from life.timeline import DAY, HOUR, MINUTE, WEEK
@@ -176,6 +176,11 @@ class Life:
         """Before the owner discards a data directory, and with it the list of losses."""
         for destination in self.destinations:
             destination.waived |= {one.number for one in self.books.missing(destination)}
+        # Only the index then knows what was never uploaded. If that is lost, so are these records.
+        for one in self.losses:
+            if one["reader_kind"] == "upload":
+                offsets = range(one["first_offset"], last_offset(one) + 1)
+                self.books.permit("object_lost", ALL, one["topic"], one["partition"], offsets)
 
     @contextlib.contextmanager
     def blocked(self, destination, topics=TOPICS, *, is_reported=True):
