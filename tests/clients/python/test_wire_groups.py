@@ -32,9 +32,16 @@ def new_topic(wire):
         name = fresh("wire")
         (created,) = create_topics(wire, [topic(name, partitions, **config)])
         assert created.error_code == 0, created.error_message
+        wait_for_topic(wire, name)
         return name, created.topic_id
 
     return create
+
+
+def wait_for_topic(wire, name):
+    """Apache Kafka's broker learns of a topic after its controller has responded."""
+    if is_apache_kafka():
+        eventually(lambda: metadata(wire, [name]).topics[0].error_code == 0)
 
 
 def topic(name, partitions=1, replicas=1, assignments=(), **config):
@@ -255,6 +262,7 @@ def test_section_8_11_a_new_topic_and_describe_tell_every_config(wire):
     (created,) = create_topics(wire, [topic(fresh("told"), retention_ms=5000)])
     told = {one.name: (one.value, one.config_source) for one in created.configs}
     assert told["retention.ms"] == ("5000", 1)
+    wait_for_topic(wire, created.name)
     for keys in (None,):
         described = wire.ask(
             "DescribeConfigs", 4, include_synonyms=True, include_documentation=True,
