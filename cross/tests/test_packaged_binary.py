@@ -6,7 +6,7 @@ import shlex
 
 import features
 import pytest
-from artifacts import TARGETS, binary_of
+from artifacts import ROOT, TARGETS, binary_of
 from confluent_kafka import Producer
 
 from support import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
@@ -26,8 +26,11 @@ def packaged_binary(request, tmp_path, monkeypatch):
     program.write_bytes(binary_of(request.param))
     # cross/test sets the variable.
     emulator = os.environ[f"CROSS_EMULATOR_{request.param.replace('-', '_')}"]
-    script.write_text(f'#!/bin/sh\nexec {emulator} {shlex.quote(str(program))} "$@"\n')
-    for file in (program, script):
+    interpreter = tmp_path / "interpreter"
+    interpreter.write_text(f'#!/bin/sh\nexec {emulator} "$@"\n')
+    prefix = [ROOT / "cross/tests/emulate", interpreter, emulator.split()[0]] if emulator else []
+    script.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, [*prefix, program]))} "$@"\n')
+    for file in (program, interpreter, script):
         file.chmod(0o755)
     monkeypatch.setenv("SLUICE", str(script))
 
