@@ -59,6 +59,8 @@ impl Raft {
         if index > self.commit_index && self.log.term_at(index) == Some(self.hard_state.term) {
             self.raise_commit(index);
             self.handle_voters_committed(now);
+        } else if self.has_passed_on_removal() {
+            self.retire(now);
         }
     }
 

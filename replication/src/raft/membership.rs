@@ -116,8 +116,9 @@ impl Raft {
         self.schedule_leader_timers(now);
     }
 
-    /// Hands over and steps down: the set without this node is committed (thesis §4.2.2).
-    fn retire(&mut self, now: u64) {
+    /// Hands over and steps down: the set without this node is committed (thesis §4.2.2), or
+    /// only a voter can commit it.
+    pub(super) fn retire(&mut self, now: u64) {
         let (term, commit_index) = (self.hard_state.term, self.commit_index);
         let heir = self.leading().and_then(|leading| {
             let voters = leading

@@ -272,3 +272,38 @@ fn followers_commit_without_the_leader_unless_its_own_flush_is_required() {
         assert_eq!(leader.commit_index(), match_index);
     }
 }
+
+#[test]
+fn a_removed_leader_that_cannot_count_its_followers_hands_over() {
+    let voters = |index, nodes: std::ops::Range<usize>| VotersEntry {
+        index: LogIndex(index),
+        set: VoterSet::new(nodes.map(node).collect(), Vec::new()).unwrap(),
+    };
+    let mut group = Group::led();
+    let (now, leader) = (group.now, &mut group.replicas[0]);
+    // As after a restart and an election: its removal is from an earlier term, and not committed.
+    leader.commit_index = LogIndex::ZERO;
+    leader.voters.push(voters(1, 1..3));
+    leader.follow(0, crate::Term(2), None);
+    leader.campaign(0, false);
+    while leader.poll_output().is_some() {}
+    leader.handle_hard_state_persisted(now, leader.hard_state());
+    let (term, granted, match_index) = (leader.term(), true, LogIndex(2));
+    for follower in [1, 2].map(node) {
+        let vote = Message::VoteResponse { term, granted };
+        leader.handle_message(now, follower, vote).unwrap();
+    }
+    while leader.poll_output().is_some() {}
+    leader.handle_persisted(now, match_index, term);
+    for follower in [1, 2].map(node) {
+        assert_eq!(leader.role(), Role::Leader);
+        leader.require_own_flush(follower, match_index);
+        let result = crate::AppendResult::Accepted { match_index };
+        let response = Message::AppendResponse { term, result };
+        leader.handle_message(now, follower, response).unwrap();
+    }
+    assert_eq!(leader.commit_index(), LogIndex::ZERO);
+    assert_eq!(leader.role(), Role::Follower);
+    let mut sent = leader.poll_output().unwrap().messages.into_iter();
+    assert!(sent.any(|one| one.message == Message::TimeoutNow { term }));
+}

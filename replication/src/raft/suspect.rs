@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{Raft, State, micros};
 use crate::progress::Progress;
+use crate::quorum::committed_index;
 use crate::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
@@ -46,6 +47,20 @@ impl Raft {
         } else {
             index
         }
+    }
+
+    /// Whether this leader is no voter, and a majority has its whole log. If it was elected after
+    /// its removal, [`Self::countable_index`] may never reach its term. A voter must then lead.
+    pub(super) fn has_passed_on_removal(&self) -> bool {
+        let (voters, last_index) = (self.voter_set(), self.log.last_index());
+        let Some(leading) = self.leading().filter(|_| !voters.is_voter(self.node)) else {
+            return false;
+        };
+        let match_index = |member: NodeId| {
+            let peer = leading.peers.iter().find(|peer| peer.node == member);
+            peer.map_or(LogIndex::ZERO, |peer| peer.match_index)
+        };
+        committed_index(voters, match_index).min(self.log.persisted_index()) == last_index
     }
 
     /// Records that the replica may have voted in any term up to `term`. It votes no more in those.
