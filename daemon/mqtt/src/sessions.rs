@@ -358,7 +358,7 @@ pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), Err
     write_with(shard, pairs, Urgency::Prompt)
 }
 
-/// As [`write`], for records that may wait for other appends on flash.
+/// As [`write()`], for records that may wait for other appends on flash.
 pub(super) fn write_with(
     shard: &Rc<Shard>,
     pairs: &[Pair],

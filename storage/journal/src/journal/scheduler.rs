@@ -9,8 +9,8 @@
 //!                   acknowledged, for at most the time of a flush. After each wait in vain, twice
 //!                   as many commits in a row must show split groups before the next wait.
 //! In a cluster      an acknowledgement also needs another node's flush, so producers return late
-//!                   and in parts. A wait for a group therefore starts with the first arrival, and is
-//!                   in vain only if nothing joins.
+//!                   and in parts. A wait for a group therefore starts with the first arrival, and
+//!                   is in vain only if nothing joins.
 
 use std::time::Duration;
 
