@@ -1,4 +1,4 @@
-//! The health checks: [`examine`] turns [`Facts`] into [`Finding`]s. No I/O, no clock.
+//! The health checks: [`examine()`] turns [`Facts`] into [`Finding`]s. No I/O, no clock.
 //!
 //! `sluice status`, the page, the doctor and the fleet record all show these findings. Every check
 //! follows three rules:
