@@ -72,10 +72,11 @@ impl Partition {
             || self.waiting_appends.used_bytes() > limit_bytes - (limit_bytes >> 3)
     }
 
+    /// Every partition may run this task at once, so its state must stay small.
     async fn drain_queue(self: Rc<Self>) {
         while let Some(size_bytes) = self.first_bytes() {
             if self.first_needs_newer_format() {
-                if let Err(error) = self.replica.raise_format().await {
+                if let Err(error) = Box::pin(self.replica.raise_format()).await {
                     self.refuse_queue(&AppendFault::of_log(&error));
                 }
                 continue;
@@ -121,7 +122,8 @@ impl Partition {
     async fn refuse_messages(&self) {
         let is_message = |one: &WaitingAppend| one.append.request.author.gives_up_on_full_disk();
         loop {
-            task::sleep(MQTT_ROOM_PATIENCE).await;
+            // A timer is aligned to 128 bytes, which would pad each future around it.
+            Box::pin(task::sleep(MQTT_ROOM_PATIENCE)).await;
             let full_since = self.replica.engine().full_since();
             if full_since.is_none() {
                 continue;
