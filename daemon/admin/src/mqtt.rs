@@ -66,7 +66,7 @@ pub async fn serve_mqtt_status(admin: &Arc<Admin>) -> Result<(), NoAnswer> {
     super::page::start(admin);
     for id in admin.control.shards() {
         let bridges = Arc::clone(&admin.bridges);
-        let registered = admin.control.ask(id, move |shard| {
+        let registered = admin.control.execute(id, move |shard| {
             super::page::serve(shard);
             peers::serve(shard, move |shard, _from, _: HomeStatus, _payload| {
                 let bridges = bridges.all();

@@ -54,7 +54,7 @@ impl FileWatch {
         listeners: &[Arc<Listener>],
     ) -> Result<Self, NotStarted> {
         let shared = Arc::clone(admin);
-        let registered = admin.control.ask(0, move |shard| {
+        let registered = admin.control.execute(0, move |shard| {
             shard.register_collector(move |collector| {
                 for files in lock(&shared.files).iter() {
                     collect(&lock(files), collector);

@@ -91,7 +91,7 @@ pub(super) async fn serve(
 ) -> Result<(), NotStarted> {
     if config.cluster.is_some() {
         let listeners = all.iter().map(|one| Arc::clone(&one.listener)).collect();
-        let published = admin.control.ask(0, |shard| {
+        let published = admin.control.execute(0, |shard| {
             task::spawn(listener::publish_addresses(Rc::clone(shard), listeners));
         });
         published.await.map_err(no_answer)?;
@@ -111,7 +111,7 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        let accepting = admin.control.ask(0, move |shard| {
+        let accepting = admin.control.execute(0, move |shard| {
             acceptor::start(shard, socket, protocol, listener)
         });
         accepting

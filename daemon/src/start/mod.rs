@@ -468,7 +468,7 @@ async fn accept(
     kafka: TcpListener,
     listeners: Listeners,
 ) -> Result<(), NotStarted> {
-    let accepting = control.ask(0, move |shard| {
+    let accepting = control.execute(0, move |shard| {
         acceptor::start(
             shard,
             kafka,

@@ -111,6 +111,20 @@ impl Control {
         result.await.map_err(|_| NoAnswer { shard })
     }
 
+    /// Like [`Control::ask`], without a time limit. The steps of a start use it: they are not
+    /// retried, and a shard may be busy with clients that have been waiting.
+    ///
+    /// # Errors
+    /// [`NoAnswer`] when the shard has dropped the step.
+    pub async fn execute<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        step: impl FnOnce(&Rc<Shard>) -> T + Send + 'static,
+    ) -> Result<T, NoAnswer> {
+        self.call(shard, |shard, result| drop(result.send(step(shard))))
+            .await
+    }
+
     /// Like [`Control::ask_async`], without a time limit.
     ///
     /// # Errors
