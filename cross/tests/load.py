@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import confluent_kafka
 from machine import PATIENCE_SECONDS
 
-import mqtt_client
+from support import mqtt_client
 
 RECONNECT_SECONDS = 0.5
 KAFKA_SETTINGS = {"reconnect.backoff.max.ms": 1000, "log_level": 0}

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from artifacts import CACHE, binary_of, run
 
-from broker_process import answers
 from support import Metrics, free_port, wait_until
+from support.broker_process import answers
 
 # Ends a test that hangs. Emulation on a busy machine is very slow.
 PATIENCE_SECONDS = 1200

@@ -10,8 +10,7 @@ from artifacts import TARGETS
 from machine import BOARDS, PATIENCE_SECONDS, REMOTE_ADDRESS, Machine
 from member import SiteWithMachine, why_not
 
-import mqtt_client
-from support import Broker
+from support import Broker, mqtt_client
 from support.full_workload import FullWorkload
 from support.kafka import Connection, Record, batch
 

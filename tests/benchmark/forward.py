@@ -13,10 +13,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from mosquitto import Mosquitto
-from mqtt_client import Client, publish_packet
 from support import Broker
-from support.forwarding import bridge_table, forwarding, publish
+from support.forwarding import bridge_table, forwarding
+from support.mosquitto import Mosquitto
+from support.mqtt_client import Client, publish_packet
+from support.producers import publish
 
 PUBACK_BYTES = 4
 POLL_SECONDS = 0.05

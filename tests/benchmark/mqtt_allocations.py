@@ -10,10 +10,10 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from mqtt5_client import Client5, properties
-from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, string
 from support import Broker
 from support.cluster import Cluster
+from support.mqtt5_client import Client5, properties
+from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, string
 from support.secure import SecureMqtt, Site
 
 SETTINGS = {"mqtt.rules": "plant/+/+/# -> plant.{2} key={1}/{3} header.by={user}"}

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from support import Broker, wait_until
 from support.kafka import LATEST, Connection, batch
-from support.transforms import BUILDS, ROOT, cargo, deploy, deploy_builtin, produce, records_of
+from support.producers import produce, records_of
+from support.transforms import BUILDS, ROOT, cargo, deploy, deploy_builtin
 
 RECORD_BYTES = 200
 BATCH_RECORDS = 2000

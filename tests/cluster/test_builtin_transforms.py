@@ -1,20 +1,16 @@
 """Built-in transforms during an upgrade and over changes of leadership."""
 
 import pytest
-from test_protocol import lead_from_preferred
 
 from support import free_port, wait_until
 from support.kafka import batch
+from support.leadership import lead_from_preferred, wait_for_version
 from support.old_releases import old_binary
-from support.transforms import deploy_builtin, is_stored, records_of, texts
+from support.producers import records_of
+from support.transforms import deploy_builtin, is_stored, texts
 from support.two_gateways import WitnessedCluster
 
 REDACT = "--var FIELDS=ssn,snn -i raw --on ingest"
-
-
-def wait_for_version(cluster, version):
-    node = cluster.live()[0]
-    wait_until(lambda: node.admin_json("/cluster")["protocol_version"] == version, "the version")
 
 
 @pytest.mark.parametrize("cause", ["pinned", "e69becd"])

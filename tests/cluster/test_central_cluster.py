@@ -21,8 +21,9 @@ from confluent_kafka.admin import (
 from support import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
 from support.kafka import Connection, batch, checked
 from support.kafka_cluster import KafkaCluster
+from support.producers import produce, records_of
 from support.secure import PASSWORD, secret_file, table
-from support.transforms import produce, records_of, texts
+from support.transforms import texts
 
 PARTITIONS = 6
 GATEWAYS = int(os.environ.get("TEST_GATEWAYS", "100"))

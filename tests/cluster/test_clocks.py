@@ -5,15 +5,14 @@ import time
 
 import pytest
 
-import mqtt_client
-from faults.wall_clock import WallClock
-from life.timeline import HOUR, Timeline
-from mqtt5_client import Client5
-from support import wait_until
+from support import mqtt_client, wait_until
 from support.cluster import Cluster
 from support.kafka import EARLIEST, Connection, Record, batch
+from support.mqtt5_client import Client5
 from support.old_releases import old_binary
+from support.timeline import HOUR, Timeline
 from support.two_gateways import WitnessedCluster, roles, wait_for_health
+from support.wall_clock import WallClock
 
 DAY_SECONDS = 86_400
 MONTH_SECONDS = 30 * DAY_SECONDS

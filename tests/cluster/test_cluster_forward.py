@@ -4,11 +4,12 @@ import time
 
 import pytest
 
-from mqtt_client import Client
-from relay import Relay
 from support import Broker, wait_until
-from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
+from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
 from support.kafka import EARLIEST, Connection
+from support.mqtt_client import Client
+from support.producers import publish
+from support.relay import Relay
 
 
 @pytest.fixture

@@ -1,8 +1,7 @@
 """MQTT delivery from a partition that loses its leader."""
 
-from test_cluster_mqtt import SETTINGS, connect, home, publish
-
-from mqtt_client import PUBACK
+from support.cluster_mqtt import SETTINGS, connect, home, publish
+from support.mqtt_client import PUBACK
 
 
 def test_a_session_that_resumes_without_a_leader_gets_qos_0_once_there_is_one(make_cluster):

@@ -4,9 +4,10 @@ import contextlib
 import time
 
 from support import wait_until
-from support.forwarding import numbered, publish
+from support.forwarding import numbered
 from support.kafka import Record, batch
 from support.old_releases import old_binary
+from support.producers import publish
 from support.readers import (
     FAST_RETENTION,
     FORGET,

@@ -2,10 +2,10 @@
 
 import contextlib
 
-from mqtt_client import Closed
 from support import wait_until
 from support.cluster import Cluster
-from support.forwarding import publish
+from support.mqtt_client import Closed
+from support.producers import publish
 from support.rules import by_topic, change, findings, hang_up, receive, session, valves
 from support.site_settings import reloadable
 

@@ -4,9 +4,9 @@ import struct
 import time
 
 import pytest
-from test_cluster_mqtt import connect, home, publish
 
-from mqtt_client import PINGRESP, packet, string
+from support.cluster_mqtt import connect, home, publish
+from support.mqtt_client import PINGRESP, packet, string
 
 SUBSCRIBE, UNSUBSCRIBE = 0x82, 0xA2
 # Longer than a shard may go without a report of its progress.

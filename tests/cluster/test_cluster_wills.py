@@ -2,10 +2,9 @@
 
 import socket
 
-from test_cluster_mqtt import connect, home, publish, stored
-
-from mqtt_client import PUBACK, Client, connect_packet
 from support import PATIENCE_SECONDS, free_port, wait_until
+from support.cluster_mqtt import connect, home, publish, stored
+from support.mqtt_client import PUBACK, Client, connect_packet
 from support.secure import AUDIT, PASSWORD, table
 
 SETTINGS = {"mqtt.rules": "status/# -> events"}

@@ -5,12 +5,12 @@ import itertools
 import pytest
 
 from support import Broker, page, wait_until
+from support.classic_group import UNKNOWN_MEMBER_ID, UNSUPPORTED_VERSION, join_classic, start_group
 from support.cluster import Cluster
 from support.consumer_group import RETRIABLE, Member, converge, describe
 from support.kafka import Connection
 from support.kafka_cluster import KafkaCluster
 
-UNKNOWN_MEMBER_ID, UNSUPPORTED_VERSION = 25, 35
 INVALID_REQUEST, NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, GROUP_MAX_SIZE_REACHED = 42, 68, 69, 81
 FENCED_INSTANCE_ID, GROUP_SUBSCRIBED_TO_TOPIC, FENCED_MEMBER_EPOCH = 82, 86, 110
 UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, STALE_MEMBER_EPOCH = 111, 112, 113
@@ -62,14 +62,6 @@ def fetch(kafka, group, member_id=None, epoch=-1):
     wanted = {"group_id": group, "member_id": member_id, "member_epoch": epoch, "topics": None}
     (found,) = kafka.ask("OffsetFetch", 9, groups=[wanted]).groups
     return found.error_code, [one.committed_offset for t in found.topics for one in t.partitions]
-
-
-def join_classic(kafka, group, assignor="range"):
-    fields = {"session_timeout_ms": 30_000, "rebalance_timeout_ms": 30_000, "member_id": ""}
-    protocols = [{"name": assignor, "metadata": bytes(6) + b"\xff" * 4}]
-    return kafka.ask(
-        "JoinGroup", 3, group_id=group, protocol_type="consumer", protocols=protocols, **fields
-    )
 
 
 def listed(kafka, group, **filters):
@@ -200,14 +192,6 @@ def test_an_empty_group_changes_its_protocol_and_keeps_its_offsets(kafka, name):
     assert [one[0] for one in listed(kafka, name)] == ["classic"]
     assert describe(kafka, name).code == GROUP_ID_NOT_FOUND
     assert fetch(kafka, name) == (0, [7])
-
-
-def start_group(broker, kafka, name="billing"):
-    broker.cli("topic", "create", name, "--partitions", "4")
-    kafka.ask("FindCoordinator", 2, key=name, key_type=0)
-    members = [Member(kafka, name, topics=[name]), Member(kafka, name, regex="bill.*")]
-    converge(4, *members)
-    return members
 
 
 def test_a_group_with_a_custom_assignor_keeps_its_protocol(tmp_path):

@@ -1,17 +1,17 @@
 """A node whose replica of the mirror's or MQTT's state is corrupt does not serve that state."""
 
 import pytest
-from test_cluster_mirror import (
+
+from support import wait_until
+from support.cluster import BATCH_PREFIX
+from support.cluster_mirror import (
     assert_once_and_in_order,
     fill,
     make_site,
     single_centre,
     wait_until_mirrored,
 )
-from test_cluster_mqtt import SETTINGS, connect, publish
-
-from support import wait_until
-from support.cluster import BATCH_PREFIX
+from support.cluster_mqtt import SETTINGS, connect, publish
 
 # In the key of a batch's first record.
 KEY_POSITION = 69

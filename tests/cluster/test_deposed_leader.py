@@ -4,9 +4,9 @@ import contextlib
 
 import pytest
 
-from mqtt_client import PUBACK, Client, Closed
 from support import wait_until
 from support.kafka import LATEST, Connection, Record, batch
+from support.mqtt_client import PUBACK, Client, Closed
 from support.old_releases import old_binary
 
 GROUP = "readers"

@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from mqtt_client import Client
 from support import Broker, http_ingest, registry, sensors, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import Client
 from support.sensors import TOPIC, Sensors
 
 FLASH = {"storage.flash": "on", **sensors.SETTINGS}

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from broker_process import free_port
 from support import PATIENCE_SECONDS, wait_until
+from support.broker_process import free_port
 from support.kafka import Connection, Record, batch
 from support.rebuilds import marker, wait_for_line
 

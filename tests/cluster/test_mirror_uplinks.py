@@ -6,7 +6,9 @@ import struct
 import time
 
 import pytest
-from test_cluster_mirror import (
+
+from support import wait_until
+from support.cluster_mirror import (
     PARTITIONS,
     assert_once_and_in_order,
     cursors,
@@ -17,9 +19,7 @@ from test_cluster_mirror import (
     status,
     wait_until_mirrored,
 )
-
-from relay import Relay
-from support import wait_until
+from support.relay import Relay
 
 
 @pytest.fixture

@@ -2,11 +2,12 @@
 
 import pytest
 
-from mqtt_client import Client
 from support import wait_until
-from support.forwarding import LimitedBroker, bridge_table, numbered, publish
+from support.forwarding import LimitedBroker, bridge_table, numbered
 from support.http_ingest import EVENTS, Http, events, listen
+from support.mqtt_client import Client
 from support.old_releases import old_binary
+from support.producers import publish
 
 
 @pytest.mark.parametrize("old_ids", [(1,), (2, 3)])

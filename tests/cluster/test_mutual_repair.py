@@ -5,9 +5,12 @@ import shutil
 import time
 
 import pytest
-from test_cluster_mirror import mirror_table, single_centre
-from test_packed_replicas import packed_cluster
-from test_repair import (
+
+from support.cluster import Cluster
+from support.cluster_mirror import mirror_table, single_centre
+from support.kafka import Connection, Record, batch
+from support.old_releases import old_binary
+from support.repair import (
     CONTROLLER,
     NO_SCRUB,
     RECORDS,
@@ -20,14 +23,11 @@ from test_repair import (
     filled,
     flip,
     flip_batch,
+    packed_cluster,
     produce,
     wait_for_repair,
     wait_until_whole,
 )
-
-from support.cluster import Cluster
-from support.kafka import Connection, Record, batch
-from support.old_releases import old_binary
 from support.two_gateways import WitnessedCluster, roles
 from support.waiting import wait_until
 

@@ -1,22 +1,8 @@
 """Each replica packs for itself; copies and repairs carry the original batches."""
 
-from test_repair import SCRUB, TOPIC, files, flip, wait_for_repair
-
 from support import wait_until
-from support.kafka import Record, batch
 from support.old_releases import old_binary
-from support.readings import readings
-
-
-def packed_cluster(make_cluster):
-    cluster = make_cluster(settings={**SCRUB, "storage.pack": "always"})
-    cluster.create_topic(TOPIC, configs={"segment.bytes": 600_000, "retention.ms": -1})
-    values = [b"".join(readings(700, seed)) for seed in range(30)]
-    for value in values:
-        cluster.produce(TOPIC, 0, batch([Record(None, value, 1_790_000_000_000)]))
-    for node in cluster.nodes:
-        wait_until(lambda node=node: len(files(node, suffix="pack")) >= 3, f"{node} to pack")
-    return cluster, values
+from support.repair import TOPIC, files, flip, packed_cluster, wait_for_repair
 
 
 def test_a_corrupt_block_is_repaired_from_a_packed_leader(make_cluster):

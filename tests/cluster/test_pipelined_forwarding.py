@@ -7,10 +7,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from test_cluster_mqtt import SETTINGS, connect, home, stored
 
-from mqtt_client import PUBACK, Closed
 from support import wait_until
+from support.cluster_mqtt import SETTINGS, connect, home, stored
+from support.mqtt_client import PUBACK, Closed
 from support.old_releases import old_binary
 
 WINDOW = 20

@@ -6,10 +6,10 @@ import pytest
 
 from support import wait_until
 from support.kafka import EARLIEST, Connection, Record, batch, checked
+from support.leadership import PREFERRED_LEADER_NOT_AVAILABLE, elect, lead_from_preferred
 
 UNKNOWN_PARTITION, NOT_LEADER, NOT_COORDINATOR, NOT_ENOUGH_REPLICAS = 3, 6, 16, 19
 INVALID_REPLICATION_FACTOR, OUT_OF_ORDER_SEQUENCE, FENCED_LEADER_EPOCH = 38, 45, 74
-PREFERRED_LEADER_NOT_AVAILABLE, ELECTION_NOT_NEEDED = 80, 84
 
 
 def records(*values, key=None, **options):
@@ -29,19 +29,6 @@ def fetch_fields(topic, epoch=-1, wait_ms=0):
     topics = [{"topic": topic, "partitions": [wanted | {"fetch_offset": 0}]}]
     fields = {"replica_id": -1, "max_wait_ms": wait_ms, "min_bytes": 1, "max_bytes": 1 << 20}
     return fields | {"topics": topics, "forgotten_topics_data": []}
-
-
-def elect(cluster, topic, via=None):
-    wanted = [{"topic": topic, "partitions": [0]}]
-    with Connection((via or cluster.live()[0]).bootstrap) as connection:
-        response = connection.ask("ElectLeaders", 2, election_type=0, topic_partitions=wanted)
-    return response.replica_election_results[0].partition_result[0].error_code
-
-
-def lead_from_preferred(cluster, topic):
-    wait_until(lambda: elect(cluster, topic) == ELECTION_NOT_NEEDED, "the preferred leader")
-    cluster.wait_until_in_sync(topic)
-    return cluster.node(cluster.partitions(topic)[0].replicas[0])
 
 
 @pytest.mark.default

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from test_cluster_mirror import PARTITIONS, mirror_table
-from test_cluster_mqtt import SETTINGS, Sensors
 
 from support import wait_until
 from support.cluster import Cluster
+from support.cluster_mirror import PARTITIONS, mirror_table
+from support.cluster_mqtt import SETTINGS, Sensors
 from support.history_workload import HistoryWorkload
 from support.kafka_cluster import KafkaCluster
 from support.network import CLIENTS

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mqtt_client import Client, Closed
 from support import Broker, wait_until
 from support.cluster import Cluster
+from support.mqtt_client import Client, Closed
 from support.old_releases import old_binary
 from support.secure import table
 from support.site_settings import apply, export, refusal, reload, reloadable

@@ -1,9 +1,8 @@
 """Sparkplug's aliases keep their names when the leader of the input changes."""
 
-from test_builtin_transforms import wait_for_version
-
 from support import wait_until
 from support.kafka import batch
+from support.leadership import wait_for_version
 from support.sparkplug import birth, data, message, readings
 from support.transforms import deploy_builtin
 

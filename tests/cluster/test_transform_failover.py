@@ -6,14 +6,15 @@ import time
 
 import pytest
 from confluent_kafka import Producer
-from test_cluster_mirror import make_site, mirror_table, single_centre, wait_until_mirrored
-from test_cluster_mqtt import connect, home, publish
-from test_protocol import lead_from_preferred
 
 from support import PATIENCE_SECONDS, Broker, wait_until
+from support.cluster_mirror import make_site, mirror_table, single_centre, wait_until_mirrored
+from support.cluster_mqtt import connect, home, publish
 from support.kafka import Connection, batch
+from support.leadership import lead_from_preferred
 from support.network import CLIENTS
-from support.transforms import deploy, is_stored, listed, read, records_of, texts
+from support.producers import records_of
+from support.transforms import deploy, is_stored, listed, read, texts
 
 PARTITIONS = 3
 SECRET = '{"ssn":"secret-value"}'

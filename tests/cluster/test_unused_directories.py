@@ -2,10 +2,10 @@
 
 import pytest
 
-from broker_process import free_port
-from mqtt_client import Client
 from support import wait_until
+from support.broker_process import free_port
 from support.kafka import Connection
+from support.mqtt_client import Client
 from support.rebuilds import marker
 
 REFUSED = 2

@@ -5,10 +5,10 @@ import threading
 
 import pytest
 from confluent_kafka import Consumer
-from test_cluster_mirror import PARTITIONS, assert_once_and_in_order, mirror_table, single_centre
-from test_cluster_mqtt import SETTINGS, Sensors
 
 from support import transactions, wait_until
+from support.cluster_mirror import PARTITIONS, assert_once_and_in_order, mirror_table, single_centre
+from support.cluster_mqtt import SETTINGS, Sensors
 from support.history_workload import CLIENT_SETTINGS, HistoryWorkload
 from support.old_releases import LAST_RELEASE, old_binary
 from support.transforms import deploy

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-import router
+from support import router
 from support.guide import blocks
 from support.machine import Machine
 from support.network import Network

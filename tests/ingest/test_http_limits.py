@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from faults import loop_disk
-from support import Broker, free_port, wait_until
+from support import Broker, free_port, loop_disk, wait_until
 from support.http_ingest import Http, listen, raw, reply_on
-from support.transforms import produce, read, texts
+from support.producers import produce
+from support.transforms import read, texts
 
 MIB = 1 << 20
 POST = b"POST /topics/t HTTP/1.1\r\nHost: localhost\r\n"

@@ -9,7 +9,7 @@ from confluent_kafka import Producer
 from support import wait_until
 from support.http_ingest import EVENTS, Http, events, listen
 from support.kafka import Connection, Record, batch
-from support.transforms import produce
+from support.producers import produce
 
 RECORDS = "/topics/t/partitions/0/records"
 BINARY = {"Accept": "application/vnd.kafka.binary.v2+json"}

@@ -3,7 +3,7 @@
 from life.deck import event
 from life.events import linger
 from life.plant import BRIDGE, TOPICS
-from life.timeline import HOUR
+from support.timeline import HOUR
 
 
 @event("bridge")

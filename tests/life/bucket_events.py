@@ -11,9 +11,9 @@ from life.deck import event
 from life.destinations import Consumer
 from life.events import linger
 from life.plant import ALARMS, HISTORY, METERS, ONE, copy_directory
-from life.timeline import DAY, HOUR, MINUTE
 from support import s3, tiered
 from support.kafka import Record, batch
+from support.timeline import DAY, HOUR, MINUTE
 
 DENIED = s3.error(403, "AccessDenied")
 # Above all numbers of the site.

@@ -8,9 +8,9 @@ from kafka.record.memory_records import MemoryRecords
 
 from life.books import Reading, Violation
 from life.plant import ALARMS
-from mqtt_client import Closed
-from support import forwarding
+from support import producers
 from support.kafka import EARLIEST, FETCH_BYTES, LATEST, Connection, Record, batch, checked
+from support.mqtt_client import Closed
 
 # What a client meets while brokers restart or elect. `Connection` asserts on any error code.
 RETRIABLE = (OSError, AssertionError, Closed)
@@ -108,7 +108,7 @@ class Sensors:
         gateways, numbers = self._plant.live(), self._books.take_numbers(BATCH_RECORDS)
         with leader(gateways, topic, partition) as (_, end):
             messages = [(f"plant/{topic}", value(one)) for one in numbers]
-            forwarding.publish(gateways[-1].mqtt_port, messages)
+            producers.publish(gateways[-1].mqtt_port, messages)
 
         def find():
             records = Cursor(topic, partition, end).read(gateways)

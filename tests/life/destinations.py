@@ -9,7 +9,7 @@ import zstandard
 from life.books import Account, Violation
 from life.clients import RETRIABLE, Cursor, batches, copied_value, number_of, value
 from life.plant import BRIDGE, COPIES, HISTORY, MIRROR, TOPICS, places
-from mqtt_client import Client
+from support.mqtt_client import Client
 
 
 class Destination(Account):

@@ -21,9 +21,9 @@ from life.plant import (
     copy_directory,
     places,
 )
-from life.timeline import DAY, HOUR, MINUTE, WEEK
 from support.kafka import EARLIEST
 from support.punisher import Punisher, batch_spans, flip_bit
+from support.timeline import DAY, HOUR, MINUTE, WEEK
 
 
 def is_whole_cluster(plant):

@@ -1,7 +1,7 @@
 """What a plant's network does to outgoing connections."""
 
 from life.deck import event
-from life.timeline import MINUTE
+from support.timeline import MINUTE
 
 
 @event("mirror")

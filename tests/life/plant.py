@@ -8,15 +8,15 @@ import time
 
 from life.books import Violation
 from life.growth import cpu_milliseconds
-from life.timeline import DAY, Timeline
-from relay import Relay
 from support import Broker, binary, run_sluice, wait_until
 from support.cluster import Cluster
 from support.forwarding import LimitedBroker
 from support.punisher import PunishedNode
+from support.relay import Relay
 from support.s3 import Bucket
 from support.secure import table
 from support.tiered import CONFIGS, SEGMENT_BYTES
+from support.timeline import DAY, Timeline
 from support.two_gateways import Witness
 
 LAYOUTS = ONE, WITNESSED, THREE = "one", "witnessed", "three"

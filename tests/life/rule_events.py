@@ -5,10 +5,10 @@ import time
 from life.books import Violation
 from life.deck import event
 from life.plant import HISTORY
-from life.timeline import MINUTE
-from mqtt_client import Client
-from support.forwarding import publish
+from support.mqtt_client import Client
+from support.producers import publish
 from support.rules import hang_up, session
+from support.timeline import MINUTE
 
 COMMAND_RULES = ["", "; valve/# -> valves", "; valve/+ -> valve.{1}", "; valve/# -> valves key=k"]
 

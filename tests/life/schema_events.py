@@ -5,10 +5,10 @@ import itertools
 from life.clients import leader
 from life.deck import event
 from life.plant import MIRROR
-from life.timeline import HOUR
 from support import Broker, free_port
 from support.kafka import Record, batch
 from support.registry import Registry, avro, id_of, listen, serialised
+from support.timeline import HOUR
 
 NUMBERS = itertools.count()
 

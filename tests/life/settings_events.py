@@ -8,15 +8,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from broker_process import free_port
 from life import destinations
 from life.clients import RETRIABLE, Cursor, Sensors
 from life.deck import event
 from life.plant import ALARMS, BRIDGE, COPIES, METERS, MIRROR, TOPICS, places
-from life.timeline import MINUTE
 from support import PATIENCE_SECONDS, run_sluice
+from support.broker_process import free_port
 from support.secure import secret_file, table
 from support.site_settings import reload
+from support.timeline import MINUTE
 from support.transforms import module
 
 RULES = ("mqtt.rules", "mqtt.publish.rules")

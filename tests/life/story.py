@@ -13,8 +13,8 @@ from life import destinations
 from life.books import ALL, Books, Violation, describe, last_offset
 from life.clients import RETRIABLE, Sensors, leader
 from life.plant import COPIES, RETENTION_SECONDS, TOPICS, losses, places, warnings
-from life.timeline import DAY, HOUR, MINUTE, WEEK
 from support import PATIENCE_SECONDS
+from support.timeline import DAY, HOUR, MINUTE, WEEK
 
 # For how long a loss is a warning.
 LOSS_WARNING_SECONDS = WEEK

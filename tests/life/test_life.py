@@ -25,8 +25,8 @@ from life.deck import EVENTS, episodes
 from life.growth import Growth
 from life.plant import HISTORY, LAYOUTS, ONE, Plant
 from life.story import Life
-from life.timeline import DAY, WEEK
 from support.old_releases import old_binary
+from support.timeline import DAY, WEEK
 
 SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
 SECONDS = int(os.environ.get("LIFE_SECONDS", 600))

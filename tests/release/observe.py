@@ -7,10 +7,9 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
-import stored
 import stored_services
 
-from support import Broker, Metrics, binary, environment, run_sluice, wait_until
+from support import Broker, Metrics, binary, environment, run_sluice, stored, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
 from support.two_gateways import wait_for_health

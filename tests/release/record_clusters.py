@@ -16,15 +16,14 @@ from pathlib import Path
 from typing import Any
 
 import json_file
-import stored
 import stored_services
 from record_directories import FIRST_TIMESTAMP, begin_mqtt, finish_mqtt, without_owner
-from test_stored_cluster import contents, wait_for_three_replicas
 
-from relay import Relay
-from support import Broker, run_sluice, wait_until
+from support import Broker, run_sluice, stored, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch, checked
+from support.relay import Relay
+from support.stored_cluster import contents, wait_for_three_replicas
 from support.two_gateways import roles, wait_for_health
 
 THROTTLE = "leader.replication.throttled.rate"

@@ -17,13 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import json_file
-import stored
 import stored_services
 
-import mqtt_client
-from relay import Relay
-from support import PATIENCE_SECONDS, Broker, run_sluice, wait_until
+from support import PATIENCE_SECONDS, Broker, mqtt_client, run_sluice, stored, wait_until
 from support.kafka import NO_PRODUCER, Connection, Record, batch
+from support.relay import Relay
 
 FIRST_TIMESTAMP = 1_700_000_000_000
 CENTURY_MS = 100 * 365 * 86_400_000

@@ -12,14 +12,13 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import stored
 from record_directories import FIRST_TIMESTAMP, without_owner
 
-from mqtt_client import Client
-from support import Broker, forwarding, http_ingest, registry, tiered, wait_until
+from support import Broker, forwarding, http_ingest, producers, registry, stored, tiered, wait_until
 from support.cluster import Cluster
 from support.consumer_group import Member, converge
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import Client
 from support.s3 import Bucket
 from support.sparkplug import birth, message
 from support.transactions import Transactor
@@ -106,12 +105,12 @@ def record(name: str, scratch: Path) -> list[Path]:
             first = site.nodes[0]
             if name not in SINGLE_NODES:
                 wait_for_health(first, healthy=True, failures_tolerated=1)
-            forwarding.publish(first.mqtt_port, forwarding.numbered(0, 3))
+            producers.publish(first.mqtt_port, forwarding.numbered(0, 3))
             forwarding.wait_for_counts(first, messages=3)
             write_logs(site)
             write_services(site)
             cloud.is_up = False
-            forwarding.publish(first.mqtt_port, forwarding.numbered(3, 5))
+            producers.publish(first.mqtt_port, forwarding.numbered(3, 5))
             pump = Client(first.mqtt_port, "pump", will=("status/pump", "gone", 1, True))
             for node in site.nodes:
                 node.stop() if name == "stopped" else node.pause()

@@ -4,11 +4,10 @@ import json
 import tempfile
 from pathlib import Path
 
-from stored import TRANSFORMED_PREFIX
-
 from support import Broker, free_port, wait_until
 from support.kafka import Connection, checked
 from support.secure import PASSWORD, SecureConnection, table
+from support.stored import TRANSFORMED_PREFIX
 
 RAW, COPIED, HELD = (TRANSFORMED_PREFIX + name for name in ("raw", "copied", "held"))
 TOPIC_AUTHORIZATION_FAILED = 29

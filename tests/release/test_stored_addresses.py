@@ -7,10 +7,10 @@ import tarfile
 
 import pytest
 from record_directories import without_owner
-from test_stored_cluster import HERE, unpack
 
 from support import network
 from support.named_cluster import NAMES, NamedCluster
+from support.stored_cluster import HERE, unpack
 
 ARCHIVE = HERE / "addresses.tar.xz"
 

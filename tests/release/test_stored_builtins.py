@@ -7,10 +7,10 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
-from support.transforms import deploy_builtin, produce, read_until
+from support import Broker, stored
+from support.producers import produce
+from support.transforms import deploy_builtin, read_until
 
 ARCHIVE = Path(__file__).parent / "builtin-transforms.tar.xz"
 

@@ -5,82 +5,26 @@
 
 import shutil
 import tarfile
-from pathlib import Path
 
 import json_file
 import pytest
-import stored
 from record_directories import without_owner
 
-from support import wait_until
+from support import stored, wait_until
 from support.cluster import Cluster
-from support.kafka import EARLIEST, Connection, Record, batch
+from support.kafka import Connection, batch
+from support.stored_cluster import (
+    HERE,
+    NEW,
+    assert_clients_continue,
+    contents,
+    topics_of,
+    unpack,
+    wait_for_three_replicas,
+)
 
-HERE = Path(__file__).parent
 ARCHIVE = HERE / "cluster-format-2.tar.xz"
 EXPECTED = HERE / "cluster-format-2.json"
-NEW = Record(b"new", b"after the upgrade", 1_750_000_000_000)
-
-
-def unpack(path, target):
-    with tarfile.open(path) as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
-        archive.extractall(target)
-
-
-def topics_of(cluster):
-    return cluster.ask("Metadata", 12, topics=None, allow_auto_topic_creation=False).topics
-
-
-def wait_for_three_replicas(cluster):
-    for topic in topics_of(cluster):
-        cluster.wait_for_partitions(
-            topic.name, lambda one: one.in_sync == [1, 2, 3], f"three replicas of {topic.name}"
-        )
-        cluster.wait_until_in_sync(topic.name)
-
-
-def at_leader(cluster, name, index, step):
-    """Repeats a read-only step until no change of the leader interrupts it."""
-
-    def attempt():
-        try:
-            with Connection(cluster.leader(name, index).bootstrap) as kafka:
-                return [step(kafka)]
-        except AssertionError:
-            return None
-
-    return wait_until(attempt, f"a read of {name}-{index}")[0]
-
-
-def contents(cluster):
-    """As `stored.contents`, from the leaders."""
-
-    def partition(name, index):
-        start = at_leader(cluster, name, index, lambda kafka: kafka.offset(name, index, EARLIEST))
-        records = at_leader(cluster, name, index, lambda kafka: kafka.read(name, index))
-        end = cluster.end_offset(name, index)
-        return {"start": start, "end": end, "records": [stored.row(one) for one in records]}
-
-    with Connection(cluster.live()[0].bootstrap) as kafka:
-        topics = {
-            topic.name: {
-                "id": str(topic.topic_id),
-                "configs": stored.own_configs(kafka, topic.name),
-                "partitions": [partition(topic.name, n) for n in range(len(topic.partitions))],
-            }
-            for topic in topics_of(cluster)
-            if not topic.name.startswith(("__", stored.TRANSFORMED_PREFIX))
-        }
-    return {"cluster_id": cluster.metadata().cluster_id, "topics": topics}
-
-
-def committed(cluster, group):
-    def attempt():
-        with Connection(cluster.coordinator(group).bootstrap) as kafka:
-            return stored.is_group_loaded(kafka, group) and [stored.committed(kafka, group)]
-
-    return wait_until(attempt, f"the offsets of {group}")[0]
 
 
 def assert_survives_the_first_node(cluster, expected, expected_contents):
@@ -89,19 +33,6 @@ def assert_survives_the_first_node(cluster, expected, expected_contents):
     cluster.nodes[0].kill()
     assert contents(cluster) == expected_contents
     assert_clients_continue(cluster, expected)
-
-
-def assert_clients_continue(cluster, expected):
-    """Groups have their offsets, and the resends of producers are recognised."""
-    for group, offsets in expected["groups"].items():
-        assert committed(cluster, group) == offsets
-    for producer in expected["producers"]:
-        place = producer["topic"], producer["partition"]
-        end = cluster.end_offset(*place)
-        for sent in producer["batches"]:
-            assert cluster.produce(*place, bytes.fromhex(sent["hex"])) == sent["base_offset"]
-        identity = producer["id"], producer["epoch"], producer["next_sequence"]
-        assert cluster.produce(*place, batch([NEW], producer=identity)) == end
 
 
 @pytest.mark.parametrize("name", [pytest.param("killed", marks=pytest.mark.default), "stopped"])

@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
+from support import Broker, stored
 from support.kafka import Connection, Record, batch
 
 ARCHIVE = Path(__file__).parent / "compressed-commits.tar.xz"

@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, page, wait_until
+from support import Broker, page, stored, wait_until
 from support.consumer_group import Member, converge, describe
 from support.kafka import Connection
 

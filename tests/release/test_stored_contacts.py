@@ -6,13 +6,13 @@
 import tarfile
 from pathlib import Path
 
-import stored
 from record_directories import without_owner
-from test_stored_cluster import unpack
 
+from support import stored
 from support.cluster import Cluster
 from support.kafka import Record, batch
 from support.rebuilds import write_checked
+from support.stored_cluster import unpack
 from support.torn_writes import tear, wait_for_contacts
 
 ARCHIVE = Path(__file__).parent / "cluster-contacts.tar.xz"

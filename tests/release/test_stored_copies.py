@@ -7,13 +7,13 @@ import shutil
 import tarfile
 from pathlib import Path
 
-import stored
 from record_directories import without_owner
-from test_stored_cluster import unpack
 
+from support import stored
 from support.cluster import Cluster
 from support.kafka import Record, batch
 from support.rebuilds import last_line, restore, wait_for_line, wait_until_whole
+from support.stored_cluster import unpack
 
 ARCHIVE = Path(__file__).parent / "cluster-format-2.2.tar.xz"
 VALUE = b"on all three"

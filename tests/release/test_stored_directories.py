@@ -5,12 +5,11 @@ from pathlib import Path
 
 import json_file
 import pytest
-import stored
 import stored_services
 
-import mqtt_client
-from support import PATIENCE_SECONDS, wait_until
+from support import mqtt_client, stored, wait_until
 from support.kafka import Connection, Record, batch
+from support.stored_cluster import receive, without_origin
 
 HERE = Path(__file__).parent
 FORMATS = sorted({"format-1", "format-1.2", *(path.name for path in HERE.glob("format-*"))})
@@ -102,11 +101,6 @@ def test_producers_and_groups_continue(gateway, expected):
         assert [offset for _, _, offset, _ in stored.committed(kafka, "billing")] == ends
 
 
-def receive(client):
-    topic, payload, *_ = client.message(PATIENCE_SECONDS)
-    return [topic, payload.decode()]
-
-
 def test_mqtt_sessions_and_retained_messages_continue(gateway, expected):
     for client_id, pending in expected["mqtt"]["sessions"].items():
         client = stored.mqtt(gateway, client_id, clean=False)
@@ -137,14 +131,6 @@ def test_mqtt_sessions_and_retained_messages_continue(gateway, expected):
     with Connection(gateway.bootstrap) as kafka:
         values = [one.value.decode() for one in kafka.read("mqtt") if one.key == topic.encode()]
     assert values == [payload, "same packet id, new message"]
-
-
-def without_origin(records):
-    """The records without the header that the mirror adds; a `_gap` header would remain."""
-    return [
-        record._replace(headers=tuple(header for header in record.headers if header[0] != "_o"))
-        for record in records
-    ]
 
 
 def forwarded_topics(gateway):

@@ -7,10 +7,10 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
-from support.forwarding import LimitedBroker, bridge_table, numbered, publish, wait_for_counts
+from support import Broker, stored
+from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
+from support.producers import publish
 
 ARCHIVE = Path(__file__).parent / "mqtt-forward.tar.xz"
 DENIAL_ARCHIVE = ARCHIVE.with_name("mqtt-denied.tar.xz")

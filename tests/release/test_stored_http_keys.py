@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
+from support import Broker, stored
 from support.http_ingest import Http, listen
 
 ARCHIVE = Path(__file__).parent / "http-keys.tar.xz"

@@ -6,11 +6,11 @@
 import tarfile
 
 from record_directories import without_owner
-from test_stored_cluster import HERE, unpack
 
 from support import Broker, run_sluice, wait_until
 from support.kafka import Connection
 from support.secure import table
+from support.stored_cluster import HERE, unpack
 
 ARCHIVE = HERE / "served-listeners.tar.xz"
 

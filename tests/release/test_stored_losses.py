@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, free_port
+from support import Broker, free_port, stored
 from support.kafka import Connection, Record, batch
 from support.losses import entries, mirror_table
 

@@ -4,47 +4,13 @@
 """
 
 import tarfile
-from pathlib import Path
 
 import pytest
 
-from release import stored
-from support import Broker, wait_until
-from support.kafka import Connection
+from support import stored
+from support.stored_destinations import ARCHIVE, central, exchange
 
-ARCHIVE = Path(__file__).parent / "mirror-destinations.tar.xz"
-MIRROR = """
-[[mirror]]
-name = "hq"
-bootstrap = "{0}"
-site = "plant"
-topics = "up"
-target = "{1}.{{topic}}"
-downlink.topics = "down"
-downlink.target = "{1}.{{topic}}"
-"""
-
-
-def expect(broker, topic, last):
-    def read():
-        with Connection(broker.bootstrap) as kafka:
-            return [int(record.value) for record in kafka.read(topic)]
-
-    wait_until(lambda: topic in broker.cli("topic", "list").stdout and last in read(), topic)
-    assert read() == list(range(last + 1))
-
-
-def exchange(directory, central, prefix, number, program=None):
-    """Sends a number in each direction. The targets with this prefix must have all numbers."""
-    tables = MIRROR.format(central.bootstrap, prefix)
-    gateway = Broker(directory / "gateway", stored.KEEP_FOREVER, tables)
-    gateway.program = program
-    central.cli("produce", "down", stdin=f"{number}\n")
-    with gateway:
-        gateway.cli("produce", "up", stdin=f"{number}\n")
-        expect(central, f"{prefix}.up", number)
-        expect(gateway, f"{prefix}.down", number)
-        gateway.stop()
+__all__ = ["central"]
 
 
 def record(directory):
@@ -55,15 +21,6 @@ def record(directory):
     with tarfile.open(ARCHIVE, "w:xz") as archive:
         for name in ("gateway/data", "central/data"):
             archive.add(directory / name, name)
-
-
-@pytest.fixture
-def central(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
-        archive.extractall(tmp_path)
-    with stored.central_broker(tmp_path) as broker:
-        yield broker
 
 
 @pytest.mark.default

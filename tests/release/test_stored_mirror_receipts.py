@@ -6,45 +6,31 @@
 import contextlib
 import struct
 import tarfile
-from pathlib import Path
 
 import pytest
 
-from faults.wall_clock import WallClock
-from relay import Relay
-from release import stored
-from support import Broker, wait_until
+from support import stored, wait_until
 from support.kafka import Connection, Record, batch
+from support.relay import Relay
+from support.stored_receipts import (
+    ARCHIVE,
+    DAY_MS,
+    TOPICS,
+    central,
+    gateway_of,
+    read,
+    shifts_in_days,
+    wait_for_cursors,
+)
 from support.verification import follow_advice, verify
+from support.wall_clock import WallClock
 
-ARCHIVE = Path(__file__).parent / "mirror-receipts.tar.xz"
-MIRROR = '[[mirror]]\nname = "hq"\nbootstrap = "{}"\nsite = "plant"\nlinger.ms = 0\n'
-DAY_MS = 86_400_000
-TOPICS = ("lost", "ahead", "slow")
-
-
-def gateway_of(directory, link):
-    return Broker(directory / "gateway", stored.KEEP_FOREVER, MIRROR.format(link.bootstrap))
+__all__ = ["central"]
 
 
 def produce(gateway, topic, timestamp):
     with Connection(gateway.bootstrap) as kafka:
         kafka.produce(topic, 0, batch([Record(None, b"reading", timestamp)]))
-
-
-def read(broker, topic):
-    with Connection(broker.bootstrap) as kafka:
-        return kafka.read(topic)
-
-
-def lanes(gateway, field):
-    found = stored.mirror_status(gateway, "hq").get("lanes", [])
-    return {lane["topic"]: lane[field] for lane in found}
-
-
-def wait_for_cursors(gateway, *cursors):
-    expected = dict(zip(TOPICS, cursors, strict=True))
-    wait_until(lambda: lanes(gateway, "cursor") == expected, f"the cursors {expected}")
 
 
 def newer_intents(gateway):
@@ -83,20 +69,6 @@ def record(directory):
     with tarfile.open(ARCHIVE, "w:xz") as archive:
         archive.add(gateway.data_dir, "gateway/data")
         archive.add(central.data_dir, "central/data")
-
-
-@pytest.fixture
-def central(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
-        archive.extractall(tmp_path)
-    with stored.central_broker(tmp_path) as broker:
-        yield broker
-
-
-def shifts_in_days(gateway, central):
-    pairs = [(read(central, topic)[1], read(gateway, topic)[1]) for topic in TOPICS[1:]]
-    return [round((sent.timestamp - own.timestamp) / DAY_MS) for sent, own in pairs]
 
 
 @pytest.mark.default

@@ -9,9 +9,8 @@ import time
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, wait_until
+from support import Broker, stored, wait_until
 from support.kafka import Connection
 
 ARCHIVE = Path(__file__).parent / "mirror-restore.tar.xz"

@@ -7,10 +7,8 @@ import tarfile
 import time
 from pathlib import Path
 
-import stored
-
-from cluster.test_consumer_protocol import UNKNOWN_MEMBER_ID, join_classic, start_group
-from support import Broker, wait_until
+from support import Broker, stored, wait_until
+from support.classic_group import UNKNOWN_MEMBER_ID, join_classic, start_group
 from support.consumer_group import describe
 from support.kafka import Connection, Record, batch
 

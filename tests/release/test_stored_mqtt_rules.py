@@ -7,13 +7,13 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, free_port
-from support.forwarding import numbered, publish
+from support import Broker, free_port, stored
+from support.forwarding import numbered
+from support.producers import produce, publish
 from support.rules import change, findings, receive, session
 from support.secure import table
-from support.transforms import deploy_builtin, produce
+from support.transforms import deploy_builtin
 
 ARCHIVE = Path(__file__).parent / "mqtt-rules.tar.xz"
 LAST_RULES = {"mqtt.rules": "plant/# -> last", "mqtt.publish.rules": "off"}

@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, wait_until
+from support import Broker, stored, wait_until
 from support.kafka import Connection, Record, batch
 
 ARCHIVE = Path(__file__).parent / "packed-segments.tar.xz"

@@ -2,18 +2,19 @@
 
 import json_file
 import pytest
-import stored
 import stored_services
 from record_clusters import set_throttle
-from test_stored_cluster import (
+
+from support import stored
+from support.cluster import Cluster
+from support.stored_cluster import (
     HERE,
     assert_clients_continue,
+    assert_mirror_continues,
+    assert_mqtt_continues,
     contents,
     unpack,
 )
-from test_stored_job_grows import assert_mirror_continues, assert_mqtt_continues
-
-from support.cluster import Cluster
 from support.two_gateways import roles, wait_for_health
 
 RELEASES = sorted({"clusters-e69becd", *(path.name for path in HERE.glob("clusters-*"))})

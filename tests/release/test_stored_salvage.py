@@ -8,9 +8,8 @@ import time
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
+from support import Broker, stored
 from support.damage import damage
 from support.kafka import Connection, Record, batch
 

@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, wait_until
+from support import Broker, stored, wait_until
 from support.kafka import Connection
 from support.registry import Registry, avro, batch_of, id_of, listen, serialised
 

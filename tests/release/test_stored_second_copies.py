@@ -7,9 +7,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, wait_until
+from support import Broker, stored, wait_until
 from support.damage import damage, used_bytes
 from support.registry import avro, listen
 

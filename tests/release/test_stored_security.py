@@ -8,8 +8,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
+from support import stored
 from support.kafka import Connection, checked
 from support.secure import (
     MOSQUITTO_HASHES,

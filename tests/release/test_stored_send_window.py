@@ -8,10 +8,9 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from mqtt_client import PUBCOMP, PUBLISH, PUBREC, PUBREL, packet, string
-from support import Broker
+from support import Broker, stored
+from support.mqtt_client import PUBCOMP, PUBLISH, PUBREC, PUBREL, packet, string
 
 ARCHIVE = Path(__file__).parent / "mqtt-send-window.tar.xz"
 

@@ -7,12 +7,12 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
+from support import Broker, stored
+from support.producers import produce
 from support.secure import table
 from support.site_settings import apply
-from support.transforms import produce, read, texts
+from support.transforms import read, texts
 
 ARCHIVE = Path(__file__).parent / "site-settings.tar.xz"
 

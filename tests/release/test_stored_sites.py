@@ -2,13 +2,12 @@
 
 import pytest
 import record_sites as recorded
-import stored
-from test_stored_cluster import HERE, unpack
 
-from support import Broker, forwarding, sparkplug, tiered, wait_until
+from support import Broker, forwarding, sparkplug, stored, tiered, wait_until
 from support.consumer_group import describe
 from support.kafka import Connection, batch
 from support.s3 import Bucket
+from support.stored_cluster import HERE, unpack
 from support.transactions import Transactor, values
 from support.two_gateways import wait_for_health
 

@@ -7,10 +7,9 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 from confluent_kafka import Producer
 
-from support import Broker, tiered, wait_until
+from support import Broker, stored, tiered, wait_until
 from support.s3 import Bucket
 
 ARCHIVE = Path(__file__).parent / "tiered-topic.tar.xz"

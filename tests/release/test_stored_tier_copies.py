@@ -8,9 +8,7 @@ import shutil
 import tarfile
 from pathlib import Path
 
-import stored
-
-from support import Broker, tiered, wait_until
+from support import Broker, stored, tiered, wait_until
 from support.s3 import Bucket
 
 ARCHIVE = Path(__file__).parent / "tier-copies.tar.xz"

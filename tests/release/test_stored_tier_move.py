@@ -8,9 +8,7 @@ import shutil
 import tarfile
 from pathlib import Path
 
-import stored
-
-from support import Broker, tiered
+from support import Broker, stored, tiered
 from support.s3 import Bucket
 
 ARCHIVE = Path(__file__).parent / "tier-move.tar.xz"

@@ -9,9 +9,8 @@ import time
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker, page, tiered, wait_until
+from support import Broker, page, stored, tiered, wait_until
 from support.s3 import Bucket
 
 ARCHIVE = Path(__file__).parent / "tier-state.tar.xz"

@@ -8,9 +8,8 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from support import Broker
+from support import Broker, stored
 from support.transactions import Transactor, values
 
 ARCHIVE = Path(__file__).parent / "transactions.tar.xz"

@@ -7,11 +7,11 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 from stored_services import write_module
 
-from support import Broker
-from support.transforms import deploy, listed, produce, read_until
+from support import Broker, stored
+from support.producers import produce
+from support.transforms import deploy, listed, read_until
 
 ARCHIVE = Path(__file__).parent / "transforms.tar.xz"
 

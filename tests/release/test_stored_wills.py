@@ -7,12 +7,11 @@ import tarfile
 from pathlib import Path
 
 import pytest
-import stored
 
-from mqtt5_client import Client5
-from mqtt_client import Client
-from support import Broker, wait_until
+from support import Broker, stored, wait_until
 from support.kafka import Connection
+from support.mqtt5_client import Client5
+from support.mqtt_client import Client
 
 ARCHIVE = Path(__file__).parent / "mqtt-wills.tar.xz"
 PROPERTIES = {"content_type": "text/plain", "user_property": [("site", "north")]}

@@ -6,11 +6,11 @@
 import tarfile
 from pathlib import Path
 
-import stored
 from record_directories import without_owner
-from test_stored_cluster import unpack
 
+from support import stored
 from support.kafka import Record, batch
+from support.stored_cluster import unpack
 from support.two_gateways import WitnessedCluster, roles, wait_for_health
 
 ARCHIVE = Path(__file__).parent / "cluster-witness.tar.xz"

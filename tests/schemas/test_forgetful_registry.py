@@ -8,10 +8,10 @@ from time import sleep
 import pytest
 from two_registries import Centre
 
-from life.timeline import HOUR, Timeline
 from support import Broker, wait_until
 from support.kafka import Connection
 from support.registry import avro, batch_of, id_of, listen, serialised
+from support.timeline import HOUR, Timeline
 
 DOWNLINK = 'topics = []\ndownlink.topics = ["{}"]\ndownlink.fetch.max.wait.ms = 200\n'
 

@@ -6,10 +6,10 @@ import threading
 
 import pytest
 
-from faults.loop_disk import LoopDisk, why_not
 from support import Broker, free_port, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
+from support.loop_disk import LoopDisk, why_not
 from support.page import get
 from support.registry import Registry, avro, batch_of, listen, serialised
 from support.secure import PASSWORD, Site, table

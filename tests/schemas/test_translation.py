@@ -6,11 +6,11 @@ import time
 import pytest
 from two_registries import gateway_of
 
-from life.timeline import HOUR, Timeline
 from support import wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.registry import avro, batch_of, id_of, listen, serialised
+from support.timeline import HOUR, Timeline
 
 
 @pytest.mark.default

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from mqtt5_client import Client5
 from support import Broker, http_ingest, wait_until
 from support.kafka import Connection
+from support.mqtt5_client import Client5
 from support.registry import avro, batch_of, listen, serialised
 
 INVALID_RECORD, PUBACK, IMPLEMENTATION_SPECIFIC = 87, 4, 0x83

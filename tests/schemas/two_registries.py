@@ -4,10 +4,10 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from relay import Relay
 from support import Broker, wait_until
 from support.kafka import Connection
 from support.registry import listen
+from support.relay import Relay
 
 
 class Centre(Broker):

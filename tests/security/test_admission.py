@@ -7,10 +7,10 @@ import time
 
 import pytest
 
-from mqtt_client import Client, connect_packet
 from support import PATIENCE_SECONDS, run_sluice, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection
+from support.mqtt_client import Client, connect_packet
 from support.secure import PASSWORD, SecureConnection, SecureMqtt, Site
 
 # The first byte of a TLS handshake.

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from mqtt_client import PUBACK
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import PUBACK
 from support.secure import AUDIT, SecureConnection, SecureMqtt, Site, set_quota, table
 
 pytestmark = pytest.mark.default

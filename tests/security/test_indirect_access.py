@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from mqtt_client import PUBACK
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import PUBACK
 from support.secure import SecureMqtt, Site, set_quota
 
 TOPIC_AUTHORIZATION_FAILED, FETCH_SESSION_ID_NOT_FOUND = 29, 70

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from faults.wall_clock import WallClock
 from support import Broker, free_port, run_sluice, wait_until
 from support.kafka import Record, batch
 from support.secure import HASHES, PASSWORD, SecureConnection, SecureMqtt, Site, secret_file, table
+from support.wall_clock import WallClock
 
 AUTHENTICATION_FAILED, UNSUPPORTED_MECHANISM = 58, 33
 ROOT = Path(__file__).resolve().parents[2]

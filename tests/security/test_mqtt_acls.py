@@ -2,10 +2,10 @@
 
 import pytest
 
-from mqtt5_client import Client5
-from mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
 from support import Broker, run_sluice, wait_until
 from support.kafka import Connection
+from support.mqtt5_client import Client5
+from support.mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
 from support.secure import PASSWORD, SecureMqtt, Site
 
 pytestmark = pytest.mark.default

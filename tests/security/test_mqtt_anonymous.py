@@ -2,9 +2,9 @@
 
 import pytest
 
-from mqtt_client import PUBACK, Client
 from support import Broker, free_port, wait_until
 from support.cluster import Cluster
+from support.mqtt_client import PUBACK, Client
 from support.secure import PASSWORD, table
 from support.transforms import read, texts
 

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from mqtt_client import PUBACK, Client, packet, string
+from support.mqtt_client import PUBACK, Client, packet, string
 from support.secure import SecureMqtt, set_quota
 
 SESSION = {"clean": False, "session_expiry": 600}

@@ -11,10 +11,10 @@ import socket
 
 import pytest
 
-from mqtt_client import PUBACK, Client
 from support import Broker, run_sluice, wait_until
 from support.kafka import Connection, Record, batch, checked
 from support.losses import entries
+from support.mqtt_client import PUBACK, Client
 from support.secure import (
     HASHES,
     PASSWORD,

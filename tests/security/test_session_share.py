@@ -1,8 +1,8 @@
 """A user whose clients take random identifiers does not lock itself out for good."""
 
-from mqtt_client import CONNACK, Client, connect_packet
 from support import free_port
 from support.clocks import DAY_SECONDS, ClockedBroker
+from support.mqtt_client import CONNACK, Client, connect_packet
 from support.secure import table
 
 

@@ -24,12 +24,11 @@ import snappy
 import zstandard
 from kafka.record.util import calc_crc32c
 
-import mqtt5_client
-from mqtt5_client import variable
-from mqtt_client import packet, string
-from support import PATIENCE_SECONDS, free_port, http_ingest, page, registry
+from support import PATIENCE_SECONDS, free_port, http_ingest, mqtt5_client, page, registry
 from support.consumer_group import Member
 from support.kafka import Connection, Record, batch
+from support.mqtt5_client import variable
+from support.mqtt_client import packet, string
 from support.secure import Site
 from support.transforms import deploy
 

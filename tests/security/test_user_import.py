@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from mqtt_client import PUBACK
+from support.mqtt_client import PUBACK
 from support.secure import MOSQUITTO_HASHES, SecureConnection, SecureMqtt, Site, secret_file
 
 BAD_PASSWORD, NOT_AUTHORIZED = 0x86, 0x87

@@ -5,9 +5,8 @@ Kafka requests; it also needs `tests/clients/python` there and is imported separ
 `support.cluster` (several nodes) and `support.history_workload` (clients whose history is checked).
 """
 
-from broker_process import free_port
-
 from .broker import Broker
+from .broker_process import free_port
 from .command import binary, environment, run_sluice
 from .metrics import Metrics
 from .waiting import PATIENCE_SECONDS, wait_until

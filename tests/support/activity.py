@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from mqtt_client import PUBACK, Client, publish_packet
+from support.mqtt_client import PUBACK, Client, publish_packet
 
 from .broker import Broker
 

@@ -9,8 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from broker_process import free_port, wait_until_ready
-
+from .broker_process import free_port, wait_until_ready
 from .command import binary, environment, run_sluice
 from .metrics import Metrics
 from .waiting import PATIENCE_SECONDS

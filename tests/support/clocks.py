@@ -4,7 +4,7 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from faults.wall_clock import WallClock
+from support.wall_clock import WallClock
 
 from .broker import Broker
 from .kafka import EARLIEST, Connection, Record, batch

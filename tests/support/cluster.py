@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from broker_process import free_port
-from faults.loop_disk import LoopDisk
+from support.broker_process import free_port
+from support.loop_disk import LoopDisk
 
 from .broker import HOST, Broker
 from .command import binary, run_sluice

@@ -14,7 +14,15 @@ import threading
 from collections.abc import Iterable, Sequence
 from typing import Self
 
-from mqtt_client import CONNACK, PUBACK, PUBCOMP, PUBREC, connect_packet, packet, publish_packet
+from support.mqtt_client import (
+    CONNACK,
+    PUBACK,
+    PUBCOMP,
+    PUBREC,
+    connect_packet,
+    packet,
+    publish_packet,
+)
 
 from .waiting import wait_until
 

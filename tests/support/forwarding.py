@@ -6,16 +6,15 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, NamedTuple, Self
 
-from mqtt_client import PINGREQ, PUBACK, PUBLISH, Client, Closed, packet, publish_packet
+from support.mqtt_client import PINGREQ, PUBLISH, Client, Closed, packet
 
 from .broker import Broker
 from .waiting import wait_until
 
 CONNECT = 1
-WINDOW = 50
 
 
 class Arrival(NamedTuple):
@@ -148,18 +147,6 @@ def bridge_table(port: int, **keys: object) -> str:
     values = {"name": "cloud", "address": f"mqtt://127.0.0.1:{port}", "forward": ["plant/#"]}
     lines = [f"{key} = {json.dumps(value)}\n" for key, value in (values | keys).items()]
     return "[[mqtt.bridge]]\n" + "".join(lines)
-
-
-def publish(port: int, messages: Iterable[tuple[str, bytes]], retain: bool = False) -> None:
-    """Publishes with QoS 1 and waits for all acknowledgements."""
-    client, waiting = Client(port, "sensor"), list(messages)
-    for first in range(0, len(waiting), WINDOW):
-        window = list(enumerate(waiting[first : first + WINDOW], 1))
-        packets = (publish_packet(*one, 1, number, retain=retain) for number, one in window)
-        client.send(b"".join(packets))
-        for number, _ in window:
-            client.expect(PUBACK, number)
-    client.disconnect()
 
 
 def numbered(first: int, end: int, topic: str = "plant/a") -> list[tuple[str, bytes]]:

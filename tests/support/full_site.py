@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from faults import memory_cgroup
+from support import memory_cgroup
 
 from . import Broker, binary, devices, free_port, network, registry, run_sluice, wait_until
 from .cluster import Cluster, Node

@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 from typing import Self
 
-from broker_process import free_port
+from support.broker_process import free_port
 
 from .broker import HOST
 from .s3 import NAME, installed

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from broker_process import answers
+from support.broker_process import answers
 
 from .cluster import Cluster, Node
 from .waiting import PATIENCE_SECONDS, wait_until

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from faults.loop_disk import UNSHARE_MOUNTS
+from support.loop_disk import UNSHARE_MOUNTS
 
 from .command import binary
 from .guide import ROOT, blocks

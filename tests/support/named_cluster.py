@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from faults.loop_disk import UNSHARE_MOUNTS
+from support.loop_disk import UNSHARE_MOUNTS
 
 from .cluster import Cluster, Node
 from .network import CLIENTS

@@ -11,8 +11,8 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-import router
-from broker_process import free_port
+from support import router
+from support.broker_process import free_port
 
 # Stands for this process in `Network.drop`.
 CLIENTS = -1

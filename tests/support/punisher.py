@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from faults.wall_clock import WallClock
+from support.wall_clock import WallClock
 
 from .cluster import BATCH_PREFIX, Cluster, Node
 from .damage import KINDS, damage, used_bytes

@@ -3,7 +3,7 @@
 import time
 from typing import Any
 
-from broker_process import free_port
+from support.broker_process import free_port
 
 from .broker import Broker
 from .forwarding import bridge_table

@@ -5,7 +5,7 @@ import signal
 from collections.abc import Iterable
 from typing import Any
 
-from mqtt_client import Client
+from support.mqtt_client import Client
 
 from .broker import Broker
 from .site_settings import reloadable

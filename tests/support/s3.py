@@ -20,7 +20,7 @@ from ssl import SSLContext
 from typing import NamedTuple, Self
 from urllib.parse import parse_qsl, quote, urlsplit
 
-from broker_process import free_port
+from support.broker_process import free_port
 
 from .broker import HOST
 from .waiting import PATIENCE_SECONDS, wait_until

@@ -9,8 +9,8 @@ import os
 import ssl
 import struct
 
-from mqtt5_client import Client5, connect5_packet, take_properties
-from mqtt_client import CONNACK, Client, packet, string
+from support.mqtt5_client import Client5, connect5_packet, take_properties
+from support.mqtt_client import CONNACK, Client, packet, string
 
 from . import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
 from .cluster import Cluster, Node

@@ -7,9 +7,9 @@ import threading
 import time
 from typing import Self
 
-from mqtt_client import Client
 from support.broker import Broker
 from support.kafka import LATEST, Connection
+from support.mqtt_client import Client
 from support.waiting import wait_until
 
 PUBREC = 5

@@ -5,11 +5,10 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from pathlib import Path
 from typing import Any
 
-from .kafka import Connection, Record, batch
+from .kafka import Connection
 from .waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -59,18 +58,6 @@ def listed(broker):
     """The rows of `transform list` by name."""
     rows = json.loads(broker.cli("transform", "list", "--output", "json").stdout)
     return {row["name"]: row for row in rows}
-
-
-def records_of(values, key=None):
-    """Records of the present moment with these texts as values."""
-    now_ms = int(time.time() * 1000)
-    return [Record(key, value.encode(), now_ms) for value in values]
-
-
-def produce(broker, topic, values, partition=0, key=None):
-    """Sends one batch that must be accepted."""
-    with Connection(broker.bootstrap) as connection:
-        return connection.produce(topic, partition, batch(records_of(values, key)))
 
 
 def read(broker, topic, partition=0):

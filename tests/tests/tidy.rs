@@ -613,7 +613,7 @@ fn unsafe_code_is_in_one_room() {
     check("unsafe outside daemon/runtime/src/sys", &faults);
 }
 
-/// `tests/faults/test_shared_locks.py` sees only the locks that are counted.
+/// `tests/limits/test_shared_locks.py` sees only the locks that are counted.
 #[test]
 fn mutexes_that_shards_share_are_counted() {
     let crates = "access http kafka mirror mqtt node schema tier transform";

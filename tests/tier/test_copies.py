@@ -1,10 +1,10 @@
 """A copy of the owner under the same name, and a name that release 0.2.0 has ignored."""
 
 import pytest
-from test_takeover import HOURLY, fenced, follow_advice, site_of, snapshot, upload
 
 from support import Broker, tiered, wait_until
 from support.old_releases import old_binary
+from support.takeover import HOURLY, fenced, follow_advice, site_of, snapshot, upload
 
 
 def test_a_clone_of_a_running_broker_is_fenced_and_deletes_nothing(tmp_path, broker, bucket):

@@ -2,10 +2,9 @@
 
 import shutil
 
-from test_restore import tier
-
 from support import Broker, losses, tiered, wait_until
 from support.kafka import Connection
+from support.tier_steps import tier
 
 
 def arrived(centre, topic, last):

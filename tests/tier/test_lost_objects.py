@@ -7,38 +7,8 @@ import pytest
 from support import Broker, losses, tiered, wait_until
 from support.cluster import Cluster
 from support.s3 import Bucket, error
-from support.tiered import BEGAN_MS, EARLIEST_LOCAL, LATEST_TIERED
-
-DENIED = error(403, "AccessDenied")
-
-
-def upload(broker, first, end):
-    """At least one object for each 400 records."""
-    for start in range(first, end, 400):
-        tiered.fill(broker, "t", range(start, start + 400))
-        last = start + 399
-        wait_until(lambda at=last: tiered.offset(broker, "t", LATEST_TIERED) == at, "the upload")
-
-
-def keep_locally(broker, size):
-    broker.cli("topic", "alter", "t", "-c", f"local.retention.bytes={size}")
-
-
-def end_of(key):
-    return int(key.rsplit("-", 1)[1])
-
-
-def spoil(bucket, key, damage):
-    whole = bucket.objects[key]
-    if damage == "missing":
-        del bucket.objects[key]
-    elif damage == "corrupt":
-        bucket.objects[key] = whole[:20] + bytes([whole[20] ^ 1]) + whole[21:]
-    elif damage == "truncated":
-        bucket.objects[key] = whole[:100]
-    else:
-        fault = DENIED if damage == "denied" else error(500, "InternalError")
-        bucket.fault = lambda method, one: fault if (method, one) == ("GET", key) else None
+from support.tier_steps import DENIED, end_of, keep_locally, spoil, upload
+from support.tiered import BEGAN_MS, EARLIEST_LOCAL
 
 
 @pytest.mark.parametrize(

@@ -5,48 +5,20 @@ import shutil
 import time
 
 import pytest
-from test_tiered_topics import mirror_table, mirrored
 
-from mqtt_client import PUBACK, Client
-from support import Broker, page, registry, run_sluice, tiered, transforms, wait_until
+from support import Broker, page, producers, registry, run_sluice, tiered, transforms, wait_until
 from support.cluster import Cluster
 from support.kafka import EARLIEST, LATEST, Connection
-
-
-def tier(broker, *arguments, check=True):
-    """Runs a command that reads the bucket with the broker's configuration."""
-    flags = ("--config", broker.write_config(), "--output", "json")
-    return broker.cli("tier", *arguments, *flags, check=check)
-
-
-def report(broker, *arguments, check=True):
-    return json.loads(tier(broker, *arguments, check=check).stdout)
-
-
-def wait_until_saved(broker):
-    """Waits for a state that was begun after this call."""
-    for _ in range(2):
-        now_ms = time.time() * 1000
-        wait_until(
-            lambda ms=now_ms: (broker.admin_json("/tier")["state_saved_at_ms"] or 0) > ms,
-            "a state object",
-        )
-
-
-def refuse_records(bucket):
-    bucket.fault = lambda method, key: "down" if method == "PUT" and "/logs/" in key else None
-
-
-def committed(broker, group, topic):
-    topics = [{"name": topic, "partition_indexes": [0]}]
-    with Connection(broker.bootstrap) as kafka:
-
-        def attempt():
-            kafka.ask("FindCoordinator", 2, key=group, key_type=0)
-            response = kafka.ask("OffsetFetch", 5, group_id=group, topics=topics)
-            return response.error_code == 0 and response.topics[0].partitions
-
-        return wait_until(attempt, f"the offset of {group}")[0].committed_offset
+from support.mqtt_client import PUBACK, Client
+from support.tier_steps import (
+    committed,
+    mirror_table,
+    mirrored,
+    refuse_records,
+    report,
+    tier,
+    wait_until_saved,
+)
 
 
 def producer_id(broker):
@@ -166,7 +138,7 @@ def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path,
             tiered.wait_until_evicted(old, "t")
             refuse_records(bucket)
             tiered.fill(old, "t", range(400, 600))
-            transforms.produce(old, "raw", ['{"n":1}', '{"n":2}'])
+            producers.produce(old, "raw", ['{"n":1}', '{"n":2}'])
             transforms.read_until(old, "clean", '{"n":2}')
             mirrored(centre, 600)
             wait_until(
@@ -180,7 +152,7 @@ def test_a_mirror_and_a_transform_continue_where_the_restored_log_ends(tmp_path,
             tiered.fill(new, "t", range(400, 500), salt="new")
             expected = tiered.values(range(600)) + tiered.values(range(400, 500), "new")
             assert mirrored(centre, 700) == expected
-            transforms.produce(new, "raw", ['{"n":3}'])
+            producers.produce(new, "raw", ['{"n":3}'])
             assert transforms.read_until(new, "clean", '{"n":3}') == ['{"n":3}']
 
 
@@ -193,7 +165,7 @@ def test_a_transform_reads_evicted_records(broker, start):
     tiered.wait_until_evicted(broker, "t")
     flags = f"--var WHERE=n>0 --var NOT_JSON=pass -i t -o out --from-offset {start}"
     transforms.deploy_builtin(broker, "copy", "filter", flags)
-    transforms.produce(broker, "t", ['{"n":1}'])
+    producers.produce(broker, "t", ['{"n":1}'])
     wait_until(lambda: transforms.listed(broker)["copy"]["written_records"], "an output")
     wait_until(lambda: transforms.listed(broker)["copy"]["lag_records"] == 0, "the end")
     row = transforms.listed(broker)["copy"]
@@ -204,11 +176,11 @@ def test_a_paused_transform_waits_for_the_bucket_and_skips_nothing(broker, bucke
     values = [json.dumps({"n": number, "x": "." * 500}) for number in range(600)]
     tiered.create(broker, "t")
     transforms.deploy_builtin(broker, "keep", "keep", "--var FIELDS=n -i t -o out")
-    transforms.produce(broker, "t", values[:20])
+    producers.produce(broker, "t", values[:20])
     transforms.read_until(broker, "out", '{"n":19}')
     broker.cli("transform", "pause", "keep")
     for first in range(20, 600, 20):
-        transforms.produce(broker, "t", values[first : first + 20])
+        producers.produce(broker, "t", values[first : first + 20])
     tiered.wait_until_evicted(broker, "t")
     bucket.fail_all("down")
     broker.cli("transform", "resume", "keep")

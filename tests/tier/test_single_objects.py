@@ -3,12 +3,20 @@
 import time
 
 import pytest
-from test_lost_objects import end_of, keep_locally, spoil, upload
-from test_restore import committed, report, tier, wait_until_saved
-from test_takeover import HOURLY, fenced, site_of, snapshot
-from test_tier_readers import hanging
 
 from support import Broker, losses, page, tiered, wait_until
+from support.takeover import HOURLY, fenced, site_of, snapshot
+from support.tier_steps import (
+    committed,
+    end_of,
+    hanging,
+    keep_locally,
+    report,
+    spoil,
+    tier,
+    upload,
+    wait_until_saved,
+)
 
 
 @pytest.fixture

@@ -1,53 +1,27 @@
 """Snapshots, clones and rehearsals, `sluice tier flush`, the saved state and late uploads."""
 
 import json
-import os
-import re
 import shutil
-import signal
 import time
 
 import pytest
-from test_restore import committed, refuse_records, report, tier, wait_until_saved
-from test_tiered_topics import mirror_table
 
 from support import Broker, page, tiered, wait_until
 from support.cluster import Cluster
 from support.kafka import LATEST
-
-HOURLY = {"tier.upload.interval": "1h"}
-
-
-def snapshot(broker, directory, settings):
-    """A broker on a copy of the running one's directory."""
-    copy = Broker(directory, settings)
-    broker.process.send_signal(signal.SIGSTOP)
-    os.waitpid(broker.process.pid, os.WUNTRACED)
-    shutil.copytree(broker.data_dir, copy.data_dir)
-    broker.process.send_signal(signal.SIGCONT)
-    return copy
-
-
-def upload(broker, numbers, salt=""):
-    tiered.fill(broker, "t", numbers, salt=salt)
-    tiered.wait_until_evicted(broker, "t")
+from support.takeover import HOURLY, fenced, follow_advice, site_of, snapshot, upload
+from support.tier_steps import (
+    committed,
+    mirror_table,
+    refuse_records,
+    report,
+    tier,
+    wait_until_saved,
+)
 
 
 def read(broker, topic="t"):
     return [value for _, value in tiered.consume(broker.bootstrap, topic)]
-
-
-def fenced(broker):
-    return wait_until(lambda: broker.admin_json("/tier")["fenced"], "the fencing")
-
-
-def follow_advice(broker):
-    broker.cli(*re.search(r"`sluice (tier claim.*?)`", fenced(broker))[1].split())
-    wait_until(lambda: not broker.admin_json("/tier")["fenced"], "the end of the fencing")
-
-
-def site_of(bucket, name="site"):
-    return {key: one for key, one in bucket.objects.copy().items() if name in key.split("/")}
 
 
 def assert_claim_is_refused(broker):

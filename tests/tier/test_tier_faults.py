@@ -7,15 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from test_tiered_topics import mirror_table, mirrored
 
-from faults.loop_disk import LoopDisk, why_not
-from faults.wall_clock import WallClock
 from support import Broker, tiered, wait_until
 from support.cluster import Cluster
-from support.kafka import EARLIEST, Connection
+from support.kafka import EARLIEST
+from support.loop_disk import LoopDisk, why_not
 from support.s3 import error
+from support.tier_steps import mirror_table, mirrored, produce_all, produce_until_refused
 from support.tiered import BEGAN_MS, EARLIEST_LOCAL, LATEST_TIERED
+from support.wall_clock import WallClock
 
 
 @pytest.mark.parametrize("store", ["bucket", "seaweed_bucket", "garage_bucket"])
@@ -91,28 +91,6 @@ def test_a_clock_at_1970_uploads_and_expires_nothing(tmp_path, request, store):
         tiered.fill(broker, "t", range(1000, 2000), began_ms=clock.now_ms() + 600_000)
         tiered.wait_until_evicted(broker, "t")
         tiered.assert_whole(broker, "t", 2000)
-
-
-def produce_until_refused(broker, first, end):
-    """Returns the first record that was not acknowledged. Sending it again duplicates nothing."""
-    with Connection(broker.bootstrap) as kafka:
-        for number in range(first, end, tiered.BATCH_RECORDS):
-            data = [{"index": 0, "records": tiered.records(number, producer=7)}]
-            fields = {"acks": -1, "topic_data": [{"name": "t", "partition_data": data}]}
-            response = kafka.ask("Produce", 9, transactional_id=None, timeout_ms=4000, **fields)
-            if response.responses[0].partition_responses[0].error_code:
-                return number
-    return end
-
-
-def produce_all(leader, first, end):
-    progress = [first]
-
-    def is_done():
-        progress[0] = produce_until_refused(leader(), progress[0], end)
-        return progress[0] == end
-
-    wait_until(is_done, "all records to be accepted")
 
 
 BUDGET = {"storage.bytes.max": "3M", "storage.pack": "off", "tier.upload.interval": "1h"}

@@ -1,19 +1,18 @@
 """Every reader gets evicted records, and none delays another topic while it waits for them."""
 
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import pytest
-from test_tiered_topics import mirror_table, mirrored
 
-from mqtt_client import PUBREC, Client
 from support import Broker, page, tiered, wait_until
 from support.cluster import Cluster
-from support.forwarding import LimitedBroker, bridge_table, publish
+from support.forwarding import LimitedBroker, bridge_table
 from support.http_ingest import Http, listen
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import PUBREC, Client
+from support.producers import publish
+from support.tier_steps import hanging, mirror_table, mirrored
 from support.transforms import deploy_builtin
 
 RULES = {"mqtt.rules": ["plant/alarm -> alarms", "plant/# -> t"]}
@@ -56,23 +55,6 @@ def assert_clients_get_the_history(broker):
             lambda at=start: "<0>" in page.get(broker, "/ui/records", topic="t", **at).text,
             f"the first record on the page with {start}",
         )
-
-
-@contextmanager
-def hanging(bucket, keys):
-    """Reads of these objects get no response. Yields the keys that have been asked for."""
-    released, asked = threading.Event(), []
-
-    def hang(method, key):
-        if method == "GET" and key in keys:
-            asked.append(key)
-            released.wait()
-
-    bucket.fault = hang
-    try:
-        yield asked
-    finally:
-        released.set()
 
 
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.default), 3])

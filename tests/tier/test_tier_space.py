@@ -4,12 +4,11 @@ import threading
 import time
 
 import pytest
-from test_lost_objects import DENIED, end_of, spoil, upload
-from test_tier_faults import produce_all, produce_until_refused
 
 from support import Broker, losses, tiered, wait_until
 from support.kafka import EARLIEST
 from support.s3 import error
+from support.tier_steps import DENIED, end_of, produce_all, produce_until_refused, spoil, upload
 from support.tiered import EARLIEST_LOCAL
 
 # About 5,800 records.

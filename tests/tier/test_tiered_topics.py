@@ -6,10 +6,11 @@ import time
 import pytest
 from confluent_kafka import Producer
 
-from mqtt_client import PUBCOMP, PUBREC, Client
 from support import Broker, run_sluice, tiered, wait_until
 from support.kafka import EARLIEST, Connection, Record, batch
+from support.mqtt_client import PUBCOMP, PUBREC, Client
 from support.s3 import Bucket
+from support.tier_steps import mirror_table, mirrored
 from support.tiered import BEGAN_MS, EARLIEST_LOCAL, LATEST_TIERED, MAX_TIMESTAMP
 from support.verification import verify
 
@@ -136,16 +137,6 @@ def test_aborted_transactions_stay_hidden_in_the_bucket_and_from_a_mirror(tmp_pa
         broker.start()
         assert mirrored(centre, len(committed)) == committed
         assert verify(broker) == {"present": len(committed)}
-
-
-def mirror_table(centre, more=""):
-    return f'[[mirror]]\nname = "hq"\nsite = "s"\nbootstrap = "{centre.bootstrap}"\n{more}'
-
-
-def mirrored(centre, count):
-    wait_until(lambda: "t" in centre.cli("topic", "list").stdout.split(), "the target topic")
-    wait_until(lambda: tiered.offset(centre, "t", -1) >= count, "the mirror")
-    return [value for _, value in tiered.consume(centre.bootstrap, "t")]
 
 
 def test_a_lagging_mirror_reads_the_bucket_and_holds_its_retention(tmp_path, bucket):

@@ -4,11 +4,9 @@ import itertools
 
 import pytest
 
-from cluster.conftest import make_cluster, seeded
 from support.cluster import Cluster
 from support.kafka_cluster import KafkaCluster
 
-__all__ = ["make_cluster", "seeded"]
 # Kafka looks for expired transactions every ten seconds by default.
 KAFKA_SETTINGS = {"transaction.abort.timed.out.transaction.cleanup.interval.ms": 200}
 _numbers = itertools.count()

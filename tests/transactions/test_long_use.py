@@ -5,10 +5,10 @@ import uuid
 
 import pytest
 
-from life.timeline import DAY, HOUR, MINUTE, WEEK, Timeline
 from support import Broker, wait_until
 from support.kafka import Connection, Record, batch
 from support.old_releases import old_binary
+from support.timeline import DAY, HOUR, MINUTE, WEEK, Timeline
 from support.transactions import Transactor
 
 

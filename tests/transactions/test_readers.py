@@ -7,12 +7,13 @@ import struct
 import pytest
 from confluent_kafka import Producer
 
-from mqtt_client import PUBACK, PUBCOMP, PUBREC
-from mqtt_client import Client as MqttClient
 from support import Broker, wait_until
 from support.kafka import batch
+from support.mqtt_client import PUBACK, PUBCOMP, PUBREC
+from support.mqtt_client import Client as MqttClient
+from support.producers import records_of
 from support.transactions import Client, Transactor, consume, mirror_table, values
-from support.transforms import deploy_builtin, listed, records_of
+from support.transforms import deploy_builtin, listed
 
 # What `Story` leaves in its topic before and after the open transaction is committed.
 STABLE, ALL_COMMITTED = ["1", "3"], ["1", "3", "4", "5"]

@@ -1,19 +1,10 @@
 """Fixtures of the tests of transforms."""
 
 import os
-import random
 
 import pytest
 
 from support import Broker
-
-
-@pytest.fixture
-def seeded():
-    """The randomness of one test. TEST_SEED repeats it."""
-    seed = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
-    print(f"TEST_SEED={seed}")
-    return random.Random(seed)
 
 
 @pytest.fixture

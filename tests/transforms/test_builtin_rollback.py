@@ -3,7 +3,8 @@
 from support import Broker, wait_until
 from support.kafka import Connection, batch
 from support.old_releases import old_binary
-from support.transforms import deploy_builtin, is_stored, records_of
+from support.producers import records_of
+from support.transforms import deploy_builtin, is_stored
 
 REQUEST_TIMED_OUT = 7
 

@@ -3,23 +3,14 @@
 import json
 
 import pytest
-from test_mirrored import ON_MIRROR, mirrored
 
-from mqtt5_client import Client5
-from mqtt_client import PUBACK, Client
 from support import Broker, run_sluice, wait_until
-from support.forwarding import publish
 from support.kafka import Connection, Record, batch
-from support.transforms import (
-    deploy_builtin,
-    is_stored,
-    listed,
-    produce,
-    read,
-    read_until,
-    records_of,
-    texts,
-)
+from support.mirrored_transforms import ON_MIRROR, mirrored
+from support.mqtt5_client import Client5
+from support.mqtt_client import PUBACK, Client
+from support.producers import produce, publish, records_of
+from support.transforms import deploy_builtin, is_stored, listed, read, read_until, texts
 
 INVALID_RECORD, REFUSED = 87, 0x83
 REDACT = "--var FIELDS=ssn,who.email"

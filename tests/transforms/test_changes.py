@@ -1,10 +1,11 @@
 """Transforms that are declared, renamed, redirected and removed while the broker runs."""
 
-from broker_process import free_port
+from support.broker_process import free_port
 from support.forwarding import bridge_table
+from support.producers import produce
 from support.readers import mirror_table, wait_for_readers
 from support.site_settings import apply
-from support.transforms import deploy_builtin, produce, read_until
+from support.transforms import deploy_builtin, read_until
 
 FLAGS = "--var WHERE=>0 --output-topic out --input-topic"
 NOTHING = "# No settings.\n"

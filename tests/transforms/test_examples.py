@@ -6,7 +6,8 @@ import subprocess
 import pytest
 
 from support import binary, run_sluice
-from support.transforms import BUILDS, ROOT, TARGET, cargo, deploy, go, module, produce, read_until
+from support.producers import produce
+from support.transforms import BUILDS, ROOT, TARGET, cargo, deploy, go, module, read_until
 
 
 def trial(file, flags, lines, check=True):

@@ -5,10 +5,11 @@ import shutil
 
 import pytest
 
-from mqtt_client import PUBACK, Client
 from support import Broker
 from support.guide import ROOT, Shell, blocks
-from support.transforms import is_stored, produce, read_until
+from support.mqtt_client import PUBACK, Client
+from support.producers import produce
+from support.transforms import is_stored, read_until
 
 PAGE, MODULES = "docs/reference/transforms.md", "Writing a module"
 SSN = "078-05-1120"

@@ -6,12 +6,13 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 
-from faults.mosquitto import Mosquitto, table
-from mqtt5_client import Client5
-from mqtt_client import PUBACK, PUBREC, Client, publish_packet
 from support import PATIENCE_SECONDS, Broker, wait_until
 from support.kafka import Connection, batch
-from support.transforms import deploy, is_stored, module, produce, read, read_until, records_of
+from support.mosquitto import Mosquitto, table
+from support.mqtt5_client import Client5
+from support.mqtt_client import PUBACK, PUBREC, Client, publish_packet
+from support.producers import produce, records_of
+from support.transforms import deploy, is_stored, module, read, read_until
 
 REQUEST_TIMED_OUT, INVALID_RECORD = 7, 87
 REFUSED = 0x83

@@ -1,30 +1,15 @@
 """Transforms on a mirror: the gateway keeps the original, and the centre gets each record once."""
 
-import contextlib
 import itertools
 import socket
 
 import pytest
 
-from relay import Relay
-from support import PATIENCE_SECONDS, Broker, wait_until
-from support.transforms import deploy, produce, read, read_until, texts
+from support import PATIENCE_SECONDS, wait_until
+from support.mirrored_transforms import ON_MIRROR, mirrored
+from support.producers import produce
+from support.transforms import deploy, read, read_until, texts
 from support.verification import verify
-
-ON_MIRROR = "-i raw --on mirror --mirror hq"
-
-
-@contextlib.contextmanager
-def mirrored(directory, keys=""):
-    """A gateway that mirrors every topic, the relay on its link, and the centre."""
-    centre = Broker(directory / "centre")
-    with contextlib.closing(Relay(centre.bootstrap)) as relay:
-        centre.settings["kafka.advertise"] = relay.bootstrap
-        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{relay.bootstrap}"\nlinger.ms = 0\n'
-        table += 'target = "{topic}"\n' + keys
-        with centre, Broker(directory / "gateway", tables=table) as gateway:
-            gateway.cli("topic", "create", "raw")
-            yield gateway, relay, centre
 
 
 @pytest.mark.default

@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support import Broker, wait_until
-from support.forwarding import LimitedBroker, bridge_table, publish
+from support.forwarding import LimitedBroker, bridge_table
+from support.producers import publish
 from support.rules import Gateway, change, findings
 from support.secure import table
 from support.site_settings import apply

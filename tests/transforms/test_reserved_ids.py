@@ -5,7 +5,8 @@ import struct
 import pytest
 
 from support.kafka import Connection, batch
-from support.transforms import deploy, produce, read, read_until, records_of
+from support.producers import produce, records_of
+from support.transforms import deploy, read, read_until
 
 FIRST_RESERVED_ID, INVALID_RECORD = 1 << 61, 87
 PRODUCER_ID_POSITION = 43

@@ -4,8 +4,8 @@ import contextlib
 
 import pytest
 
-from mqtt_client import Client, Closed
 from support import Broker, wait_until
+from support.mqtt_client import Client, Closed
 from support.transforms import deploy
 
 LENDERS = ("requests", "small_requests", "responses", "small_responses", "partitions", "mqtt")

@@ -7,9 +7,9 @@ import pytest
 from pysparkplug import DataType, Metric, NBirth, NData
 from pysparkplug._protobuf import Payload
 
-from mqtt_client import PUBACK, Client
 from support import page, wait_until
 from support.kafka import Connection, batch
+from support.mqtt_client import PUBACK, Client
 from support.sparkplug import birth, data, message, readings
 from support.transforms import deploy_builtin, read
 

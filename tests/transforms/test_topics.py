@@ -7,7 +7,8 @@ import pytest
 
 from support import Broker, run_sluice, wait_until
 from support.kafka import Connection, batch
-from support.transforms import deploy, listed, module, produce, read, read_until, records_of, texts
+from support.producers import produce, records_of
+from support.transforms import deploy, listed, module, read, read_until, texts
 
 HOSTILE = {
     "panic": "trap",

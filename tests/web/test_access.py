@@ -5,11 +5,12 @@ import contextlib
 
 import pytest
 
-from mqtt_client import PUBACK, Client
 from support import Broker, free_port
+from support.mqtt_client import PUBACK, Client
 from support.page import SECTIONS, commit, get, request
+from support.producers import produce
 from support.secure import PASSWORD, Site, table
-from support.transforms import produce, read
+from support.transforms import read
 
 RECORD_PAGES = ["/ui/records?topic=raw", "/ui/record?topic=raw&partition=0&offset=0"]
 RECORD_PAGES.append("/ui/records.csv?topic=raw")

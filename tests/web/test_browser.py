@@ -7,11 +7,12 @@ import threading
 import pytest
 from playwright.sync_api import expect
 
-from mqtt_client import PUBACK, Client
 from support import wait_until
+from support.mqtt_client import PUBACK, Client
 from support.page import SECTIONS, commit
+from support.producers import produce
 from support.secure import PASSWORD, Site
-from support.transforms import produce, read, texts
+from support.transforms import read, texts
 
 MARKUP = '"><img id=planted src=x onerror=alert(1)><script>alert(2)</script>'
 

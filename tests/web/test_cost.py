@@ -11,7 +11,7 @@ import pytest
 
 from support import Broker, free_port
 from support.page import SECTIONS, get
-from support.transforms import produce
+from support.producers import produce
 
 
 @pytest.mark.timed

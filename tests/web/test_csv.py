@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 
 from support.kafka import Connection, Record, batch
 from support.page import get, request
-from support.transforms import produce
+from support.producers import produce
 
 
 def rows_of(text):

@@ -10,8 +10,9 @@ from support.activity import departures, report, sensor, values
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.page import get
+from support.producers import produce
 from support.secure import Site
-from support.transforms import deploy_builtin, is_stored, produce
+from support.transforms import deploy_builtin, is_stored
 
 MARKUP = "<img id=planted src=x>"
 FAILED = "not back after a broker failure"

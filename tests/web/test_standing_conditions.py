@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from mqtt_client import Client
 from support import Broker, free_port, wait_until
+from support.mqtt_client import Client
 
 
 def mirror(bootstrap, keys):

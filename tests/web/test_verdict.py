@@ -8,12 +8,13 @@ import time
 
 import pytest
 
-from mqtt_client import PUBACK, Client
 from support import Broker, free_port, network, run_sluice, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import PUBACK, Client
 from support.page import get
-from support.transforms import deploy, module, produce
+from support.producers import produce
+from support.transforms import deploy, module
 
 FAST = {"SLUICE_TEST_TIMEOUT_DIVISOR": "10"}
 HOST = socket.gethostname()

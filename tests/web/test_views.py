@@ -3,12 +3,13 @@
 import contextlib
 import re
 
-from mqtt_client import PUBACK, Client
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
+from support.mqtt_client import PUBACK, Client
 from support.page import SECTIONS, commit, get, request
-from support.transforms import deploy, listed, produce, read, records_of, texts
+from support.producers import produce, records_of
+from support.transforms import deploy, listed, read, texts
 
 GZIP = 1
 

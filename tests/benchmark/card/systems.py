@@ -13,7 +13,7 @@ from pathlib import Path
 
 from disk import Card, Pauses, Timing, mounted_card
 
-from broker_process import free_port
+from support.broker_process import free_port
 from support.cluster import Cluster
 from support.kafka_cluster import KafkaCluster
 from support.waiting import wait_until

@@ -24,8 +24,7 @@ sys.path[:0] = [str(TESTS), str(TESTS / "clients/python")]
 
 from confluent_kafka import Producer  # noqa: E402
 
-import mqtt_client  # noqa: E402
-from support import wait_until  # noqa: E402
+from support import mqtt_client, wait_until  # noqa: E402
 from support.cluster import Cluster, Node  # noqa: E402
 from support.history_workload import CLIENT_SETTINGS  # noqa: E402
 from support.kafka_cluster import KafkaCluster  # noqa: E402

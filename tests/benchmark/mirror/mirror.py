@@ -24,14 +24,14 @@ import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 TESTS = HERE.parent.parent
-sys.path[:0] = [str(TESTS), str(TESTS / "faults")]
+sys.path.insert(0, str(TESTS))
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition  # noqa: E402
 
-from mirror import (Mirrored, create_topic, mirror_command, read_messages, status,  # noqa: E402
+from support.mirror import (Mirrored, create_topic, mirror_command, read_messages, status,  # noqa: E402
                     wait_for)
-from router import Router  # noqa: E402
-from workload import PARTITIONS  # noqa: E402
+from support.router import Router  # noqa: E402
+from support.workload import PARTITIONS  # noqa: E402
 
 TOPIC = "events"
 MIRROR_MAKER = TESTS / ".cache/mirror-maker"

@@ -8,7 +8,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from conftest import eventually, fresh
-from mqtt_client import Client
+from support.mqtt_client import Client
 
 
 @pytest.fixture

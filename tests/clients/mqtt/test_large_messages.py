@@ -7,7 +7,7 @@ import paho.mqtt.client as paho
 import pytest
 from suite import fresh
 
-from mqtt_client import PUBREC, Client
+from support.mqtt_client import PUBREC, Client
 
 
 @pytest.mark.parametrize("share", ["", "$share/group/"])

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from conftest import TIMED, fresh
-from mqtt5_client import Client5, connect5_packet, properties
-from mqtt_client import CONNACK, PUBACK, PUBCOMP, PUBREC, Client, packet, string
+from support.mqtt5_client import Client5, connect5_packet, properties
+from support.mqtt_client import CONNACK, PUBACK, PUBCOMP, PUBREC, Client, packet, string
 
 
 def publish(client, topic, payload, packet_id=1, **named):

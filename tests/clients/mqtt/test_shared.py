@@ -9,8 +9,8 @@ import paho.mqtt.client as paho
 import pytest
 
 from conftest import eventually, fresh
-from mqtt5_client import Client5
-from mqtt_client import PUBACK, Client, Closed, packet, string
+from support.mqtt5_client import Client5
+from support.mqtt_client import PUBACK, Client, Closed, packet, string
 
 
 def publish(port, topic, payloads, qos=1):

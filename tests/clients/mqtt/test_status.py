@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from conftest import eventually, fresh
-from mqtt_client import PUBACK, Client
+from support.mqtt_client import PUBACK, Client
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 

@@ -10,7 +10,7 @@ import paho.mqtt.client as paho
 import pytest
 
 from conftest import eventually, fresh
-from mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, string
+from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, string
 
 
 @pytest.mark.parametrize("filter_, topics", [

@@ -5,8 +5,8 @@ import struct
 import pytest
 from suite import fresh
 
-from mqtt5_client import Client5
-from mqtt_client import PUBACK, PUBLISH, SUBACK, Client, packet, publish_packet, string
+from support.mqtt5_client import Client5
+from support.mqtt_client import PUBACK, PUBLISH, SUBACK, Client, packet, publish_packet, string
 
 
 @pytest.mark.parametrize("clean", [True, False])

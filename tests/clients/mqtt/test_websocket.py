@@ -12,7 +12,7 @@ import paho.mqtt.client as paho
 import pytest
 
 from conftest import eventually, fresh
-from mqtt_client import (
+from support.mqtt_client import (
     CONNACK, PROMPT, PUBACK, Client, Closed, connect_packet, packet, publish_packet, string,
 )
 

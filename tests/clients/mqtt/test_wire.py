@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from conftest import eventually, fresh
-from mqtt5_client import Client5, properties
-from mqtt_client import (
+from support.mqtt5_client import Client5, properties
+from support.mqtt_client import (
     PINGRESP, PROMPT, PUBACK, PUBCOMP, PUBLISH, PUBREC, Client, Closed, connect_packet, packet,
     publish_packet, string,
 )

@@ -1,0 +1,27 @@
+"""A clean stop refuses no message: a client resends only what has got no response."""
+
+import contextlib
+import signal
+
+from support import PATIENCE_SECONDS, Broker
+from support.mqtt5_client import Client5
+from support.mqtt_client import PUBACK, PUBREC, Closed
+
+
+def test_a_shard_that_has_closed_its_logs_causes_no_reason_code(tmp_path):
+    with Broker(tmp_path, {"shards": 8, "memory": "1G", "num.partitions": 8}) as broker:
+        for round_number in range(6):
+            names = [f"sensor-{round_number}-{number}" for number in range(3)]
+            clients = [Client5(broker.mqtt_port, name, session_expiry=60) for name in names]
+            for number in range(1, 60):
+                for client in clients:
+                    client.publish(f"plant/{number}", "1", 1 + number % 2, number)
+            packets = [client.receive() for client in clients]
+            broker.process.send_signal(signal.SIGTERM)
+            for client in clients:
+                with contextlib.suppress(Closed):
+                    while True:
+                        packets.append(client.receive())
+            assert {body[2:] for kind, _, body in packets if kind in (PUBACK, PUBREC)} == {b""}
+            assert broker.process.wait(PATIENCE_SECONDS) == 0
+            broker.start()
