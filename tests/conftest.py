@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import signal
 
 import pytest
 
@@ -13,6 +14,12 @@ from support import fault_disk as faulty
 from support.mirror import Mirrored
 from support.loop_disk import LoopDisk, why_not
 from support.mosquitto import Mosquitto, table
+
+# `nohup` and a shell's `&` ignore these signals, and a broker would inherit that. It does not inherit a
+# handler.
+for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+    if signal.getsignal(number) == signal.SIG_IGN:
+        signal.signal(number, lambda *_: None)
 
 
 @pytest.fixture(autouse=True)

@@ -21,3 +21,11 @@ def test_the_runner_removes_the_callers_settings():
     command = [ROOT / "tests/run", "checks"]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert result.stdout.splitlines()[-1] == "1 passed, 0 failed", result.stdout + result.stderr
+
+
+def test_one_case_runs_by_its_name_from_any_directory():
+    case = "test_runner.py::test_no_setting_of_the_broker_is_inherited"
+    command = [ROOT / "tests/run", f"./{case}"]
+    options = {"cwd": ROOT / "tests/checks", "env": os.environ | {"SLUICE": "unused"}}
+    result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    assert result.stdout.splitlines()[-1].startswith("1 passed in"), result.stdout + result.stderr

@@ -251,7 +251,7 @@ def test_a_log_is_repaired_when_a_copy_does_not_fit_beside_it(make_cluster, lead
     follower = cluster.nodes[2]
     if leader_release == "last":
         for node in cluster.others(follower):
-            node.program = old_binary()
+            node.program = old_binary("42fb9c4d")
     cluster.start()
     cluster.create_topic(TOPIC, replicas=[1, 2, 3])
     produce(cluster, range(150))

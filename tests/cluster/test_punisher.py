@@ -36,7 +36,7 @@ def punish(site, punisher, chance, workload, seconds):
         workload.wait_for_progress()
 
 
-@pytest.mark.timeout(0)
+@pytest.mark.timeout(SECONDS + 1800)
 def test_a_cluster_survives_a_fault_every_few_seconds(make_cluster, seeded, tmp_path):
     if reason := full_site.why_not():
         pytest.skip(reason)

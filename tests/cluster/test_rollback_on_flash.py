@@ -15,11 +15,11 @@ def test_the_last_release_refuses_compressed_commits_until_a_clean_stop(tmp_path
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
     broker = Broker(tmp_path, {"log.retention.ms": -1, "offsets.retention.minutes": 2**31 - 1})
-    broker.program = old_binary()
+    broker.program = old_binary("42fb9c4d")
     code = broker.try_start()
     broker.kill()
     assert code == 2 and "unknown kind of entry" in broker.log(), broker.log()
-    for broker.program in (None, old_binary()):
+    for broker.program in (None, old_binary("42fb9c4d")):
         with broker:
             with Connection(broker.bootstrap) as reader:
                 values = [one.value for one in reader.read("t")]

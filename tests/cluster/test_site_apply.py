@@ -179,7 +179,7 @@ def test_nodes_reload_one_after_the_other(tmp_path, centre):
 def test_nothing_is_applied_while_a_member_has_the_last_release(tmp_path, centre):
     site = Cluster(tmp_path / "site")
     first, _, old = site.nodes
-    old.program = old_binary()
+    old.program = old_binary("42fb9c4d")
     with site:
         assert "upgrade it" in refusal(first, settings(centre, "t"))
         old.stop()

@@ -83,7 +83,7 @@ def test_records_that_were_never_uploaded_are_not_lost_again_with_an_object(tmp_
         assert life.counts["lost by object_lost"] > 0
 
 
-@pytest.mark.timeout(0)
+@pytest.mark.timeout(SECONDS + 3600)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_long_life_accounts_for_every_record(tmp_path, layout):
     print(f"TEST_SEED={SEED}")
@@ -108,7 +108,7 @@ def test_a_long_life_accounts_for_every_record(tmp_path, layout):
             growth.check()
 
 
-@pytest.mark.timeout(0)
+@pytest.mark.timeout(SECONDS + 3600)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_two_years_without_a_restart_level_off(tmp_path, layout):
     """The restarts of an eventful life would hide a leak."""
@@ -138,7 +138,7 @@ def test_two_years_without_a_restart_level_off(tmp_path, layout):
 )
 def test_it_finds_the_faults_of_release_0_2_0(tmp_path, monkeypatch, names, fault):
     """No event permits the loss of these records, so a list of losses would not have helped."""
-    monkeypatch.setenv("SLUICE", str(old_binary()))
+    monkeypatch.setenv("SLUICE", str(old_binary("42fb9c4d")))
     with Plant(tmp_path, ONE) as plant:
         life = Life(plant, patience_seconds=30)
         play(life, 1, "centre-outage crash")

@@ -7,5 +7,5 @@ __all__ = ["central"]
 
 
 def test_a_rollback_continues_and_keeps_the_earlier_targets(tmp_path, central):
-    exchange(tmp_path, central, "new", 2, old_binary())
+    exchange(tmp_path, central, "new", 2, old_binary("42fb9c4d"))
     exchange(tmp_path, central, "old", 3)

@@ -14,7 +14,7 @@ __all__ = ["central"]
 
 def test_a_rollback_sends_the_intents_once_and_a_second_upgrade_knows_the_loss(tmp_path, central):
     gateway = gateway_of(tmp_path, central)
-    gateway.program = old_binary()
+    gateway.program = old_binary("42fb9c4d")
     with gateway:
         wait_for_cursors(gateway, 1, 2, 2)
         assert shifts_in_days(gateway, central) == [0, 0]

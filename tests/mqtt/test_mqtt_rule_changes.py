@@ -173,7 +173,7 @@ def test_a_session_sleeps_through_a_thousand_changes(tmp_path):
 
 def test_rules_change_together_with_an_upgrade_and_a_rollback(tmp_path):
     broker = Gateway(tmp_path, {"mqtt.rules": RULES[0]})
-    broker.program = old_binary()
+    broker.program = old_binary("42fb9c4d")
     with broker:
         broker.cli("topic", "create", "first")
         session(broker, "panel", "plant/#").disconnect()
@@ -181,7 +181,7 @@ def test_rules_change_together_with_an_upgrade_and_a_rollback(tmp_path):
         broker.program = None
         change(broker, {"mqtt.rules": RULES[1]}, "restart")
         publish(broker.mqtt_port, numbered(100, 110))
-        for number, program in enumerate([old_binary(), None], 110):
+        for number, program in enumerate([old_binary("42fb9c4d"), None], 110):
             broker.stop()
             broker.program = program
             broker.start()

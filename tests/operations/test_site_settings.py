@@ -192,7 +192,7 @@ def test_the_last_release_refuses_applied_settings(gateway):
     with gateway:
         apply(gateway, redaction("x"))
         gateway.stop()
-        gateway.program = old_binary()
+        gateway.program = old_binary("42fb9c4d")
         assert gateway.try_start() is not None
         assert "newer release" in gateway.log()
         gateway.program = None

@@ -93,7 +93,7 @@ def test_a_directory_without_copies_gets_them_at_its_first_start(gateway):
 
 
 def test_a_copy_that_a_rollback_has_outdated_revives_no_user(gateway):
-    gateway.program = old_binary()
+    gateway.program = old_binary("42fb9c4d")
     gateway.start()
     gateway.cli("user", "delete", "stays")
     gateway.stop()

@@ -8,10 +8,12 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-LAST_RELEASE = "42fb9c4d"
+LAST_RELEASE = "809d1856"
+RELEASES = ["dd6ec7d", "e69becd", "42fb9c4d", LAST_RELEASE]
 
 
 def clone(commit: str, directory: Path) -> None:
@@ -44,6 +46,14 @@ def old_binary(commit: str = LAST_RELEASE) -> Path:
             (source / "target/debug/sluice").rename(program)
             shutil.rmtree(source)
     return program
+
+
+def releases_named_in(files: Iterable[Path]) -> list[str]:
+    """The releases whose binaries these test files run."""
+    texts = (path.read_text() for path in files if path.is_file())
+    text = "".join(text for text in texts if "old_binary" in text)
+    text = text.replace("old_binary()", LAST_RELEASE).replace("LAST_RELEASE", LAST_RELEASE)
+    return [release for release in RELEASES if release in text]
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ def descriptor():
 def test_a_stored_guess_is_not_used_and_the_last_release_opens_the_result(centre, tmp_path):
     centre.registry.adopt("plant.t-value", avro("celsius"), 41)
     gateway = gateway_of(centre, tmp_path)
-    gateway.program, registry = old_binary(), gateway.registry
+    gateway.program, registry = old_binary("42fb9c4d"), gateway.registry
 
     def forward():
         with Connection(gateway.bootstrap) as kafka:
@@ -49,7 +49,7 @@ def test_a_stored_guess_is_not_used_and_the_last_release_opens_the_result(centre
         kept = registry.register("events", descriptor())
         assert kept != moved
         text = registry.ask("GET", f"/schemas/ids/{kept}")
-        restart(old_binary())
+        restart(old_binary("42fb9c4d"))
         assert registry.ask("GET", f"/schemas/ids/{kept}") == text
         restart(None)
         assert registry.ask("GET", f"/schemas/ids/{kept}?format=serialized") == descriptor()
@@ -61,7 +61,7 @@ def test_nodes_of_both_releases_ask_each_other_for_schemas(centre, tmp_path):
     for node in cluster.nodes:
         node.tables += centre.mirror()
     old, new = cluster.nodes[:2]
-    old.program = old_binary()
+    old.program = old_binary("42fb9c4d")
     with cluster:
         for number, (asked, asking) in enumerate([(old, new), (new, old)], 1):
             topic, schema = f"t{number}", avro(f"f{number}")

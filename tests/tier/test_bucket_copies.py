@@ -34,7 +34,7 @@ def test_a_moved_directory_takes_over(tmp_path, broker, bucket, is_attended):
 
 def test_an_upgrade_keeps_the_site_although_its_name_was_changed(tmp_path, bucket, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setenv("SLUICE", str(old_binary()))
+        patch.setenv("SLUICE", str(old_binary("42fb9c4d")))
         with Broker(tmp_path, bucket.settings) as old:
             tiered.create(old, "t")
             upload(old, range(400))
