@@ -29,7 +29,6 @@ macro_rules! planted {
 }
 
 pub mod batching;
-pub mod bridge;
 mod dead_letter;
 pub mod downlink;
 mod fetched;
@@ -46,11 +45,11 @@ pub mod options;
 pub mod origin;
 pub mod outcomes;
 mod output;
-mod pace;
+pub mod pace;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod progress;
-mod rate;
+pub mod rate;
 mod receipt_check;
 pub mod refusal;
 mod schedule;

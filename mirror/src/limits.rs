@@ -349,65 +349,6 @@ pub const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// Different warnings of one kind in that time. At the bound: further ones are only in the status.
 pub const WARNINGS_PER_KIND_MAX: usize = 8;
 
-/// Bytes of messages that a bridge has read for its broker, beside the first one. At the bound:
-/// nothing more is read.
-pub const BRIDGE_QUEUE_BYTES: usize = 512 << 10;
-
-/// Bytes that count for each message of a bridge beside its topic and payload.
-pub const BRIDGE_MESSAGE_OVERHEAD_BYTES: usize = 256;
-
-/// Bytes of dead letters that a bridge writes at once; a larger one goes alone.
-pub const BRIDGE_LETTERS_BYTES: usize = 256 << 10;
-
-/// Connections lost with one message alone in flight that count as its refusal.
-pub const BRIDGE_LOSSES: u32 = 3;
-
-/// For this long after a refusal, one such connection is enough.
-pub const BRIDGE_RECENT_REFUSAL: Duration = Duration::from_secs(10);
-
-/// A connection that is lost after this time with a large message may just be unreliable, so it
-/// takes this many of them to count as one refusal.
-pub const BRIDGE_SLOW_LOSS: (Duration, u32) = (Duration::from_secs(5), 4);
-
-/// Attempts for a small message that the broker refuses for a cause that may pass, such as a quota,
-/// after it has accepted a later one of the topic. Then it becomes a dead letter.
-pub const BRIDGE_REPEATS: u32 = 8;
-
-/// A connection that ends this soon after a negative PUBACK was closed for that message.
-pub const BRIDGE_CLOSING_TIME: Duration = Duration::from_secs(2);
-
-/// Pause of all sending after an exceeded quota, or a refusal that is likely to end the connection.
-pub const BRIDGE_QUOTA_PAUSE: Duration = Duration::from_millis(500);
-
-/// Bytes above which messages that keep closing the connection may be too large for the broker.
-pub const BRIDGE_OVERSIZE_BYTES: usize = 64 << 10;
-
-/// Messages of a topic that are refused in a row before the topic counts as denied.
-pub const BRIDGE_TRIAL_MESSAGES: usize = 16;
-
-/// How long such a trial waits for further messages to be read.
-pub const BRIDGE_TRIAL_WAIT: Duration = Duration::from_secs(2);
-
-/// Time that each byte of a trial must be followed by in the long run: 0.43 MB a day.
-pub const BRIDGE_TRIAL_BYTE_TIME: Duration = Duration::from_millis(200);
-
-/// Bytes that a refused message costs beside its content: with a PUBACK, and with a new connection.
-pub const BRIDGE_ATTEMPT_BYTES: (usize, usize) = (220, 7000);
-
-/// A denied topic holds its whole partition. So its messages become dead letters when the denial
-/// has lasted for the first time, and the oldest of them has waited for the second.
-pub const BRIDGE_DENIAL_TIME: (Duration, Duration) = (
-    Duration::from_secs(6 * 3600),
-    Duration::from_secs(3 * 86_400),
-);
-
-/// Denied topics that a bridge tells apart, each with 24 bytes in every stored cursor. Beyond the
-/// bound, each message is tried once, and all are sent again when a denial ends.
-pub const BRIDGE_DENIED_TOPICS_MAX: usize = 512;
-
-/// How far a bridge may catch up with its rate after a timer was late.
-pub const BRIDGE_RATE_SLACK: Duration = Duration::from_millis(10);
-
 const _: () = assert!(BATCH_BYTES_DEFAULT < REQUEST_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX < RESPONSE_BYTES_MAX);
 

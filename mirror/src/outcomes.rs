@@ -19,7 +19,8 @@ pub enum Outcome {
 pub struct Outcomes(BTreeMap<SourceKey, Vec<(Outcome, Range<i64>)>>);
 
 impl Outcomes {
-    pub(crate) fn push(&mut self, key: SourceKey, outcome: Outcome, offsets: Range<i64>) {
+    /// Adds the outcome of a range of offsets.
+    pub fn push(&mut self, key: SourceKey, outcome: Outcome, offsets: Range<i64>) {
         if offsets.is_empty() {
             return;
         }

@@ -19,7 +19,7 @@ const RATED_BYTES_MIN: u64 = 1 << 10;
 
 /// The bound and what it follows from.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub struct Pace {
     /// Bytes per second that the operator allows.
     rate: Option<u64>,
     /// Something urgent may come while something else is on the link.
@@ -35,17 +35,18 @@ pub(crate) struct Pace {
 
 /// A request on the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Passage {
+pub struct Passage {
     bytes: u64,
     /// What had to pass until it was answered, with itself.
     until_answered: u64,
     sent_at: Duration,
     /// Time that those bytes may take, by what the link has carried so far.
-    pub(crate) expected_time: Duration,
+    pub expected_time: Duration,
 }
 
 impl Pace {
-    pub(crate) fn new(rate: Option<u64>) -> Self {
+    /// An empty link. `rate` is the limit in bytes per second, if there is one.
+    pub fn new(rate: Option<u64>) -> Self {
         Self {
             rate,
             has_priorities: false,
@@ -65,7 +66,7 @@ impl Pace {
     }
 
     /// Bytes that may be on the link at once.
-    pub(crate) fn bytes_max(&self) -> u64 {
+    pub fn bytes_max(&self) -> u64 {
         let seconds = self.passing_time().as_secs();
         let by_rate = self
             .rate
@@ -74,18 +75,18 @@ impl Pace {
     }
 
     /// Whether so many more bytes may follow what is on the link.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_room(&self, bytes: usize) -> bool {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         self.under_way.saturating_add(bytes) <= self.bytes_max()
     }
 
     /// Whether nothing is on the link.
-    pub(crate) fn is_clear(&self) -> bool {
+    pub fn is_clear(&self) -> bool {
         self.under_way == 0
     }
 
     /// A request leaves.
-    pub(crate) fn handle_sent(&mut self, now: &Now, bytes: u64) -> Passage {
+    pub fn handle_sent(&mut self, now: &Now, bytes: u64) -> Passage {
         self.under_way = self.under_way.saturating_add(bytes);
         let rate = self.bytes_max.div_euclid(self.passing_time().as_secs());
         let seconds = self.under_way.div_euclid(rate.max(SLOWEST_LINK_BYTES));
@@ -98,7 +99,7 @@ impl Pace {
     }
 
     /// A request will not be answered.
-    pub(crate) fn handle_lost(&mut self, load: Passage) {
+    pub fn handle_lost(&mut self, load: Passage) {
         self.under_way = self.under_way.saturating_sub(load.bytes);
         self.begin_anew();
     }
@@ -110,7 +111,7 @@ impl Pace {
     }
 
     /// A request was answered.
-    pub(crate) fn handle_answered(&mut self, now: &Now, load: Passage) {
+    pub fn handle_answered(&mut self, now: &Now, load: Passage) {
         self.under_way = self.under_way.saturating_sub(load.bytes);
         let time = now.monotonic.saturating_sub(load.sent_at);
         self.quickest = self.quickest.min(time);

@@ -6,15 +6,16 @@ use std::time::Duration;
 
 /// The limit, and how much of it is spent.
 #[derive(Debug)]
-pub(crate) struct Rate {
+pub struct Rate {
     /// `None` is unlimited.
-    pub(crate) per_second: Option<u64>,
+    pub per_second: Option<u64>,
     /// The rate is kept when nothing is sent before this time.
-    pub(crate) clear_at: Duration,
+    pub clear_at: Duration,
 }
 
 impl Rate {
-    pub(crate) fn new(per_second: Option<u64>) -> Self {
+    /// A limit of which nothing is spent. `None` and 0 are unlimited.
+    pub fn new(per_second: Option<u64>) -> Self {
         Self {
             per_second: per_second.filter(|rate| *rate > 0),
             clear_at: Duration::ZERO,
@@ -22,7 +23,7 @@ impl Rate {
     }
 
     /// Counts what leaves at `now`.
-    pub(crate) fn spend(&mut self, now: Duration, amount: u64) {
+    pub fn spend(&mut self, now: Duration, amount: u64) {
         if let Some(rate) = self.per_second {
             let micros = amount.saturating_mul(1_000_000).div_ceil(rate);
             self.clear_at = self.clear_at.max(now) + Duration::from_micros(micros);

@@ -1,6 +1,6 @@
 //! Which messages a bridge forwards to its broker.
 //!
-//! What it is not    their delivery: that is `mirror::bridge`.
+//! What it is not    their delivery: that is the crate `bridge`.
 //! Invariants        1. a message that came from a broker is never forwarded to it, so no loop
 //!                      depends on recognising an echo.
 

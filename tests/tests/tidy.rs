@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 33] = [
+const ARROWS: [(&str, &[&str]); 34] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -35,6 +35,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
         &["kafka-coordinator", "kafka-lite", "replication", "storage"],
     ),
     ("mirror", &["kafka-lite"]),
+    ("bridge", &["kafka-lite", "mirror"]),
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite", "sparkplug"]),
     ("security", &["kafka-lite", "mqtt"]),
@@ -48,6 +49,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
     (
         "daemon-config",
         &[
+            "bridge",
             "daemon-runtime",
             "health",
             "kafka-lite",
@@ -131,6 +133,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
     (
         "daemon-mqtt",
         &[
+            "bridge",
             "cluster",
             "daemon-access",
             "daemon-config",
@@ -276,7 +279,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 18] = [
+const CORES: [&str; 19] = [
     "daemon/health",
     "sparkplug",
     "http-api",
@@ -292,6 +295,7 @@ const CORES: [&str; 18] = [
     "replication",
     "replication/cluster",
     "mirror",
+    "bridge",
     "mqtt",
     "transform",
     "web",

@@ -1,6 +1,6 @@
 //! The keys `forward` and `forward.*` of a `[[mqtt.bridge]]`.
 
-use mirror::bridge::ForwardOptions;
+use bridge::ForwardOptions;
 use mqtt::filter::{is_topic_filter, is_topic_name};
 use mqtt::forward::Selection;
 use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};

@@ -59,7 +59,7 @@ pub struct Marks {
 
 impl Marks {
     /// Takes marks that an earlier process wrote: what it did not know the time of counts from now.
-    pub(crate) fn begin(&mut self, now: &Now, leader_epoch: i32) {
+    pub fn begin(&mut self, now: &Now, leader_epoch: i32) {
         self.leader_epoch = leader_epoch;
         for mark in &mut self.marks {
             mark.made_at = now.monotonic;
@@ -68,14 +68,14 @@ impl Marks {
 
     /// First offset that was acknowledged less than `keep` ago, or not at all; never too high.
     #[must_use]
-    pub(crate) fn kept_from(&self, now: &Now, keep: Duration) -> i64 {
+    pub fn kept_from(&self, now: &Now, keep: Duration) -> i64 {
         let old = self.marks.iter().take_while(|mark| mark.age(now) >= keep);
         old.last().map_or(self.released, |mark| mark.offset)
     }
 
     /// First offset that retention must leave, if a crash would need those from `held` on.
     #[must_use]
-    pub(crate) fn keep_from(&self, now: &Now, keep: Duration, held: i64) -> i64 {
+    pub fn keep_from(&self, now: &Now, keep: Duration, held: i64) -> i64 {
         match keep.is_zero() {
             true => held,
             false => held.min(self.kept_from(now, keep)),
@@ -84,7 +84,7 @@ impl Marks {
 
     /// Lets go of what has had its time, and marks how far the lane is if that is due; returns
     /// whether there is something new to write down.
-    pub(crate) fn advance(&mut self, now: &Now, keep: Duration, cursor: i64) -> bool {
+    pub fn advance(&mut self, now: &Now, keep: Duration, cursor: i64) -> bool {
         while let Some(first) = self.marks.front()
             && first.age(now) >= keep
         {
@@ -121,7 +121,7 @@ impl Marks {
     }
 
     /// When the next mark is made; `None` while the lane is no further than the last one.
-    pub(crate) fn due(&self, keep: Duration, cursor: i64) -> Option<Duration> {
+    pub fn due(&self, keep: Duration, cursor: i64) -> Option<Duration> {
         let Some(last) = self.marks.back() else {
             return (cursor > self.released).then_some(Duration::ZERO);
         };

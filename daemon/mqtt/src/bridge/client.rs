@@ -7,9 +7,9 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bridge::BrokerLimits;
 use config::mqtt_bridge::{BridgeConfig, Protocol};
 use config::security::BridgeSecurity;
-use mirror::bridge::BrokerLimits;
 use outbound::{Meter, tokio_stream};
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::v5;

@@ -6,11 +6,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bridge::{RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
-use mirror::bridge::{RETRY_PARTITION, StateRecord, StoredCursor};
 use mirror::{DEAD_LETTER_SUFFIX, Now, SourceKey};
 use mqtt::bridge::history::{Routes, encode};
 use node::leader_call::{Answered, LeaderCall, serve_leader};

@@ -1,14 +1,14 @@
 //! The tasks of a bridge that forwards, beside its connection: they find and watch the partitions,
-//! read them, write dead letters and store the cursors. The rules are `mirror::bridge`.
+//! read them, write dead letters and store the cursors. The rules are the crate `bridge`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use bridge::{ForwardStatus, Forwarder, LogBounds, RETRY_PARTITION, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
-use mirror::bridge::{ForwardStatus, Forwarder, LogBounds, RETRY_PARTITION, StoredCursor};
 use mirror::{Now, SourceKey};
 use mqtt::bridge::echo::Echoes;
 use mqtt::bridge::history::{Routes, encode};
@@ -305,7 +305,7 @@ impl Forward {
         shard: Rc<Shard>,
         selector: Arc<Selector>,
         next: (SourceKey, i64),
-    ) -> Result<mirror::bridge::Chunk, String> {
+    ) -> Result<bridge::Chunk, String> {
         if next.0.partition == RETRY_PARTITION {
             return letters::read(&shard, &self.config, next).await;
         }
@@ -315,7 +315,7 @@ impl Forward {
         };
         let first_end = end(next.1);
         if first_end <= next.1 {
-            return Ok(mirror::bridge::Chunk::default());
+            return Ok(bridge::Chunk::default());
         }
         let chunk = reads::read(Rc::clone(&shard), selector, next, end).await?;
         if chunk.end_offset >= first_end {

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
+use bridge::StoredCursor;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-use mirror::bridge::StoredCursor;
 use mirror::{Now, SourceKey};
 use mqtt::bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
 use node::shard::Shard;

@@ -75,7 +75,7 @@ impl<'a> OwnMessages<'a> {
     }
 
     /// A message is forwarded. Returns its origin, if it could come back.
-    pub(super) fn handle_sent(&mut self, message: &mirror::bridge::Message) -> Option<String> {
+    pub(super) fn handle_sent(&mut self, message: &bridge::Message) -> Option<String> {
         let (bridge, topic) = (self.bridge, &*message.topic);
         if self.protocol == Protocol::V5 {
             let mut filters = bridge.siblings.iter().flat_map(|(_, filters)| filters);
@@ -146,7 +146,7 @@ impl<'a> OwnMessages<'a> {
     /// Whether the site is about to replace the broker's retained message of `remote` with that of
     /// `local`. Retaining the broker's would leave each side with the value of the other.
     pub(super) fn replaces(&self, remote: &str, local: &str) -> bool {
-        let is_newer = |one: &mirror::bridge::Message| one.is_retained && &*one.topic == remote;
+        let is_newer = |one: &bridge::Message| one.is_retained && &*one.topic == remote;
         self.local_topic(remote) == Some(local)
             && (self.bridge.forward.as_ref()).is_some_and(|one| one.core().waiting().any(is_newer))
     }

@@ -3,9 +3,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bridge::{Chunk, DeadLetters, Message};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
-use mirror::bridge::{Chunk, DeadLetters, Message};
 use mirror::limits::TOPIC_BYTES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
 use mqtt::filter::{is_topic_name, matches};

@@ -12,7 +12,7 @@ use super::state::log_key;
 pub(super) fn record_outcomes(shard: &Rc<Shard>, name: &str, outcomes: Outcomes) -> u64 {
     let (bridge, catalog) = (Recipient::new(RecipientKind::Bridge, name), shard.catalog());
     for (key, outcome, offsets) in outcomes.into_ranges() {
-        if key.partition == mirror::bridge::RETRY_PARTITION {
+        if key.partition == bridge::RETRY_PARTITION {
             // The deletion of dead letters has recorded them.
             continue;
         }

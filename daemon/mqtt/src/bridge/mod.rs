@@ -34,9 +34,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use bridge::ForwardStatus;
 use config::Config;
 use config::mqtt_bridge::{BridgeConfig, Protocol};
-use mirror::bridge::ForwardStatus;
 use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeFilter, BridgeState};
 use mqtt::limits::BRIDGE_RETRY_MS;
 use node::health::trouble;

@@ -7,13 +7,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bridge::{Chunk, LogBounds, Message};
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use kafka_lite::wall_clock::ExpiryClock;
 use mirror::SourceKey;
-use mirror::bridge::{Chunk, LogBounds, Message};
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
 use mqtt::limits::BRIDGE_CHUNK_BYTES;

@@ -5,9 +5,9 @@
 
 use std::rc::Rc;
 
+use bridge::Hold;
 use config::mqtt_bridge::BridgeConfig;
 use mirror::Now;
-use mirror::bridge::Hold;
 use mqtt::bridge::history::{Routes, encode};
 use node::shard::Shard;
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bridge::Forwarder;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
-use mirror::bridge::Forwarder;
 use mqtt::history::{History, Order};
 use mqtt::session::PartitionName;
 use node::readers::{Reader, ReaderKind};

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bridge::{Hold, RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
-use mirror::bridge::{Hold, RETRY_PARTITION, StateRecord, StoredCursor};
 use mqtt::session::{Cursor, PartitionName, SessionKey};
 use node::controller;
 use node::partition::Partition;

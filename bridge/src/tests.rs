@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kafka_lite::primitive::Uuid;
+use kafka_lite::random::Random;
+use mirror::Now;
+use mirror::SourceKey;
 
 use super::{Chunk, ForwardOptions, Forwarder, LogBounds, Message, Publish, StoredCursor};
 use crate::limits::BRIDGE_QUEUE_BYTES;
-use crate::output::SourceKey;
-use crate::random::Random;
-use crate::time::Now;
 
 mod denials;
 
@@ -274,9 +274,9 @@ fn an_outage_takes_bounded_memory_and_what_is_deleted_meanwhile_is_counted() {
             .filter(move |(_, outcome, _)| *outcome == wanted);
         ranges.flat_map(|(key, _, offsets)| offsets.clone().map(move |offset| (*key, offset)))
     };
-    let skipped = Vec::from_iter(offsets(crate::Outcome::Skipped));
+    let skipped = Vec::from_iter(offsets(mirror::Outcome::Skipped));
     assert_eq!(skipped.len(), 400);
-    assert!(offsets(crate::Outcome::Delivered).all(|one| !skipped.contains(&one)));
+    assert!(offsets(mirror::Outcome::Delivered).all(|one| !skipped.contains(&one)));
 }
 
 #[test]

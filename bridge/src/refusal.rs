@@ -14,14 +14,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mirror::Now;
+use mirror::limits::LARGE_BATCH_BYTES;
+
 use super::deferred::ANY_TOPIC;
 use super::denials::Turn;
 use super::{Forwarder, Message, State};
 use crate::limits::{
     BRIDGE_LOSSES, BRIDGE_OVERSIZE_BYTES, BRIDGE_RECENT_REFUSAL, BRIDGE_REPEATS, BRIDGE_SLOW_LOSS,
-    BRIDGE_TRIAL_WAIT, LARGE_BATCH_BYTES,
+    BRIDGE_TRIAL_WAIT,
 };
-use crate::time::Now;
 
 /// Bytes of a PUBLISH beside its topic and payload, at most.
 const PACKET_OVERHEAD_BYTES: usize = 32;

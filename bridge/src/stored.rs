@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use mirror::Now;
+use mirror::SourceKey;
+use mirror::{Marks, ProgressError};
+
 use super::LogBounds;
 use super::deferred::Deferred;
-use crate::output::SourceKey;
-use crate::progress::{Marks, ProgressError};
-use crate::time::Now;
 
 const VERSION: u8 = 1;
 

@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mirror::Now;
+use mirror::limits::LARGE_BATCH_BYTES;
+
 use super::Message;
 use super::deferred::{ANY_TOPIC, TopicKey};
 use super::refusal::Refusal;
 use crate::limits::{
     BRIDGE_ATTEMPT_BYTES, BRIDGE_DENIAL_TIME, BRIDGE_DENIED_TOPICS_MAX, BRIDGE_TRIAL_BYTE_TIME,
-    BRIDGE_TRIAL_MESSAGES, LARGE_BATCH_BYTES,
+    BRIDGE_TRIAL_MESSAGES,
 };
-use crate::time::Now;
 
 /// A message of fewer bytes is not taken to be refused for its size.
 const SUSPECT_SIZE_BYTES: usize = 256;

@@ -8,15 +8,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mirror::Marks;
+use mirror::Now;
+use mirror::SourceKey;
+use mirror::{Outcome, Outcomes};
 use serde::{Deserialize, Serialize};
 
 use super::Chunk;
 use super::deferred::{Deferred, TopicKey};
 use super::stored::{RETRY_PARTITION, StateRecord, StoredCursor, deferred_key};
-use crate::outcomes::{Outcome, Outcomes};
-use crate::output::SourceKey;
-use crate::progress::Marks;
-use crate::time::Now;
 
 /// A partition as its leader has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

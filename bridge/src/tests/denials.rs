@@ -266,8 +266,8 @@ fn deleted_messages_of_a_denied_topic_do_not_count_as_delivered() {
     assert_eq!(
         outcomes,
         [
-            (crate::Outcome::Skipped, 0..10),
-            (crate::Outcome::Delivered, 10..30)
+            (mirror::Outcome::Skipped, 0..10),
+            (mirror::Outcome::Delivered, 10..30)
         ]
     );
 }

@@ -7,10 +7,12 @@
 //!                      dead letter is durable. 2. retention keeps all from the stored cursor on.
 //!                   3. memory is bounded by the partitions, [`BRIDGE_QUEUE_BYTES`] and one read.
 //! Reading order     here, then `cursors`, `window`, `refusal`, `denials`, `deferred`.
+#![forbid(unsafe_code)]
 
 mod cursors;
 mod deferred;
 mod denials;
+pub mod limits;
 mod refusal;
 mod stored;
 #[cfg(test)]
@@ -22,6 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mirror::Now;
+use mirror::SourceKey;
 
 use self::cursors::Cursors;
 pub use self::cursors::{Hold, LogBounds, Save};
@@ -32,8 +36,6 @@ pub use self::stored::{RETRY_PARTITION, StateRecord, StoredCursor};
 use self::window::Window;
 pub use self::window::{BrokerLimits, Publish};
 use crate::limits::{BRIDGE_LETTERS_BYTES, BRIDGE_MESSAGE_OVERHEAD_BYTES, BRIDGE_QUEUE_BYTES};
-use crate::output::SourceKey;
-use crate::time::Now;
 
 /// What the operator chose for the forwarding of one bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +56,7 @@ impl Default for ForwardOptions {
             rate_messages_per_second: None,
             rate_bytes_per_second: None,
             in_flight_max: 100,
-            keep: crate::limits::KEEP_DEFAULT,
+            keep: mirror::limits::KEEP_DEFAULT,
         }
     }
 }
@@ -407,7 +409,7 @@ impl Forwarder {
     }
 
     /// The offsets skipped since the last call, and those that stored cursors have passed.
-    pub fn poll_outcomes(&mut self) -> crate::Outcomes {
+    pub fn poll_outcomes(&mut self) -> mirror::Outcomes {
         std::mem::take(&mut self.cursors.outcomes)
     }
 

@@ -7,15 +7,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use mirror::Now;
+use mirror::limits::{ANSWER_TIMEOUT, SILENCE_TIMEOUT};
+use mirror::pace::{Pace, Passage};
+use mirror::rate::Rate;
+
 use super::deferred::TopicKey;
 use super::refusal::{Next, Refusal};
 use super::{ForwardOptions, Forwarder, Message, State};
-use crate::limits::{
-    ANSWER_TIMEOUT, BRIDGE_CLOSING_TIME, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK, SILENCE_TIMEOUT,
-};
-use crate::pace::{Pace, Passage};
-use crate::rate::Rate;
-use crate::time::Now;
+use crate::limits::{BRIDGE_CLOSING_TIME, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK};
 
 /// The lowest packet identifier of a PUBLISH. The bridge's SUBSCRIBE has 1.
 const FIRST_PACKET_ID: u16 = 2;
