@@ -19,17 +19,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::batch_headers;
-use kafka_lite::record_batch::Compression;
 
-use crate::backoff::Backoff;
 use crate::outcomes::Outcome;
 use crate::progress::{LaneKey, Marks, Progress, Receipts};
 use crate::selection::SourceKind;
 use crate::tail::Tail;
 use crate::time::Now;
 
+mod adaptations;
+mod dead_letter;
 mod destination;
 mod due;
+mod durability;
 mod inheritance;
 mod oversize;
 mod receipts;
@@ -161,31 +162,16 @@ pub(crate) struct Lane {
     pub(crate) reading: Option<Reading>,
     pub(crate) linger_until: Option<Duration>,
     pub(crate) retry_at: Option<Duration>,
-    pub(crate) retry: Backoff,
     pub(crate) refused: refusal::Refused,
     /// The centre may be one that the lane has left, and then lacks records.
     pub(crate) must_identify_centre: bool,
     /// An acknowledgement has come since the tail check.
     pub(crate) is_proven: bool,
-    /// Below this offset batches have at most so many records.
-    pub(crate) narrow: Option<(i64, usize)>,
+    pub(crate) adaptations: adaptations::Adaptations,
     /// Bytes of records for each byte of a batch, as the last one was compressed.
     pub(crate) density: usize,
-    /// Until then future timestamps are set to the present: the centre has refused some.
-    timestamps_clamped_until: Option<Duration>,
-    /// Until then batches carry no timestamps: the centre refuses those of this clock.
-    pub(crate) timestamps_omitted_until: Option<Duration>,
-    /// The codec that replaces the configured one, which the centre refuses, and until when.
-    pub(crate) fallback: Option<(Compression, Duration)>,
-    /// Connections lost in a row while the first batch, a large one, was being sent.
-    pub(crate) losses: u32,
     pub(crate) probe: Probe,
-    /// The centre has forgotten this producer before its time, or somebody has.
-    pub(crate) is_forgettable: bool,
-    /// A record is on its way to the dead-letter topic; the last offset of its range.
-    pub(crate) dead_letter: Option<i64>,
-    pub(crate) dead_letter_batch: Option<Bytes>,
-    pub(crate) is_dead_letter_sent: bool,
+    dead_letter: Option<dead_letter::PendingDeadLetter>,
     pub(crate) inheritance: Inheritance,
     replaying: Option<Box<replay::Replaying>>,
     /// What is left after a tail check is cut anew.
@@ -194,20 +180,9 @@ pub(crate) struct Lane {
     pub(crate) checks: u32,
     /// An InitProducerId is under way.
     pub(crate) is_asking: bool,
-    /// Where it begins is written down, or about to be.
-    pub(crate) is_start_written: bool,
-    version: u64,
-    /// Version and cursor of the write under way.
-    writing: Option<(u64, i64)>,
-    written: u64,
-    write_not_before: Duration,
-    persisted_cursor: i64,
-    /// When the cursor is written down if nothing else is.
-    cursor_write_at: Option<Duration>,
-    pub(crate) cursor_delay: Duration,
+    pub(crate) durability: durability::Durability,
     pub(crate) last_fault: Option<String>,
-    pub(crate) acknowledged_at: Option<Duration>,
-    pub(crate) last_success_ms: Option<i64>,
+    pub(crate) acknowledged_at: Option<Now>,
 }
 
 impl Lane {
@@ -240,37 +215,21 @@ impl Lane {
             reading: None,
             linger_until: None,
             retry_at: None,
-            retry: Backoff::default(),
             refused: refusal::Refused::default(),
             must_identify_centre: false,
             is_proven: false,
-            narrow: None,
+            adaptations: adaptations::Adaptations::default(),
             density: 1,
-            timestamps_clamped_until: None,
-            timestamps_omitted_until: None,
-            fallback: None,
-            losses: 0,
             probe: Probe::None,
-            is_forgettable: false,
             dead_letter: None,
-            dead_letter_batch: None,
-            is_dead_letter_sent: false,
             inheritance: Inheritance::default(),
             replaying: None,
             must_recut: false,
             checks: 0,
             is_asking: false,
-            is_start_written: true,
-            version: 0,
-            writing: None,
-            written: 0,
-            write_not_before: Duration::ZERO,
-            persisted_cursor: progress.cursor,
-            cursor_write_at: None,
-            cursor_delay: crate::limits::CURSOR_DELAY,
+            durability: durability::Durability::new(progress.cursor),
             last_fault: None,
             acknowledged_at: None,
-            last_success_ms: None,
             progress,
         }
     }
@@ -345,8 +304,7 @@ impl Lane {
 
     /// Changes the progress; the change is written down before anything that depends on it leaves.
     pub(crate) fn touch(&mut self) -> u64 {
-        self.version += 1;
-        self.version
+        self.durability.touch()
     }
 
     pub(super) fn has_failed(&self) -> bool {

@@ -295,10 +295,10 @@ impl Mirror {
             progress.leader_epoch = start.leader_epoch;
             let shared_end = progress.shared_epoch.map(|epoch| start.end_of(epoch));
             let mut lane = Lane::new(key, &start.topic, target.clone(), progress);
-            lane.is_start_written = is_written;
+            lane.durability
+                .configure(self.options.cursor_delay, is_written);
             lane.priority = start.priority;
             lane.kind = start.kind;
-            lane.cursor_delay = self.options.cursor_delay;
             lane.take_over(start.own_offset, shared_end);
             if let Some(replay) = start.replays.get(&number) {
                 lane.resume_replay(*replay);

@@ -160,9 +160,10 @@ impl Lane {
         let intents = self.progress.in_flight.iter();
         self.batches = intents.map(|_| Batch::inherited(version)).collect();
         self.read_offset = self.progress.next_offset();
-        self.persisted_cursor = self.persisted_cursor.min(self.progress.cursor);
+        self.durability.rewind(self.progress.cursor);
         self.linger_until = self.has_unread().then_some(now.monotonic);
-        (self.narrow, self.must_recut, self.checks) = (None, false, 0);
+        self.adaptations.clear_batch_limit();
+        (self.must_recut, self.checks) = (false, 0);
         (self.retry_at, self.last_fault) = (None, None);
         self.inheritance = Inheritance::default();
         self.take_over(self.own_offset, None);

@@ -1,25 +1,23 @@
 //! What of a lane is due: writes of its progress, pauses, timers.
 //!
 //! Invariants        1. one write is under way at a time; a failed one is made again after a pause.
-//!                   2. a cursor that nothing followed is written down within `cursor_delay`.
+//!                   2. a cursor that nothing followed is written down within a set delay.
 
 use std::time::Duration;
 
 use super::Lane;
-use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
+use crate::limits::{CURSOR_DELAY, RETRY_PAUSE};
 use crate::random::Random;
 use crate::time::Now;
 
 impl Lane {
     /// The progress to write down now, if it is time.
     pub(crate) fn poll_write(&mut self, now: &Now) -> Option<u64> {
-        let must_wait = self.is_writing() || self.write_not_before > now.monotonic;
+        let must_wait = self.is_writing() || self.durability.is_paused(now);
         if must_wait || !self.is_progress_due(now) {
             return None;
         }
-        self.writing = Some((self.version, self.progress.cursor));
-        self.cursor_write_at = None;
-        Some(self.version)
+        Some(self.durability.begin_write(self.progress.cursor))
     }
 
     /// How long a write may wait for the flush of a later record; `None` during a backlog.
@@ -29,50 +27,38 @@ impl Lane {
             return None;
         }
         // After a silence, no further record is likely to come in time.
-        let is_steady = (self.acknowledged_at).is_some_and(|at| now.monotonic < at + CURSOR_DELAY);
+        let is_steady =
+            (self.acknowledged_at).is_some_and(|at| now.monotonic < at.monotonic + CURSOR_DELAY);
         let is_idle = self.batches.is_empty() && !self.has_unread();
         Some(linger.saturating_mul(2 * u32::from(is_steady || is_idle)))
     }
 
     pub(super) fn is_progress_due(&self, now: &Now) -> bool {
-        let is_awaited = self
-            .batches
-            .iter()
-            .any(|batch| batch.version > self.written);
-        let is_due = self.cursor_write_at.is_some_and(|at| at <= now.monotonic);
-        self.written != self.version && (is_awaited || is_due)
+        let mut versions = self.batches.iter().map(|batch| batch.version);
+        let is_awaited = versions.any(|version| !self.durability.is_durable(version));
+        !self.durability.is_clean() && (is_awaited || self.durability.is_due(now))
     }
 
     /// A write ended; a failed one is tried again after a pause.
     pub(crate) fn handle_written(&mut self, now: &Now, is_durable: bool) {
-        let Some((version, cursor)) = self.writing.take() else {
+        if !self.durability.end_write(now, is_durable) {
             self.handle_receipts_written(now, is_durable);
-            return self.handle_replay_written(now, is_durable);
-        };
-        if is_durable {
-            self.written = version;
-            self.persisted_cursor = self.persisted_cursor.max(cursor);
-        } else {
-            self.write_not_before = now.monotonic + WRITE_PAUSE;
-        }
-        if self.written < self.version {
-            self.cursor_write_at
-                .get_or_insert(now.monotonic + CURSOR_DELAY);
+            self.handle_replay_written(now, is_durable);
         }
     }
 
     /// Whether a successor would start from all that this lane knows.
     pub(crate) fn is_settled(&self) -> bool {
         self.outstanding() == 0
-            && !self.is_dead_letter_sent
+            && !self.is_writing_dead_letter()
             && !self.is_writing()
-            && self.written == self.version
+            && self.durability.is_clean()
     }
 
     /// First offset that a crash may need: nothing from here on may be removed.
     pub(crate) fn hold_from(&self) -> i64 {
         let replayed = self.replay_hold().unwrap_or(i64::MAX);
-        self.persisted_cursor.min(replayed)
+        self.durability.cursor().min(replayed)
     }
 
     /// First offset that was mirrored less than `keep` ago, or that a crash may need.
@@ -83,8 +69,7 @@ impl Lane {
     /// With its first record a lane's begin is written down, once: what is removed from then on is
     /// announced, also after a crash. A partition that never had a record costs no write.
     pub(super) fn settle_start(&mut self, now: &Now) {
-        if !self.is_start_written && self.high_watermark > self.progress.cursor {
-            self.is_start_written = true;
+        if self.high_watermark > self.progress.cursor && self.durability.claim_start() {
             self.touch();
             self.write_soon(now);
         }
@@ -92,7 +77,7 @@ impl Lane {
 
     /// The change must be durable soon, though no batch depends on it.
     pub(crate) fn write_soon(&mut self, now: &Now) {
-        self.cursor_write_at = Some(now.monotonic);
+        self.durability.write_now(now);
     }
 
     /// Moves the cursor over offsets that need no acknowledgement.
@@ -108,32 +93,22 @@ impl Lane {
 
     /// The cursor has moved. The next intent carries it, unless that takes too long.
     pub(super) fn plan_cursor_write(&mut self, now: &Now) {
-        let is_sparse = self.progress.cursor.saturating_sub(self.persisted_cursor) < SPARSE_RECORDS;
-        let may_wait = is_sparse && self.replay().is_none() && !self.key.source.is_retry();
-        let at = now.monotonic
-            + if may_wait {
-                self.cursor_delay
-            } else {
-                CURSOR_DELAY
-            };
-        self.cursor_write_at = Some(self.cursor_write_at.map_or(at, |planned| planned.min(at)));
+        let may_wait = self.replay().is_none() && !self.key.source.is_retry();
+        self.durability
+            .plan_cursor(now, self.progress.cursor, may_wait);
     }
 
     /// A write that is planned happens now.
     pub(crate) fn hasten_write(&mut self, now: &Now) {
-        self.cursor_write_at = self.cursor_write_at.map(|_| now.monotonic);
+        self.durability.hasten(now);
     }
 
     /// When something behind `after` is due without an input.
     pub(crate) fn poll_timeout(&self, after: Duration, keep: Duration) -> Option<Duration> {
-        let cursor = self
-            .cursor_write_at
-            .map(|at| at.max(self.write_not_before))
-            .filter(|_| self.writing.is_none() && self.written < self.version);
+        let [cursor, rest] = self.durability.timers();
         let linger = self.linger_until.filter(|_| self.has_unread());
         let mark = self.marks.due(keep, self.progress.cursor);
         let mark = mark.filter(|_| !keep.is_zero());
-        let rest = Some(self.write_not_before);
         let all = [cursor, linger, mark, self.retry_at, rest];
         all.into_iter().flatten().filter(|at| *at > after).min()
     }
@@ -141,7 +116,7 @@ impl Lane {
     /// Pauses; each time in a row longer.
     pub(crate) fn retry_later(&mut self, now: &Now, random: &mut Random) {
         let (first, longest) = RETRY_PAUSE;
-        let pause = self.retry.fail(random, first, longest);
+        let pause = self.refused.backoff.fail(random, first, longest);
         self.retry_at = Some(now.monotonic + pause);
         self.refused.has_failed = true;
     }

@@ -29,17 +29,17 @@ impl Lane {
         if first.is_none_or(|intent| intent.first_offset != first_offset) || !self.is_large() {
             return;
         }
-        if self.losses < LOSSES_BEFORE_PROBE || self.probe == Probe::Answered {
-            self.losses += 1;
+        if self.refused.losses < LOSSES_BEFORE_PROBE || self.probe == Probe::Answered {
+            self.refused.losses += 1;
         }
-        if self.losses >= LOSSES_BEFORE_PROBE {
+        if self.refused.losses >= LOSSES_BEFORE_PROBE {
             self.probe = Probe::Due;
         }
     }
 
     /// The first batch has reached the centre, or is gone.
     pub(super) fn forget_losses(&mut self) {
-        self.losses = 0;
+        self.refused.losses = 0;
         self.probe = Probe::None;
     }
 
@@ -50,7 +50,7 @@ impl Lane {
             1 => LOSSES_BEFORE_DEAD_LETTER,
             _ => LOSSES_BEFORE_SPLIT,
         };
-        (self.losses >= losses_max && self.is_large()).then_some(records)
+        (self.refused.losses >= losses_max && self.is_large()).then_some(records)
     }
 
     fn is_large(&self) -> bool {

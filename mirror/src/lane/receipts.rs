@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::Lane;
-use crate::limits::{RECEIPTS_WRITE_INTERVAL, WRITE_PAUSE};
+use crate::limits::RECEIPTS_WRITE_INTERVAL;
 use crate::output::ConnectionId;
 use crate::progress::{Receipt, Receipts, Target};
 use crate::receipt_check::{ReceiptCheck, Truncation};
@@ -161,7 +161,7 @@ impl Lane {
     pub(crate) fn poll_receipts_write(&mut self, now: &Now) -> Option<Vec<u8>> {
         let is_due = self.receipt_state.must_write
             || (self.is_progress_due(now) && self.must_precede_progress(now));
-        if !is_due || self.is_writing() || self.write_not_before > now.monotonic {
+        if !is_due || self.is_writing() || self.durability.is_paused(now) {
             return None;
         }
         let state = &mut self.receipt_state;
@@ -189,7 +189,7 @@ impl Lane {
     pub(super) fn handle_receipts_written(&mut self, now: &Now, is_durable: bool) {
         if std::mem::take(&mut self.receipt_state.is_writing) && !is_durable {
             self.receipt_state.must_write = true;
-            self.write_not_before = now.monotonic + WRITE_PAUSE;
+            self.durability.pause(now);
         }
     }
 }

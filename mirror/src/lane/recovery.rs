@@ -11,10 +11,7 @@ use kafka_lite::partitioner::murmur2;
 use super::sending::is_old;
 use super::{Batch, BatchState, Lane, Phase};
 use crate::batching::Timestamps;
-use crate::limits::{
-    CURSOR_DELAY, FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX, TIMESTAMPS_OMITTED_TIME,
-    WRITE_PAUSE,
-};
+use crate::limits::{FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX};
 use crate::origin::Site;
 use crate::progress::Producer;
 use crate::sequence;
@@ -64,7 +61,7 @@ impl Lane {
     /// Whether the leader may forget the producer before a resend arrives.
     pub(crate) fn may_be_forgotten(&self, now: &Now) -> bool {
         let mut intents = self.progress.in_flight.iter();
-        self.is_forgettable || intents.any(|intent| is_old(now, intent))
+        self.adaptations.forgets_producers() || intents.any(|intent| is_old(now, intent))
     }
 
     /// Whether the centre may have, or still get, a batch in flight.
@@ -124,17 +121,11 @@ impl Lane {
         self.write_soon(now);
     }
 
-    /// The centre refuses the first batch's timestamps. For a while, future ones are set to the
-    /// present. If it had none, or the clock is not trusted, all are omitted instead.
+    /// The centre refuses the first batch's timestamps.
     pub(crate) fn handle_invalid_timestamp(&mut self, now: &Now) {
-        let until = Some(now.monotonic + TIMESTAMPS_OMITTED_TIME);
         let first = self.progress.in_flight.front();
         let refused = first.map(|intent| Timestamps::from_built_ms(intent.built_ms));
-        if matches!(refused, Some(Timestamps::KeepAhead(_))) && !now.is_disputed {
-            self.timestamps_clamped_until = until;
-        } else {
-            self.timestamps_omitted_until = until;
-        }
+        self.adaptations.handle_invalid_timestamp(now, refused);
     }
 
     /// The refused batch is cut in halves, or its only record is to be put aside: returns the last
@@ -143,7 +134,8 @@ impl Lane {
         let first = self.progress.in_flight.front_mut()?;
         self.must_recut = true;
         let count = usize::try_from(first.records).unwrap_or(1);
-        self.narrow = Some((first.end_offset, (count >> 1).max(1)));
+        self.adaptations
+            .limit_batches((count >> 1).max(1), first.end_offset);
         if count > 1 {
             return None;
         }
@@ -210,34 +202,6 @@ impl Lane {
     /// Whether refusals go on after tail checks: only a new identity helps.
     pub(crate) fn is_stuck(&self) -> bool {
         self.checks >= TAIL_CHECKS_MAX
-    }
-
-    /// A record was put aside, or could not be.
-    pub(crate) fn handle_dead_letter(&mut self, now: &Now, is_durable: bool) {
-        let Some(offset) = self.dead_letter else {
-            return;
-        };
-        self.is_dead_letter_sent = false;
-        if !is_durable {
-            let fault = format!("{}: failed to write to the dead-letter topic", self.topic);
-            self.last_fault = Some(fault);
-            self.retry_at = Some(now.monotonic + WRITE_PAUSE);
-            return;
-        }
-        self.dead_letter = None;
-        self.dead_letter_batch = None;
-        self.progress.dead_letters += 1;
-        self.handle_skipping();
-        self.advance_cursor(now, offset.saturating_add(1));
-        self.write_soon(now);
-        self.retry.reset();
-        self.retry_at = None;
-        if self
-            .narrow
-            .is_some_and(|(below, _)| self.progress.cursor >= below)
-        {
-            self.narrow = None;
-        }
     }
 
     /// Whether everything that was sent has landed.
@@ -313,8 +277,7 @@ impl Lane {
         if !self.has_overtaken() && self.progress.acknowledged_offset != looked_at {
             self.progress.acknowledged_offset = looked_at;
             self.touch();
-            self.cursor_write_at
-                .get_or_insert(now.monotonic + CURSOR_DELAY);
+            self.durability.write_eventually(now);
         }
         records
     }

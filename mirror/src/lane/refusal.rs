@@ -8,8 +8,8 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Compression;
 
 use super::{BatchState, Lane};
+use crate::backoff::Backoff;
 use crate::batching::Timestamps;
-use crate::limits::CODEC_FALLBACK_TIME;
 use crate::refusal::Streak;
 use crate::time::Now;
 
@@ -17,6 +17,9 @@ use crate::time::Now;
 #[derive(Debug, Default)]
 pub(crate) struct Refused {
     pub(crate) streak: Streak,
+    pub(super) backoff: Backoff,
+    /// Connections lost in a row while the first batch, a large one, was being sent.
+    pub(crate) losses: u32,
     /// What the present attempt has cost on the link.
     pub(crate) spent_bytes: u64,
     /// That attempt has failed, and is not paid for yet.
@@ -99,8 +102,7 @@ impl Lane {
 
     /// The codec of the next batch.
     pub(crate) fn compression(&self, now: &Now, configured: Compression) -> Compression {
-        let fallback = self.fallback.filter(|(_, until)| *until > now.monotonic);
-        fallback.map_or(configured, |(codec, _)| codec)
+        self.adaptations.compression(now, configured)
     }
 
     /// The centre refuses the first batch's codec: the batches are built again with the same
@@ -108,12 +110,7 @@ impl Lane {
     /// uncompressed batch is refused, so that the codec is not the cause.
     pub(crate) fn fall_back(&mut self, now: &Now) -> Option<(Compression, Compression)> {
         let refused = self.progress.in_flight.front()?.compression;
-        let next = match refused {
-            Compression::Zstd | Compression::Lz4 | Compression::Snappy => Some(Compression::Gzip),
-            Compression::Gzip => Some(Compression::None),
-            Compression::None => None,
-        };
-        self.fallback = next.map(|codec| (codec, now.monotonic + CODEC_FALLBACK_TIME));
+        let next = self.adaptations.replace_codec(now, refused);
         for batch in &mut self.batches {
             batch.bytes = None;
         }

@@ -49,8 +49,7 @@ impl Lane {
         intent.max_timestamp = built.max_timestamp;
         batching::stamp(&mut built.batch, producer, intent);
         self.progress.next_sequence = sequence::advance(intent.first_sequence, intent.records);
-        self.version += 1;
-        batch.version = self.version;
+        batch.version = self.durability.touch();
         batch.bytes = Some(built.batch.into());
         batch.is_replacement = true;
         self.handle_skipping();

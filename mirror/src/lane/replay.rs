@@ -8,7 +8,6 @@
 //!                      request on.
 
 use super::{Lane, Phase};
-use crate::limits::WRITE_PAUSE;
 use crate::progress::Replay;
 use crate::time::Now;
 
@@ -115,7 +114,7 @@ impl Lane {
     pub(crate) fn advance_replay(&mut self, now: &Now) {
         let is_settled = self.batches.is_empty()
             && self.reading.is_none()
-            && self.writing.is_none()
+            && !self.durability.is_writing()
             && self.dead_letter.is_none()
             && !self.is_asking
             && !matches!(self.phase, Phase::Checking(_));
@@ -125,10 +124,10 @@ impl Lane {
         let replay = &mut replaying.replay;
         match replaying.rewind_version {
             _ if replay.is_rewound || replaying.stored.is_none() => {}
-            Some(version) => replay.is_rewound = self.written >= version,
+            Some(version) => replay.is_rewound = self.durability.is_durable(version),
             None if is_settled => {
                 replay.end_offset = replay.end_offset.max(self.progress.cursor);
-                replaying.rewind_version = Some(self.version + 1);
+                replaying.rewind_version = Some(self.durability.next_version());
                 let first_offset = replay.first_offset;
                 self.rewind(now, first_offset);
             }
@@ -139,21 +138,21 @@ impl Lane {
     fn rewind(&mut self, now: &Now, first_offset: i64) {
         let cursor = first_offset.min(self.progress.cursor);
         self.progress.cursor = cursor;
-        self.persisted_cursor = self.persisted_cursor.min(cursor);
+        self.durability.rewind(cursor);
         self.rewind_receipts();
         self.progress.producer = None;
         // A restored target may end below the acknowledged offset, where tail checks would start.
         if !planted!(ReplayKeepsTargetOffset) {
             self.progress.acknowledged_offset = None;
         }
-        self.narrow = None;
+        self.adaptations.clear_batch_limit();
         self.recut(now);
         self.enter_placing();
     }
 
     /// The replay record to store now. It shares the lane's one write with the progress.
     pub(crate) fn poll_replay_write(&mut self, now: &Now) -> Option<Replay> {
-        if self.is_writing() || self.write_not_before > now.monotonic {
+        if self.is_writing() || self.durability.is_paused(now) {
             return None;
         }
         let replaying = self.replaying.as_deref_mut()?;
@@ -168,7 +167,7 @@ impl Lane {
     /// Whether a write of the progress, the receipts or the replay record is under way.
     pub(super) fn is_writing(&self) -> bool {
         let replaying = self.replaying.as_ref();
-        self.writing.is_some()
+        self.durability.is_writing()
             || self.receipt_state.is_writing
             || replaying.is_some_and(|one| one.writing.is_some())
     }
@@ -179,7 +178,7 @@ impl Lane {
             return;
         };
         match replaying.writing.take() {
-            Some(_) if !is_durable => self.write_not_before = now.monotonic + WRITE_PAUSE,
+            Some(_) if !is_durable => self.durability.pause(now),
             Some(written) if written == replaying.replay => replaying.stored = Some(written),
             // A new request has replaced it meanwhile.
             Some(_) | None => {}

@@ -55,8 +55,9 @@ impl Lane {
         let is_forgettable = self.progress.in_flight.iter().any(|one| is_old(now, one));
         let is_recent = self
             .acknowledged_at
-            .is_some_and(|at| now.monotonic.saturating_sub(at) < PROVEN_TIME);
-        let is_alone = self.narrow.is_some() || self.is_transformed || self.has_replacement();
+            .is_some_and(|at| now.monotonic.saturating_sub(at.monotonic) < PROVEN_TIME);
+        let is_limited = self.adaptations.records_max().is_some();
+        let is_alone = is_limited || self.is_transformed || self.has_replacement();
         if self.is_proven && is_recent && !is_forgettable && !is_alone {
             IN_FLIGHT_MAX
         } else {
@@ -66,13 +67,7 @@ impl Lane {
 
     /// What becomes of the timestamps of a new batch.
     pub(crate) fn timestamps(&self, now: &Now) -> Timestamps {
-        let applies = |until: Option<Duration>| until.is_some_and(|until| until > now.monotonic);
-        match now.is_synchronised {
-            _ if applies(self.timestamps_omitted_until) => Timestamps::Omit,
-            true if applies(self.timestamps_clamped_until) => Timestamps::Clamp(now.wall_ms),
-            true => Timestamps::KeepAhead(now.wall_ms),
-            false => Timestamps::Keep,
-        }
+        self.adaptations.timestamps(now)
     }
 
     /// Takes a new batch: its intent, and its bytes to be sent once that is durable.
@@ -142,7 +137,7 @@ impl Lane {
             .position(|batch| batch.state == BatchState::Waiting)?;
         let batch = self.batches.get(place)?;
         self.progress.producer?;
-        let is_ready = batch.bytes.is_some() && batch.version <= self.written;
+        let is_ready = batch.bytes.is_some() && self.durability.is_durable(batch.version);
         let unanswered = self.outstanding();
         (is_ready && unanswered < self.in_flight_max(now)).then_some(place)
     }
@@ -245,18 +240,11 @@ impl Lane {
         self.is_proven = true;
         self.checks = 0;
         self.forget_losses();
-        self.retry.reset();
         self.refused = Refused::default();
         self.retry_at = None;
         self.last_fault = None;
-        self.acknowledged_at = Some(now.monotonic);
-        self.last_success_ms = Some(now.wall_ms);
-        if self
-            .narrow
-            .is_some_and(|(below, _)| self.progress.cursor >= below)
-        {
-            self.narrow = None;
-        }
+        self.acknowledged_at = Some(*now);
+        self.adaptations.handle_cursor(self.progress.cursor);
         if self.batches.is_empty() && self.read_offset > self.progress.cursor {
             // Behind the last batch only records were seen that need no sending.
             self.progress.cursor = self.read_offset;

@@ -311,7 +311,9 @@ impl Mirror {
         // overtaken batch that it has stored in spite of its error.
         let keeps_id = is_unknown && lane.has_overtaken();
         let must_renew = (tail.must_renew && !keeps_id) || lane.is_stuck();
-        lane.is_forgettable |= tail.is_forgotten;
+        if tail.is_forgotten {
+            lane.adaptations.handle_forgotten_producer();
+        }
         if tail.lost_records > 0 {
             // Others may write there now.
             lane.progress.acknowledged_offset = None;

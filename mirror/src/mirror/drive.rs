@@ -299,23 +299,14 @@ impl Mirror {
         if let (Some(offset), Some(bytes)) = (poison, bytes) {
             let partition = lane.progress.target.as_ref().map(|target| target.partition);
             let target = partition.map(|partition| (self.options.name.as_str(), partition));
-            lane.dead_letter = Some(offset);
-            lane.dead_letter_batch = dead_letter(&bytes, reason, target);
+            lane.begin_dead_letter(offset, dead_letter(&bytes, reason, target));
         }
     }
 
     fn send_dead_letter(&mut self, now: &Now, lane: &mut Lane) {
-        if !lane.has_paused(now) {
-            return;
-        }
-        // Kept until the answer, in case that it fails.
-        let Some(batch) = lane.dead_letter_batch.clone() else {
+        let Some(batch) = lane.poll_dead_letter(now) else {
             return;
         };
-        if lane.is_dead_letter_sent {
-            return;
-        }
-        lane.is_dead_letter_sent = true;
         self.outputs.push_back(Output::DeadLetter {
             lane: lane.key,
             topic: lane.topic.clone(),

@@ -72,9 +72,7 @@ impl Mirror {
                 false => lane.batch_end().min(lane.own_offset),
             },
             bytes_max: Some(self.batch_bytes(lane)),
-            records_max: lane
-                .narrow
-                .map_or(usize::MAX, |(_, records_max)| records_max),
+            records_max: lane.adaptations.records_max().unwrap_or(usize::MAX),
             lane: own,
             timestamps: lane.timestamps(now),
             shift_ms: if is_own { self.clock_shift_ms } else { 0 },

@@ -142,7 +142,7 @@ impl Lane {
                 .front()
                 .filter(|one| one.records > 1)
         {
-            self.narrow = Some((first.first_offset + 1, 1));
+            self.adaptations.limit_batches(1, first.first_offset + 1);
             self.recut(now);
         }
     }

@@ -74,7 +74,7 @@ fn lane_status(lane: &Lane) -> LaneStatus {
         cursor: progress.cursor,
         waits_from: lane.waits_from(),
         high_watermark: lane.high_watermark,
-        last_success_ms: lane.last_success_ms,
+        last_success_ms: lane.acknowledged_at.map(|at| at.wall_ms),
         mirrored_records: progress.mirrored_records,
         missing_records: lane.missing_records(),
         gaps: progress.gaps,

@@ -255,7 +255,7 @@ impl Mirror {
         let sent_bytes = self.link.sent_bytes - before;
         self.schedule.spend(now, sent_bytes);
         let mut lanes = loads.iter().filter_map(|load| self.lanes.get(&load.key));
-        if lanes.any(|lane| lane.losses > 0) {
+        if lanes.any(|lane| lane.refused.losses > 0) {
             self.link.allow_slow_request(now, connection, sent_bytes);
         }
         // The next request must see what this one has used.
