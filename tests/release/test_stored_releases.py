@@ -19,8 +19,9 @@ from support.two_gateways import roles, wait_for_health
 
 RELEASES = sorted({"clusters-e69becd", *(path.name for path in HERE.glob("clusters-*"))})
 if stored.IS_DEFAULT_SUITE:
-    # A build shortly before 42fb9c4d wrote these, in the same formats.
+    # Builds shortly before 42fb9c4d and 809d1856 wrote these, in the same formats.
     RELEASES.remove("clusters-0.2.0")
+    RELEASES.remove("clusters-0.3.0")
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -12,6 +12,9 @@ from support.transactions import Transactor, values
 from support.two_gateways import wait_for_health
 
 RELEASES = sorted({"sites-42fb9c4d", *(path.name for path in HERE.glob("sites-*"))})
+if stored.IS_DEFAULT_SUITE:
+    # A build shortly before 809d1856 wrote these, in the same formats.
+    RELEASES.remove("sites-0.3.0")
 pytestmark = [
     pytest.mark.parametrize("release", RELEASES),
     pytest.mark.parametrize("name", ["killed"] if stored.IS_DEFAULT_SUITE else recorded.SITES),
