@@ -18,7 +18,7 @@ mod read_points;
 
 pub use storage_journal::journal;
 use storage_journal::{checkpoint, options, second_copy, side_table};
-pub use storage_policy::{age, losses, readers, room};
+pub use storage_policy::{age, losses, packing, readers, room};
 pub use storage_segments::{
     aligned_buffer, block, buffer_pool, cache, compaction, disk, disk_budget, error, limits, lost,
     notify, retention, scrub, segment,

@@ -8,6 +8,7 @@ extern crate storage_segments;
 
 pub mod age;
 pub mod losses;
+pub mod packing;
 pub mod readers;
 pub mod room;
 

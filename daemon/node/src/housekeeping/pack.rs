@@ -12,7 +12,7 @@ use config::PackMode;
 use kafka_lite::order::StableSort;
 use runtime::metrics::{Collector, Family, Kind};
 use storage::disk_budget::DiskBudget;
-use storage::notify::Changes;
+use storage::packing::{self, PackerState, WaitEnd};
 use storage::segment::ClosedSegment;
 use storage::{ChangeError, DiskError, PackOutcome};
 use tracing::{debug, info};
@@ -29,12 +29,7 @@ const PACKING_VERSION: u16 = 3;
 /// The state of a shard's packing.
 #[derive(Default)]
 pub(crate) struct Packing {
-    /// Somebody waits for a round that has not begun.
-    is_requested: Cell<bool>,
-    is_busy: Cell<bool>,
-    /// Moves at a request, and after each segment and each round.
-    changes: Changes,
-    packed_count: Cell<u64>,
+    packer: PackerState,
     skipped_count: Cell<u64>,
 }
 
@@ -57,54 +52,39 @@ pub(super) async fn run(shard: Rc<Shard>) {
     if shard.config().storage_pack == PackMode::Off {
         return;
     }
-    let (state, clock) = (state(&shard), shard.clock());
-    loop {
-        let seen = budget(&shard).changes().seen();
-        state.is_requested.set(false);
-        if is_due(&shard) {
-            state.is_busy.set(true);
-            let has_failed = !round(&shard).await;
-            state.is_busy.set(false);
-            state.changes.notify();
-            let pause = if has_failed {
-                ROOM_RETRY_PAUSE
-            } else {
-                PACK_PAUSE
-            };
-            let is_requested = || state.is_requested.get();
-            state
-                .changes
-                .until_timeout(&clock, pause, is_requested)
-                .await;
-        } else {
-            state.changes.notify();
-        }
-        budget(&shard).changes().after(seen).await;
-    }
+    let run_round = async || match round(&shard).await {
+        true => PACK_PAUSE,
+        false => ROOM_RETRY_PAUSE,
+    };
+    let (packer, clock) = (&state(&shard).packer, shard.clock());
+    let rounds = packer.run(budget(&shard), &clock, || is_due(&shard), run_round);
+    rounds.await;
 }
 
-/// Waits until `storage.bytes.max` has `wanted_bytes` free, or no shard has anything left to pack.
-pub(super) async fn before_deleting(shard: &Rc<Shard>, limit_bytes: u64, wanted_bytes: u64) {
+/// Returns whether records must be deleted to free `wanted_bytes` of `storage.bytes.max`, because
+/// no shard has anything left to pack.
+pub(super) async fn must_delete(shard: &Rc<Shard>, limit_bytes: u64, wanted_bytes: u64) -> bool {
     let has_space = move |shard: &Shard| {
         let used_bytes = shard.process().disk_use.bytes();
         used_bytes.saturating_add(wanted_bytes) <= limit_bytes
     };
-    if has_space(shard) || shard.config().storage_pack == PackMode::Off {
-        return;
+    if shard.config().storage_pack == PackMode::Off {
+        return !has_space(shard);
     }
     let wait = move |shard: Rc<Shard>| async move {
-        let state = state(&shard);
-        state.is_requested.set(true);
-        state.changes.notify();
-        budget(&shard).changes().notify();
-        let is_idle = || !state.is_requested.get() && !state.is_busy.get();
-        state.changes.until(|| is_idle() || has_space(&shard)).await;
+        let packer = &state(&shard).packer;
+        packer.wait(budget(&shard), || has_space(&shard)).await
     };
-    let shards = 0..shard.shard_count();
-    let waits: Vec<_> = shards.map(|id| shard.call_async(id, wait)).collect();
-    for wait in waits {
-        wait.await;
-    }
+    let wait_for_packers = async || {
+        let shards = 0..shard.shard_count();
+        let waits: Vec<_> = shards.map(|id| shard.call_async(id, wait)).collect();
+        let mut end = WaitEnd::NothingToPack;
+        for wait in waits {
+            end = end.max(wait.await);
+        }
+        end
+    };
+    packing::must_delete(|| has_space(shard), wait_for_packers).await
 }
 
 fn is_due(shard: &Shard) -> bool {
@@ -174,7 +154,8 @@ async fn pack(
     debug!(?partition, segment.base_offset, ?outcome, "packing");
     match outcome {
         PackOutcome::Packed => {
-            if state.packed_count.replace(state.packed_count.get() + 1) == 0 {
+            state.packer.handle_packed();
+            if state.packer.packed_count() == 1 {
                 info!(
                     ?partition,
                     "packing closed segments to save space (storage.pack)"
@@ -187,7 +168,6 @@ async fn pack(
         PackOutcome::Skipped => state.skipped_count.update(|count| count + 1),
         PackOutcome::Overtaken => {}
     }
-    state.changes.notify();
     Ok(outcome)
 }
 
@@ -229,10 +209,10 @@ fn collect(shard: &Shard, collector: &mut Collector) {
     collector.number(&UNPACKED_BYTES, &[], unpacked_bytes);
     let state = state(shard);
     for (result, count) in [
-        ("packed", &state.packed_count),
-        ("skipped", &state.skipped_count),
+        ("packed", state.packer.packed_count()),
+        ("skipped", state.skipped_count.get()),
     ] {
-        collector.number(&ATTEMPTS, &[("result", result)], count.get());
+        collector.number(&ATTEMPTS, &[("result", result)], count);
     }
 }
 

@@ -225,7 +225,10 @@ impl RoomMaker {
         let mut failed = BTreeSet::new();
         let limit_bytes = capacity::limit_bytes(&self.shard).await;
         for _ in 0..PLANS_MAX {
-            pack::before_deleting(&self.shard, limit_bytes, wanted.ahead_bytes).await;
+            if !pack::must_delete(&self.shard, limit_bytes, wanted.ahead_bytes).await {
+                is_made = true;
+                break;
+            }
             let Some((plan, candidates)) = self.plan(limit_bytes, wanted, &failed).await else {
                 is_made = true;
                 break;
