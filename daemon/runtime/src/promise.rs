@@ -57,13 +57,6 @@ impl<T> Fulfil<T> {
     }
 }
 
-impl<T> Promise<T> {
-    /// Whether the value is there.
-    pub fn is_fulfilled(&self) -> bool {
-        lock(&self.slot).value.is_some()
-    }
-}
-
 impl<T> Future for Promise<T> {
     type Output = T;
 

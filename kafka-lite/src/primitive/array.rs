@@ -22,13 +22,10 @@ pub type ShortArray<T> = SmallVec<[T; 1]>;
 
 /// Reads the count of an array of `T` and charges its heap; `None` is null.
 fn checked_count<'a, T: Wire<'a>>(decoder: &mut Decoder<'a>) -> Result<Option<usize>, DecodeError> {
-    let Some(count) = decoder.length(LengthForm::Long)? else {
+    let element_bytes_min = T::bytes_min(decoder.version(), decoder.is_flexible()).max(1);
+    let Some(count) = decoder.array_count(element_bytes_min)? else {
         return Ok(None);
     };
-    let element_bytes_min = T::bytes_min(decoder.version(), decoder.is_flexible()).max(1);
-    if count.saturating_mul(element_bytes_min) > decoder.rest().len() {
-        return Err(decoder.error("a count that fits the remaining bytes", as_i64(count)));
-    }
     decoder.charge(count, size_of::<T>())?;
     Ok(Some(count))
 }
@@ -40,6 +37,22 @@ fn not_null<T>(value: Option<T>, decoder: &Decoder<'_>) -> Result<T, DecodeError
 fn encode_all<'a, T: Wire<'a>>(elements: &[T], encoder: &mut Encoder) -> Result<(), EncodeError> {
     encoder.put_length(Some(elements.len()), LengthForm::Long)?;
     elements.iter().try_for_each(|one| one.encode(encoder))
+}
+
+impl Decoder<'_> {
+    /// Reads the count of an array whose elements the caller decodes; `None` is null.
+    ///
+    /// # Errors
+    /// If that many elements of `element_bytes_min` each do not fit into the remaining bytes.
+    #[inline]
+    pub fn array_count(&mut self, element_bytes_min: usize) -> Result<Option<usize>, DecodeError> {
+        match self.length(LengthForm::Long)? {
+            Some(count) if count.saturating_mul(element_bytes_min) > self.rest().len() => {
+                Err(self.error("a count that fits the remaining bytes", as_i64(count)))
+            }
+            count => Ok(count),
+        }
+    }
 }
 
 impl Encoder {

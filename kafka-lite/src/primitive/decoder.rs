@@ -52,6 +52,11 @@ impl<'a> Decoder<'a> {
         self
     }
 
+    /// Switches between plain and compact lengths, for a value that begins with its version.
+    pub const fn set_flexible(&mut self, flexible: bool) {
+        self.flexible = flexible;
+    }
+
     /// Returns how many more elements the message may have.
     pub(crate) const fn elements_left(&self) -> usize {
         self.elements_left

@@ -395,12 +395,6 @@ impl Connection {
         }
     }
 
-    /// Bytes that wait to be sent.
-    #[must_use]
-    pub fn send_bytes(&self) -> usize {
-        self.out.len()
-    }
-
     /// Publishes of the client whose outcome is not known.
     #[must_use]
     pub fn waiting_publishes(&self) -> usize {

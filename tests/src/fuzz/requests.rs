@@ -96,14 +96,6 @@ pub fn corpus() -> Vec<Vec<u8>> {
     corpus
 }
 
-/// The request frames of the corpus, without their length.
-pub fn request_frames() -> Vec<Vec<u8>> {
-    let requests = corpus()
-        .into_iter()
-        .filter(|input| input.first() == Some(&0));
-    requests.map(|input| input[1..].to_vec()).collect()
-}
-
 fn add_request(frame: &[u8], corpus: &mut Vec<Vec<u8>>) {
     corpus.push([&[0], frame].concat());
     let Ok((header, body)) = RequestHeader::decode(frame) else {

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::order::CollectByInsert;
+use kafka_lite::primitive::{Decoder, Text, Wire};
 
 use super::offsets::TopicPartition;
 
@@ -35,8 +36,9 @@ pub fn subscription(topics: &[String]) -> Vec<u8> {
 /// Topics of a subscription.
 #[must_use]
 pub fn subscribed_topics(bytes: &[u8]) -> Vec<String> {
-    let mut reader = Reader { rest: bytes };
-    reader.topics().unwrap_or_default()
+    let topics =
+        after_version(bytes).and_then(|mut decoder| Vec::<Text<'_>>::decode(&mut decoder).ok());
+    topics.into_iter().flatten().map(Text::into_owned).collect()
 }
 
 /// Bytes of an assignment.
@@ -59,8 +61,7 @@ pub fn assignment(partitions: &[TopicPartition]) -> Vec<u8> {
 /// Partitions of an assignment; none if there is none.
 #[must_use]
 pub fn assigned_partitions(bytes: &[u8]) -> Vec<TopicPartition> {
-    let mut reader = Reader { rest: bytes };
-    reader.partitions().unwrap_or_default()
+    decode_partitions(bytes).unwrap_or_default()
 }
 
 /// Gives every member, for each of its topics, a range of neighbouring partitions.
@@ -109,43 +110,20 @@ fn put_text(bytes: &mut Vec<u8>, text: &str) {
     }
 }
 
-/// Takes fields from the front; `None` where they end early.
-struct Reader<'a> {
-    rest: &'a [u8],
+fn after_version(bytes: &[u8]) -> Option<Decoder<'_>> {
+    let mut decoder = Decoder::new(bytes, 0, false);
+    i16::decode(&mut decoder).ok().map(|_| decoder)
 }
 
-impl Reader<'_> {
-    fn topics(&mut self) -> Option<Vec<String>> {
-        let _version = self.number::<2>().map(i16::from_be_bytes)?;
-        let count = self.number().map(i32::from_be_bytes)?;
-        (0..count).map(|_| self.text()).collect()
+fn decode_partitions(bytes: &[u8]) -> Option<Vec<TopicPartition>> {
+    let mut decoder = after_version(bytes)?;
+    let mut partitions = Vec::new();
+    for _ in 0..decoder.array_count(1).ok()?? {
+        let topic = Text::decode(&mut decoder).ok()?;
+        let indexes = Vec::<i32>::decode(&mut decoder).ok()?.into_iter();
+        partitions.extend(indexes.map(|index| TopicPartition::new(&topic, index)));
     }
-
-    fn partitions(&mut self) -> Option<Vec<TopicPartition>> {
-        let _version = self.number::<2>().map(i16::from_be_bytes)?;
-        let mut partitions = Vec::new();
-        for _ in 0..self.number().map(i32::from_be_bytes)? {
-            let topic = self.text()?;
-            for _ in 0..self.number().map(i32::from_be_bytes)? {
-                let number = self.number().map(i32::from_be_bytes)?;
-                partitions.push(TopicPartition::new(&topic, number));
-            }
-        }
-        Some(partitions)
-    }
-
-    fn number<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (number, rest) = self.rest.split_first_chunk()?;
-        self.rest = rest;
-        Some(*number)
-    }
-
-    fn text(&mut self) -> Option<String> {
-        let length = usize::try_from(self.number().map(i16::from_be_bytes)?).ok()?;
-        let (text, rest) = self.rest.split_at_checked(length)?;
-        self.rest = rest;
-        String::from_utf8(text.to_vec()).ok()
-    }
+    Some(partitions)
 }
 
 #[cfg(test)]

@@ -6,8 +6,10 @@
 //! Invariants        1. a length is checked against what is left before anything is allocated.
 //! Source            <https://kafka.apache.org/protocol#protocol_types>; KIP-482.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use kafka_lite::primitive::Uuid;
+use kafka_lite::primitive::{Decoder, Text, Uuid, Wire};
 use thiserror::Error;
 
 /// A record of `__consumer_offsets` whose bytes do not fit its format.
@@ -18,64 +20,47 @@ pub struct RecordError {
     pub field: &'static str,
 }
 
-/// Takes fields from the front of a byte slice.
-pub(super) struct Reader<'a> {
-    rest: &'a [u8],
-    flexible: bool,
-}
+/// A [`Decoder`] whose errors name the field of the record.
+pub(super) struct Reader<'a>(Decoder<'a>);
 
 impl<'a> Reader<'a> {
     /// Starts at the first byte, with plain lengths.
     pub(super) const fn new(bytes: &'a [u8]) -> Self {
-        Self {
-            rest: bytes,
-            flexible: false,
-        }
+        Self(Decoder::new(bytes, 0, false))
     }
 
     /// Changes to compact lengths and tagged fields from here on.
     pub(super) const fn set_flexible(&mut self, flexible: bool) {
-        self.flexible = flexible;
+        self.0.set_flexible(flexible);
     }
 
-    fn take(&mut self, field: &'static str, length: usize) -> Result<&'a [u8], RecordError> {
-        let (taken, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or(RecordError { field })?;
-        self.rest = rest;
-        Ok(taken)
-    }
-
-    fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], RecordError> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or(RecordError { field })?;
-        self.rest = rest;
-        Ok(*taken)
+    fn read<T: Wire<'a>>(&mut self, field: &'static str) -> Result<T, RecordError> {
+        T::decode(&mut self.0).map_err(|_| RecordError { field })
     }
 
     /// Reads an int8.
     pub(super) fn int8(&mut self, field: &'static str) -> Result<i8, RecordError> {
-        self.array(field).map(i8::from_be_bytes)
+        self.read(field)
     }
 
     /// Reads the 16 bytes of an id.
     pub(super) fn uuid(&mut self, field: &'static str) -> Result<Uuid, RecordError> {
-        self.array(field).map(Uuid)
+        self.read(field)
     }
 
     /// Reads a big-endian int16.
     pub(super) fn int16(&mut self, field: &'static str) -> Result<i16, RecordError> {
-        self.array(field).map(i16::from_be_bytes)
+        self.read(field)
     }
 
     /// Reads a big-endian int32.
     pub(super) fn int32(&mut self, field: &'static str) -> Result<i32, RecordError> {
-        self.array(field).map(i32::from_be_bytes)
+        self.read(field)
     }
 
     /// Reads a big-endian int64.
     pub(super) fn int64(&mut self, field: &'static str) -> Result<i64, RecordError> {
-        self.array(field).map(i64::from_be_bytes)
+        self.read(field)
     }
 
     /// Returns their number.
@@ -83,41 +68,7 @@ impl<'a> Reader<'a> {
         &mut self,
         field: &'static str,
     ) -> Result<usize, RecordError> {
-        let length = self.length(field, true)?.unwrap_or(0);
-        self.take(field, length).map(<[u8]>::len)
-    }
-
-    fn unsigned_varint(&mut self, field: &'static str) -> Result<u32, RecordError> {
-        let mut value = 0_u32;
-        for shift in [0_u32, 7, 14, 21, 28] {
-            let [byte] = self.array(field)?;
-            let bits = u32::from(byte & 0x7f);
-            let shifted = bits
-                .checked_shl(shift)
-                .filter(|shifted| shifted >> shift == bits);
-            value |= shifted.ok_or(RecordError { field })?;
-            if byte & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(RecordError { field })
-    }
-
-    /// Reads a length of the given plain width; `None` is null.
-    fn length(&mut self, field: &'static str, wide: bool) -> Result<Option<usize>, RecordError> {
-        let length = if self.flexible {
-            i64::from(self.unsigned_varint(field)?) - 1
-        } else if wide {
-            i64::from(self.int32(field)?)
-        } else {
-            i64::from(self.int16(field)?)
-        };
-        if length == -1 {
-            return Ok(None);
-        }
-        usize::try_from(length)
-            .map(Some)
-            .map_err(|_| RecordError { field })
+        Ok(self.read::<Option<&[u8]>>(field)?.map_or(0, <[u8]>::len))
     }
 
     /// Reads a string that may be null.
@@ -125,12 +76,11 @@ impl<'a> Reader<'a> {
         &mut self,
         field: &'static str,
     ) -> Result<Option<String>, RecordError> {
-        let Some(length) = self.length(field, false)? else {
-            return Ok(None);
-        };
-        let bytes = self.take(field, length)?;
-        let text = std::str::from_utf8(bytes).map_err(|_| RecordError { field })?;
-        Ok(Some(text.to_owned()))
+        match self.read::<Option<Text<'_>>>(field)? {
+            // The decoder has replaced bytes that are not UTF-8.
+            Some(Cow::Owned(_)) => Err(RecordError { field }),
+            text => Ok(text.map(Cow::into_owned)),
+        }
     }
 
     /// Reads a string.
@@ -140,8 +90,8 @@ impl<'a> Reader<'a> {
 
     /// Reads bytes; null counts as empty.
     pub(super) fn bytes(&mut self, field: &'static str) -> Result<Bytes, RecordError> {
-        let length = self.length(field, true)?.unwrap_or(0);
-        Ok(Bytes::copy_from_slice(self.take(field, length)?))
+        let bytes = self.read::<Option<&[u8]>>(field)?;
+        Ok(Bytes::copy_from_slice(bytes.unwrap_or_default()))
     }
 
     /// Reads the length of an array whose elements take at least `element_bytes_min` each.
@@ -150,15 +100,8 @@ impl<'a> Reader<'a> {
         field: &'static str,
         element_bytes_min: usize,
     ) -> Result<usize, RecordError> {
-        let count = self.length(field, true)?.unwrap_or(0);
-        let fits = count
-            .checked_mul(element_bytes_min)
-            .is_some_and(|min| min <= self.rest.len());
-        if fits {
-            Ok(count)
-        } else {
-            Err(RecordError { field })
-        }
+        let count = self.0.array_count(element_bytes_min);
+        Ok(count.map_err(|_| RecordError { field })?.unwrap_or(0))
     }
 
     /// Skips the tagged fields that end a struct of a flexible version.
@@ -171,21 +114,15 @@ impl<'a> Reader<'a> {
         &mut self,
         mut read: impl FnMut(u32, Self) -> Result<(), RecordError>,
     ) -> Result<(), RecordError> {
-        if !self.flexible {
+        if !self.0.is_flexible() {
             return Ok(());
         }
-        for _ in 0..self.unsigned_varint("tags")? {
-            let tag = self.unsigned_varint("tag")?;
-            let length = self.unsigned_varint("tag")?;
-            let length = usize::try_from(length).map_err(|_| RecordError { field: "tag" })?;
-            let rest = self.take("tag", length)?;
-            read(
-                tag,
-                Self {
-                    rest,
-                    flexible: true,
-                },
-            )?;
+        let count = self.0.tagged_field_count();
+        let corrupt = |_| RecordError { field: "tag" };
+        for _ in 0..count.map_err(|_| RecordError { field: "tags" })? {
+            let (tag, length) = self.0.tagged_field().map_err(corrupt)?;
+            let value = self.0.take(length).map_err(corrupt)?;
+            read(tag, Self(Decoder::new(value, 0, true)))?;
         }
         Ok(())
     }

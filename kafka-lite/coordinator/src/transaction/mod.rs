@@ -318,12 +318,6 @@ impl Coordinator {
         self.context.outputs.pop_front()
     }
 
-    /// Whether [`Self::poll_append`] has a record.
-    #[must_use]
-    pub fn has_appends(&self) -> bool {
-        !self.changed.is_empty() || !self.tombstones.is_empty()
-    }
-
     /// The next record to append. It covers all changes of its id so far, so it pays to take all
     /// requests that are at hand first.
     pub fn poll_append(&mut self) -> Option<Append> {
