@@ -30,6 +30,8 @@ def old_binary(commit: str = LAST_RELEASE) -> Path:
     if os.environ.get("TEST_SUITE") == "default":
         raise RuntimeError("an old release takes minutes to build: move the test to the long suite")
     release = "LAST_RELEASE" if commit == LAST_RELEASE else commit.upper()
+    # A shell cannot set a variable whose name begins with a digit.
+    release = f"RELEASE_{release}" if release[0].isdigit() else release
     if named := os.environ.get(f"{release}_BINARY"):
         return Path(named).resolve(strict=True)
     directory = ROOT / "target" / f"old-{commit}"

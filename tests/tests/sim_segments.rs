@@ -104,7 +104,7 @@ fn a_segment_keeps_what_it_promised_whatever_the_power_cut_takes() {
     let all = batches().concat();
     let mut operations = 0;
     for crash_at in 0.. {
-        for (loss, seed) in LOSSES.into_iter().zip(1..) {
+        for (loss, seed) in LOSSES.into_iter().zip(test_seeds::single(1)..) {
             let executor = Executor::new(seed);
             let disk = SimDisk::new(seed + crash_at * 10, &executor, 512);
             if crash_at > 0 {
@@ -355,7 +355,7 @@ fn check_state(seen: &State, expected: &State) {
 fn an_interrupted_compaction_loses_and_revives_nothing() {
     let mut last_operation = 0;
     for step in 0.. {
-        for (loss, seed) in LOSSES.into_iter().zip(1..) {
+        for (loss, seed) in LOSSES.into_iter().zip(test_seeds::single(1)..) {
             let executor = Executor::new(seed + step);
             let disk = SimDisk::new(seed + step * 10, &executor, 512);
             let (log, expected) = executor.block_on(fill(store(&disk))).unwrap();

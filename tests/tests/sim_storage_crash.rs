@@ -42,7 +42,8 @@ const FLUSH_MESSAGES: u64 = 9;
 /// The log that gets large appends alone with an even seed: the journal has only marks of it.
 const LARGE_LOG: i32 = 0;
 
-/// From this seed on the disk is flash: commits wait for their budget, and are compressed.
+/// With every second thousand of seeds, from this one on, the disk is flash: commits wait for their
+/// budget, and are compressed.
 const FLASH_SEED: u64 = 1000;
 
 type SimEngine = Engine<SimDisk, Executor>;
@@ -110,7 +111,7 @@ fn key(partition: i32) -> LogKey {
 /// Small numbers, so that sixty appends use the ring twice and fill segments.
 fn options(seed: u64) -> Options {
     Options {
-        is_flash: seed >= FLASH_SEED,
+        is_flash: seed % (2 * FLASH_SEED) >= FLASH_SEED,
         ring_files: 3,
         ring_file_bytes: 64 * 1024,
         commit_bytes: 16 * 1024,
@@ -435,7 +436,8 @@ fn crash_at_every_operation(seed: u64) {
 
 #[test]
 fn other_seeds_crash_at_random_operations() {
-    for seed in (100..160).chain(FLASH_SEED..FLASH_SEED + 10) {
+    let other_disk = test_seeds::shifted(0..10).map(|seed| seed + FLASH_SEED);
+    for seed in test_seeds::shifted(100..160).chain(other_disk) {
         let operations = operations_of(seed);
         let mut random = Random::new(seed, 9);
         for loss in LOSSES {

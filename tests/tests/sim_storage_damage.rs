@@ -486,9 +486,7 @@ fn simulate(seed: u64, options: Options) {
 
 #[test]
 fn a_single_node_continues_after_damage_and_reports_what_it_has_lost() {
-    let seeds = std::env::var("DAMAGE_SEEDS").unwrap_or_else(|_| "0..60".to_owned());
-    let (first, end) = seeds.split_once("..").expect("a range");
-    let mut failed: Vec<u64> = (first.parse().unwrap()..end.parse().unwrap()).collect();
+    let mut failed = Vec::from_iter(test_seeds::choose("DAMAGE_SEEDS", 0..60, 2000));
     failed.retain(|seed| std::panic::catch_unwind(|| simulate(*seed, options())).is_err());
     assert!(failed.is_empty(), "seeds {failed:?}");
 }

@@ -465,11 +465,7 @@ fn run(seed: u64) -> Coverage {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    let Ok(text) = std::env::var("SEEDS") else {
-        return SEEDS;
-    };
-    let (from, to) = text.split_once("..").expect("SEEDS=from..to");
-    from.parse().expect("a number")..to.parse().expect("a number")
+    test_seeds::choose("SEEDS", SEEDS, 600)
 }
 
 #[test]

@@ -178,9 +178,9 @@ impl Random {
 
 #[test]
 fn generated_documents_survive_every_accepted_change_of_a_json_schema() {
-    let seeds = std::env::var("SCHEMA_SEEDS").map_or(150, |count| count.parse().unwrap());
+    let seeds = test_seeds::choose("SCHEMA_SEEDS", 0..150, 1000);
     let (mut accepted, mut refused) = (0, 0);
-    for seed in 0..seeds {
+    for seed in seeds {
         let mut random = Random(seed);
         let old = random.schema(2);
         let mut new = old.clone();

@@ -175,6 +175,12 @@ fn compare_keys(
             && (range.end..model.committed_end()).any(|offset| record(offset).0 == key)
     };
     let is_visible = |offset: &i64| is_visible(world, model.number, *offset);
+    let was_patched = |offset| {
+        world
+            .corruption
+            .patched_offsets
+            .contains(model.number, offset)
+    };
     let latest: BTreeMap<_, _> = range.clone().filter(is_visible).map(record).collect();
     let found = found.iter().copied().filter(is_visible);
     let latest_found: BTreeMap<_, _> = found.map(record).collect();
@@ -183,6 +189,9 @@ fn compare_keys(
             Some((found, _)) if *found == offset => {}
             None if is_tombstone => world.count("removed tombstones"),
             Some((_, true)) if is_tombstone => {}
+            Some((old, _)) if is_tombstone && (was_patched(offset) || was_patched(*old)) => {
+                world.count(crate::known_failure::RETURNED_KEYS);
+            }
             other if is_tombstone => {
                 panic!(
                     "[deleted keys] {name}: key {key:?}, deleted at {offset}, is back: {other:?}"

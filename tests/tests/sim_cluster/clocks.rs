@@ -112,7 +112,7 @@ fn simulate(seed: u64) {
 
 #[test]
 fn one_wrong_clock_expires_nothing_and_is_named() {
-    for seed in 0..SEEDS {
+    for seed in test_seeds::shifted(0..SEEDS) {
         assert_eq!(play_alone(|| simulate(seed)).failure, None, "seed {seed}");
     }
 }

@@ -14,6 +14,7 @@ use kafka_lite::record_batch::BatchView;
 use replication::planted::Bug;
 use storage::AppendError;
 
+use crate::known_failure::{self, PatchedOffsets};
 use crate::moves::losses;
 use crate::node::{Ending, Hosted};
 use crate::scenario::{ms, node_id};
@@ -49,6 +50,7 @@ pub(crate) struct Corruption {
     journal: RefCell<Option<JournalFlip>>,
     /// A partition, and its offsets that no reachable node has intact.
     pub(crate) destroyed: RefCell<(usize, Range<i64>)>,
+    pub(crate) patched_offsets: PatchedOffsets,
     /// By node: what a rebuild has set aside.
     pub(crate) spares: RefCell<BTreeMap<usize, cluster::SpareLogs>>,
 }
@@ -207,14 +209,15 @@ fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
         world.report("flipped indexes", (hosted, &index));
         disk.flip_byte(&index, world.between(0, index_bytes - 1));
     }
+    let mut offsets = segment.base_offset..segment.next_offset;
     if !plan.is_compacted && world.happens(25) {
         world.report("truncated segments", (hosted, &path));
         disk.plant(&path, &bytes[..world.between(0, size - 1)]);
         node.crash(Ending::Kill, world.spread_ms(1000));
     } else if world.happens(25) {
         let active = log.segments().active.filter(|_| world.happens(70));
-        let base_offset = active.map_or(segment.base_offset, |active| active.base_offset);
-        let path = format!("{}/{base_offset:020}.log", log.directory());
+        offsets = active.map_or(offsets, |active| active.base_offset..active.next_offset);
+        let path = format!("{}/{:020}.log", log.directory(), offsets.start);
         world.report("unreadable segments", (hosted, &path));
         disk.set_unreadable(&path, true);
         if world.happens(70) {
@@ -234,6 +237,9 @@ fn corrupt_segment(world: &World, hosted: &Hosted) -> bool {
     let (partition, place) = (hosted.partition, (hosted.node, log.generation()));
     corruption.hit.borrow_mut().insert((partition, hosted.node));
     corruption.latest.borrow_mut().insert(partition, place);
+    corruption
+        .patched_offsets
+        .handle_damage(partition, hosted.node, offsets);
     true
 }
 
@@ -359,15 +365,11 @@ fn flip_journal(world: &World, node: usize) -> bool {
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
 fn corrupt_files_are_repaired_among_the_other_faults() {
     IS_ENABLED.set(true);
-    let is_chosen = std::env::var("CLUSTER_SEEDS").is_ok();
-    let seeds = if is_chosen {
-        crate::seeds()
-    } else {
-        DEFAULT_SEEDS
-    };
+    let seeds = crate::cluster_seeds(DEFAULT_SEEDS);
     let (mut total, mut failed) = (Counters::new(), Vec::new());
     for seed in seeds.clone() {
         let run = simulate(seed, false);
+        known_failure::print(seed, &run.counters);
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
         }
@@ -387,6 +389,16 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
         let missing: Vec<_> = missing.collect();
         assert!(missing.is_empty(), "never occurred: {missing:?}");
     }
+}
+
+/// A replica on a full disk patches a damaged tombstone from a peer that has dropped it.
+#[test]
+#[ignore = "lists the known failure in the report of the long suite"]
+fn the_seed_of_the_known_failure_has_no_other_fault() {
+    IS_ENABLED.set(true);
+    let run = simulate(524, false);
+    known_failure::print(524, &run.counters);
+    assert_eq!(run.failure, None);
 }
 
 #[test]

@@ -227,7 +227,7 @@ fn simulate(seed: u64) {
 
 #[test]
 fn no_copy_founds_a_second_cluster_or_displaces_a_member() {
-    for seed in 0..SEEDS {
+    for seed in test_seeds::shifted(0..SEEDS) {
         assert_eq!(play_alone(|| simulate(seed)).failure, None, "seed {seed}");
     }
 }

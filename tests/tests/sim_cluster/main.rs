@@ -33,6 +33,7 @@ mod fence;
 mod full_disk;
 mod housekeeping;
 mod identity;
+mod known_failure;
 mod liveness;
 mod mirroring;
 mod model;
@@ -171,12 +172,13 @@ fn explain(seed: u64) -> String {
     )
 }
 
+/// The seeds of a scenario that `CLUSTER_SEEDS` controls.
+fn cluster_seeds(fixed: Range<u64>) -> Range<u64> {
+    test_seeds::choose("CLUSTER_SEEDS", fixed, 600)
+}
+
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("CLUSTER_SEEDS") else {
-        return DEFAULT_SEEDS;
-    };
-    let (first, end) = text.split_once("..").expect("first..end");
-    first.parse().expect("a number")..end.parse().expect("a number")
+    cluster_seeds(DEFAULT_SEEDS)
 }
 
 #[test]

@@ -641,10 +641,14 @@ impl Observer for Listener {
                 world.handle_moment(Moment::Copy, self.node);
             }
             Event::Patched => {
+                let patched_offsets = &world.corruption.patched_offsets;
+                patched_offsets.handle_repair(self.partition, self.node, true);
                 self.handle_replaced(&world);
                 world.report("patches", (self.partition, self.node));
             }
             Event::Repaired => {
+                let patched_offsets = &world.corruption.patched_offsets;
+                patched_offsets.handle_repair(self.partition, self.node, false);
                 self.handle_replaced(&world);
                 world.report("repairs", (self.partition, self.node));
                 world.handle_moment(Moment::Copy, self.node);

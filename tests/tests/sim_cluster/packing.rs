@@ -46,9 +46,8 @@ async fn run(world: Rc<World>, hosted: Rc<Hosted>) {
 #[test]
 fn replicas_that_pack_their_segments_stay_equal() {
     IS_ENABLED.set(true);
-    let is_chosen = std::env::var_os("CLUSTER_SEEDS").is_some();
     let mut packed = 0;
-    for seed in if is_chosen { crate::seeds() } else { 0..2 } {
+    for seed in crate::cluster_seeds(0..2) {
         let run = crate::simulate(seed, false);
         assert!(run.failure.is_none(), "{}", crate::explain(seed));
         packed += run.counters.get("packed segments").copied().unwrap_or(0);

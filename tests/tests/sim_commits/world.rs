@@ -108,7 +108,7 @@ impl World {
 
     /// The same on eMMC with a flush budget.
     pub(crate) fn on_flash(commit_interval: CommitInterval) -> Rc<Self> {
-        let executor = Executor::new(1);
+        let executor = Executor::new(test_seeds::single(1));
         let disk = SimDisk::new(1, &executor, 4096);
         disk.set_model(DiskModel::EMMC);
         let options = Options {
@@ -129,7 +129,7 @@ impl World {
 
     /// The gateway of `./tests/bench card`, with 130 MB of memory. Its files all exist.
     pub(crate) fn as_in_benchmark(model: DiskModel, commit_interval: CommitInterval) -> Rc<Self> {
-        let executor = Executor::new(1);
+        let executor = Executor::new(test_seeds::single(1));
         let disk = SimDisk::new(1, &executor, 512);
         disk.set_model(DiskModel::NVME);
         let options = Options {
@@ -163,7 +163,7 @@ impl World {
         partitions: i32,
         slowdown: u32,
     ) -> Rc<Self> {
-        let executor = Executor::new(1);
+        let executor = Executor::new(test_seeds::single(1));
         let disk = SimDisk::new(1, &executor, 4096);
         disk.set_model(model);
         let options = Options {
@@ -270,7 +270,7 @@ impl World {
     pub(crate) fn start_open_loop(self: &Rc<Self>, per_second: u32, value_bytes: usize) {
         let (world, bytes) = (self.clone(), batch(0, value_bytes));
         self.executor.spawn(async move {
-            let mut random = Random::new(1, 7);
+            let mut random = Random::new(test_seeds::single(1), 7);
             for partition in 0.. {
                 let uniform = (random.below(10_000) + 1) as f64 / 10_000.0;
                 let gap = Duration::from_secs_f64(-uniform.ln() / f64::from(per_second));

@@ -157,11 +157,8 @@ fn search(usual_count: u64, history_of: fn(u64) -> History) {
     // `failure` replaces the panic hook of the process.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
-    let number = |name: &str, usual: u64| {
-        let value = std::env::var(name).ok();
-        value.map_or(usual, |value| value.parse().expect("a number"))
-    };
-    let (first, count) = (number("HISTORY_SEED", 1), number("HISTORIES", usual_count));
+    let first = test_seeds::number("HISTORY_SEED").unwrap_or_else(|| test_seeds::single(1));
+    let count = test_seeds::number("HISTORIES").unwrap_or(usual_count);
     // One history for each place.
     let mut found = BTreeMap::new();
     for seed in first..first + count {

@@ -1,7 +1,7 @@
 //! The controller's real planners and catalog, on a model of the nodes: no logs, Raft or links.
 //!
 //! Reading order     `site` (the model and its checks), this file (seeded runs), `cases`.
-//! Variables         `PLANNER_SEEDS=n` runs the seeds below n.
+//! Variables         `PLANNER_SEEDS=n` runs n seeds.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -115,9 +115,9 @@ fn run(seed: u64, kinds: &mut BTreeSet<&'static str>) {
 
 #[test]
 fn operations_and_faults_lose_no_replica_and_end_in_a_whole_cluster() {
-    let seeds = std::env::var("PLANNER_SEEDS").map_or(10, |count| count.parse().unwrap());
+    let seeds = test_seeds::choose("PLANNER_SEEDS", 0..10, 100);
     let mut kinds = BTreeSet::new();
-    for seed in 0..seeds {
+    for seed in seeds {
         run(seed, &mut kinds);
     }
     assert_eq!(kinds, BTreeSet::from(KINDS));

@@ -245,14 +245,9 @@ fn simulate(seed: u64) -> Vec<Step> {
 
 #[test]
 fn a_damaged_object_costs_at_most_its_evicted_records() {
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse::<u64>().unwrap())
-    };
-    let all = 0..number("TIER_SEEDS").unwrap_or(16);
+    let all = test_seeds::choose("TIER_SEEDS", 0..16, 1000);
     let (mut steps, mut failed) = (Vec::new(), Vec::new());
-    for seed in number("TIER_SEED").map_or(all, |seed| seed..seed + 1) {
+    for seed in test_seeds::number("TIER_SEED").map_or(all, |seed| seed..seed + 1) {
         match catch_unwind(|| simulate(seed)) {
             Ok(done) => steps.extend(done),
             Err(_) => failed.push(seed),

@@ -334,9 +334,9 @@ fn simulate(seed: u64) -> Vec<Step> {
 
 #[test]
 fn acknowledged_records_survive_faults_failovers_and_clones() {
-    let seeds = std::env::var("TIER_SEEDS").map_or(24, |text| text.parse().unwrap());
+    let seeds = test_seeds::choose("TIER_SEEDS", 0..24, 1000);
     let (mut steps, mut failed) = (Vec::new(), Vec::new());
-    for seed in 0..seeds {
+    for seed in seeds {
         match catch_unwind(|| simulate(seed)) {
             Ok(done) => steps.extend(done),
             Err(_) => failed.push(seed),

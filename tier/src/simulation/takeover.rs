@@ -280,13 +280,10 @@ fn simulate(seed: u64) -> usize {
 
 #[test]
 fn no_takeover_orphans_or_mixes_records() {
-    let seeds = std::env::var("TIER_SEEDS").map_or(12, |text| text.parse().unwrap());
+    let seeds = test_seeds::choose("TIER_SEEDS", 0..12, 1000);
     let run =
         |seed| catch_unwind(|| simulate(seed)).unwrap_or_else(|_| panic!("seed {seed} has failed"));
-    assert!(
-        (0..seeds).map(run).sum::<usize>() > 0,
-        "no claim was refused"
-    );
+    assert!(seeds.map(run).sum::<usize>() > 0, "no claim was refused");
 }
 
 #[test]

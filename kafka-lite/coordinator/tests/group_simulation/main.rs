@@ -34,14 +34,9 @@ fn run(seed: u64, steps: u64) -> (u64, u64) {
 
 /// `GROUP_SEED=7` runs one seed; `GROUP_SEEDS=1000` runs that many.
 fn seeds() -> std::ops::Range<u64> {
-    let number = |name: &str| {
-        std::env::var(name)
-            .ok()
-            .and_then(|text| text.parse::<u64>().ok())
-    };
-    match number("GROUP_SEED") {
+    match test_seeds::number("GROUP_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("GROUP_SEEDS").unwrap_or(40),
+        None => test_seeds::choose("GROUP_SEEDS", 0..40, 400),
     }
 }
 

@@ -346,9 +346,9 @@ impl History {
 
 #[test]
 fn stable_readers_get_exactly_the_committed_records() {
-    let seeds = std::env::var("TRANSACTION_SEEDS").map_or(20, |count| count.parse().unwrap());
+    let seeds = test_seeds::choose("TRANSACTION_SEEDS", 0..20, 200);
     let mut searches = 0;
-    for seed in 0..seeds {
+    for seed in seeds {
         let mut history = History::new(seed);
         for step in 0..400 {
             history.step();

@@ -292,10 +292,7 @@ fn explain(seed: u64) -> String {
 #[test]
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
 fn the_centre_has_every_record_once_and_in_order() {
-    let seeds = match std::env::var_os("CLUSTER_SEEDS") {
-        Some(_) => crate::seeds(),
-        None => DEFAULT_SEEDS,
-    };
+    let seeds = crate::cluster_seeds(DEFAULT_SEEDS);
     let (mut total, mut failed) = (Counters::new(), Vec::new());
     for seed in seeds.clone() {
         let run = simulate(seed, None, false);

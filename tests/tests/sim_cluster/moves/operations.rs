@@ -88,12 +88,8 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
 fn nodes_are_replaced_drained_and_removed_under_every_fault() {
     crate::planted::plant_from_environment(crate::planted::BUGS);
-    let is_chosen = std::env::var("CLUSTER_SEEDS").is_ok();
-    let seeds = if is_chosen {
-        crate::seeds()
-    } else {
-        DEFAULT_SEEDS
-    };
+    let seeds = crate::cluster_seeds(DEFAULT_SEEDS);
+    let is_chosen = seeds != DEFAULT_SEEDS;
     let (mut total, mut failed) = (Counters::new(), Vec::new());
     let is_long = seeds.clone().count() >= 30;
     // Few runs have a returned replica, so more follow until one does.

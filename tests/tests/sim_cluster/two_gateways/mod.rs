@@ -90,10 +90,7 @@ impl World {
 /// Runs the seeds, and a few more if that is needed for all of `required` to occur.
 #[expect(clippy::print_stdout, reason = "the counters, for --nocapture")]
 pub(crate) fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
-    let seeds = std::env::var("SITE_SEEDS").map_or(DEFAULT_SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("first..end");
-        first.parse().expect("a number")..end.parse().expect("a number")
-    });
+    let seeds = test_seeds::choose("SITE_SEEDS", DEFAULT_SEEDS, 100);
     let (mut total, mut failed) = (Counters::new(), Vec::new());
     let is_replay = seeds.clone().count() < DEFAULT_SEEDS.count();
     for seed in seeds.start..seeds.end + EXTRA_SEEDS_MAX {

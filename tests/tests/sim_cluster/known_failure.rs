@@ -1,0 +1,63 @@
+//! The one fault that is an accepted limit: a patch of a compacted log brings a deleted key back.
+//!
+//! What it is        the offsets that patches have replaced. A key that returns is excused only if
+//!                   its tombstone or its old value is among them, and the run then goes on with
+//!                   all other checks.
+//! Source            docs/internals/details/repair.md#limits
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use crate::world::Counters;
+
+/// The counter of excused keys.
+pub(crate) const RETURNED_KEYS: &str = "keys that a patch has brought back";
+
+/// The offsets of one damaged segment.
+struct Damage {
+    partition: usize,
+    node: usize,
+    offsets: Range<i64>,
+}
+
+#[derive(Default)]
+pub(crate) struct PatchedOffsets {
+    unrepaired: RefCell<Vec<Damage>>,
+    patched: RefCell<Vec<Damage>>,
+}
+
+impl PatchedOffsets {
+    pub(crate) fn handle_damage(&self, partition: usize, node: usize, offsets: Range<i64>) {
+        self.unrepaired.borrow_mut().push(Damage {
+            partition,
+            node,
+            offsets,
+        });
+    }
+
+    /// A repair is either a patch or a copy of the leader's log.
+    pub(crate) fn handle_repair(&self, partition: usize, node: usize, is_patch: bool) {
+        let mut unrepaired = self.unrepaired.borrow_mut();
+        let is_repaired =
+            |damage: &mut Damage| (damage.partition, damage.node) == (partition, node);
+        let repaired: Vec<Damage> = unrepaired.extract_if(.., is_repaired).collect();
+        if is_patch {
+            self.patched.borrow_mut().extend(repaired);
+        }
+    }
+
+    /// Whether a patch on any node has replaced this offset. Copies pass its result on.
+    pub(crate) fn contains(&self, partition: usize, offset: i64) -> bool {
+        let covers =
+            |damage: &Damage| damage.partition == partition && damage.offsets.contains(&offset);
+        self.patched.borrow().iter().any(covers)
+    }
+}
+
+/// Prints the line by which the long suite lists a known failure.
+#[expect(clippy::print_stdout, reason = "the long suite reads it")]
+pub(crate) fn print(seed: u64, counters: &Counters) {
+    if counters.contains_key(RETURNED_KEYS) {
+        println!("KNOWN FAILURE seed {seed}: a patch has brought a deleted key back");
+    }
+}
