@@ -280,7 +280,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
 
 /// The crates that decide and do no I/O of their own.
 const CORES: [&str; 19] = [
-    "daemon/health",
+    "health",
     "sparkplug",
     "http-api",
     "schema",

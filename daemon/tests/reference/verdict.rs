@@ -122,7 +122,7 @@ const HARMLESS_LIMITS: &[&str] = &[
     "transform_skipped",
 ];
 
-/// The gauges of a state that the checks get as a typed fact. `daemon/health` tests those.
+/// The gauges of a state that the checks get as a typed fact. `health` tests those.
 const FACTS: &str = "cluster_disk_failing cluster_replicas_corrupt cluster_replicas_suspect \
                      disk_full disk_read_only journal_failed journal_incomplete memory_tight \
                      partitions_leaderless partitions_stopped shards_silent state_batches_skipped \
@@ -149,7 +149,7 @@ fn warns(metric: &str, limit: &str, step: u64) -> bool {
 #[test]
 fn every_metric_that_the_checks_follow_exists() {
     let declared = Vec::from_iter(metrics::declared().into_iter().map(|one| one.0));
-    for file in files("daemon/health/src", ".rs") {
+    for file in files("health/src", ".rs") {
         for name in read(&file)
             .split('"')
             .filter(|one| one.starts_with("sluice_"))
@@ -179,7 +179,7 @@ fn the_verdict_reacts_to_every_metric_of_a_refusal_or_a_loss() {
     assert!(examined >= 25, "only {examined} metrics were examined");
     assert!(
         ignored.is_empty(),
-        "add these to daemon/health/src/incidents.rs or to a check: {ignored:#?}"
+        "add these to health/src/incidents.rs or to a check: {ignored:#?}"
     );
 }
 
