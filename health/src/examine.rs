@@ -48,6 +48,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
             .map(|(detail, advice)| Finding::warning("configuration", detail).advise(advice)),
     );
     findings.extend(takeovers::examine(facts));
+    findings.extend(facts.shards.iter().flat_map(|shard| shard.routes.clone()));
     findings.extend(crate::mqtt::examine(facts));
     findings.extend(node::clock(facts));
     findings.extend(crate::readers::examine(facts));

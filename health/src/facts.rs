@@ -90,6 +90,8 @@ pub struct ShardFacts {
     pub contested_ids: Vec<(String, Contest)>,
     /// Dropped MQTT messages, and problems of the rules.
     pub mqtt_intake: crate::mqtt::Intake,
+    /// Redacted fields that leave or are held back, and readings left behind; only on shard 0.
+    pub routes: Vec<crate::Finding>,
     /// The readers of the partitions that it leads.
     pub readers: storage::readers::Report,
     /// Open Kafka connections.

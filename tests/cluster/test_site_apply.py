@@ -106,7 +106,8 @@ def test_no_message_of_a_busy_client_passes_a_redaction_that_moves(tmp_path, cen
         tasks = [pool.submit(publish, one) for one in [connect(node) for node in site.nodes]]
         try:
             for number in range(1, 21):
-                text = settings(centre, f"t{number % 3 % 2}").replace("ssn", f"ssn,f{number}")
+                fields = ",".join(["ssn", *(f"f{index}" for index in range(number))])
+                text = settings(centre, f"t{number % 3 % 2}").replace("ssn", fields)
                 apply(site.nodes[number % 3], text)
         finally:
             is_over.set()

@@ -60,11 +60,15 @@ def variants(files):
     tuning |= {"keep.after.mirrored.ms": 60_000, "status.interval": 60, "status.topic": "fleet"}
     forward = {"retain": False, "message.max.bytes": "1M", "in.flight.max": 7, "keep.ms": 60_000}
     forward |= {"rate.messages.per.second": 9000, "rate.bytes.per.second": "9M"}
+    tuning |= {"unredacted": [ALARMS]}
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
+    session |= {"unredacted": [ALARMS]}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}
     remote |= {"topic.prefix": "cloud/", "will.topic": "state", "will.retain": False}
     remote |= {"topic.strip": "in/"}
-    inline = {"output.topics": None, "builtin": "redact", "var.FIELDS": "absent"}
+    # Not a redaction, which could not be changed back without the key `unredacted`.
+    inline = {"output.topics": None, "builtin": "filter", "var.FIELDS": None}
+    inline |= {"var.WHERE": "absent > 0", "var.MISSING": "pass", "var.NOT_JSON": "pass"}
     as_module = {"builtin": None, "file": f"{files}/identity.wasm", "timeout.ms": 5000}
     return {
         "mirror tuning": Variant(OF_MIRROR, tuning),
@@ -212,6 +216,9 @@ def change_and_change_back(life, chance, name):
     put_in_force(life, chance, is_applied)
     if is_applied:
         life.retry(lambda: plant.cli("site", "rollback", "--to-files"), "the return to the files")
+    if "mqtt.rules" in variant.keys:
+        # The usual rule is narrower, and the mirror does not forward the catch-all topic.
+        life.retry(lambda: plant.cli("site", "accept"), "`sluice site accept`")
     life.pass_time(5 * MINUTE)
     life.step()
     if variant.keys.get("name") == "renamed":

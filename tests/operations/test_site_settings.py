@@ -64,7 +64,8 @@ def test_each_kind_of_setting_changes_under_connected_clients(gateway, centre, w
         for number, field in enumerate("xy", 1):
             text = f'mqtt.rules = "plant/# -> {field}"\n' + redaction(field)
             text += bridge_table(cloud.port, **{"forward.prefix": f"{field}/"})
-            change(gateway, way, text + mirror(centre.bootstrap, "a", field))
+            # The second change ends the redaction of the first.
+            change(gateway, way, text + mirror(centre.bootstrap, "a", field, unredacted=["a"]))
             value = f'{{"x":{number},"y":{number}}}'
             producer.produce("a", 0, batch(records_of([value])))
             expected.append(value.replace(f'"{field}":{number}', f'"{field}":null'))
@@ -275,8 +276,9 @@ def test_a_thousand_reloads_stay_inside_the_memory_limit(gateway, centre):
         for number in range(1, count + 1):
             text = f'mqtt.rules = "plant/# -> a; other/{number} -> a"\n' + redaction(f"f{number}")
             if number % 10 != 5:
-                text += mirror(centre.bootstrap, "a", "b", **{"batch.bytes": 10_000 + number})
-                text += bridge_table(cloud.port, **{"keep.alive.seconds": 10 + number})
+                keys = {"unredacted": ["*"]}
+                text += mirror(centre.bootstrap, "a", "b", **keys, **{"batch.bytes": 9999 + number})
+                text += bridge_table(cloud.port, **keys, **{"keep.alive.seconds": 10 + number})
                 text += table("transform", copy | {"var.NUMBER": number})
             change(gateway, "reload", text)
             values.append(f'{{"n":{number}}}')

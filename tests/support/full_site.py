@@ -232,6 +232,8 @@ class FullSite(Cluster):
             "schemas.url": self.registry(self.centre).url,
             "schemas.password.file": password,
         }
+        # Each workload deletes its redaction when it ends.
+        node.settings["tier.unredacted"] = keys["unredacted"] = ["*"]
         node.tables += table("mirror", MIRROR | keys)
         node.confine(self._stack)
 

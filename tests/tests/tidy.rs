@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 34] = [
+const ARROWS: [(&str, &[&str]); 35] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -38,6 +38,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
     ("bridge", &["kafka-lite", "mirror"]),
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite", "sparkplug"]),
+    ("routes", &["kafka-lite", "mqtt", "transform"]),
     ("security", &["kafka-lite", "mqtt"]),
     ("sparkplug", &["kafka-lite"]),
     ("http-api", &["kafka-lite"]),
@@ -99,6 +100,7 @@ const ARROWS: [(&str, &[&str]); 34] = [
             "health",
             "kafka-lite",
             "replication",
+            "routes",
             "security",
             "storage",
             "tier",
@@ -279,7 +281,8 @@ const ARROWS: [(&str, &[&str]); 34] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 19] = [
+const CORES: [&str; 20] = [
+    "routes",
     "health",
     "sparkplug",
     "http-api",

@@ -5,7 +5,7 @@ from support.forwarding import bridge_table
 from support.producers import produce
 from support.readers import mirror_table, wait_for_readers
 from support.site_settings import apply
-from support.transforms import deploy_builtin, read_until
+from support.transforms import deploy, deploy_builtin, read_until
 
 FLAGS = "--var WHERE=>0 --output-topic out --input-topic"
 NOTHING = "# No settings.\n"
@@ -67,15 +67,14 @@ def test_a_rule_names_what_its_messages_leave_behind(broker):
     assert warnings_of(broker, rule + mirror_table(topic="*") + alarms + table("u", "a")) == []
 
 
-def test_a_new_uplink_beside_a_redaction_is_named(broker):
+def test_a_new_uplink_beside_a_module_is_named(broker):
     text = mirror_table(topic="mqtt")
     apply(broker, text, "--force")
-    flags = "--var FIELDS=ssn --input-topic mqtt --on mirror --mirror hq"
-    deploy_builtin(broker, "r", "redact", flags)
+    deploy(broker, "r", "redact", "--input-topic mqtt --on mirror --mirror hq")
     text += mirror_table(name="two", topic="*") + mirror_table(name="unrelated", topic="other")
     text += bridge_table(free_port())
     warnings = apply(broker, text, "--force")["warnings"]
-    assert [one.split(" forwards ")[0] for one in warnings] == ["mirror two", "bridge cloud"]
+    assert [one.split(" gets ")[0] for one in warnings] == ["mirror two", "bridge cloud"]
     assert warnings_of(broker, text + table()) == []
 
 

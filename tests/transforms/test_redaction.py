@@ -31,7 +31,7 @@ def assert_redacted(centre, topic):
 @pytest.mark.parametrize("kind", [pytest.param("builtin", marks=pytest.mark.default), "module"])
 def test_copies_inherit_the_transform_on_the_mirror_or_are_reported(tmp_path, kind):
     with Broker(tmp_path / "centre") as centre, LimitedBroker() as scada:
-        bridge = bridge_table(scada.port, **{"forward.message.max.bytes": 1000})
+        bridge = bridge_table(scada.port, unredacted=["mqtt"], **{"forward.message.max.bytes": 1000})
         with Broker(tmp_path / "gateway", {}, mirror_table(centre) + bridge) as gateway:
             (deploy if kind == "module" else deploy_builtin)(gateway, "pii", "redact", ON_MIRROR)
             deploy_builtin(gateway, "thin", "downsample", "-i mqtt -o thin --var INTERVAL=1m")
@@ -120,7 +120,8 @@ def test_a_copy_keeps_its_redaction_without_its_writer_and_beside_its_own_transf
 def test_a_moved_transform_and_a_bridges_prefix_are_examined_too(tmp_path):
     def site(rules, topic, prefix):
         keys = {"name": "pii", "builtin": "redact", "on": "ingest", "var.FIELDS": "ssn"}
-        bridge = bridge_table(other.mqtt_port, filters=["p/#"], **{"topic.prefix": prefix})
+        inbound = {"filters": ["p/#"], "topic.prefix": prefix, "unredacted": ["*"]}
+        bridge = bridge_table(other.mqtt_port, **inbound)
         transform = table("transform", keys | {"input.topic": topic})
         return f'mqtt.rules = "{rules}"\n{transform}{bridge}'
 

@@ -67,6 +67,9 @@ pub trait Logs {
     /// # Errors
     /// `Local`.
     async fn read(&self, log: LogKey, offset: i64) -> Result<LogPiece, TierError>;
+
+    /// Whether the records of a log with this key may go to the bucket.
+    fn may_save(&self, log: LogKey, key: &[u8]) -> bool;
 }
 
 /// What one read returns.
@@ -384,7 +387,10 @@ impl<S: Store> Upload<'_, S> {
                 let mut hasher = DefaultHasher::new();
                 let key = record.key.unwrap_or_default();
                 hasher.write(key);
-                match record.value.filter(|_| key.starts_with(key_prefix)) {
+                match record
+                    .value
+                    .filter(|_| key.starts_with(key_prefix) && logs.may_save(log, key))
+                {
                     Some(_) => latest.insert(hasher.finish(), record.offset),
                     None => latest.remove(&hasher.finish()),
                 };

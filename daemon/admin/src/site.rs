@@ -1,11 +1,11 @@
-//! `GET /site`, `POST /site/apply` and `POST /site/rollback`
+//! `GET /site` and `/site/routes`; `POST /site/apply`, `/site/rollback` and `/site/accept`
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
-use axum::extract::{Extension, State};
+use axum::extract::{Extension, RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -14,6 +14,7 @@ use config::value::printable;
 use node::readers::{self, Report};
 use node::shard::Shard;
 use node::site::apply::{self, Action, Outcome, Refusal};
+use node::site::routes::{Route, accept, for_owner};
 use security::access::Resource;
 use security::acl::Operation;
 use serde::Deserialize;
@@ -48,11 +49,68 @@ struct RollbackRequest {
     to_files: bool,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct AcceptRequest {
+    topic: Option<String>,
+}
+
 pub(super) fn routes() -> Router<Arc<Admin>> {
     Router::new()
         .route("/site", get(export))
         .route("/site/apply", post(apply))
         .route("/site/rollback", post(rollback))
+        .route("/site/routes", get(list_routes))
+        .route("/site/accept", post(accept_gaps))
+}
+
+async fn list_routes(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    if let Err(denial) = caller.require(Operation::DescribeConfigs, Resource::CLUSTER) {
+        return denial.into_response();
+    }
+    let query = query.unwrap_or_default();
+    let mut pairs = form_urlencoded::parse(query.as_bytes());
+    let name = pairs.find(|(key, value)| key == "name" && !value.is_empty());
+    let routes = match admin.control.ask(0, |shard| for_owner(shard)).await {
+        Ok(Ok(routes)) => routes,
+        Ok(Err(refusal)) => return refuse(refusal),
+        Err(no_answer) => return failed(&no_answer),
+    };
+    let (listed, omitted) = match routes.describe(name.as_ref().map(|(_, name)| &**name)) {
+        Ok(described) => described,
+        Err(reason) => return refuse(Refusal::Invalid(reason)),
+    };
+    let mut lines = Vec::from_iter(listed.iter().flat_map(Route::lines));
+    if omitted > 0 {
+        lines.push(format!(
+            "{omitted} more topics are not shown; ask for them by name"
+        ));
+    }
+    axum_json(&json!({ "routes": listed, "omitted_topics": omitted, "lines": lines }))
+}
+
+async fn accept_gaps(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    body: Body,
+) -> Response {
+    let request: AcceptRequest = match read(body).await {
+        Ok(request) => request,
+        Err(refusal) => return refuse(refusal),
+    };
+    let accepting = |shard| async move { accept(&shard, request.topic).await };
+    match admin.control.run(0, accepting).await {
+        Ok(Ok(accepted)) => {
+            caller.detail.get_or_init(|| accepted.join("; "));
+            axum_json(&json!({ "accepted": accepted }))
+        }
+        Ok(Err(refusal)) => refuse(refusal),
+        Err(no_answer) => failed(&no_answer),
+    }
 }
 
 async fn export(State(admin): State<Arc<Admin>>, Extension(caller): Extension<Caller>) -> Response {

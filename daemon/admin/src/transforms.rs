@@ -144,8 +144,8 @@ pub(super) async fn resume(State(admin): State<Arc<Admin>>, Path(name): Path<Str
 /// `POST /transforms/NAME/delete`
 pub(super) async fn delete(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Response {
     on_home_shard(&admin, async move |shard| {
-        manage::delete(&shard, name).await?;
-        Ok(json!({}))
+        let notices = manage::delete(&shard, name).await?;
+        Ok(json!({ "notices": notices }))
     })
     .await
 }

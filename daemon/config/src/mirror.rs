@@ -61,6 +61,9 @@ const KEYS: &[Key] = &[
             ];
             set(&mut mirror.mapping, one_of(text, &mappings))
         }),
+    Key::array("unredacted", UNSET, "PATTERNS",
+        "Topics that it may forward with fields that a transform redacts, or has redacted",
+        |mirror, values| set(&mut mirror.unredacted, each(values, pattern))),
     Key::new("create.topics", "true", "true|false",
         "Create a missing target topic for its first record",
         |mirror, text| set(&mut mirror.create_topics, boolean(text))),
@@ -215,6 +218,8 @@ pub struct MirrorConfig {
     pub target: TargetName,
     /// `partitions`
     pub mapping: PartitionMapping,
+    /// `unredacted`
+    pub unredacted: Vec<String>,
     /// `create.topics`
     pub create_topics: bool,
     /// `compression`
@@ -312,6 +317,7 @@ impl Default for MirrorConfig {
             topics: vec!["*".to_owned()],
             target: TargetName::default(),
             mapping: PartitionMapping::Sticky,
+            unredacted: Vec::new(),
             create_topics: true,
             compression: Compression::Zstd,
             batch_bytes: mirror::limits::BATCH_BYTES_DEFAULT,

@@ -16,7 +16,7 @@ use mqtt::message::Qos;
 
 use super::keys::uplink::{proxy_keys, tls_keys};
 use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};
-use super::mirror::{filled_in, name};
+use super::mirror::{each, filled_in, name, pattern};
 use super::mqtt_forward::{self, ForwardConfig};
 use super::proxy::ProxyConfig;
 use super::tables::Table;
@@ -84,6 +84,10 @@ const KEYS: &[Key] = &[
         "Levels such as site-7/ that are removed from the received topics of the filters that \
          begin with them, before topic.prefix is added",
         |bridge, text| set(&mut bridge.topic_strip, stripped_levels(text))),
+    Key::array("unredacted", UNSET, "PATTERNS",
+        "Kafka topics whose messages it may forward with fields that a transform redacts, or has \
+         redacted",
+        |bridge, values| set(&mut bridge.unredacted, each(values, pattern))),
     Key::new("keep.alive.seconds", "30", "DURATION",
         "5 s to an hour; the connection times out after two periods without a byte",
         |bridge, text| {
@@ -186,6 +190,8 @@ pub struct BridgeConfig {
     pub keep_alive: Duration,
     /// `forward` and `forward.*`
     pub forward: ForwardConfig,
+    /// `unredacted`
+    pub unredacted: Vec<String>,
 }
 
 impl Default for BridgeConfig {
@@ -209,6 +215,7 @@ impl Default for BridgeConfig {
             topic_strip: String::new(),
             keep_alive: Duration::from_secs(30),
             forward: ForwardConfig::default(),
+            unredacted: Vec::new(),
         }
     }
 }

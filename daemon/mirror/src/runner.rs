@@ -25,6 +25,7 @@ use node::partition::Partition;
 use node::readers::{Lag, ReaderKind, Report};
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, SharedLink};
+use node::site::routes::{self, Destination};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
 use runtime::task;
@@ -415,6 +416,8 @@ impl Runner {
         range: Range<i64>,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, String> {
+        let destination = Destination::Mirror(self.config.name.clone());
+        routes::current(&self.shard).admit(&destination, partition.topic())?;
         let (first, end) = (range.start, range.end);
         // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
         if partition.last_stable_offset() < end.min(partition.high_watermark()) {

@@ -54,6 +54,7 @@ pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
         ..ShardFacts::default()
     };
     facts.readers = crate::readers::of_shard(shard);
+    facts.routes = crate::site::routes::findings(shard);
     let readers = facts.readers.readers.iter();
     facts.forwarding.waits = readers
         .map(|one| (one.reader.clone(), one.lag.waited_seconds))

@@ -68,6 +68,22 @@ pub(crate) fn reads_site(catalog: &CatalogSnapshot, node: i32) -> bool {
     value.is_some_and(|value| value.is_empty() || site_version(value).is_some())
 }
 
+/// Whether all data nodes that are up have registered this node's mirrors, MQTT settings and
+/// transforms. It reads the declared modules.
+pub(crate) fn are_routes_shared(shard: &Shard) -> bool {
+    if !shard.is_clustered() {
+        return true;
+    }
+    let [mirrors, mqtt, transforms, ..] = shard.settings().shared_checksums();
+    let own = [mirrors, mqtt, transforms].map(u32::to_be_bytes).concat();
+    shard.catalog().entries(SPACE).all(|(node, value)| {
+        let is_up = node
+            .parse()
+            .is_ok_and(|node| crate::peers::is_up(shard, node));
+        !is_up || value.is_empty() || value.starts_with(&own)
+    })
+}
+
 /// The host name of a node, if it has registered one.
 pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Option<String> {
     if node == shard.node_id() {

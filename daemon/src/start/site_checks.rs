@@ -14,6 +14,7 @@ use config::{Config, load};
 use kafka_lite::order::StableSort;
 use node::shard::{Process, Shard};
 use node::site::apply::PROBE_TIMEOUT;
+use node::site::routes::{self, Review};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
@@ -41,23 +42,25 @@ pub(super) fn read_file(
     Ok(proposed)
 }
 
-/// The configuration that the node would run with, and warnings about it. With `needs_files`, the
-/// passwords and certificates of changed uplinks must be usable.
+/// The configuration that the node would run with, and what the change does. With `needs_files`,
+/// the passwords and certificates of changed uplinks must be usable.
 pub(super) async fn check(
     admin: &Admin,
     proposed: Arc<Config>,
     needs_files: bool,
-) -> Result<(Arc<Config>, Vec<String>), String> {
+) -> Result<(Arc<Config>, Review), String> {
     let process = Arc::clone(&admin.process);
     let checked = blocking(move || check_on_disk(&process, &proposed, needs_files));
-    let (next, mut warnings) = checked.await?;
+    let (next, warnings) = checked.await?;
     let settings = Arc::clone(&next);
     let on_shard = admin.control.run(0, |shard: Rc<Shard>| async move {
-        let checked = transform_service::manage::check_settings(&shard, &settings);
-        checked.map(|lines| [lines, mqtt_server::rules::bypasses(&shard, &settings)].concat())
+        let of_transforms = transform_service::manage::check_settings(&shard, &settings)?;
+        let mut review = routes::check_settings(&shard, &settings)?;
+        let bypasses = mqtt_server::rules::bypasses(&shard, &settings);
+        review.warnings = [warnings, of_transforms, review.warnings, bypasses].concat();
+        Ok::<_, String>(review)
     });
-    warnings.extend(on_shard.await.map_err(|error| error.to_string())??);
-    Ok((next, warnings))
+    Ok((next, on_shard.await.map_err(|error| error.to_string())??))
 }
 
 fn check_on_disk(

@@ -108,10 +108,10 @@ impl SiteSettings {
         }
         let checked = site_checks::check(&self.admin, Arc::clone(&loaded), true).await;
         *lock(&process.site.reload_problem) = checked.is_err().then_some(REFUSED);
-        let (next, warnings) = checked?;
+        let (next, review) = checked?;
         state.own = loaded;
         if next != process.settings() {
-            warnings.iter().for_each(|line| warn!("{line}"));
+            review.warnings.iter().for_each(|line| warn!("{line}"));
             let changed = self.change(&mut state, next, source).await;
             changed.map_err(|error| error.to_string())?;
         }
@@ -237,7 +237,8 @@ impl SiteSettings {
                 |_| "its configuration files have an error; run `sluice config check` there",
             )?,
         };
-        let (next, mut warnings) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
+        let (next, review) = site_checks::check(&self.admin, proposed, tries_uplinks).await?;
+        let mut warnings = review.warnings;
         drop(state);
         match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
             Err(reason) if tries_uplinks => {
@@ -249,6 +250,7 @@ impl SiteSettings {
             text: next.site_text.to_stored(),
             changes: changes::between(&current, &next),
             warnings,
+            routes: review.difference,
             own_checksum: own.site_text.checksum(),
             failed_uplinks: match tries_uplinks {
                 true => site_checks::try_uplinks(&self.admin, &current, &next).await,

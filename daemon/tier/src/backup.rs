@@ -5,12 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
+use kafka_lite::catalog::{CatalogSnapshot, MQTT_RETAINED_TOPIC, SCHEMAS_TOPIC};
 use node::controller;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::{self, Call};
 use node::shard::Shard;
+use node::site::routes;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -137,6 +138,13 @@ impl Logs for Leaders<'_> {
             end_offset,
             term,
         })
+    }
+
+    fn may_save(&self, log: LogKey, key: &[u8]) -> bool {
+        let routes = routes::current(self.0);
+        let topic = routes.catalog().topic_by_id(&log.topic_id);
+        topic.is_some_and(|topic| &*topic.name != MQTT_RETAINED_TOPIC)
+            || routes.admits_retained(&String::from_utf8_lossy(key))
     }
 }
 

@@ -14,6 +14,7 @@ use node::housekeeping::{check_interval, evictable_end, keep_from};
 use node::losses::{Cause, Recipient, RecipientKind};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
+use node::site::routes::{self, Destination};
 use runtime::task;
 use storage::disk::Clock;
 use tier::TierError;
@@ -476,6 +477,7 @@ impl Log for LocalLog<'_> {
         // Compression runs on the shard, one block at a time.
         self.0.yield_now().await;
         let partition = &self.1.partition;
+        routes::current(self.0).admit(&Destination::Bucket, partition.topic())?;
         let read = partition
             .read_parts(offsets, Isolation::ReadCommitted, bytes_max, true)
             .await;

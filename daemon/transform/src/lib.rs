@@ -23,6 +23,7 @@ mod mirrored;
 mod modules;
 mod positions;
 mod redaction;
+mod routes;
 mod running;
 pub mod sandbox;
 pub mod status;
@@ -45,6 +46,7 @@ use node::partition::{Leadership, Partition};
 use node::readers::{self, PositionStore, Reader, ReaderKind};
 use node::shard::Shard;
 use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service};
+use node::site::routes::TransformList;
 use runtime::notify::Notify;
 use runtime::task;
 use storage::disk::Clock;
@@ -178,6 +180,14 @@ impl Service for TransformService {
     fn handle_settings_changed(&self, _shard: &Rc<Shard>, _previous: &config::Config) {
         self.is_current.set(false);
         self.changed.notify();
+    }
+
+    fn transform_list(
+        &self,
+        settings: &config::Config,
+        catalog: &CatalogSnapshot,
+    ) -> Option<TransformList> {
+        Some(routes::list(settings, catalog))
     }
 
     fn position_store(&self) -> Option<&dyn PositionStore> {

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::site::side_effects;
 use config::transform::{check_memory, check_mirror, start_once};
 use kafka_lite::catalog::Topic;
 use kafka_lite::primitive::Uuid;
@@ -28,7 +27,7 @@ pub use super::modules::HOME_SHARD;
 use super::modules::compiler;
 use super::running::{Backoff, release_idle_instances};
 use super::{
-    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, redaction, status, store,
+    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, routes, status, store,
     writer,
 };
 
@@ -95,6 +94,8 @@ pub async fn deploy(
         .and_then(|()| shard.check_share(&shard.settings(), share_bytes))
         .map_err(Refusal::Invalid)?;
 
+    let warnings = routes::check(shard, &name, Some(&definition)).map_err(Refusal::Invalid)?;
+
     let hashed = bytes.clone();
     let hash = compiler.helper.run(move || ModuleHash::of(&hashed)).await;
     // Kept to the end, so that the shards find it compiled.
@@ -136,7 +137,7 @@ pub async fn deploy(
     })?;
     notices.extend(replaced.and_then(|old| moved(&old.definition, &deployment.definition)));
     notices.extend(wait_until_applied(shard, &name).await);
-    notices.extend(redaction::warnings(shard, &shard.settings(), None));
+    notices.extend(warnings);
     Ok(Deployed {
         is_replacement: replaced.is_some(),
         notices,
@@ -166,12 +167,10 @@ fn moved(old: &Definition, new: &Definition) -> Option<String> {
 /// A declared transform conflicts with a deployed one, or something does not fit.
 pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String>, String> {
     let (current, catalog) = (shard.settings(), shard.catalog());
-    let mut warnings = redaction::warnings(shard, next, None);
+    let mut warnings = Vec::new();
     let all = deployments(&next.transforms, &catalog);
     let in_force = deployments(&current.transforms, &catalog);
-    let definitions = Vec::from_iter(all.values().map(|one| &one.definition));
     let both = [&*current, next];
-    warnings.extend(side_effects::warnings(both, &definitions, &catalog));
     for added in next
         .transforms
         .iter()
@@ -476,20 +475,21 @@ pub async fn set_paused(shard: &Rc<Shard>, name: String, is_paused: bool) -> Res
     Ok(())
 }
 
-/// Deletes a transform.
+/// Deletes a transform; returns notices.
 ///
 /// # Errors
-/// The transform does not exist, or the catalog cannot be changed now.
-pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<(), Refusal> {
+/// The transform does not exist, a redacted field would leave, or the catalog cannot be changed.
+pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<Vec<String>, Refusal> {
     // One that the configuration hides, or that cannot be decoded, can be deleted too.
     if shard.catalog().entry(DEPLOYMENTS, &name).is_none() {
         refuse_declared(&find(shard, &name)?)?;
     }
+    let warnings = routes::check(shard, &name, None).map_err(Refusal::Invalid)?;
     let entries = [DEPLOYMENTS, PAUSED].map(|space| (space, name.clone(), None));
     change(shard, move |_| Ok(entries.to_vec())).await?;
     info!(transform = name, "deleted a transform");
     wait_until_applied(shard, &name).await;
-    Ok(())
+    Ok(warnings)
 }
 
 /// The deployment of the transform `name`.

@@ -25,7 +25,7 @@ pub(super) fn on_mirror<'a>(
     );
     match lineage.on_mirror((mirror, topic), is_retry) {
         Ok(found) => Ok(found.and_then(|found| all.iter().find(|one| one.name() == found.name))),
-        Err(skipped) => Err(describe(skipped, (topic, true))),
+        Err(skipped) => Err(describe(skipped, topic)),
     }
 }
 
@@ -52,33 +52,11 @@ pub(super) fn topic_transforms(shard: &Shard, settings: &Config) -> Vec<TopicTra
     all.values().filter(is_required).map(describe).collect()
 }
 
-/// One warning for each derived topic that a mirror selects, and that does not pass the redaction
-/// of its source. With a `name`, only for that redaction.
-pub(super) fn warnings(shard: &Shard, settings: &Config, name: Option<&str>) -> Vec<String> {
-    let (catalog, mut warnings) = (shard.catalog(), Vec::new());
-    let all = deployments(&settings.transforms, &catalog);
-    let definitions = || all.values().map(|one| &one.definition);
-    let lineage = Lineage::new(definitions(), &copies::stored(&catalog));
-    for own in definitions().filter(|one| name.is_none_or(|name| name == one.name)) {
-        let mut mirrors = settings.mirrors.iter();
-        if let Some(mirror) = mirrors.find(|one| Some(&one.name) == own.mirror.as_ref()) {
-            let exposed = lineage.exposed_topics(own).into_iter();
-            let selected = exposed.filter(|(topic, _)| mirror.priority_of(topic).is_some());
-            warnings.extend(selected.map(|one| describe(own, one)));
-        }
-    }
-    warnings
-}
-
-fn describe(redaction: &Definition, (topic, is_held): (&str, bool)) -> String {
+fn describe(redaction: &Definition, topic: &str) -> String {
     let (name, source) = (&redaction.name, &redaction.input_topic);
-    let effect = if is_held {
-        "is held back, because it would bypass"
-    } else {
-        "bypasses"
-    };
     format!(
-        "topic {topic} is derived from {source} and {effect} transform {name}: give it a transform \
-         on the mirror that removes as much, or leave it out of the mirror's topics"
+        "topic {topic} is derived from {source} and is held back, because it would bypass \
+         transform {name}: give it a transform on the mirror that removes as much, or leave it out \
+         of the mirror's topics"
     )
 }

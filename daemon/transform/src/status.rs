@@ -302,17 +302,12 @@ pub async fn list(shard: &Rc<Shard>) -> Value {
     let all = deployments(&shard.settings().transforms, &catalog);
     let describe = |(name, deployment): (&String, &Deployment)| {
         let is_paused = catalog.entry(PAUSED, name).is_some();
-        let warnings = super::redaction::warnings(shard, &shard.settings(), Some(name));
-        transform_json(deployment, (is_paused, warnings), &shards)
+        transform_json(deployment, is_paused, &shards)
     };
     json!({"transforms": Vec::from_iter(all.iter().map(describe)), "silent_nodes": silent})
 }
 
-fn transform_json(
-    deployment: &Deployment,
-    (is_paused, warnings): (bool, Vec<String>),
-    shards: &[ShardStatus],
-) -> Value {
+fn transform_json(deployment: &Deployment, is_paused: bool, shards: &[ShardStatus]) -> Value {
     let definition = &deployment.definition;
     let parts = shards.iter().filter_map(|shard| {
         let mut transforms = shard.transforms.iter();
@@ -357,7 +352,7 @@ fn transform_json(
         "module_sha256": has_stored_module.then_some(deployment.module),
         "state": state,
         "fault": fault,
-        "warnings": ([warnings, occurrences.warnings()].concat()),
+        "warnings": occurrences.warnings(),
         "lag_records": (partitions.len() > 0).then_some(lag_records),
         "partitions": Vec::from_iter(partitions),
     });

@@ -6,6 +6,12 @@ use crate::filter::overlap;
 /// Fills the wildcards of an example. It is valid in a Kafka topic, and no real filter has it.
 const ANY_LEVEL: &str = "-any-level-";
 
+/// The publisher of an example. Its names are marks like those of the levels.
+const ANY_PUBLISHER: Publisher<'static> = Publisher {
+    client_id: "-any-level-c-",
+    user: Some("-any-level-u-"),
+};
+
 /// Messages that went to one Kafka topic and go elsewhere now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diversion<'a> {
@@ -17,7 +23,37 @@ pub struct Diversion<'a> {
     pub topic: String,
 }
 
+impl Diversion<'_> {
+    /// Whether its rule has `untransformed=true`.
+    #[must_use]
+    pub fn is_untransformed(&self) -> bool {
+        self.rule.is_some_and(Rule::is_untransformed)
+    }
+}
+
 impl Mapping {
+    /// Where the messages of an MQTT topic or filter go, for each rule that gets some of them.
+    #[must_use]
+    pub fn targets<'a>(&'a self, source: &str) -> Vec<Diversion<'a>> {
+        let filters = self.rules.iter().map(Rule::filter).chain([source]);
+        let levels_max = filters.map(|filter| filter.split('/').count()).max();
+        let target_of = |rule: Option<&'a Rule>| {
+            let filter = intersection(rule.map_or("#", Rule::filter), source)?;
+            let topic = examples(&filter, levels_max.unwrap_or(0) + 1).find_map(|example| {
+                let target = self.target(&example, ANY_PUBLISHER);
+                let taken_by = target.rule.and_then(|number| self.rules.get(number));
+                (taken_by == rule).then(|| pattern(&target.topic))
+            })?;
+            Some(Diversion {
+                rule,
+                filter,
+                topic,
+            })
+        };
+        let rules = self.rules.iter().map(Some).chain([None]);
+        rules.filter_map(target_of).collect()
+    }
+
     /// The filters of the rules that may write to a Kafka topic.
     pub(crate) fn filters_of(&self, topic: &str) -> impl Iterator<Item = &str> {
         let own = self.rules.iter().filter(move |rule| rule.may_make(topic));
@@ -54,6 +90,20 @@ impl Mapping {
         source: &str,
         prefixes: [&str; 2],
     ) -> Vec<Diversion<'a>> {
+        let mut found = self.moves(next, topic, source, prefixes);
+        found.retain(|diversion| !diversion.is_untransformed());
+        found
+    }
+
+    /// As [`Self::diversions_of`], including the rules with `untransformed=true`.
+    #[must_use]
+    pub fn moves<'a>(
+        &self,
+        next: &'a Self,
+        topic: &str,
+        source: &str,
+        prefixes: [&str; 2],
+    ) -> Vec<Diversion<'a>> {
         let filters = self.rules.iter().chain(&next.rules).map(Rule::filter);
         let depths = filters.chain([source]).map(|one| one.split('/').count());
         let (levels_max, [old_prefix, new_prefix]) = (depths.max().unwrap_or(0) + 1, prefixes);
@@ -63,9 +113,6 @@ impl Mapping {
         };
         let mut found: Vec<Diversion<'a>> = Vec::new();
         for rule in next.rules.iter().map(Some).chain([None]) {
-            if rule.is_some_and(Rule::is_untransformed) {
-                continue;
-            }
             let own = without_prefix(rule.map_or("#", Rule::filter), new_prefix);
             let Some(own) = own.and_then(|own| intersection(own, source)) else {
                 continue;
@@ -101,14 +148,9 @@ impl Mapping {
         topic: &str,
         [before, after]: [String; 2],
     ) -> Option<String> {
-        let (client_id, user) = (format!("{ANY_LEVEL}c-"), format!("{ANY_LEVEL}u-"));
-        let publisher = Publisher {
-            client_id: &client_id,
-            user: Some(&user),
-        };
         let (old, new) = (
-            self.target(&before, publisher),
-            next.target(&after, publisher),
+            self.target(&before, ANY_PUBLISHER),
+            next.target(&after, ANY_PUBLISHER),
         );
         let is_moved = new.rule.and_then(|number| next.rules.get(number)) == rule
             && ![old.topic.as_str(), topic].contains(&new.topic.as_str())
@@ -174,7 +216,9 @@ fn pattern(topic: &str) -> String {
     Vec::from_iter(first.into_iter().chain(rest)).join("*")
 }
 
-fn matches_pattern(pattern: &str, name: &str) -> bool {
+/// Whether a topic name matches a pattern in which `*` stands for any characters.
+#[must_use]
+pub fn matches_pattern(pattern: &str, name: &str) -> bool {
     let Some((front, last)) = pattern.rsplit_once('*') else {
         return pattern == name;
     };

@@ -19,7 +19,7 @@ use crate::limits::RULES_MAX;
 use crate::message::Message;
 use crate::view::MessageView;
 
-pub use self::compare::Diversion;
+pub use self::compare::{Diversion, matches_pattern};
 pub use self::outgoing::{Outgoing, OutgoingRule};
 pub use self::rule::{Rule, RuleError};
 
@@ -217,7 +217,8 @@ impl Mapping {
     }
 
     /// The text that [`Mapping::parse`] reads as these rules.
-    pub(crate) fn text(&self) -> String {
+    #[must_use]
+    pub fn text(&self) -> String {
         Vec::from_iter(self.rules.iter().map(Rule::text)).join("\n")
     }
 

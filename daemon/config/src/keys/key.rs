@@ -177,6 +177,7 @@ impl Key {
             || self.value.starts_with("USERS")
             || self.value.starts_with("RULES")
             || self.value.starts_with("ORIGINS")
+            || self.value.starts_with("PATTERNS")
     }
 
     /// The environment variable.

@@ -8,6 +8,7 @@ use tier::key::check_path;
 use super::Key;
 use super::values::{set, size, unless};
 use crate::HostPort;
+use crate::mirror::{each, pattern};
 use crate::value::{self, TimeUnit, clean, expected, one_of, path};
 
 /// `http://HOST[:PORT]` or `https://HOST[:PORT]`.
@@ -94,6 +95,13 @@ pub(super) static KEYS: &[Key] = &[
     Key::new("tier.link", "off", "MIRROR|off",
         "Mirror whose rate, monthly cap and windows also cover the bucket's traffic",
         |config, text| set(&mut config.tier.link, unless("off", text, name))),
+    Key::new("tier.unredacted", "off", "PATTERNS|off",
+        "Topics whose records and retained messages the bucket may get with fields that a \
+         transform redacts, or has redacted",
+        |config, text| {
+            let parsed = unless("off", text, |text| each(&[text.to_owned()], pattern));
+            set(&mut config.tier.unredacted, parsed.map(Option::unwrap_or_default))
+        }),
     Key::new("tier.rate.bytes.per.second", "off", "SIZE|off",
         "Limit on this node's uploads and downloads together",
         |config, text| {

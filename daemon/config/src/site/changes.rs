@@ -12,7 +12,7 @@ use crate::transform::TransformConfig;
 use crate::uplink::Uplink;
 
 /// Beginnings of the keys of a mirror or bridge that have no part in connecting and logging in.
-const OFFLINE_KEYS: [&str; 20] = [
+const OFFLINE_KEYS: [&str; 21] = [
     "batch.",
     "compression",
     "create.",
@@ -30,6 +30,7 @@ const OFFLINE_KEYS: [&str; 20] = [
     "status.",
     "target",
     "topic",
+    "unredacted",
     "when.",
     "will.",
     "windows",

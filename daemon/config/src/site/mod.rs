@@ -6,7 +6,6 @@
 pub mod changes;
 pub mod confine;
 pub mod history;
-pub mod side_effects;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -36,6 +36,8 @@ pub struct TierConfig {
     pub drops_oldest: bool,
     /// `link`: the mirror whose limits apply.
     pub link: Option<String>,
+    /// `unredacted`
+    pub unredacted: Vec<String>,
     /// `rate.bytes.per.second`
     pub rate_bytes_per_second: Option<u64>,
     /// `ssl.*.location`

@@ -17,6 +17,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigChange, ConfigOperation};
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
+use node::site::routes;
 
 use super::config_resource::{ResourceType, broker_of};
 use super::{Reply, RequestContext};
@@ -149,9 +150,10 @@ fn alter(
     validate_only: bool,
     answer: impl FnOnce(&[Wanted], Vec<Told>) + 'static,
 ) {
-    let asked = wanted.clone();
+    let (asked, routes) = (wanted.clone(), routes::current(shard));
     let altered = controller::change(shard, move |catalog, context| {
-        let (commands, faults) = plan(catalog, context, &asked, others);
+        let check = |command| routes::check_command(&routes, catalog.view(), command);
+        let (commands, faults) = plan(catalog, context, &asked, others, &check);
         (if validate_only { Vec::new() } else { commands }, faults)
     });
     request.connection.spawn(async move {
@@ -181,6 +183,7 @@ fn plan(
     context: &PlanContext,
     wanted: &[Wanted],
     others: Others,
+    check: &dyn Fn(Command) -> Result<Command, CatalogFault>,
 ) -> (Vec<Command>, Vec<Option<CatalogFault>>) {
     let layers = catalog
         .view()
@@ -198,7 +201,7 @@ fn plan(
         if repeated.contains(&key(resource)) {
             return Some(refusal("Each resource must appear at most once."));
         }
-        match plan_one(&mut planner, resource, others) {
+        match plan_one(&mut planner, resource, others).and_then(check) {
             Ok(command) => {
                 commands.push(command);
                 None
@@ -329,7 +332,7 @@ mod tests {
             partitions_max: usize::MAX,
             nodes_down: Vec::new(),
         };
-        let (commands, faults) = plan(&catalog, &context, wanted, others);
+        let (commands, faults) = plan(&catalog, &context, wanted, others, &Ok);
         for command in &commands {
             catalog.apply(command);
         }

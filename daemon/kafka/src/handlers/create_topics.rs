@@ -15,6 +15,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, DescribedConfig};
 use node::controller::{self, PlanContext};
 use node::shard::Shard;
+use node::site::routes;
 
 use super::cluster_view::make_room;
 use super::config_resource::CONFIGS_ANSWER_BYTES;
@@ -51,8 +52,10 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
     let wanted: Vec<Wanted> = body.topics.iter().map(Wanted::new).collect();
     let names: Vec<String> = wanted.iter().map(|topic| topic.name.clone()).collect();
     let (validate_only, timeout_ms) = (body.validate_only, body.timeout_ms);
+    let routes = routes::current(shard);
     let created = controller::change(shard, move |catalog, context| {
-        plan(catalog, context, &wanted, validate_only)
+        let check = |command| routes::check_command(&routes, catalog.view(), command);
+        plan(catalog, context, &wanted, validate_only, &check)
     });
     let shard = Rc::clone(shard);
     request.connection.spawn(async move {
@@ -113,6 +116,7 @@ fn plan(
     context: &PlanContext,
     wanted: &[Wanted],
     validate_only: bool,
+    check: &dyn Fn(Command) -> Result<Command, CatalogFault>,
 ) -> (Vec<Command>, Vec<Outcome>) {
     let assignments: Vec<Vec<(i32, &[i32])>> = wanted
         .iter()
@@ -150,6 +154,7 @@ fn plan(
     let planned = context
         .planner(catalog, layers)
         .create_topics(&topics, topic_ids);
+    let planned = Vec::from_iter(planned.into_iter().map(|result| result.and_then(check)));
     let outcomes = planned.iter().map(|result| match result {
         Ok(command) => Ok(Created::new(command, validate_only)),
         Err(fault) => Err(fault.clone()),
@@ -273,7 +278,7 @@ mod tests {
             wanted("twice"),
             wanted("twice"),
         ];
-        let (commands, outcomes) = plan(&catalog, &context, &topics, false);
+        let (commands, outcomes) = plan(&catalog, &context, &topics, false, &Ok);
         assert_eq!(commands.len(), 1);
         let codes: Vec<_> = outcomes
             .iter()
@@ -301,7 +306,7 @@ mod tests {
     #[test]
     fn a_check_makes_no_command_and_no_id() {
         let (catalog, context) = one_node();
-        let (commands, outcomes) = plan(&catalog, &context, &[wanted("a")], true);
+        let (commands, outcomes) = plan(&catalog, &context, &[wanted("a")], true, &Ok);
         assert!(commands.is_empty());
         let created = outcomes[0].as_ref().unwrap();
         assert_eq!((created.topic_id, created.partitions_count), ([0; 16], 3));

@@ -15,6 +15,7 @@ use mqtt::bridge::history::{Routes, encode};
 use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
+use node::site::routes::{self, Destination};
 use runtime::lock::lock;
 use runtime::task;
 use storage::Urgency;
@@ -306,6 +307,10 @@ impl Forward {
         selector: Arc<Selector>,
         next: (SourceKey, i64),
     ) -> Result<bridge::Chunk, String> {
+        let routes = routes::current(&shard);
+        let topic = routes.catalog().topic_by_id(&next.0.topic_id.0);
+        let destination = Destination::Bridge(self.config.name.clone());
+        routes.admit(&destination, &topic.ok_or("it was deleted")?.name)?;
         if next.0.partition == RETRY_PARTITION {
             return letters::read(&shard, &self.config, next).await;
         }

@@ -11,6 +11,7 @@ use mqtt::history::{Bypassed, History};
 use mqtt::mapping::{CATCH_ALL_TOPIC, Diversion, Mapping};
 use node::ingest::{TopicTransform, is_name_transformed, topic_transforms};
 use node::shard::Shard;
+use node::site::routes;
 use tracing::warn;
 
 use super::{history, state};
@@ -44,7 +45,7 @@ pub(crate) fn may_fall_back(shard: &Rc<Shard>, topic: &str) -> bool {
         one.topic == topic && one.covered_topics.iter().all(|own| own != CATCH_ALL_TOPIC)
     };
     let leaks = is_on_mirror && topic_transforms(shard, &settings).iter().any(is_missed);
-    !leaks && !is_name_transformed(shard, topic)
+    !leaks && !is_name_transformed(shard, topic) && routes::current(shard).admits_fallback(topic)
 }
 
 /// What [`History::bypassed`] is with the settings in force, which followed `previous`.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::Config;
-use kafka_lite::catalog::Topic;
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::TimestampedOffset;
 use security::kafka::publish::SubscribedTopic;
 use tier::extent::Batches;
@@ -23,6 +23,7 @@ use super::Shard;
 use crate::ingest::{Incoming, TopicTransform};
 use crate::partition::{Leadership, Partition};
 use crate::readers::PositionStore;
+use crate::site::routes::TransformList;
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
 pub type Loading = Pin<Box<dyn Future<Output = ()>>>;
@@ -178,6 +179,15 @@ pub trait Service: 'static {
 
     /// The link of the mirror of this name, if this service runs it.
     fn shared_link(&self, _mirror: &str) -> Option<Rc<dyn SharedLink>> {
+        None
+    }
+
+    /// The transforms that these settings declare or this catalog has, if the service runs them.
+    fn transform_list(
+        &self,
+        _settings: &Config,
+        _catalog: &CatalogSnapshot,
+    ) -> Option<TransformList> {
         None
     }
 }

@@ -172,6 +172,7 @@ impl ShardState {
                 service.start(shard);
             }
             crate::readers::start(shard);
+            crate::site::routes::start(shard);
             if shard.is_clustered() && shard.id() == CONTROLLER_SHARD {
                 task::spawn(shared_settings::register(Rc::clone(shard)));
             }

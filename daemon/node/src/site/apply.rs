@@ -67,6 +67,8 @@ pub struct Outcome {
     pub changes: Vec<Change>,
     /// What the user may not expect.
     pub warnings: Vec<String>,
+    /// The routes that end, after `- `, and those that begin, after `+ `. A witness has none.
+    pub routes: Vec<String>,
     /// The uplinks that did not work. If there is one, nothing is committed.
     pub failed_uplinks: Vec<String>,
     /// The nodes that have confirmed the change.
@@ -78,7 +80,7 @@ pub struct Outcome {
 }
 
 /// The members that are up, and the others. Witnesses come last, and otherwise this node first.
-fn members(shard: &Shard, catalog: &CatalogSnapshot) -> (Vec<i32>, Vec<i32>) {
+pub(super) fn members(shard: &Shard, catalog: &CatalogSnapshot) -> (Vec<i32>, Vec<i32>) {
     if !shard.is_clustered() {
         return (vec![shard.node_id()], Vec::new());
     }
@@ -242,6 +244,7 @@ fn merge(shard: &Shard, responses: Vec<(i32, Response)>) -> (Outcome, String) {
             .warnings
             .retain(|one| !outcome.warnings.contains(one));
         outcome.warnings.append(&mut response.warnings);
+        outcome.routes.append(&mut response.routes);
         let failed = response.failed_uplinks.iter();
         (outcome.failed_uplinks).extend(failed.map(|line| on_node(shard, node, line)));
         text.get_or_insert(response.text);

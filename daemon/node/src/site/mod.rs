@@ -6,10 +6,11 @@
 pub mod apply;
 pub mod order;
 pub mod requests;
+pub mod routes;
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use config::Config;
@@ -56,6 +57,8 @@ pub struct SiteState {
     pub catalog_changed: tokio::sync::Notify,
     /// Why the last reload has not put the settings of the files in force, and what to do.
     pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
+    /// Stands in for the stored baseline of the routes while there is none.
+    assumed_routes: OnceLock<::routes::Baseline>,
 }
 
 /// What each shard keeps.
@@ -67,6 +70,7 @@ pub(crate) struct ShardSite {
     loaded_at: Cell<Duration>,
     /// The end of [`wait_until_current`], on the shard's clock.
     wait_ends_at: Cell<Option<Duration>>,
+    routes: routes::ShardRoutes,
 }
 
 impl Process {
@@ -139,9 +143,10 @@ pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
     let (process, version) = (shard.process(), catalog.entries_changed_at(SITE_SPACE));
     shard.site.loaded_at.set(shard.clock().now());
     if version == 0 {
-        return;
+        return routes::load(shard, catalog, &shard.settings());
     }
     let (settings, source) = process.settings_of(catalog, &process.config);
+    routes::load(shard, catalog, &settings);
     process.set_settings(Arc::clone(&settings), source);
     for target in 0..shard.shard_count() {
         let (settings, catalog) = (Arc::clone(&settings), Arc::clone(catalog));
@@ -154,6 +159,7 @@ pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
 }
 
 pub(crate) fn handle_catalog_changed(shard: &Shard) {
+    shard.site.routes.changed.notify();
     if shard.id() == CONTROLLER_SHARD && pending_version(shard).is_some() {
         shard.process().site.catalog_changed.notify_one();
     }
@@ -182,6 +188,7 @@ pub fn switch(shard: &Rc<Shard>, next: Arc<Config>, catalog_version: u64) {
     }
     readers::reload(shard);
     shard.site.changed.notify();
+    shard.site.routes.changed.notify();
 }
 
 /// The [`Source::catalog_version`] of this shard's settings.

@@ -64,6 +64,9 @@ pub struct Response {
     pub failed_uplinks: Vec<String>,
     /// The checksum of the site settings in the node's own files.
     pub own_checksum: [u8; 4],
+    /// How the proposal changes the routes. It is not sent to another node, which knows its own.
+    #[serde(skip)]
+    pub routes: Vec<String>,
 }
 
 /// The request and its result are the payloads.

@@ -8,6 +8,7 @@ mod centre;
 mod init;
 mod join;
 mod plan;
+mod routes;
 mod service;
 mod settings;
 
@@ -31,6 +32,10 @@ pub enum SiteCommand {
     Apply(settings::ApplyArguments),
     /// Return to the settings before the last apply
     Rollback(settings::RollbackArguments),
+    /// Show the way of a reading: its rule, topic and transforms, and each destination
+    Routes(routes::RoutesArguments),
+    /// Accept that a change keeps readings from a destination, which ends the warning
+    Accept(routes::AcceptArguments),
 }
 
 impl SiteCommand {
@@ -41,6 +46,8 @@ impl SiteCommand {
             Self::Export(arguments) => arguments.run(),
             Self::Apply(arguments) => arguments.run(),
             Self::Rollback(arguments) => arguments.run(),
+            Self::Routes(arguments) => arguments.run(),
+            Self::Accept(arguments) => arguments.run(),
         }
     }
 }

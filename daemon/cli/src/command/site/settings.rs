@@ -126,7 +126,7 @@ impl ChangeOptions {
 }
 
 /// The value of a field, or the items of its array.
-fn texts(object: &Value, field: &str) -> Vec<String> {
+pub(super) fn texts(object: &Value, field: &str) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), printable);
     match object.get(field) {
         None | Some(Value::Null) => Vec::new(),
@@ -147,6 +147,11 @@ fn describe(outcome: &Value, is_dry: bool) -> Vec<String> {
     }
     if lines.is_empty() {
         lines.push("No setting differs from those in force.".to_owned());
+    }
+    let routes = texts(outcome, "routes");
+    if !routes.is_empty() {
+        lines.push("routes".to_owned());
+        lines.extend(routes.iter().map(|line| format!("  {line}")));
     }
     let warnings = texts(outcome, "warnings").into_iter();
     lines.extend(warnings.map(|line| format!("warning: {line}")));

@@ -244,7 +244,11 @@ impl ListArguments {
 impl NameArguments {
     fn post(&self, verb: &str) -> Result<(), CommandError> {
         let path = format!("/transforms/{}/{verb}", self.name);
-        self.admin.ask("POST", &path).map(drop)
+        let response = self.admin.ask("POST", &path)?;
+        let response: Value = serde_json::from_str(&response).unwrap_or_default();
+        let notices = items(&response, "notices").iter();
+        notices.filter_map(Value::as_str).for_each(super::complain);
+        Ok(())
     }
 }
 

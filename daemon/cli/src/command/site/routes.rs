@@ -1,0 +1,76 @@
+//! `sluice site routes` and `sluice site accept`
+
+use std::io::Write;
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::failed;
+use super::settings::texts;
+use crate::command::admin_client::AdminOptions;
+use crate::command::client::CommandError;
+use crate::command::output::Format;
+use crate::command::terminal::stdout;
+
+const EXAMPLES: &str = "\
+Examples:
+  sluice site routes
+  sluice site routes plant/boiler/temperature
+  sluice site routes temperatures
+  sluice site accept temperatures";
+
+/// Arguments of `sluice site routes`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RoutesArguments {
+    /// An MQTT topic or filter, or a topic [default: all topics]
+    #[arg(value_name = "MQTT-TOPIC|TOPIC")]
+    name: Option<String>,
+    #[command(flatten)]
+    admin: AdminOptions,
+    /// Output format
+    #[arg(long, alias = "format", value_enum, default_value_t = Format::Text)]
+    output: Format,
+}
+
+/// Arguments of `sluice site accept`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct AcceptArguments {
+    /// The topic that `sluice status` names [default: all such topics]
+    topic: Option<String>,
+    #[command(flatten)]
+    admin: AdminOptions,
+}
+
+impl RoutesArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let name = self.name.iter().flat_map(|name| name.bytes());
+        let encoded = String::from_iter(name.map(|byte| format!("%{byte:02X}")));
+        let response = self
+            .admin
+            .ask_json(&format!("/site/routes?name={encoded}"))?;
+        let text = match self.output {
+            Format::Json => response.to_string(),
+            Format::Text => texts(&response, "lines").join("\n"),
+        };
+        Ok(writeln!(stdout(), "{text}")?)
+    }
+}
+
+impl AcceptArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let request = json!({ "topic": self.topic }).to_string();
+        let response = self.admin.upload("/site/accept", request.as_bytes())?;
+        let response: Value = serde_json::from_str(&response)
+            .map_err(|error| failed(format!("invalid response, is this Sluice? {error}")))?;
+        let accepted = texts(&response, "accepted");
+        if accepted.is_empty() {
+            writeln!(stdout(), "No change has left readings behind.")?;
+        }
+        for sentence in accepted {
+            writeln!(stdout(), "Accepted: {sentence}.")?;
+        }
+        Ok(())
+    }
+}

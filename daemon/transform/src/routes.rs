@@ -1,0 +1,45 @@
+//! The transforms as the site's routes see them, and the check of a deployment or a deletion.
+
+use config::Config;
+use kafka_lite::catalog::CatalogSnapshot;
+use node::shard::Shard;
+use node::site::routes::{TransformList, check_transforms};
+use transform::{Builtin, Definition, Place};
+
+use super::{copies, deployments};
+
+pub(super) fn list(settings: &Config, catalog: &CatalogSnapshot) -> TransformList {
+    let all = deployments(&settings.transforms, catalog).into_values();
+    let copies = copies::stored(catalog).into_iter();
+    TransformList {
+        definitions: all.map(|deployment| deployment.definition).collect(),
+        copies: Vec::from_iter(copies.map(|(input, output)| (input.to_owned(), output.to_owned()))),
+    }
+}
+
+/// Judges the deployment of a transform, or without a definition its deletion; returns warnings.
+pub(super) fn check(
+    shard: &Shard,
+    name: &str,
+    deployed: Option<&Definition>,
+) -> Result<Vec<String>, String> {
+    let settings = shard.settings();
+    let mut next = list(&settings, &shard.catalog());
+    // Deleting a deployment that a declaration hides changes nothing.
+    if (settings.transforms.iter()).any(|declared| declared.definition.name == name) {
+        return Ok(Vec::new());
+    }
+    let is_redaction = |old: &Definition| {
+        old.on != Place::Topic && matches!(old.builtin, Some(Builtin::Redact | Builtin::Keep))
+    };
+    let mut all = next.definitions.iter();
+    if settings.is_witness && all.any(|old| old.name == name && is_redaction(old)) {
+        return Err(format!(
+            "transform {name} redacts, and a witness does not know the site's destinations; send \
+             this to a data node"
+        ));
+    }
+    next.definitions.retain(|old| old.name != name);
+    next.definitions.extend(deployed.cloned());
+    check_transforms(shard, next).map(|review| review.warnings)
+}

@@ -1,0 +1,253 @@
+//! What is remembered of earlier settings, so that a start can be judged like any other change.
+//!
+//! Layout            docs/formats/routes.md.
+
+use std::collections::BTreeSet;
+
+use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC, TIER_SPACE};
+use mqtt::bridge::renaming::Renaming;
+use mqtt::filter::covers;
+use mqtt::mapping::{Diversion, Mapping, matches_pattern};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::gap::{self, Delivery, Gap};
+use crate::limits::PART_BYTES;
+use crate::protection::{self, Origin, Protection, Redacted};
+use crate::site::{Destination, Site, Subscription, Uplink, is_within};
+
+/// The catalog's space of the baseline.
+pub const SPACE: &str = "routes";
+
+const VERSION: u8 = 1;
+
+/// A destination that got a topic before its redaction existed, and keeps getting it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Tolerated {
+    destination: Destination,
+    topic: String,
+    redacted: Redacted,
+}
+
+/// The state against which the next settings are judged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Baseline {
+    #[serde(serialize_with = "write_rules", deserialize_with = "read_rules")]
+    rules: Mapping,
+    subscriptions: Vec<Subscription>,
+    /// Each destination with its [`Uplink::selection`].
+    selections: Vec<(Destination, Vec<String>)>,
+    pub(crate) deliveries: Vec<Delivery>,
+    pub(crate) protections: Vec<Protection>,
+    tolerated: BTreeSet<Tolerated>,
+    pub(crate) gaps: BTreeSet<Gap>,
+}
+
+impl Baseline {
+    /// The baseline of a site that starts without a stored one. If the site has run before, its
+    /// destinations are taken to be those of the last run.
+    #[must_use]
+    pub fn assumed(site: &Site) -> Self {
+        let catalog = &site.catalog;
+        if catalog.user_topics_count() == 0 {
+            return Self::default();
+        }
+        let has_run = |uplink: &Uplink| match uplink.destination {
+            Destination::Mirror(_) => catalog.topic(MIRROR_TOPIC).is_some(),
+            Destination::Bridge(_) => true,
+            Destination::Bucket | Destination::RetainedBackup => {
+                catalog.entries_changed_at(TIER_SPACE) > 0
+            }
+        };
+        let mut baseline = Self::outline(site, &site.history.rules().incoming, has_run);
+        (baseline.deliveries).retain(|delivery| site.has_topic(&delivery.topic));
+        baseline
+    }
+
+    /// A baseline without protections and gaps, for the destinations that pass a test.
+    fn outline(site: &Site, rules: &Mapping, is_included: impl Fn(&Uplink) -> bool) -> Self {
+        let uplinks = site
+            .settings
+            .uplinks
+            .iter()
+            .filter(|uplink| is_included(uplink));
+        let selections =
+            uplinks.map(|uplink| (uplink.destination.clone(), uplink.selection.clone()));
+        Self {
+            rules: rules.clone(),
+            subscriptions: site.settings.subscriptions.clone(),
+            selections: selections.collect(),
+            deliveries: gap::deliveries(site, rules),
+            ..Self::default()
+        }
+    }
+
+    /// The baseline once `site` is in force.
+    pub(crate) fn after(&self, site: &Site) -> Self {
+        // Leaving retained messages out stops no stream, so a new redaction applies to them at once.
+        let is_stream = |uplink: &Uplink| uplink.destination != Destination::RetainedBackup;
+        let mut next = Self::outline(site, &site.settings.rules, is_stream);
+        (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));
+        for protection in &next.protections {
+            for (uplink, topic) in protection.exposures(site) {
+                if self.tolerates(&uplink.destination, &topic, protection)
+                    || self.is_new(site, protection) && self.had_selected(uplink, &topic)
+                {
+                    next.tolerated.insert(Tolerated {
+                        destination: uplink.destination.clone(),
+                        topic,
+                        redacted: protection.redacted.clone(),
+                    });
+                }
+            }
+        }
+        next.tolerated
+            .retain(|entry| entry.redacted != Redacted::Unknown);
+        next
+    }
+
+    /// Whether a protection begins with a redaction that this baseline lacks, and is for a topic
+    /// that destinations may have read before.
+    fn is_new(&self, site: &Site, protection: &Protection) -> bool {
+        let is_known = |topic| self.protects(topic, &protection.redacted);
+        !is_known(&protection.source)
+            && !is_known(&protection.topic)
+            && (protection.origin == Origin::Input || site.has_topic(&protection.topic))
+    }
+
+    fn had_selected(&self, uplink: &Uplink, topic: &str) -> bool {
+        let mut selections = self.selections.iter();
+        let earlier = selections.find(|(destination, _)| *destination == uplink.destination);
+        earlier.is_some_and(|(destination, earlier)| match destination {
+            _ if *earlier == uplink.selection => true,
+            Destination::Mirror(_) => earlier
+                .iter()
+                .any(|pattern| matches_pattern(pattern, topic)),
+            Destination::Bridge(_) | Destination::Bucket | Destination::RetainedBackup => {
+                let mut filters = uplink.selection.iter();
+                filters.all(|filter| earlier.iter().any(|wide| covers(wide, filter)))
+            }
+        })
+    }
+
+    /// Whether a destination keeps getting a topic in spite of a protection.
+    pub(crate) fn tolerates(
+        &self,
+        destination: &Destination,
+        topic: &str,
+        protection: &Protection,
+    ) -> bool {
+        protection.redacted == Redacted::Unknown
+            || self.tolerated.iter().any(|entry| {
+                (entry.destination == *destination || planted!(ToleratesAnyDestination))
+                    && entry.redacted == protection.redacted
+                    && is_within(topic, &entry.topic)
+            })
+    }
+
+    pub(crate) fn protects(&self, topic: &str, redacted: &Redacted) -> bool {
+        let mut all = self.protections.iter();
+        all.any(|protection| protection.topic == topic && protection.redacted == *redacted)
+    }
+
+    pub(crate) const fn rules(&self) -> &Mapping {
+        &self.rules
+    }
+
+    /// The messages that `site` takes away from a topic, by its rules or by a bridge's prefix.
+    pub(crate) fn moves<'a>(&self, site: &'a Site, topic: &str) -> Vec<Diversion<'a>> {
+        let (rules, mut moves) = (&site.settings.rules, Vec::new());
+        if !self.rules.may_make(topic) {
+            return moves;
+        }
+        if self.rules != *rules {
+            moves = self.rules.moves(rules, topic, "#", ["", ""]);
+        }
+        for next in &site.settings.subscriptions {
+            let mut earlier = self.subscriptions.iter();
+            let Some(earlier) = earlier.find(|earlier| {
+                earlier.bridge == next.bridge
+                    && (&earlier.strip, &earlier.prefix) != (&next.strip, &next.prefix)
+            }) else {
+                continue;
+            };
+            let renamings = [earlier, next].map(|subscription| Renaming {
+                filters: &[],
+                stripped: &subscription.strip,
+                added: &subscription.prefix,
+            });
+            for filter in &next.filters {
+                let (source, [old, new]) = Renaming::compare(renamings.each_ref(), filter);
+                for mut diversion in self.rules.moves(rules, topic, source, [&old, &new]) {
+                    // The local name, which the rules see. A wildcard takes a whole level.
+                    let is_wildcard = diversion.filter.starts_with(['+', '#']);
+                    let levels = new.rfind('/').and_then(|end| new.get(..=end));
+                    let prefix = if is_wildcard {
+                        levels.unwrap_or("")
+                    } else {
+                        &new
+                    };
+                    diversion.filter.insert_str(0, prefix);
+                    moves.push(diversion);
+                }
+            }
+        }
+        moves
+    }
+
+    /// This baseline without the gaps of a topic, or without any.
+    pub(crate) fn without_gaps(&self, topic: Option<&str>) -> Self {
+        let mut next = self.clone();
+        (next.gaps).retain(|gap| topic.is_some_and(|topic| gap.topic != topic));
+        next
+    }
+
+    /// Whether [`Self::assumed`] could not stand in for it at the next start.
+    #[must_use]
+    pub fn is_worth_storing(&self) -> bool {
+        let mut destinations = self.selections.iter().map(|(destination, _)| destination);
+        !self.protections.is_empty()
+            || !self.gaps.is_empty()
+            || self.deliveries.iter().any(|delivery| !delivery.is_direct)
+            || destinations.any(|destination| *destination == Destination::Bucket)
+    }
+
+    /// Reads the baseline of a catalog; `None` if it has none.
+    ///
+    /// # Errors
+    /// A newer release has written it.
+    pub fn stored(catalog: &CatalogSnapshot) -> Result<Option<Self>, String> {
+        let parts = Vec::from_iter(catalog.entries(SPACE).map(|(_, part)| part));
+        match parts.concat().as_slice() {
+            [] => Ok(None),
+            [VERSION, json @ ..] => serde_json::from_slice(json)
+                .map(Some)
+                .map_err(|error| error.to_string()),
+            [version, ..] => Err(format!(
+                "it has version {version}, and this release reads {VERSION}"
+            )),
+        }
+    }
+
+    /// The keys of [`SPACE`] that must be set or removed to store it, in one change.
+    #[must_use]
+    pub fn entries(&self, catalog: &CatalogSnapshot) -> Vec<(String, Option<Vec<u8>>)> {
+        // Structures without maps always serialise.
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        let bytes = [&[VERSION], json.as_slice()].concat();
+        let parts = bytes.chunks(PART_BYTES).enumerate();
+        let mut entries =
+            Vec::from_iter(parts.map(|(index, part)| (format!("{index:04}"), Some(part.to_vec()))));
+        let surplus = catalog.entries(SPACE).skip(entries.len());
+        entries.extend(surplus.map(|(key, _)| (key.to_owned(), None)));
+        entries.retain(|(key, part)| catalog.entry(SPACE, key) != part.as_deref());
+        entries
+    }
+}
+
+fn write_rules<S: Serializer>(rules: &Mapping, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&rules.text())
+}
+
+fn read_rules<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Mapping, D::Error> {
+    Mapping::parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}

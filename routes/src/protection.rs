@@ -1,0 +1,357 @@
+//! Which topics hold what a redaction removes, and which destinations would get it from there.
+//!
+//! A protection begins with a redaction. It spreads to derived topics and follows the messages that
+//! a rule moves. It outlasts its transform for as long as the topic holds original records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use kafka_lite::order::CollectByInsert;
+use mqtt::mapping::Diversion;
+use serde::{Deserialize, Serialize};
+use transform::redaction::DEAD_LETTER_SUFFIX;
+use transform::{Builtin, Definition, Place};
+
+use crate::baseline::Baseline;
+use crate::site::{Destination, Site, Uplink, is_within};
+
+/// What a transform keeps from leaving the site.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Redacted {
+    /// One entry in the `FIELDS` of `redact`.
+    Field(String),
+    /// Everything but the `FIELDS` of `keep`.
+    AllExcept(BTreeSet<String>),
+    /// Whatever a module on a mirror removes. That may be nothing, so it only causes warnings.
+    Unknown,
+}
+
+impl Redacted {
+    /// What a transform removes.
+    pub(crate) fn by(transform: &Definition) -> Vec<Self> {
+        let list = transform.variables.get("FIELDS").into_iter();
+        let fields = list.flat_map(|list| list.split(','));
+        let fields = fields.map(|field| field.trim().trim_end_matches('?').to_owned());
+        match transform.builtin {
+            Some(Builtin::Redact) => fields.map(Self::Field).collect(),
+            Some(Builtin::Keep) => {
+                // For `keep`, every path counts from the top.
+                let paths = fields.map(|path| path.trim_start_matches("$.").to_owned());
+                vec![Self::AllExcept(paths.collect_by_insert())]
+            }
+            None if transform.on == Place::Mirror => vec![Self::Unknown],
+            Some(_) | None => Vec::new(),
+        }
+    }
+
+    fn is_removed_by(&self, transforms: &[&Definition]) -> bool {
+        let mut removed = transforms.iter().flat_map(|transform| Self::by(transform));
+        removed.any(|removed| match (self, &removed) {
+            (Self::Field(field), Self::Field(other)) => {
+                field == other || field.strip_prefix("$.") == Some(other.as_str())
+            }
+            (Self::AllExcept(kept), Self::AllExcept(other)) => other.is_subset(kept),
+            (Self::Unknown, _) => true,
+            (Self::Field(_) | Self::AllExcept(_), _) => false,
+        })
+    }
+}
+
+impl fmt::Display for Redacted {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Field(field) => write!(formatter, "the field {field}"),
+            Self::AllExcept(kept) => {
+                let kept = Vec::from_iter(kept.iter().map(String::as_str));
+                write!(formatter, "the fields other than {}", kept.join(", "))
+            }
+            Self::Unknown => formatter.write_str("the original records"),
+        }
+    }
+}
+
+/// How redacted data gets into a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Origin {
+    /// The topic is the input of the redaction.
+    Input,
+    /// The rules have moved the messages of these MQTT filters to it.
+    Moved(BTreeSet<String>),
+    /// It is an output of the transform with this name.
+    Output(String),
+    /// It holds the dead letters of the transform with this name. No mirror or bridge sends them.
+    DeadLetters(String),
+}
+
+/// A topic that must not leave the site with something that a transform redacts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Protection {
+    /// A name, or a pattern if a rule has a template. It includes the topic's dead letters.
+    pub(crate) topic: String,
+    pub(crate) redacted: Redacted,
+    pub(crate) origin: Origin,
+    /// The name of the redaction.
+    pub(crate) transform: String,
+    /// The input topic of the redaction.
+    pub(crate) source: String,
+    /// The mirror of the redaction; `None` on ingest.
+    mirror: Option<String>,
+    /// False while every record of the topic has passed a redaction on ingest.
+    pub(crate) has_originals: bool,
+    /// Retained messages may be originals from before a rule moved them to this topic.
+    has_retained_originals: bool,
+}
+
+/// The topic, what is redacted, and the source.
+type Key = (String, Redacted, String);
+
+type Protections = BTreeMap<Key, Protection>;
+
+impl Protection {
+    fn key(&self) -> Key {
+        (
+            self.topic.clone(),
+            self.redacted.clone(),
+            self.source.clone(),
+        )
+    }
+
+    /// Whether a destination that read this topic would get what is redacted.
+    pub(crate) fn is_exposed(&self, site: &Site, destination: &Destination, topic: &str) -> bool {
+        let is_stored = match (destination, &self.origin) {
+            (Destination::Mirror(_) | Destination::Bridge(_), Origin::DeadLetters(_)) => false,
+            (Destination::RetainedBackup, _) => self.has_originals || self.has_retained_originals,
+            _ => self.has_originals,
+        };
+        is_stored && is_within(topic, &self.topic) && {
+            let chain = site.chain(destination, topic).unwrap_or_default();
+            !self.redacted.is_removed_by(&chain)
+        }
+    }
+
+    /// The destinations that would get what is redacted without being allowed to, each with the
+    /// topic that it reads. Dead letters are left out if their source is listed.
+    pub(crate) fn exposures<'a>(&self, site: &'a Site) -> Vec<(&'a Uplink, String)> {
+        if !self.has_originals && !self.has_retained_originals {
+            return Vec::new();
+        }
+        let letters = format!("{}{DEAD_LETTER_SUFFIX}", self.topic);
+        let known = site.existing_topics().chain(site.mirror_patterns());
+        let known = known.filter(|name| is_within(name, &self.topic));
+        // A name sorts before that of its dead letters.
+        let topics: BTreeSet<&str> = known.chain([&*self.topic, &*letters]).collect_by_insert();
+        let mut exposures = Vec::new();
+        for uplink in &site.settings.uplinks {
+            let mut listed: Vec<&str> = Vec::new();
+            for &topic in &topics {
+                if !listed.iter().any(|earlier| is_within(topic, earlier))
+                    && !uplink.allows(topic)
+                    && site.reads(uplink, topic)
+                    && self.is_exposed(site, &uplink.destination, topic)
+                {
+                    listed.push(topic);
+                }
+            }
+            exposures.extend(listed.into_iter().map(|topic| (uplink, topic.to_owned())));
+        }
+        exposures
+    }
+
+    /// Whether the redaction with which it began is still in place.
+    pub(crate) fn is_in_force(&self, site: &Site) -> bool {
+        site.transforms.definitions.iter().any(|transform| {
+            transform.on != Place::Topic
+                && transform.input_topic == self.source
+                && Redacted::by(transform).contains(&self.redacted)
+        })
+    }
+
+    /// Whether a destination would get what is redacted if this protection ended.
+    fn is_needed(&self, previous: &Baseline, site: &Site) -> bool {
+        let mut family = Protections::new();
+        family.insert(self.key(), self.clone());
+        add_derived(&mut family, site);
+        family.values().any(|member| {
+            let mut exposures = member.exposures(site).into_iter();
+            exposures
+                .any(|(uplink, topic)| !previous.tolerates(&uplink.destination, &topic, member))
+        })
+    }
+
+    /// Whether the owner has removed the redaction, and has allowed its destination the originals.
+    fn is_released(&self, previous: &Baseline, site: &Site) -> bool {
+        let is_own = |uplink: &&Uplink| match &self.mirror {
+            Some(name) => matches!(&uplink.destination, Destination::Mirror(own) if own == name),
+            None => true,
+        };
+        let mut uplinks = site.settings.uplinks.iter().filter(is_own);
+        uplinks.any(|uplink| uplink.allows(&self.topic))
+            && !self.is_in_force(site)
+            && !self.is_needed(previous, site)
+    }
+
+    /// What remains of a protection of `previous`, if no redaction of `site` has its topic.
+    fn carried_over(&self, previous: &Baseline, site: &Site) -> Option<Self> {
+        let (rules, exists) = (&site.settings.rules, site.has_topic(&self.topic));
+        let mut next = self.clone();
+        let is_kept = match &self.origin {
+            Origin::Input => {
+                let is_fed = rules.may_make(&self.topic);
+                next.has_originals |= !self.is_removed_on_ingest(site);
+                // Without stored originals, a redaction may move along with its messages, and may
+                // end if nothing leaves.
+                let has_moved = !is_fed && previous.rules().may_make(&self.topic);
+                let may_end = || has_moved || !next.is_needed(previous, site);
+                let is_written = site
+                    .transforms
+                    .definitions
+                    .iter()
+                    .any(|transform| transform.output_topics.contains(&self.topic));
+                (exists || is_fed || is_written) && (self.has_originals || !may_end())
+            }
+            Origin::Moved(filters) => {
+                let mut targets = filters.iter().flat_map(|filter| rules.targets(filter));
+                let is_fed =
+                    targets.any(|target| target.topic == self.topic && !target.is_untransformed());
+                next.has_originals =
+                    self.has_originals && exists || is_fed && !self.is_removed_on_ingest(site);
+                next.has_originals || is_fed
+            }
+            Origin::Output(_) | Origin::DeadLetters(_) => exists && !planted!(ForgetsOutputs),
+        };
+        (is_kept && !next.is_released(previous, site)).then_some(next)
+    }
+
+    fn is_removed_on_ingest(&self, site: &Site) -> bool {
+        let on_ingest = site.transforms_on(Place::Ingest, &self.topic);
+        self.redacted.is_removed_by(&on_ingest)
+    }
+
+    /// The protection of the topic to which a change moves some of this topic's messages.
+    fn moved(&self, site: &Site, diversion: Diversion<'_>) -> Self {
+        let mut moved = Self {
+            topic: diversion.topic,
+            origin: Origin::Moved([diversion.filter].into_iter().collect_by_insert()),
+            has_retained_originals: self.has_originals || self.has_retained_originals,
+            ..self.clone()
+        };
+        moved.has_originals = !moved.is_removed_on_ingest(site);
+        moved
+    }
+}
+
+/// The protections of a site that follows `previous`.
+pub(crate) fn after(previous: &Baseline, site: &Site) -> Vec<Protection> {
+    let mut all = Protections::new();
+    for protection in of_redactions(previous, site) {
+        merge(&mut all, protection);
+    }
+    // Nothing is remembered of a module, since it may never have removed anything.
+    let mut remembered = Vec::from_iter(&previous.protections);
+    remembered.retain(|earlier| earlier.redacted != Redacted::Unknown || earlier.is_in_force(site));
+    for earlier in &remembered {
+        if !all.contains_key(&earlier.key()) && !planted!(ForgetsRemovedRedactions) {
+            all.extend(
+                earlier
+                    .carried_over(previous, site)
+                    .map(|kept| (kept.key(), kept)),
+            );
+        }
+    }
+    for earlier in remembered {
+        if matches!(earlier.origin, Origin::Input | Origin::Moved(_)) && !planted!(IgnoresRules) {
+            for diversion in previous.moves(site, &earlier.topic) {
+                if !diversion.is_untransformed() {
+                    merge(&mut all, earlier.moved(site, diversion));
+                }
+            }
+        }
+    }
+    add_derived(&mut all, site);
+    all.into_values().collect()
+}
+
+/// The protections of the input topics of the site's redactions.
+fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
+    let mut all = Vec::new();
+    let transforms = site.transforms.definitions.iter();
+    for transform in transforms.filter(|transform| transform.on != Place::Topic) {
+        let topic = &transform.input_topic;
+        let exists = site.has_topic(topic);
+        for redacted in Redacted::by(transform) {
+            let mut earlier = previous.protections.iter();
+            let earlier = earlier.find(|earlier| {
+                (&earlier.topic, &earlier.redacted, &earlier.source) == (topic, &redacted, topic)
+            });
+            let had_originals = earlier.map_or(transform.on == Place::Mirror, |earlier| {
+                earlier.has_originals && !planted!(ForgetsStoredOriginals)
+            });
+            let mut protection = Protection {
+                topic: topic.clone(),
+                redacted,
+                origin: Origin::Input,
+                transform: transform.name.clone(),
+                source: topic.clone(),
+                mirror: transform.mirror.clone(),
+                has_originals: had_originals && exists,
+                has_retained_originals: earlier
+                    .is_some_and(|earlier| earlier.has_retained_originals),
+            };
+            protection.has_originals |= !protection.is_removed_on_ingest(site);
+            all.push(protection);
+        }
+    }
+    all
+}
+
+/// Adds a protection, or extends the one that its topic has. Returns whether it adds originals.
+fn merge(all: &mut Protections, added: Protection) -> bool {
+    let Some(known) = all.get_mut(&added.key()) else {
+        all.insert(added.key(), added);
+        return true;
+    };
+    let adds_originals = added.has_originals && !known.has_originals;
+    known.has_originals |= added.has_originals;
+    known.has_retained_originals |= added.has_retained_originals;
+    if let (Origin::Moved(filters), Origin::Moved(more)) = (&mut known.origin, added.origin) {
+        filters.extend(more);
+    }
+    adds_originals
+}
+
+/// Adds the outputs and dead letters of the transforms that read originals.
+fn add_derived(all: &mut Protections, site: &Site) {
+    let mut pending = Vec::from_iter(all.values().filter(|input| input.has_originals).cloned());
+    while let Some(input) = pending.pop() {
+        for transform in &site.transforms.definitions {
+            if transform.on == Place::Ingest || !is_within(&transform.input_topic, &input.topic) {
+                continue;
+            }
+            let (name, mut copies) = (&transform.name, Vec::new());
+            if !input.redacted.is_removed_by(&[transform]) {
+                let outputs = transform.output_topics.iter().cloned();
+                copies.extend(outputs.map(|topic| (topic, Origin::Output(name.clone()))));
+            }
+            // The dead letters of these two have no value.
+            if !matches!(transform.builtin, Some(Builtin::Redact | Builtin::Keep)) {
+                copies.push((
+                    transform.dead_letter_topic(),
+                    Origin::DeadLetters(name.clone()),
+                ));
+            }
+            for (topic, origin) in copies {
+                let copy = Protection {
+                    topic,
+                    origin,
+                    has_retained_originals: false,
+                    ..input.clone()
+                };
+                if merge(all, copy.clone()) {
+                    pending.push(copy);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Everything that decides where records go, and which destination reads which topic.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use kafka_lite::catalog::{CatalogSnapshot, Topic};
+use kafka_lite::order::CollectByInsert;
+use kafka_lite::topic_config::{ConfigMap, is_tiered};
+use mqtt::history::{self, History, Rules};
+use mqtt::mapping::{CATCH_ALL_TOPIC, Mapping, Outgoing, matches_pattern};
+use mqtt::session::PartitionName;
+use serde::{Deserialize, Serialize};
+use transform::redaction::{DEAD_LETTER_SUFFIX, Lineage};
+use transform::{Definition, Place};
+
+/// A bridge shortens a longer topic name before it adds the suffix of dead letters.
+const SOURCE_BYTES_MAX: usize = 249 - DEAD_LETTER_SUFFIX.len();
+
+/// A way off the site.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Destination {
+    /// The mirror of this name.
+    Mirror(String),
+    /// The bridge of this name.
+    Bridge(String),
+    /// The bucket, for the records of tiered topics.
+    Bucket,
+    /// The bucket, for the retained MQTT messages in the site's saved state.
+    RetainedBackup,
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Mirror(name) => write!(formatter, "mirror {name}"),
+            Self::Bridge(name) => write!(formatter, "bridge {name}"),
+            Self::Bucket => formatter.write_str("the bucket"),
+            Self::RetainedBackup => formatter.write_str("the bucket's backup of retained messages"),
+        }
+    }
+}
+
+/// A configured destination.
+#[derive(Clone, Debug)]
+pub struct Uplink {
+    /// Which destination it is.
+    pub destination: Destination,
+    /// The `topics` of a mirror, or the `forward` filters of a bridge.
+    pub selection: Vec<String>,
+    /// The key `unredacted`: patterns of the topics that it may get with redacted fields.
+    pub unredacted: Vec<String>,
+}
+
+impl Uplink {
+    pub(crate) fn allows(&self, topic: &str) -> bool {
+        let mut patterns = self.unredacted.iter();
+        patterns.any(|pattern| is_within(topic, pattern))
+    }
+}
+
+/// What a bridge receives, and how it renames those MQTT topics before the rules apply.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    /// The name of the bridge.
+    pub bridge: String,
+    /// `filters`
+    pub filters: Vec<String>,
+    /// `topic.strip`
+    pub strip: String,
+    /// `topic.prefix`
+    pub prefix: String,
+}
+
+/// Whether the mirror with the first name forwards the topic with the second.
+type MirrorSelector = Box<dyn Fn(&str, &str) -> bool + Send + Sync>;
+
+/// The part of a node's configuration that decides routes.
+pub struct Settings {
+    /// `mqtt.rules`
+    pub rules: Mapping,
+    /// `mqtt.publish.rules`
+    pub publish_rules: Outgoing,
+    /// The bridges that receive messages.
+    pub subscriptions: Vec<Subscription>,
+    /// The mirrors, the bridges that forward messages, and both uses of the bucket.
+    pub uplinks: Vec<Uplink>,
+    /// The mirrors' own choice of topics.
+    pub is_mirrored: MirrorSelector,
+}
+
+/// The deployed and the declared transforms.
+#[derive(Clone, Debug, Default)]
+pub struct TransformList {
+    /// All definitions. Those of one topic and place are in the order in which they run.
+    pub definitions: Vec<Definition>,
+    /// The input and output topic of each copy that inherits a redaction on a mirror.
+    pub copies: Vec<(String, String)>,
+}
+
+/// The settings, transforms and topics of a site at one moment.
+pub struct Site {
+    pub(crate) settings: Settings,
+    pub(crate) transforms: TransformList,
+    pub(crate) catalog: Arc<CatalogSnapshot>,
+    /// The rules under which stored messages were written.
+    pub(crate) history: History,
+}
+
+impl Site {
+    /// Combines the parts of a site.
+    #[must_use]
+    pub fn new(
+        settings: Settings,
+        transforms: TransformList,
+        catalog: Arc<CatalogSnapshot>,
+    ) -> Self {
+        let version = catalog.entries_changed_at(history::SPACE);
+        let stored =
+            (version > 0).then(|| History::decode(version, catalog.entries(history::SPACE)));
+        let history = stored.and_then(Result::ok);
+        Self {
+            history: history.unwrap_or_else(|| History::unrecorded(Rules::default())),
+            settings,
+            transforms,
+            catalog,
+        }
+    }
+
+    pub(crate) fn uplink(&self, destination: &Destination) -> Option<&Uplink> {
+        let mut uplinks = self.settings.uplinks.iter();
+        uplinks.find(|uplink| uplink.destination == *destination)
+    }
+
+    /// The transforms that read a topic in this place.
+    pub(crate) fn transforms_on(&self, place: Place, topic: &str) -> Vec<&Definition> {
+        let all = self.transforms.definitions.iter();
+        Vec::from_iter(
+            all.filter(|transform| transform.on == place && transform.input_topic == topic),
+        )
+    }
+
+    /// Whether a destination reads a topic, which need not exist.
+    pub(crate) fn reads(&self, uplink: &Uplink, topic: &str) -> bool {
+        match &uplink.destination {
+            Destination::Mirror(name) => (self.settings.is_mirrored)(name, topic),
+            Destination::Bridge(_) => self.is_bridged(&uplink.selection, topic),
+            Destination::Bucket => {
+                (self.catalog.topic(topic)).is_some_and(|topic| is_uploaded(&topic.configs))
+            }
+            Destination::RetainedBackup => self.settings.rules.may_make(topic),
+        }
+    }
+
+    /// Whether a topic holds messages that these filters match, under present or earlier rules.
+    fn is_bridged(&self, filters: &[String], name: &str) -> bool {
+        let (settings, history) = (&self.settings, &self.history);
+        let filters = Vec::from_iter(filters.iter().map(String::as_str));
+        let is_fed = |filter: &&str| {
+            settings.rules.may_feed(name, filter)
+                || settings.publish_rules.may_feed(name, filter)
+                || history.rules().may_feed(name, filter)
+        };
+        let has_backlog = |topic: &Arc<Topic>| {
+            let topic_id = topic.topic_id;
+            let end = |partition| {
+                history.backlog_end(
+                    PartitionName {
+                        topic_id,
+                        partition,
+                    },
+                    &filters,
+                )
+            };
+            history.had_publishers(&topic_id, &filters)
+                || (0..)
+                    .take(topic.partitions.len())
+                    .any(|partition| end(partition) > 0)
+        };
+        filters.iter().any(is_fed) || self.catalog.topic(name).is_some_and(has_backlog)
+    }
+
+    /// The transforms through which a destination reads a topic. `None` if a mirror holds the topic
+    /// back, because its transforms would skip a redaction that the topic inherits.
+    pub(crate) fn chain(&self, destination: &Destination, topic: &str) -> Option<Vec<&Definition>> {
+        let Destination::Mirror(mirror) = destination else {
+            return Some(Vec::new());
+        };
+        let copies = self.transforms.copies.iter();
+        let copies = Vec::from_iter(copies.map(|(input, output)| (&**input, &**output)));
+        let lineage = Lineage::new(self.transforms.definitions.iter(), &copies);
+        let chain = lineage.on_mirror((mirror, topic), false).ok()?;
+        Some(Vec::from_iter(chain))
+    }
+
+    /// A topic, followed by all topics that transforms derive from it.
+    pub(crate) fn with_derived<'a>(&'a self, topic: &'a str) -> Vec<&'a str> {
+        let (mut topics, mut next) = (vec![topic], 0);
+        while let Some(&input) = topics.get(next) {
+            for transform in self.transforms_on(Place::Topic, input) {
+                for output in &transform.output_topics {
+                    if !topics.contains(&output.as_str()) {
+                        topics.push(output);
+                    }
+                }
+            }
+            next += 1;
+        }
+        topics
+    }
+
+    /// Whether a destination gets the records of a topic, or records that are derived from them.
+    pub(crate) fn reaches(&self, uplink: &Uplink, topic: &str) -> bool {
+        let topics = self.with_derived(topic);
+        topics.iter().any(|topic| self.reads(uplink, topic))
+    }
+
+    /// The names of the existing topics that belong to users, in no order.
+    pub(crate) fn existing_topics(&self) -> impl Iterator<Item = &str> {
+        let topics = self.catalog.topics().filter(|topic| !topic.is_internal());
+        topics.map(|topic| &*topic.name)
+    }
+
+    /// Whether a topic of this pattern exists, or a topic with its dead letters.
+    pub(crate) fn has_topic(&self, pattern: &str) -> bool {
+        self.catalog.topic(pattern).is_some()
+            || self.existing_topics().any(|name| is_within(name, pattern))
+    }
+
+    /// The topics that rules and transforms name, with `*` for what depends on the message.
+    pub(crate) fn named_topics(&self, rules: &Mapping) -> BTreeSet<String> {
+        let targets = rules.targets("#").into_iter().map(|target| target.topic);
+        let of_transforms = self.transforms.definitions.iter().flat_map(|transform| {
+            let outputs = transform.output_topics.iter();
+            outputs.chain([&transform.input_topic]).cloned()
+        });
+        let catch_all = [CATCH_ALL_TOPIC.to_owned()];
+        targets
+            .chain(of_transforms)
+            .chain(catch_all)
+            .collect_by_insert()
+    }
+
+    /// The topic names and patterns in the settings of the mirrors.
+    pub(crate) fn mirror_patterns(&self) -> impl Iterator<Item = &str> {
+        let uplinks = self.settings.uplinks.iter();
+        let mirrors = uplinks.filter(|uplink| matches!(uplink.destination, Destination::Mirror(_)));
+        mirrors.flat_map(|mirror| mirror.selection.iter().map(String::as_str))
+    }
+}
+
+/// Whether a topic with these configs sends its records to the bucket.
+pub(crate) fn is_uploaded(configs: &ConfigMap) -> bool {
+    let disabled = configs.get("remote.log.copy.disable");
+    is_tiered(configs) && !disabled.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+/// Whether a topic matches a pattern, or holds the dead letters of a topic that does.
+pub(crate) fn is_within(mut topic: &str, pattern: &str) -> bool {
+    while !matches_pattern(pattern, topic) {
+        let source = topic.strip_suffix(DEAD_LETTER_SUFFIX);
+        let Some(source) = source.filter(|_| !planted!(IgnoresDeadLetters)) else {
+            return false;
+        };
+        if pattern.get(..SOURCE_BYTES_MAX) == Some(source) {
+            break;
+        }
+        topic = source;
+    }
+    true
+}
