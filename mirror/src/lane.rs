@@ -135,6 +135,8 @@ pub(crate) struct Lane {
     pub(crate) topic: String,
     pub(crate) target_topic: String,
     pub(crate) priority: u8,
+    /// The number of partitions of the source topic.
+    pub(crate) source_partitions: i32,
     pub(crate) kind: SourceKind,
     /// Its records come from a transform, which may not yield the same ones again.
     is_transformed: bool,
@@ -193,6 +195,7 @@ impl Lane {
             topic: topic.to_owned(),
             target_topic,
             priority: 0,
+            source_partitions: 1,
             kind: SourceKind::Clients,
             is_transformed: false,
             has_reported_loops: false,

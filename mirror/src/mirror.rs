@@ -298,6 +298,7 @@ impl Mirror {
             lane.durability
                 .configure(self.options.cursor_delay, is_written);
             lane.priority = start.priority;
+            lane.source_partitions = start.partitions;
             lane.kind = start.kind;
             lane.take_over(start.own_offset, shared_end);
             if let Some(replay) = start.replays.get(&number) {

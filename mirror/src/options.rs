@@ -115,7 +115,8 @@ pub struct Login {
 /// Which target partition a record goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartitionMapping {
-    /// All of a source partition to one target partition, chosen by site, topic and partition.
+    /// All of a source partition to one target partition, which is the same for all topics of
+    /// a site that have equal partition counts.
     Sticky,
     /// The partition of the same number.
     Preserve,

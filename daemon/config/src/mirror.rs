@@ -51,8 +51,8 @@ const KEYS: &[Key] = &[
             set_some(&mut mirror.site, Ok(text.to_owned()))
         }),
     Key::new("partitions", "sticky", "sticky|preserve|key",
-        "Target partition: one for each source partition, the same number, or by key over at most \
-         the first 64",
+        "Target partition: the same number if the counts are equal, always the same number, or by \
+         key over at most the first 64",
         |mirror, text| {
             let mappings = [
                 ("sticky", PartitionMapping::Sticky),

@@ -507,6 +507,10 @@ impl Runner {
         let settings = (&*partition.config()).into();
         let mut mirror = self.mirror.borrow_mut();
         mirror.set_topic_settings(partition.topic(), settings);
+        if let Some(topic) = self.shard.catalog().topic(partition.topic()) {
+            let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+            mirror.set_partition_count(super::source_key(partition), count);
+        }
     }
 
     /// Says once that the setting does not hold for all partitions.

@@ -6,12 +6,12 @@ use kafka_lite::api::init_producer_id::InitProducerIdRequest;
 use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use kafka_lite::partitioner::murmur2;
 
-use super::Mirror;
+use super::{Mirror, lanes_of};
 use crate::lane::{Lane, Phase};
 use crate::link::metadata::TopicInfo;
 use crate::link::{Purpose, SendFault};
 use crate::options::PartitionMapping;
-use crate::output::ConnectionId;
+use crate::output::{ConnectionId, SourceKey};
 use crate::progress::Target;
 use crate::tail::{Landed, Question};
 use crate::time::Now;
@@ -118,6 +118,14 @@ impl Mirror {
         Ok(())
     }
 
+    /// Takes the partition count of a source's topic, which may have grown since its start.
+    pub fn set_partition_count(&mut self, source: SourceKey, partitions: i32) {
+        for (_, lane) in self.lanes.range_mut(lanes_of(source)) {
+            lane.source_partitions = partitions;
+            self.link.metadata.want(&lane.target_topic, partitions);
+        }
+    }
+
     fn choose_partition(&self, lane: &Lane, count: i32) -> Result<i32, String> {
         let source = lane.key.source.partition;
         match self.options.mapping {
@@ -129,9 +137,12 @@ impl Mirror {
             }
             // One lane has all keys of its partition.
             PartitionMapping::Sticky | PartitionMapping::Key => {
-                let mut name = self.options.site.name().as_bytes().to_vec();
-                name.extend_from_slice(lane.topic.as_bytes());
-                let start = i64::from(murmur2(&name));
+                // Sites with few partitions spread over a larger target. All topics of a site have
+                // the same rotation, so that they can be joined by partition at the centre.
+                let start = match lane.source_partitions < count {
+                    true => i64::from(murmur2(self.options.site.name().as_bytes())),
+                    false => 0,
+                };
                 let place = (start + i64::from(source)).checked_rem(i64::from(count));
                 Ok(place
                     .and_then(|place| i32::try_from(place).ok())
