@@ -17,6 +17,8 @@ pub struct Forwarding {
     /// One for each mirror; only on shard 0.
     pub selections: Vec<Selection>,
     /// Only on shard 0.
+    pub harmful_topics: Vec<HarmfulTopic>,
+    /// Only on shard 0.
     pub missing_inputs: Vec<MissingInput>,
     /// Downlinks, each with a pattern that has matched no topic of the centre; only on shard 0.
     pub unmatched_downlinks: Vec<(String, String)>,
@@ -43,6 +45,17 @@ pub struct Selection {
     pub unmatched: Vec<String>,
     /// The topics that it could forward and does not.
     pub left_out: Vec<String>,
+}
+
+/// A program's private topic that a mirror still forwards, although only a wildcard matches it.
+#[derive(Debug)]
+pub struct HarmfulTopic {
+    /// The name of the mirror.
+    pub mirror: String,
+    /// The name of the topic.
+    pub topic: String,
+    /// What is wrong with forwarding it, as the end of a sentence about it.
+    pub harm: &'static str,
 }
 
 /// A transform whose input topic does not exist.
@@ -188,9 +201,25 @@ pub(crate) fn selections(facts: &Facts) -> impl Iterator<Item = Finding> {
     shards(facts).flat_map(move |shard| {
         let mirrors = shard.selections.iter().filter_map(selection);
         mirrors
+            .chain(shard.harmful_topics.iter().map(harmful_topic))
             .chain(shard.missing_inputs.iter().map(missing_input))
             .chain(shard.unmatched_downlinks.iter().map(downlink))
     })
+}
+
+fn harmful_topic(
+    HarmfulTopic {
+        mirror,
+        topic,
+        harm,
+    }: &HarmfulTopic,
+) -> Finding {
+    let detail = format!("mirror {mirror} forwards topic {topic}, which {harm}");
+    let advice = format!(
+        "to keep it, add its full name to `topics`. To stop it, then remove that name again and \
+         run `sluice mirror forget {mirror} --topic {topic}`"
+    );
+    Finding::warning(&format!("topics {mirror}"), detail).advise(advice)
 }
 
 /// As with a mirror that matches nothing, it is a warning once there is a topic that may be meant.

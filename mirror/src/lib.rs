@@ -79,8 +79,8 @@ pub use outcomes::{Outcome, Outcomes};
 pub use output::{Address, ConnectionId, Output, SourceKey, WriteId};
 pub use progress::{
     Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
-    ProgressError, ProgressTable, Receipt, Receipts, Replay, Sender, StateKeeper, StateKey,
-    StateRecord, StateRequest, StateResponse, Target, WriterId,
+    ProgressError, ProgressTable, Receipt, Receipts, Registration, Replay, Sender, StateKeeper,
+    StateKey, StateRecord, StateRequest, StateResponse, Target, WriterId,
 };
 pub use schedule::{Share, Usage};
 pub use selection::SourceKind;

@@ -36,6 +36,7 @@ pub use keeper::{
 use key::{KIND_DOWNLINK, KIND_LANE, KIND_MARKS};
 pub use key::{LaneKey, StateKey};
 pub use marks::Marks;
+pub use positions::Registration;
 pub(crate) use receipts::merge_ranges;
 pub use receipts::{Receipt, Receipts};
 pub use replay::Replay;

@@ -7,6 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use mirror_service::replay::{self, PROTOCOL_VERSION, Queued, Replay, ReplayStart};
+use mirror_service::selection::select;
 use node::shard::Shard;
 use serde_json::{Value, json};
 
@@ -82,7 +83,7 @@ fn plan(
     let topic = (catalog.topic(name)).ok_or_else(|| missing(format!("topic {name}")))?;
     let settings = shard.settings();
     let mut mirrors = settings.mirrors.iter();
-    if !mirrors.any(|one| one.name == mirror && one.priority_of(name).is_some()) {
+    if !mirrors.any(|one| one.name == mirror && select(shard, one, name).priority().is_some()) {
         let line = format!("mirror {mirror} does not forward topic {name}\n");
         return Err((StatusCode::CONFLICT, line));
     }

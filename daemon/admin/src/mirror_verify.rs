@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror::verify::Request;
+use mirror_service::selection::select;
 use mirror_service::verify::{self, Verify};
 use serde_json::json;
 
@@ -36,7 +37,7 @@ async fn topics(State(admin): State<Arc<Admin>>, Path(name): Path<String>) -> Re
         let settings = shard.settings();
         let config = settings.mirrors.iter().find(|one| one.name == name);
         for topic in catalog.topics() {
-            if config.is_some_and(|one| one.priority_of(&topic.name).is_some()) {
+            if config.is_some_and(|one| select(&shard, one, &topic.name).priority().is_some()) {
                 let letters = catalog.topic(&format!("{}{DEAD_LETTER_SUFFIX}", topic.name));
                 topics.push(json!([
                     &*topic.name,

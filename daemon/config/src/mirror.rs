@@ -38,7 +38,8 @@ const KEYS: &[Key] = &[
         "The centre's brokers, as HOST:PORT",
         MirrorConfig::apply_bootstrap),
     Key::array("topics", "*", "PATTERNS",
-        "Topics to forward, the highest priority first; `*` matches no internal topic",
+        "Topics to forward, the highest priority first; `*` matches no internal topic, and no \
+         private topic of Kafka Connect or Streams",
         |mirror, values| set(&mut mirror.topics, each(values, pattern))),
     Key::new("target", "{topic}", "TEMPLATE",
         "Topic name at the centre; may contain {topic} and {site}",
@@ -462,7 +463,8 @@ impl MirrorConfig {
         self.site.clone().unwrap_or_else(machine_name)
     }
 
-    /// Whether a topic is forwarded, and its place in `topics`: the lower, the more urgent.
+    /// Whether the patterns match a topic, and its place in `topics`: the lower, the more urgent.
+    /// The mirror's `selection::select` also leaves out the private topics of programs.
     pub fn priority_of(&self, topic: &str) -> Option<u8> {
         if self
             .brought

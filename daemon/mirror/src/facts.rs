@@ -2,7 +2,7 @@
 
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
-use health::forwarding::{DeadLetters, Forwarding, Rejected, Rejecter, Selection};
+use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, Selection};
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror::downlink::matches;
@@ -12,6 +12,7 @@ use node::shard::Shard;
 use super::MirrorService;
 use super::fleet::closed_seconds;
 use super::retry::source_of;
+use super::selection::{TopicSelection, select};
 
 pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forwarding) {
     for config in &shard.settings().mirrors {
@@ -21,6 +22,7 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
         }
         if shard.id() == 0 {
             facts.selections.push(selection(shard, config));
+            add_harmful_topics(shard, config, facts);
         }
         add_downlink(shard, config, facts);
     }
@@ -62,11 +64,25 @@ fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
     }
 }
 
+fn add_harmful_topics(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
+    for topic in shard.catalog().topics_by_name() {
+        if let TopicSelection::Continued(_, kind) = select(shard, config, &topic.name)
+            && let Some(harm) = kind.harm()
+        {
+            facts.harmful_topics.push(HarmfulTopic {
+                mirror: config.name.clone(),
+                topic: topic.name.to_string(),
+                harm,
+            });
+        }
+    }
+}
+
 fn selection(shard: &Shard, config: &MirrorConfig) -> Selection {
     let catalog = shard.catalog();
     let names = catalog.topics_by_name().into_iter().map(|one| &*one.name);
     let (selected, mut left_out): (Vec<&str>, Vec<&str>) =
-        names.partition(|name| config.priority_of(name).is_some());
+        names.partition(|name| select(shard, config, name).priority().is_some());
     let is_unmatched = |pattern: &&String| !selected.iter().any(|name| matches(pattern, name));
     let unmatched = Vec::from_iter(config.topics.iter().filter(is_unmatched).cloned());
     left_out.retain(|name| {
@@ -76,7 +92,8 @@ fn selection(shard: &Shard, config: &MirrorConfig) -> Selection {
             .brought
             .iter()
             .any(|one| one.centre_of(name).is_some());
-        !unmatched.is_empty() && !is_own && !is_of_centre
+        let is_private = matches!(select(shard, config, name), TopicSelection::LeftOut(_));
+        !unmatched.is_empty() && !is_own && !is_of_centre && !is_private
     });
     Selection {
         mirror: config.name.clone(),

@@ -7,6 +7,8 @@ use kafka_lite::producer::OpenTransaction;
 use node::shard::Shard;
 use serde_json::{Value, json};
 
+use super::selection::select;
+
 /// What waits on one shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeldBack {
@@ -20,8 +22,12 @@ impl HeldBack {
     pub(super) fn of(shard: &Shard, config: &MirrorConfig) -> Self {
         let mut held = Self::default();
         for partition in shard.state().partitions().all() {
-            let is_read =
-                || partition.is_ready() && config.priority_of(partition.topic()).is_some();
+            let is_read = || {
+                partition.is_ready()
+                    && select(shard, config, partition.topic())
+                        .priority()
+                        .is_some()
+            };
             let open = partition.oldest_open_transaction();
             let Some(open) = open.filter(|_| is_read()) else {
                 continue;

@@ -199,14 +199,16 @@ impl MirrorService {
         for runner in &runners {
             naming::check_patterns(shard, runner);
             runner.register_topics();
+            runner.selection_changed.notify();
         }
         for partition in shard.state().partitions().all() {
             if !partition.is_ready() || self.lifecycle.is_still_used(&partition) {
                 continue;
             }
             for runner in &runners {
-                if let Some(priority) = runner.config().priority_of(partition.topic()) {
-                    runner.register_topic(partition.topic_id());
+                let selection = runner.select(partition.topic());
+                if let Some(priority) = selection.priority() {
+                    runner.register_topic(partition.topic_id(), selection);
                     runner.follow_settings(&partition);
                     runner.forward(&partition, priority);
                 }

@@ -212,10 +212,12 @@ impl MirrorService {
         runner.is_reloaded.set(is_reloaded);
         runner.set_clocks(self.lifecycle.clocks.get());
         runner.load_deleted().await;
+        runner.load_continued_topics().await;
         // Last, because a pause command reaches the mirror only from now on.
         let (_, is_paused, _) = open(shard, config).await;
         runner.input(|mirror, now| mirror.handle_paused(now, is_paused));
         runner.spawn(Rc::clone(&runner).run_timers());
+        runner.spawn(Rc::clone(&runner).follow_continued_topics());
         runner.spawn(naming::report_predecessors(Rc::clone(&runner)));
         if let Some(interval) = config.status_interval.filter(|_| shard.id() == 0) {
             runner.spawn(fleet::run(Rc::clone(shard), Rc::clone(&runner), interval));

@@ -65,7 +65,7 @@ pub(super) async fn report_predecessors(runner: Rc<Runner>) {
     for pause in [MIRROR_CLAIM_RETRY, MIRROR_LOADING_TIMEOUT] {
         task::sleep(pause).await;
         for partition in runner.shard().state().partitions().all() {
-            if runner.config().priority_of(partition.topic()).is_none() {
+            if runner.select(partition.topic()).priority().is_none() {
                 continue;
             }
             let mut readers = partition.readers();

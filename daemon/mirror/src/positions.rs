@@ -5,7 +5,7 @@ use std::rc::Rc;
 use config::mirror::MirrorConfig;
 use kafka_lite::catalog::{MIRROR_TOPIC, is_internal};
 use kafka_lite::primitive::Uuid;
-use mirror::{SourceKey, StateKeeper};
+use mirror::{Registration, SourceKey, StateKeeper};
 use node::partition::Partition;
 use node::readers::{
     LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
@@ -18,6 +18,7 @@ use storage::room::Unmirrored;
 use super::connection::Host;
 use super::limits::MIRROR_STATE_RETRY;
 use super::runner::Runner;
+use super::selection::{self, TopicSelection};
 use super::{MirrorService, source_key, state};
 
 fn when_full(config: &MirrorConfig, priority: u8) -> Unmirrored {
@@ -38,7 +39,8 @@ impl PositionStore for MirrorService {
 
     fn selected(&self, shard: &Shard, topic: &str) -> Vec<Selection> {
         let select = |config: &MirrorConfig| {
-            let when_full = Some(when_full(config, config.priority_of(topic)?));
+            let priority = selection::select(shard, config, topic).priority()?;
+            let when_full = Some(when_full(config, priority));
             let reader = Reader::new(ReaderKind::Mirror, &config.name);
             Some(Selection { reader, when_full })
         };
@@ -64,7 +66,7 @@ impl PositionStore for MirrorService {
     fn forget(&self, shard: Rc<Shard>, name: String, topic_id: [u8; 16]) -> StoreTask<()> {
         Box::pin(async move {
             crate::centre_loss::list_forgotten(&shard, &name, topic_id).await?;
-            let record = StateKeeper::registration(&name, Uuid(topic_id), false);
+            let record = StateKeeper::registration(&name, Uuid(topic_id), Registration::Forgotten);
             let is_stored = state::write_registration(&shard, record).await;
             is_stored
                 .then_some(())
@@ -123,22 +125,24 @@ impl Runner {
     pub(super) fn register_topics(&self) {
         let (shard, catalog) = (self.shard(), self.shard().catalog());
         if shard.is_clustered() && shard.id() == 0 && !shard.config().is_witness {
-            for topic in catalog
-                .topics()
-                .filter(|one| self.config().priority_of(&one.name).is_some())
-            {
-                self.register_topic(Uuid(topic.topic_id));
+            for topic in catalog.topics() {
+                self.register_topic(Uuid(topic.topic_id), self.select(&topic.name));
             }
         }
     }
 
     /// Stores that this mirror reads a topic, for the partitions that have no cursor yet.
-    pub(super) fn register_topic(&self, topic_id: Uuid) {
+    pub(super) fn register_topic(&self, topic_id: Uuid, selection: TopicSelection) {
+        let registration = match selection {
+            TopicSelection::Matched(_) | TopicSelection::Continued(..) => Registration::Matched,
+            TopicSelection::Named(_) => Registration::Named,
+            TopicSelection::Unmatched | TopicSelection::LeftOut(_) => return,
+        };
         if !self.registered.borrow_mut().insert(topic_id) {
             return;
         }
         let reader = Reader::new(ReaderKind::Mirror, &self.config().name);
-        let record = StateKeeper::registration(&self.config().name, topic_id, true);
+        let record = StateKeeper::registration(&self.config().name, topic_id, registration);
         let shard = Rc::clone(self.shard());
         self.spawn(async move {
             while shard.catalog().topic_by_id(&topic_id.0).is_some()

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::held_back::HeldBack;
 use super::metrics::last_success_seconds;
+use super::selection::left_out_json;
 use super::{MirrorReport, MirrorService};
 
 /// States of the link, the worst first.
@@ -19,6 +20,9 @@ const LINK_STATES: [&str; 6] = ["down", "connecting", "waiting", "paused", "up",
 
 /// In the report of a cluster's node: the month's bytes of all nodes, as far as they are stored.
 const STORED_MONTH_BYTES: &str = "stored_month_bytes";
+
+/// The list of the private topics that a mirror leaves out. Each node has the whole list.
+const LEFT_OUT: &str = "left_out";
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -52,7 +56,9 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
         }
     }
     let all = by_name.iter().map(|(name, parts)| {
-        let mut mirror = mirror_json(name, parts, lanes_max);
+        let mut left_out = left_out_json(shard, name);
+        left_out.truncate(lanes_max);
+        let mut mirror = with_list(mirror_json(name, parts, lanes_max), LEFT_OUT, left_out);
         if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
             fields.insert("downlink".to_owned(), downlink_json(parts, lanes_max));
         }
@@ -140,6 +146,7 @@ fn merge(field: &str, total: &mut Value, part: Value) {
                 merge(&field, total.entry(&field).or_insert(Value::Null), value);
             }
         }
+        (Value::Array(_), Value::Array(_)) if field == LEFT_OUT => {}
         (Value::Array(total), Value::Array(part)) => total.extend(part),
         (Value::Number(total), Value::Number(part)) => {
             let (one, other) = (total.as_u64().unwrap_or(0), part.as_u64().unwrap_or(0));

@@ -78,6 +78,8 @@ pub(crate) struct Runner {
     writes: Cell<usize>,
     /// The topics whose registration is stored, or being stored.
     pub(super) registered: RefCell<BTreeSet<Uuid>>,
+    /// Notified when there may be new private topics.
+    pub(super) selection_changed: Notify,
     /// By the id of each dead-letter topic that this shard leads and has claimed.
     pub(super) retries: RefCell<BTreeMap<Uuid, Rc<Retries>>>,
     pub(super) retried_letters: Cell<u64>,
@@ -244,7 +246,7 @@ impl Runner {
     /// unknown, whether it would send any there.
     pub(super) fn sends_to(&self, topic: Option<&str>, target: &str) -> bool {
         let mirror = self.mirror.borrow();
-        let is_forwarded = |source| self.config.priority_of(source).is_some();
+        let is_forwarded = |source| self.select(source).priority().is_some();
         match topic {
             Some(topic) => mirror.target_of(topic) == target,
             None if mirror.target_of("") == target => true,

@@ -17,12 +17,23 @@ use crate::output::SourceKey;
 /// Bytes of a lane's key after the mirror's name: topic id, partition and lane.
 const LANE_KEY_BYTES: usize = 24;
 
+/// Whether a mirror reads a topic, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Registration {
+    /// It no longer reads the topic, after `sluice mirror forget`.
+    Forgotten = 0,
+    /// It reads the topic for as long as a pattern matches.
+    Matched = 1,
+    /// It reads a private topic, for as long as `topics` has the full name.
+    Named = 2,
+}
+
 impl StateKeeper {
     /// The record that says whether a mirror reads a topic.
     #[must_use]
-    pub fn registration(mirror: &str, topic_id: Uuid, is_reading: bool) -> StateRecord {
+    pub fn registration(mirror: &str, topic_id: Uuid, registration: Registration) -> StateRecord {
         let key = StateKey::Registration(mirror.to_owned(), topic_id);
-        (key.encode(), vec![u8::from(is_reading)])
+        (key.encode(), vec![registration as u8])
     }
 
     /// The offsets of a partition that a mirror's centre has lost, and that await a replay.
@@ -69,7 +80,8 @@ impl ProgressTable {
 
     fn position(&self, mirror: &str, source: SourceKey) -> Option<i64> {
         let key = |lane| StateKey::Lane(mirror.to_owned(), LaneKey { source, lane }).encode();
-        let (registration, forgotten) = StateKeeper::registration(mirror, source.topic_id, false);
+        let (registration, forgotten) =
+            StateKeeper::registration(mirror, source.topic_id, Registration::Forgotten);
         let mut of_topic = key(0);
         of_topic.truncate(of_topic.len() - 2 * size_of::<i32>());
         // The lanes of a retry have partition -1, and sort last.
@@ -134,10 +146,13 @@ mod tests {
     fn a_registration_decides_and_forgetting_leaves_the_cursor() {
         let mut keeper = StateKeeper::default();
         store(&mut keeper, "a", source(1, 0), (0, 1), 7);
-        for (topic, is_reading, expected) in
-            [(1, false, None), (1, true, Some(7)), (2, true, Some(0))]
-        {
-            let (key, value) = StateKeeper::registration("a", Uuid([topic; 16]), is_reading);
+        for (topic, registration, expected) in [
+            (1, Registration::Forgotten, None),
+            (1, Registration::Matched, Some(7)),
+            (1, Registration::Named, Some(7)),
+            (2, Registration::Matched, Some(0)),
+        ] {
+            let (key, value) = StateKeeper::registration("a", Uuid([topic; 16]), registration);
             keeper.load(&key, Some(&value));
             assert_eq!(
                 keeper.positions(source(topic, 0)).pop().map(|one| one.1),

@@ -220,9 +220,11 @@ impl TableArguments {
         let mut downlinks = Table::new(DOWNLINK_HEADINGS);
         let mut downlink_partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
         let mut transactions = Table::new(TRANSACTION_HEADINGS);
+        let mut left_out = Table::new(&["MIRROR", "TOPIC", "REASON"]);
         let all = status.get("mirrors").and_then(Value::as_array);
         for mirror in all.into_iter().flatten() {
             add_transactions(mirror, &mut transactions);
+            add_left_out(mirror, &mut left_out);
             add_downlink(mirror, &mut downlinks, &mut downlink_partitions);
             mirrors.push(cells(mirror, MIRROR_FIELDS));
             let lanes = mirror.get("lanes").and_then(Value::as_array);
@@ -240,6 +242,9 @@ impl TableArguments {
         report = report
             .table("MIRRORS", mirrors.fitted(1))
             .table("PARTITIONS", partitions.fitted(3));
+        if !left_out.is_empty() {
+            report = report.table("LEFT-OUT", left_out);
+        }
         if !transactions.is_empty() {
             report = report.table("OPEN-TRANSACTIONS", transactions.fitted(3));
         }
@@ -265,6 +270,15 @@ fn add_transactions(mirror: &Value, table: &mut Table) {
     for transaction in open.into_iter().flatten() {
         let mut row = cells(mirror, &["name"]);
         row.append(&mut cells(transaction, TRANSACTION_FIELDS));
+        table.push(row);
+    }
+}
+
+fn add_left_out(mirror: &Value, table: &mut Table) {
+    let topics = mirror.get("left_out").and_then(Value::as_array);
+    for topic in topics.into_iter().flatten() {
+        let mut row = cells(mirror, &["name"]);
+        row.append(&mut cells(topic, &["topic", "reason"]));
         table.push(row);
     }
 }
