@@ -48,11 +48,14 @@ mod output;
 pub mod pace;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+pub mod private_topics;
 pub mod progress;
 pub mod rate;
 mod receipt_check;
 pub mod refusal;
 mod schedule;
+pub mod schema_aliases;
+pub mod schema_checks;
 pub mod schema_fetches;
 pub mod schemas;
 mod selection;

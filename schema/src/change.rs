@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::definition::{Bundle, Definition, Level, Mode};
 use crate::error::Error;
-use crate::index::{CENTRE_SUBJECT_PREFIX, Context, Index, Outcome, Version};
+use crate::index::{CENTRE_SUBJECT_PREFIX, Context, Entry, Index, Outcome, Version};
 use crate::limits::{DELETED_KEPT_MS, SCHEMA_BYTES_MAX};
 use crate::query::no_setting;
 use crate::record::{Kept, Record};
@@ -340,21 +340,25 @@ impl Index {
                 {
                     continue;
                 }
-                let message = format!("The centre's schema id {id} names another schema here.");
-                return Err(Error::new(Error::ID_MISMATCH, message));
+                return Err(id_is_taken(id));
+            }
+            let is_other = |entry: &Entry| {
+                entry.definition.text != definition.text
+                    || (entry.kept.as_ref())
+                        .is_some_and(|kept| kept.reference_ids != new.reference_ids)
+            };
+            if known.is_some_and(is_other) {
+                return Err(id_is_taken(id));
             }
             new.subjects.extend(
                 known
                     .into_iter()
                     .flat_map(|one| one.subjects().map(str::to_owned)),
             );
-            let is_seen = new.subjects.iter().any(|one| one == subject);
-            let former = known.filter(|one| one.definition.text == definition.text);
-            let former = former.and_then(|one| one.kept.as_ref());
-            if is_seen && former.is_some_and(|one| one.reference_ids == new.reference_ids) {
+            if new.subjects.iter().any(|one| one == subject) {
                 continue;
             }
-            new.subjects.extend((!is_seen).then(|| subject.to_owned()));
+            new.subjects.push(subject.to_owned());
             for (reference, id) in new.definition.references.iter_mut().zip(&new.reference_ids) {
                 if !self.is_local(*id) {
                     (reference.subject, reference.version) =
@@ -369,6 +373,11 @@ impl Index {
         }
         Ok([self.free(bytes, context)?, added].concat())
     }
+}
+
+fn id_is_taken(id: i32) -> Error {
+    let message = format!("The centre's schema id {id} names another schema here.");
+    Error::new(Error::ID_MISMATCH, message)
 }
 
 fn kept(definition: &Definition, bundle: &Bundle) -> Kept {

@@ -41,7 +41,8 @@ impl Error {
     pub(crate) const INVALID_MODE: u32 = 42204;
     pub(crate) const NOT_PERMITTED: u32 = 42205;
     pub(crate) const REFERENCED: u32 = 42206;
-    pub(crate) const ID_MISMATCH: u32 = 42207;
+    /// The id names another schema.
+    pub const ID_MISMATCH: u32 = 42207;
     pub(crate) const INVALID_SUBJECT: u32 = 42208;
     /// A limit was reached.
     pub const TOO_LARGE: u32 = 42209;

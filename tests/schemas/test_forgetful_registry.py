@@ -1,12 +1,13 @@
 """The centre's registry gives its ids to other schemas, hides them, or is one of two."""
 
+import contextlib
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from time import sleep
 
 import pytest
-from two_registries import Centre
+import two_registries
 
 from support import Broker, wait_until
 from support.kafka import Connection
@@ -80,14 +81,17 @@ def write(broker, topic, schema_id, key=None):
         return kafka.produce(topic, 0, batch_of(serialised(schema_id, 1), key=key)) + 1
 
 
+def fields(gateway, topic):
+    """The field of each record, as the gateway decodes it."""
+    read = ["consume", topic, "-e", "--decode", "--registry", gateway.registry.url, "-f", "%v\n"]
+    lines = gateway.cli(*read, check=False).stdout.splitlines()
+    return [next(iter(json.loads(line))) for line in lines]
+
+
 def command(centre, gateway, topic, key=None):
     """Sends a record with id 1, and returns the field that it has at the gateway."""
     count = write(centre, topic, 1, key)
-    read = ["consume", topic, "-e", "--decode", "--registry", gateway.registry.url, "-f", "%v\n"]
-    lines = wait_until(
-        lambda: gateway.cli(*read, check=False).stdout.splitlines()[count - 1 :], "the command"
-    )
-    return next(iter(json.loads(lines[0])))
+    return wait_until(lambda: fields(gateway, topic)[count - 1 :], "the command")[0]
 
 
 def lost_topics(gateway):
@@ -101,7 +105,8 @@ def test_a_false_mapping_is_found_and_listed_while_the_newest_holds(
 ):
     remote.hides, remote.rewrites = change == "hidden", change == "rewritten"
     timeline = Timeline(tmp_path)
-    with gateway_of(centre, remote, tmp_path) as gateway:
+    # With a cap, so few records earn no checks beyond those at intervals.
+    with gateway_of(centre, remote, tmp_path, 'month.bytes.max = "1G"\n') as gateway:
         gateway.stop()
         gateway.start(variables=timeline.environment())
         ids = {name: gateway.registry.register(f"{name}-value", avro(name)) for name in "abc"}
@@ -159,9 +164,9 @@ def test_a_difficult_check_keeps_no_false_mapping(centre, remote, tmp_path, faul
         assert forward() == names
 
 
-def test_checks_that_keep_failing_give_a_warning(centre, remote, tmp_path):
+def test_checks_of_a_content_id_that_keep_failing_give_a_warning(centre, tmp_path):
     timeline = Timeline(tmp_path)
-    with gateway_of(centre, remote, tmp_path) as gateway:
+    with two_registries.gateway_of(centre, tmp_path) as gateway:
         gateway.stop()
         gateway.start(variables=timeline.environment())
         local = gateway.registry.register("a-value", avro("a"))
@@ -170,23 +175,52 @@ def test_checks_that_keep_failing_give_a_warning(centre, remote, tmp_path):
             timeline.skip(HOUR // 3)
             centre.records("plant.a", write(gateway, "a", local))
             assert failures > 3 or "cannot check" not in gateway.status_text()
-            remote.is_down = True
+            centre.relays[1].cut()
         wait_until(lambda: "cannot check" in gateway.status_text(), "the warning", 20)
 
 
-def test_commands_get_the_schema_that_their_id_names_now(centre, remote, tmp_path):
-    remote.fields, timeline = ["open"], Timeline(tmp_path)
+@pytest.mark.parametrize("is_down", [False, True])
+def test_the_first_record_after_the_registry_was_emptied_has_a_true_id(
+    centre, remote, tmp_path, is_down
+):
+    with gateway_of(centre, remote, tmp_path) as gateway:
+        local = gateway.registry.register("a-value", avro("a"))
+        gateway.cli("topic", "create", "a")
+        assert id_of(centre.records("plant.a", write(gateway, "a", local))[-1].value) == 1
+        # An id is not checked again within eight times the registry's latency.
+        sleep(2)
+        remote.fields, remote.is_down = ["invoice"], is_down
+        count = write(gateway, "a", local)
+        if is_down:
+            wait_until(lambda: "holds records" in gateway.status_text(), "the warning")
+            assert len(centre.records("plant.a", 1)) == 1
+            remote.is_down = False
+        assert remote.fields[id_of(centre.records("plant.a", count)[-1].value) - 1] == "a"
+
+
+def test_commands_keep_their_schemas_when_the_centre_gives_their_id_to_others(
+    centre, remote, tmp_path
+):
+    remote.fields = ["open"]
     centre.cli("topic", "create", "valve")
     with gateway_of(centre, remote, tmp_path, DOWNLINK.format("valve")) as gateway:
         assert command(centre, gateway, "valve") == "open"
-        remote.is_down = True
+        remote.is_down, remote.fields = True, ["close"]
         gateway.stop()
-        gateway.start(variables=timeline.environment())
-        assert command(centre, gateway, "valve") == "open" and not lost_topics(gateway)
-        remote.is_down, remote.fields = False, ["close"]
-        timeline.skip(HOUR)
+        gateway.start()
+        write(centre, "valve", 1)
+        wait_until(lambda: "holds records" in gateway.status_text(), "the warning")
+        assert fields(gateway, "valve") == ["open"]
+        remote.is_down = False
         assert command(centre, gateway, "valve") == "close"
-        assert lost_topics(gateway) == ["valve"]
+        # The next start finds its position in a record with an alias.
+        gateway.kill()
+        remote.fields = ["flush"]
+        gateway.start()
+        assert command(centre, gateway, "valve") == "flush"
+        assert fields(gateway, "valve") == ["open", "close", "close", "flush"]
+        assert gateway.admin_json("/mirrors")["mirrors"][0]["downlink"]["gaps"] == 0
+        assert not lost_topics(gateway)
 
 
 def test_a_numeric_key_whose_id_is_denied_holds_no_command(centre, remote, tmp_path):
@@ -196,16 +230,36 @@ def test_a_numeric_key_whose_id_is_denied_holds_no_command(centre, remote, tmp_p
         assert command(centre, gateway, "valve", (40_000_000).to_bytes(8, "big")) == "open"
 
 
-def test_a_second_centre_does_not_replace_a_schema_of_the_first(centre, remote, tmp_path):
+@contextlib.contextmanager
+def two_centres(centre, remote, directory):
+    """A gateway that has a command with the first centre's id 1, and the second centre."""
     remote.fields = ["open"]
     centre.cli("topic", "create", "valve")
-    gateway = gateway_of(centre, remote, tmp_path, DOWNLINK.format("valve"))
-    with Centre(tmp_path / "vendor") as vendor:
+    gateway = gateway_of(centre, remote, directory, DOWNLINK.format("valve"))
+    with two_registries.Centre(directory / "vendor") as vendor:
         vendor.cli("topic", "create", "prices")
-        vendor.registry.adopt("prices-value", avro("euro"), 1)
         gateway.tables += vendor.mirror(DOWNLINK.format("prices")).replace('"hq"', '"vendor"')
         with gateway:
             assert command(centre, gateway, "valve") == "open"
-            command(vendor, gateway, "prices")
-            assert command(centre, gateway, "valve") == "open"
-            wait_until(lambda: "cannot be decoded" in gateway.status_text(), "the verdict")
+            yield gateway, vendor
+
+
+@pytest.mark.default
+def test_the_same_id_of_two_centres_names_the_schema_of_each(centre, remote, tmp_path):
+    # This number begins like id 1, and the rest even fits that schema.
+    number = bytes([0, 0, 0, 0, 1, 0x80, 0x80, 1])
+    with two_centres(centre, remote, tmp_path) as (gateway, vendor):
+        vendor.registry.adopt("prices-value", avro("euro"), 1)
+        assert command(vendor, gateway, "prices", key=number) == "euro"
+        assert command(centre, gateway, "valve") == "open"
+        with Connection(gateway.bootstrap) as kafka:
+            assert kafka.read("prices")[0].key == number
+
+
+def test_a_record_waits_if_only_another_centre_has_its_id(centre, remote, tmp_path):
+    with two_centres(centre, remote, tmp_path) as (gateway, vendor):
+        write(vendor, "prices", 1)
+        wait_until(lambda: "holds records" in gateway.status_text(), "the warning")
+        assert fields(gateway, "prices") == []
+        vendor.registry.adopt("prices-value", avro("euro"), 1)
+        assert wait_until(lambda: fields(gateway, "prices"), "the record") == ["euro"]

@@ -228,7 +228,6 @@ def test_an_id_that_the_centre_has_given_to_another_schema_is_replaced(centre, t
             gateway.start()
         assert forward() == 2
         wait_until(lambda: "has lost a schema" in gateway.status_text(), "the verdict")
-        centre.relays[1].cut()
         gateway.kill()
         gateway.start(variables=timeline.environment())
         assert forward() == 2

@@ -240,10 +240,10 @@ impl DownlinkRunner {
     async fn append(self: Rc<Self>, lane: SourceKey, batch: Bytes) {
         let result = match self.sources.active(lane) {
             None => Err(ErrorCode::UnknownTopicOrPartition),
-            Some(source) if !self.uplink.fetch_schemas(&source, &batch).await => {
-                Err(ErrorCode::NotLeaderOrFollower)
-            }
-            Some(source) => append_to_log(self.shard(), &source, batch).await,
+            Some(source) => match self.uplink.fetch_schemas(&source, batch).await {
+                Some(batch) => append_to_log(self.shard(), &source, batch).await,
+                None => Err(ErrorCode::NotLeaderOrFollower),
+            },
         };
         self.input(|downlink, now| downlink.handle_appended(now, lane, result));
     }

@@ -95,6 +95,9 @@ pub(crate) const MIRROR_SCHEMA_PAUSE: (Duration, Duration) =
 /// the longest pause before it is asked again for one that it lacks.
 pub(crate) const MIRROR_SCHEMA_CHECK_INTERVAL: Duration = Duration::from_secs(900);
 
+/// Longest pause between two failed checks while records wait for one.
+pub(crate) const MIRROR_SCHEMA_CHECK_PAUSE_MAX: Duration = Duration::from_secs(300);
+
 /// Mirrors of one shard that can wait for their schema registries at once.
 pub(crate) const MIRROR_REGISTRY_THREADS: usize = 8;
 

@@ -108,6 +108,7 @@ impl Runner {
     ) -> Rc<Self> {
         Rc::new(Self {
             shard: Rc::clone(shard),
+            registry: super::schemas::Registry::new(&config),
             config,
             transport: RefCell::default(),
             mirror: RefCell::new(mirror),
@@ -120,11 +121,11 @@ impl Runner {
             counted_lanes: Cell::new(0),
             writes: Cell::new(0),
             registered: RefCell::default(),
+            selection_changed: Notify::default(),
             retries: RefCell::default(),
             retried_letters: Cell::new(0),
             handover: RefCell::default(),
             handovers: Cell::new(0),
-            registry: super::schemas::Registry::default(),
             is_draining: Cell::new(false),
             clock: Cell::default(),
             has_told_mappings: Cell::new(false),

@@ -2,28 +2,25 @@
 //!
 //! Invariants        1. before a record is stored, its schema is stored or listed as missing,
 //!                   unless its key is taken for a number. 2. a missing schema is reported and
-//!                   asked for again while its records exist, also after a restart. 3. a stored
-//!                   schema is replaced only by its own centre, and only after the topics that
-//!                   used it are in the loss list.
+//!                   asked for again while its records exist, also after a restart. 3. a record is
+//!                   never stored with an id that names another schema here: it gets an alias, or
+//!                   it waits.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::downlink::topics_of;
-use config::mirror::MirrorConfig;
 use kafka_lite::backoff::Backoff;
 use mirror::StateRequest;
+use mirror::schema_aliases::alias;
 use mirror::schema_fetches::{Candidate, Missing, candidates};
-use mirror::schemas::Part;
+use mirror::schemas::{Ids, Part};
 use node::limit_events::WARNING_INTERVAL;
 use node::losses::RecipientKind;
 use node::partition::{Leadership, Partition};
 use runtime::task;
-use schema::Bundle;
-use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 use tracing::warn;
 
@@ -33,17 +30,15 @@ use super::limits::{
     MIRROR_UNKNOWN_IDS_MAX,
 };
 use super::runner::Runner;
-use super::schemas::{Absence, HELD, NOT_FETCHED, stored};
+use super::schemas::{Absence, HELD, NOT_FETCHED, is_content_id, stored};
 use super::sources::Source;
 use super::state::write_state;
 
 /// The state of one mirror on one shard.
 #[derive(Default)]
 pub(super) struct Fetches {
-    /// By subject and id, until when it needs no request.
-    settled: RefCell<BTreeMap<(String, i32), Duration>>,
-    /// Until then stored schemas are not checked, because the registry has not responded.
-    unreachable_until: Cell<Duration>,
+    /// By subject and the centre's id: the id here, and until when that needs no request.
+    settled: RefCell<BTreeMap<(String, i32), (i32, Duration)>>,
     /// By the key of its state record. Each has a task, which removes it when it is empty.
     missing: RefCell<BTreeMap<Vec<u8>, Rc<RefCell<Missing>>>>,
 }
@@ -95,41 +90,87 @@ impl Runner {
     }
 
     /// Stores the schemas that a batch of the downlink names, before consumers can see its records.
-    /// It waits while the registry is unreachable; false if the batch must not be stored now.
-    pub(super) async fn fetch_schemas(self: &Rc<Self>, source: &Source, batch: &Bytes) -> bool {
-        let (partition, fetches) = (&source.partition, &self.registry.fetches);
-        let Some(key) = self.missing_key(partition) else {
-            return true;
+    /// It waits while the registry is unreachable. Returns the batch with the ids that its schemas
+    /// have here, or `None` if it must not be stored now.
+    pub(super) async fn fetch_schemas(
+        self: &Rc<Self>,
+        source: &Source,
+        batch: Bytes,
+    ) -> Option<Bytes> {
+        let Some(key) = self.missing_key(&source.partition) else {
+            return Some(batch);
         };
+        self.registry
+            .downlink_allowance
+            .borrow_mut()
+            .earn(batch.len());
+        let (aliases, lacking) = Box::pin(self.resolve_ids(source, &key, &batch)).await?;
+        if !lacking.is_empty() {
+            let list = self.missing_list(source, &key);
+            for id in lacking {
+                list.borrow_mut()
+                    .insert(id, source.partition.high_watermark());
+            }
+            let value = list.borrow().encode();
+            write_state(self.shard(), key, value).await.then_some(())?;
+        }
+        if aliases.is_empty() {
+            return Some(batch);
+        }
+        let applied = Box::pin(self.apply_aliases(&batch, &aliases)).await;
+        let (name, topic) = (&self.config().name, source.partition.topic());
+        let report = |reason: &String| {
+            HELD.reached(format_args!(
+                "downlink of mirror {name}, topic {topic}: {reason}"
+            ));
+        };
+        applied.inspect_err(report).ok()
+    }
+
+    /// The ids in a batch that have an alias here, and those whose schemas are missing. `None` if
+    /// this node no longer leads.
+    async fn resolve_ids(
+        self: &Rc<Self>,
+        source: &Source,
+        missing_key: &[u8],
+        batch: &[u8],
+    ) -> Option<(Ids, Vec<(Part, i32)>)> {
+        let (partition, fetches) = (&source.partition, &self.registry.fetches);
         let listed = fetches
             .missing
             .borrow()
-            .get(&key)
+            .get(missing_key)
             .cloned()
             .unwrap_or_default();
-        let (mut lacking, mut unknown_counts) = (Vec::new(), BTreeMap::new());
-        for Candidate { id, may_be_binary } in candidates(batch) {
+        let (mut aliases, mut lacking) = (Ids::new(), Vec::new());
+        let mut unknown_counts = BTreeMap::new();
+        for candidate @ Candidate { id, may_be_binary } in candidates(batch) {
             let (name, now) = ((subject(partition, id.0), id.1), self.shard().clock().now());
-            if fetches
-                .settled
-                .borrow()
-                .get(&name)
-                .is_some_and(|until| now < *until)
-            {
+            if let Some(local_id) = self.settled_id(&name, may_be_binary, now) {
+                aliases.extend((local_id != id.1).then_some((id, local_id)));
                 continue;
             }
             let unknown_count = unknown_counts.entry((id.0, may_be_binary)).or_insert(0);
-            if *unknown_count >= MIRROR_UNKNOWN_IDS_MAX || listed.borrow().contains(id) {
+            let is_listed = listed.borrow().contains(id);
+            // Another centre may have taken a listed id meanwhile.
+            if *unknown_count >= MIRROR_UNKNOWN_IDS_MAX
+                || is_listed && matches!(schema_service::find(self.shard(), id.1).await, Ok(None))
+            {
                 lacking.extend((!may_be_binary).then_some(id));
                 continue;
             }
-            let Some(result) = self.fetch_patiently(source, id, may_be_binary).await else {
-                return false;
-            };
+            let result = self.fetch_patiently(source, candidate).await?;
             *unknown_count +=
                 usize::from(matches!(result, Err(Absence::Unknown | Absence::Denied)));
             match result {
-                Ok(until) => self.settle(name, until),
+                Ok(local_id) => {
+                    let until = match is_content_id(id.1) {
+                        true => Duration::MAX,
+                        false => now + MIRROR_SCHEMA_CHECK_INTERVAL,
+                    };
+                    self.settle(name, (local_id, until));
+                    aliases.extend((local_id != id.1).then_some((id, local_id)));
+                }
                 Err(Absence::Unknown | Absence::Denied) if may_be_binary => {
                     self.take_for_binary(name, now)
                 }
@@ -139,23 +180,30 @@ impl Runner {
                 }
             }
         }
-        if lacking.is_empty() {
-            return true;
-        }
-        let list = self.missing_list(source, &key);
-        for id in lacking {
-            list.borrow_mut().insert(id, partition.high_watermark());
-        }
-        let value = list.borrow().encode();
-        write_state(self.shard(), key, value).await
+        Some((aliases, lacking))
     }
 
-    fn settle(&self, name: (String, i32), until: Duration) {
+    /// The local id for a subject and an id of the centre, unless it is to be checked now.
+    fn settled_id(&self, name: &(String, i32), may_be_binary: bool, now: Duration) -> Option<i32> {
+        let (registry, id) = (&self.registry, name.1);
+        let mut settled = registry.fetches.settled.borrow_mut();
+        let (local_id, _) = *settled.get(name).filter(|(_, until)| now < *until)?;
+        let is_due = !is_content_id(id)
+            && !may_be_binary
+            && (registry.downlink_allowance.borrow_mut()).take(now, id, registry.last_cost.get());
+        if is_due {
+            // Other partitions must not use the id while it is being checked.
+            settled.retain(|(_, other), _| *other != id);
+        }
+        (!is_due).then_some(local_id)
+    }
+
+    fn settle(&self, name: (String, i32), entry: (i32, Duration)) {
         let mut settled = self.registry.fetches.settled.borrow_mut();
         if settled.len() >= MIRROR_FETCHED_IDS_MAX {
             settled.clear();
         }
-        settled.insert(name, until);
+        settled.insert(name, entry);
     }
 
     fn take_for_binary(&self, (subject, id): (String, i32), now: Duration) {
@@ -167,14 +215,14 @@ impl Runner {
             .borrow()
             .contains_key(&(subject.clone(), 0))
         {
-            self.settle((subject.clone(), 0), Duration::MAX);
+            self.settle((subject.clone(), 0), (0, Duration::MAX));
             warn!(
                 mirror = %self.config().name,
                 "the centre's registry has no schema {id} for {subject}; such keys of 8 or 16 \
                  bytes are taken for binary data"
             );
         }
-        self.settle((subject, id), now + MIRROR_SCHEMA_CHECK_INTERVAL);
+        self.settle((subject, id), (id, now + MIRROR_SCHEMA_CHECK_INTERVAL));
     }
 
     fn report_missing(&self, partition: &Partition, (part, id): (Part, i32), reason: &str) {
@@ -209,6 +257,11 @@ impl Runner {
             let result = Box::pin(self.fetch(&partition, id)).await;
             let result = result.and_then(|kept| kept.map_err(|absence| absence.to_string()));
             list.borrow_mut().handle_attempt(id, result.is_ok());
+            if result.as_ref().is_ok_and(|local_id| *local_id != id.1) {
+                // The records were stored before another schema took their id.
+                self.record_lost_schema(RecipientKind::Downlink, partition.topic())
+                    .await;
+            }
             if let Err(reason) = result {
                 self.report_missing(&partition, id, &reason);
                 due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
@@ -224,29 +277,24 @@ impl Runner {
             .retain(|_, other| !Rc::ptr_eq(other, &list));
     }
 
-    /// `None` if this node no longer leads.
+    /// Repeats [`Self::fetch_for_records`] until they can be stored; `None` if this node no longer
+    /// leads.
     async fn fetch_patiently(
         self: &Rc<Self>,
         source: &Source,
-        id: (Part, i32),
-        may_be_binary: bool,
-    ) -> Option<Result<Duration, Absence>> {
+        candidate: Candidate,
+    ) -> Option<Result<i32, Absence>> {
         let (clock, (first, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
         let (mut due, mut backoff) = (Duration::ZERO, Backoff::default());
         while source.is_active.get() {
             if self.may_use_link() && clock.now() >= due {
-                let fetched = match Box::pin(self.fetch(&source.partition, id)).await {
-                    Ok(Err(denied @ Absence::Denied)) if !may_be_binary => Err(denied.to_string()),
-                    other => other,
-                };
-                match fetched {
+                match Box::pin(self.fetch_for_records(&source.partition, candidate)).await {
                     Ok(result) => return Some(result),
                     Err(reason) => {
-                        let (name, subject) =
-                            (&self.config().name, subject(&source.partition, id.0));
+                        let (name, (part, id)) = (&self.config().name, candidate.id);
+                        let subject = subject(&source.partition, part);
                         HELD.reached(format_args!(
-                            "downlink of mirror {name}, schema {} for {subject}: {reason}",
-                            id.1
+                            "downlink of mirror {name}, schema {id} for {subject}: {reason}"
                         ));
                     }
                 }
@@ -257,103 +305,71 @@ impl Runner {
         None
     }
 
-    /// Returns until when the id needs no further request. The outer error says that one of the
-    /// registries does not respond as one.
+    /// As [`Self::fetch`], for records that are not stored yet. The outer error says why they must
+    /// wait.
+    async fn fetch_for_records(
+        self: &Rc<Self>,
+        partition: &Partition,
+        Candidate { id, may_be_binary }: Candidate,
+    ) -> Result<Result<i32, Absence>, String> {
+        let absence = match self.fetch(partition, id).await? {
+            Ok(local_id) if may_be_binary && local_id != id.1 => {
+                let is_key_schema = self.is_key_schema(id.1).await?;
+                return Ok(is_key_schema.then_some(local_id).ok_or(Absence::Unknown));
+            }
+            Err(absence @ (Absence::Unknown | Absence::Denied)) if may_be_binary => {
+                return Ok(Err(absence));
+            }
+            Ok(local_id) => return Ok(Ok(local_id)),
+            Err(absence) => absence,
+        };
+        let subject = subject(partition, id.0);
+        let Some(subjects) = self.subjects_of(Some(id.1)).await? else {
+            return match absence {
+                Absence::Denied => Err(absence.to_string()),
+                Absence::Unknown | Absence::Unusable(_) => Ok(Err(absence)),
+            };
+        };
+        // An emptied registry has not given the id out again, so its producer means the old schema.
+        let is_unambiguous = !matches!(absence, Absence::Unusable(_))
+            && subjects.contains(&subject)
+            && self.subjects_of(alias(id.1, 0)).await?.is_none();
+        match is_unambiguous {
+            true => Ok(Ok(id.1)),
+            false => Err(format!(
+                "{absence}, and its id may name another schema here. If the topic has binary \
+                 data, leave it out of schemas.topics"
+            )),
+        }
+    }
+
+    /// The subjects that have an id here; `None` if no schema has it.
+    async fn subjects_of(&self, id: Option<i32>) -> Result<Option<Vec<String>>, String> {
+        let Some(id) = id else { return Ok(None) };
+        let found = schema_service::find(self.shard(), id).await;
+        Ok(found
+            .map_err(|error| error.message)?
+            .map(|found| found.subjects))
+    }
+
+    /// Stores the centre's schema of an id, and returns its id here. The outer error says that one
+    /// of the registries does not respond as one.
     async fn fetch(
         self: &Rc<Self>,
         partition: &Partition,
         (part, id): (Part, i32),
-    ) -> Result<Result<Duration, Absence>, String> {
-        let (subject, now) = (subject(partition, part), self.shard().clock().now());
-        let found = schema_service::find(self.shard(), id)
-            .await
-            .map_err(|error| error.message)?;
-        let is_local = found.as_ref().is_some_and(|one| one.is_local);
-        let kept = found.filter(|one| !is_local && one.subjects.contains(&subject));
-        // A small id may name another schema at the centre; one that follows from the content not.
-        if id >= LOCAL_ID_MIN && (is_local || kept.is_some()) {
-            return Ok(Ok(Duration::MAX));
-        }
-        let until = if is_local {
-            Duration::MAX
-        } else {
-            now + MIRROR_SCHEMA_CHECK_INTERVAL
-        };
-        let unreachable_until = &self.registry.fetches.unreachable_until;
-        let bundle = match kept {
-            Some(_) if now < unreachable_until.get() => return Ok(Ok(unreachable_until.get())),
-            Some(kept) => match self.download_briefly(id).await {
-                Some(Ok(bundle)) if bundle.texts(id).ne(kept.bundle.texts(id)) => bundle,
-                Some(_) => return Ok(Ok(until)),
-                None => {
-                    unreachable_until.set(until);
-                    return Ok(Ok(until));
-                }
-            },
-            None => match self.download(id).await? {
-                Ok(bundle) => bundle,
-                Err(absence) => return Ok(Err(absence)),
-            },
-        };
-        if let Err(absence) = self.prepare_replacement(id, &bundle).await? {
-            return Ok(Err(absence));
-        }
-        match schema_service::keep_remote(self.shard(), &subject, id, bundle).await {
-            Ok(()) => Ok(Ok(until)),
-            Err(error) if error.status() >= 500 => Err(error.message),
-            Err(error) => Ok(Err(Absence::Unusable(error.message))),
-        }
-    }
-
-    /// Keeps invariant 3 for the fetched schemas that have one of a bundle's ids.
-    async fn prepare_replacement(
-        &self,
-        root_id: i32,
-        bundle: &Bundle,
-    ) -> Result<Result<(), Absence>, String> {
-        let mut affected = Vec::new();
-        for (id, text) in bundle.texts(root_id) {
+    ) -> Result<Result<i32, Absence>, String> {
+        let subject = subject(partition, part);
+        if is_content_id(id) {
             let found = schema_service::find(self.shard(), id).await;
             let found = found.map_err(|error| error.message)?;
-            let Some(old) = found.filter(|one| !one.is_local && one.bundle.definition.text != text)
-            else {
-                continue;
-            };
-            if id == root_id {
-                let (old, new) = (old.bundle, bundle.clone());
-                let compared = schema_service::with_parser(self.shard(), move |parser| {
-                    parser.is_same(&old, &new)
-                });
-                if compared.await.map_err(|failure| failure.to_string())? {
-                    continue;
-                }
-            }
-            for (topic, _) in old.subjects.iter().filter_map(|one| one.rsplit_once('-')) {
-                if self.is_from_another_registry(topic) {
-                    return Ok(Err(Absence::Unusable(format!(
-                        "id {id} names a schema of another centre here, in topic {topic}"
-                    ))));
-                }
-                affected.push((id, topic.to_owned()));
+            if found.is_some_and(|found| found.is_local || found.subjects.contains(&subject)) {
+                return Ok(Ok(id));
             }
         }
-        for (id, topic) in affected {
-            warn!(
-                mirror = %self.config().name,
-                "the centre has given id {id} to another schema, so earlier records of topic \
-                 {topic} decode wrongly; restart its consumers, which keep the former schema"
-            );
-            self.record_lost_schema(RecipientKind::Downlink, &topic)
-                .await;
+        match self.download(id).await? {
+            Ok(bundle) => self.store_schema(&subject, id, &bundle).await,
+            Err(absence) => Ok(Err(absence)),
         }
-        Ok(Ok(()))
-    }
-
-    fn is_from_another_registry(&self, topic: &str) -> bool {
-        let registry = |mirror: &MirrorConfig| mirror.schemas.options().map(|one| one.registry);
-        self.shard().settings().mirrors.iter().any(|mirror| {
-            registry(mirror) != registry(self.config())
-                && topics_of(mirror).is_some_and(|topics| topics.centre_of(topic).is_some())
-        })
     }
 }

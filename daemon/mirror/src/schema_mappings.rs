@@ -3,6 +3,9 @@
 //! A registry that is restored or emptied gives its ids to other schemas. So a mapping is checked
 //! when it is loaded, and the most recent one also after an outage and at intervals while records
 //! flow. The others take turns, one for each interval, so that the cost on the link is constant.
+//! As far as `mirror::schema_checks` allows, each read also checks the mappings of its own records.
+//! While a check fails, records wait unless the centre's id follows from the schema's content.
+//!
 //! A stored mapping never changes: a false one is followed by the next *generation*.
 
 use std::cell::{Cell, RefCell};
@@ -10,20 +13,23 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mirror::StateRequest;
-use mirror::schemas::{Mapping, Part, Wanted, generation_key};
+use mirror::schemas::{Mapping, Part, Wanted, generation_key, ids_in};
 use node::losses::RecipientKind;
 use node::shard::Shard;
 use runtime::notify::Notify;
+use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
 use storage::disk::Clock;
 
 use super::connection::Host;
 use super::limits::{
-    MIRROR_SCHEMA_CHECK_FAILURES_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_TIMEOUT,
+    MIRROR_SCHEMA_CHECK_FAILURES_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_CHECK_PAUSE_MAX,
+    MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_STATE_RETRY,
 };
 use super::runner::Runner;
-use super::schemas::{Absence, REPLACED, UNCHECKED, stored};
+use super::schemas::{Absence, HELD, REPLACED, UNCHECKED, is_content_id, stored};
 
 /// A local id with the centre's.
 type Watched = (Wanted, i32);
@@ -44,7 +50,7 @@ pub(super) struct Mappings {
     /// Set during that check, for which all lanes wait.
     is_checking: Cell<bool>,
     checked: Notify,
-    /// Until then mappings are loaded unchecked, because the registry has not responded.
+    /// Until then no mapping is checked, because the registry has not responded.
     unreachable_until: Cell<Duration>,
     /// The length of that pause. A registry usually starts soon after its Kafka cluster.
     pause: Cell<Duration>,
@@ -100,14 +106,34 @@ impl Runner {
         let next = (count, mapping.as_ref().map(|one| one.remote_id));
         let is_known_false = mappings.next.borrow().get(wanted) == Some(&next);
         if let Some(mapping) = mapping.filter(|_| !is_known_false)
-            && (self.check_mapping(wanted, mapping.remote_id).await)
-                .unwrap_or_else(|| !mappings.is_distrusted.get())
+            && self.confirm_mapping(wanted, mapping.remote_id).await?
         {
             self.watch_mapping(wanted, mapping.remote_id);
             return Some(mapping.encode());
         }
         mappings.next.borrow_mut().insert(wanted.clone(), next);
         Some(Vec::new())
+    }
+
+    /// Whether a stored mapping may be used. It waits for the centre's registry if the id could name
+    /// another schema by now; `None` if the mirror stops meanwhile.
+    async fn confirm_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
+        let mappings = &self.registry.mappings;
+        while !self.is_stopped() {
+            match self.check_mapping(wanted, remote_id).await {
+                Some(holds) => return Some(holds),
+                None if is_content_id(remote_id) => return Some(!mappings.is_distrusted.get()),
+                // A closed link or an outage of the whole centre has its own warning.
+                None if mappings.failures.get() == 0 || !self.may_use_link() => {}
+                None => HELD.reached(format_args!(
+                    "mirror {}, topic {}: the centre's registry does not confirm id {remote_id}",
+                    self.config().name,
+                    wanted.topic
+                )),
+            }
+            task::sleep(MIRROR_STATE_RETRY).await;
+        }
+        None
     }
 
     /// Stores the result of a registration, unless another node was first. Returns what holds.
@@ -189,37 +215,78 @@ impl Runner {
             }
         }
         if self.inspect(|mirror, _| mirror.kept_bytes() > 0) {
-            self.check_mappings().await;
+            self.check_mappings(&[]).await;
         }
     }
 
-    /// Checks the mappings that are due, and has all loaded again if one seems false.
-    pub(super) async fn check_mappings(self: &Rc<Self>) {
-        let (mappings, now) = (&self.registry.mappings, self.shard().clock().now());
+    /// Checks the mappings that are due and those of the records in `pieces`. If one is in doubt,
+    /// all are loaded again before their next use.
+    pub(super) async fn check_mappings(self: &Rc<Self>, pieces: &[Bytes]) {
+        let mappings = &self.registry.mappings;
         while mappings.is_checking.get() {
             mappings.checked.wait().await;
         }
-        let newest = (now >= mappings.check_at.get()).then(|| mappings.newest.borrow().clone());
-        if let Some((wanted, remote_id)) = newest.flatten() {
-            mappings.check_at.set(now + MIRROR_SCHEMA_CHECK_INTERVAL);
-            mappings.is_checking.set(true);
-            if self.check_mapping(&wanted, remote_id).await == Some(false)
-                || self.another_seems_false(now).await
-            {
-                mappings.newest.take();
-                mappings.others.take();
-                self.input(mirror::Mirror::forget_mappings);
-            }
-            mappings.is_checking.set(false);
-            mappings.checked.notify();
-        } else if mappings.failures.get() > MIRROR_SCHEMA_CHECK_FAILURES_MAX {
-            // This keeps the warning of `sluice status` alive between checks.
-            UNCHECKED.count();
+        mappings.is_checking.set(true);
+        if self.is_due_mapping_in_doubt().await || self.is_used_mapping_in_doubt(pieces).await {
+            mappings.newest.take();
+            mappings.others.take();
+            self.input(mirror::Mirror::forget_mappings);
         }
+        mappings.is_checking.set(false);
+        mappings.checked.notify();
+    }
+
+    async fn is_in_doubt(self: &Rc<Self>, (wanted, remote_id): &Watched) -> bool {
+        let holds = self.check_mapping(wanted, *remote_id).await;
+        !holds.unwrap_or_else(|| is_content_id(*remote_id))
+    }
+
+    async fn is_due_mapping_in_doubt(self: &Rc<Self>) -> bool {
+        let (mappings, now) = (&self.registry.mappings, self.shard().clock().now());
+        let newest = (now >= mappings.check_at.get()).then(|| mappings.newest.borrow().clone());
+        let Some(newest) = newest.flatten() else {
+            let is_in_use = mappings.newest.borrow().is_some();
+            if is_in_use && mappings.failures.get() > MIRROR_SCHEMA_CHECK_FAILURES_MAX {
+                // This keeps the warning of `sluice status` alive between checks.
+                UNCHECKED.count();
+            }
+            return false;
+        };
+        mappings.check_at.set(now + MIRROR_SCHEMA_CHECK_INTERVAL);
+        self.is_in_doubt(&newest).await || self.is_another_in_doubt(now).await
+    }
+
+    async fn is_used_mapping_in_doubt(self: &Rc<Self>, pieces: &[Bytes]) -> bool {
+        let (registry, mappings) = (&self.registry, &self.registry.mappings);
+        let (allowance, cost) = (&registry.uplink_allowance, registry.last_cost.get());
+        allowance
+            .borrow_mut()
+            .earn(pieces.iter().map(Bytes::len).sum());
+        let is_counted = |(_, remote_id): &Watched| !is_content_id(*remote_id);
+        let has_counted = (mappings.newest.borrow().iter())
+            .chain(mappings.others.borrow().iter())
+            .any(is_counted);
+        if !has_counted || !allowance.borrow().covers(cost) || !self.may_use_link() {
+            return false;
+        }
+        let ids = ids_in(pieces);
+        let is_used = |(wanted, _): &Watched| ids.iter().any(|(_, id)| *id == wanted.id.1);
+        let used: Vec<Watched> = (mappings.newest.borrow().iter())
+            .chain(mappings.others.borrow().iter())
+            .filter(|watched| is_counted(watched) && is_used(watched))
+            .cloned()
+            .collect();
+        for watched in used {
+            let is_due = (allowance.borrow_mut()).take(self.shard().clock().now(), watched.1, cost);
+            if is_due && self.is_in_doubt(&watched).await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Takes the turns that are due, at most one for each mapping.
-    async fn another_seems_false(self: &Rc<Self>, start: Duration) -> bool {
+    async fn is_another_in_doubt(self: &Rc<Self>, start: Duration) -> bool {
         let (mappings, clock) = (&self.registry.mappings, self.shard().clock());
         let deadline = clock.now() + MIRROR_SCHEMA_CHECK_TIMEOUT;
         let count = mappings.others.borrow().len();
@@ -229,11 +296,11 @@ impl Runner {
                 return false;
             }
             mappings.turns_until.set(due);
-            let Some((wanted, remote_id)) = mappings.others.borrow().front().cloned() else {
+            let Some(watched) = mappings.others.borrow().front().cloned() else {
                 break;
             };
             mappings.others.borrow_mut().rotate_left(1);
-            if self.check_mapping(&wanted, remote_id).await == Some(false) {
+            if self.is_in_doubt(&watched).await {
                 return true;
             }
         }
@@ -241,7 +308,7 @@ impl Runner {
         false
     }
 
-    /// As [`Self::judge_mapping`], but forwarding does not wait for an unreachable registry.
+    /// As [`Self::judge_mapping`], with growing pauses while the registry does not respond.
     async fn check_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
         let (mappings, clock) = (&self.registry.mappings, self.shard().clock());
         if clock.now() < mappings.unreachable_until.get() || !self.may_use_link() {
@@ -251,19 +318,25 @@ impl Runner {
         if let Some(holds) = verdict {
             mappings.is_distrusted.update(|was| was || !holds);
             mappings.failures.set(0);
+            mappings.pause.take();
         } else if clock.now() >= mappings.unreachable_until.get() {
             // Checks that fail together count once.
             if mappings.link_events.get() <= 1 {
                 mappings.failures.update(|count| count.saturating_add(1));
             }
-            if mappings.failures.get() > MIRROR_SCHEMA_CHECK_FAILURES_MAX {
+            if mappings.failures.get() > MIRROR_SCHEMA_CHECK_FAILURES_MAX
+                && is_content_id(remote_id)
+            {
                 UNCHECKED.reached(format_args!(
                     "mirror {}, id {remote_id}",
                     self.config().name
                 ));
             }
-            let pause = (2 * mappings.pause.get())
-                .clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_INTERVAL);
+            let longest = match is_content_id(remote_id) {
+                true => MIRROR_SCHEMA_CHECK_INTERVAL,
+                false => MIRROR_SCHEMA_CHECK_PAUSE_MAX,
+            };
+            let pause = (2 * mappings.pause.get()).clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, longest);
             mappings.pause.set(pause);
             mappings.unreachable_until.set(clock.now() + pause);
             mappings.check_at.set(mappings.unreachable_until.get());

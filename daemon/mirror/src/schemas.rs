@@ -8,8 +8,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::mirror::MirrorConfig;
 use kafka_lite::order::CollectByInsert;
 use mirror::refusal::Streak;
+use mirror::schema_aliases::ALIAS_MIN;
+use mirror::schema_checks::{CheckAllowance, RequestCost};
 use mirror::schemas::{Binary, Ids, Part, SchemaOutput, Wanted, ids_in, numeric_keys};
 use mirror::{StateRequest, StateResponse};
 use node::limit_events::Limit;
@@ -57,6 +60,12 @@ pub(super) static REPLACED: Limit = Limit::new(
     "the log names the topic and both ids; import the schema at the centre with its former id",
 );
 
+/// Whether a Sluice registry has derived the id from its schema. No other schema can get such an id,
+/// whereas a registry that counts gives its ids out again after it was emptied.
+pub(super) fn is_content_id(id: i32) -> bool {
+    (LOCAL_ID_MIN..ALIAS_MIN).contains(&id)
+}
+
 /// Why a schema of the centre is not here.
 pub(super) enum Absence {
     Unknown,
@@ -76,12 +85,15 @@ impl std::fmt::Display for Absence {
 }
 
 /// The state of one mirror on one shard.
-#[derive(Default)]
 pub(super) struct Registry {
     /// One request at a time, so that a silent registry takes only one of the threads.
     lock: OnceCell<Rc<MemoryBudget>>,
-    /// When the last useful response arrived, and how long it had taken.
-    last_response: Cell<(Duration, Duration)>,
+    /// When the last useful response arrived.
+    responded_at: Cell<Duration>,
+    /// The cost of that request.
+    pub(super) last_cost: Cell<RequestCost>,
+    pub(super) uplink_allowance: RefCell<CheckAllowance>,
+    pub(super) downlink_allowance: RefCell<CheckAllowance>,
     /// Failed registrations: until when none is tried again, and the reason.
     refusals: RefCell<BTreeMap<Wanted, (Streak, Duration, String)>>,
     pub(super) fetches: Fetches,
@@ -90,6 +102,24 @@ pub(super) struct Registry {
     certain: RefCell<Usages>,
     /// Those that a warning has called binary data.
     reported: RefCell<Usages>,
+}
+
+impl Registry {
+    pub(super) fn new(config: &MirrorConfig) -> Self {
+        let allowance = || RefCell::new(CheckAllowance::new(config.month_bytes_max.is_some()));
+        Self {
+            lock: OnceCell::new(),
+            responded_at: Cell::default(),
+            last_cost: Cell::default(),
+            uplink_allowance: allowance(),
+            downlink_allowance: allowance(),
+            refusals: RefCell::default(),
+            fetches: Fetches::default(),
+            mappings: Mappings::default(),
+            certain: RefCell::default(),
+            reported: RefCell::default(),
+        }
+    }
 }
 
 /// Ids with their topics.
@@ -292,7 +322,7 @@ impl Runner {
         let Some(topic) = topic.filter(|topic| covers(topic)) else {
             return Ok((pieces, binary));
         };
-        Box::pin(self.check_mappings()).await;
+        Box::pin(self.check_mappings(&pieces)).await;
         let smallest = self.inspect(|mirror, _| mirror.local_schema_ids().first().copied());
         if smallest.is_some_and(|id| id < LOCAL_ID_MIN) {
             let is_doubtful = |id: &(Part, i32)| {
@@ -364,7 +394,7 @@ impl Runner {
 
     /// One request to the centre's registry, whose bytes count against the mirror's limits. Returns
     /// the status, the body and those bytes.
-    async fn ask_registry(
+    pub(super) async fn ask_registry(
         self: &Rc<Self>,
         method: &'static str,
         path: String,
@@ -393,9 +423,11 @@ impl Runner {
             .await;
         if response.as_ref().is_ok_and(|one| one.status < 500) {
             let now = self.shard().clock().now();
-            self.registry
-                .last_response
-                .set((now, now.saturating_sub(start)));
+            self.registry.responded_at.set(now);
+            self.registry.last_cost.set(RequestCost {
+                bytes: sent + received,
+                latency: now.saturating_sub(start),
+            });
         }
         self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
         response.map(|response| (response.status, response.body, sent + received))
@@ -421,11 +453,14 @@ impl Runner {
         // As a task, its bytes are counted even if it ends late.
         let mut check = pin!(task::spawn_joinable(check));
         loop {
-            let last @ (_, latency) = self.registry.last_response.get();
+            let (last, latency) = (
+                self.registry.responded_at.get(),
+                self.registry.last_cost.get().latency,
+            );
             let time =
                 (2 * latency).clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_TIMEOUT_MAX);
             let result = task::timeout(time, &mut check).await.ok();
-            if result.is_some() || self.registry.last_response.get() == last {
+            if result.is_some() || self.registry.responded_at.get() == last {
                 return result;
             }
         }

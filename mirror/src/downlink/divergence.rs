@@ -19,6 +19,7 @@ use super::returned::fingerprint;
 use crate::limits::HISTORY_RECORDS_MAX;
 use crate::origin::stable_hash;
 use crate::progress::Anchor;
+use crate::schema_aliases::without_aliases;
 use crate::time::Now;
 use crate::warnings::Kind;
 
@@ -48,7 +49,7 @@ impl Anchor {
         let timestamp = timestamp.filter(|ms| *ms >= 0);
         Self {
             offset,
-            content: half(fingerprint(record)),
+            content: half(without_aliases(record, fingerprint)),
             timestamp: timestamp.map_or(0, |ms| half(stable_hash(&ms.to_be_bytes())).max(1)),
         }
     }

@@ -313,6 +313,9 @@ fn a_schema_of_the_centre_is_served_with_references_that_resolve_here() {
     };
     gateway.commit(keep(&gateway).unwrap());
     assert_eq!(keep(&gateway), Ok(Vec::new()));
+    let other = centre.index.bundle(1).unwrap();
+    let replaced = (gateway.index).keep_remote("prices-value", (2, &other), context);
+    assert_eq!(replaced.unwrap_err().error_code, 42207);
     assert_eq!(
         gateway.send("GET /schemas/ids/2").unwrap()["references"][0]["subject"],
         "_centre.1"
