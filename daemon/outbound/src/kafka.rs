@@ -6,7 +6,7 @@ use config::HostPort;
 use config::security::Security;
 use kafka_lite::api::{RequestMessage, ResponseMessage};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::sasl::nonce;
+use kafka_lite::sasl::{Mechanism, nonce};
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
 
 use crate::blocking::BlockingStream;
@@ -69,7 +69,7 @@ impl Connection {
                 (login.credentials, _) =
                     token::fetch(tokens, meter).map_err(|line| Problem::new(line, advice))?;
             }
-            let mechanism = login.credentials.mechanism.name();
+            let mechanism = login.credentials.mechanism;
             client
                 .authenticate(&login.credentials, &nonce(&login.nonce_key, 0), None)
                 .map_err(|error| login_problem(address, mechanism, error))?;
@@ -83,7 +83,21 @@ impl Connection {
     /// # Errors
     /// The connection failed, or there is no common version.
     pub fn call<'a, Q: RequestMessage<'a>>(&mut self, request: &Q) -> Result<Frame, Problem> {
-        let response = self.client.call(request, None);
+        self.call_up_to(i16::MAX, request)
+    }
+
+    /// As [`Self::call`], in no version above `newest`.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn call_up_to<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        newest: i16,
+        request: &Q,
+    ) -> Result<Frame, Problem> {
+        let response = (self.client.version_of(Q::API, newest))
+            .and_then(|version| self.client.send(version, request))
+            .and_then(|sent| self.client.receive(sent, None));
         Ok(Frame {
             address: self.address.clone(),
             response: response.map_err(|error| call_problem(&self.address, error))?,
@@ -122,8 +136,11 @@ fn call_problem(address: &HostPort, CallError(key, cause): CallError) -> Problem
     Problem::new(detail, CHECK_PROTOCOL)
 }
 
-fn login_problem(address: &HostPort, mechanism: &str, error: LoginError) -> Problem {
-    let credentials = "check sasl.username and sasl.password.file";
+fn login_problem(address: &HostPort, mechanism: Mechanism, error: LoginError) -> Problem {
+    let credentials = match mechanism == Mechanism::OAuthBearer {
+        true => "check the keys sasl.oauthbearer.*, and that the token has not expired",
+        false => "check sasl.username and sasl.password.file",
+    };
     let (reason, advice) = match error {
         LoginError::Call(error) => return call_problem(address, error),
         LoginError::Handshake(ErrorCode::UnsupportedSaslMechanism, offered) => (
@@ -137,7 +154,7 @@ fn login_problem(address: &HostPort, mechanism: &str, error: LoginError) -> Prob
         ),
         LoginError::Exchange(reason) => (reason, credentials),
     };
-    Problem::new(format!("SASL {mechanism}: {reason}"), advice)
+    Problem::new(format!("SASL {}: {reason}", mechanism.name()), advice)
 }
 
 fn transport_problem(address: &HostPort, error: &io::Error) -> Problem {

@@ -4,11 +4,13 @@
 //! passes them to functions that only judge.
 
 mod disk;
+mod joins;
 mod layout;
 mod listeners;
 mod machine;
 mod ports;
 mod remote;
+mod rights;
 mod tier;
 
 use std::fs::File;

@@ -11,22 +11,25 @@ use config::security::Security;
 use config::{Config, HostPort};
 use health::Finding;
 use health::text::count;
-use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
+use kafka_lite::api::create_topics::CreateTopicsResponse;
 use kafka_lite::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
+use mirror::SiteSpelling;
 use outbound::Meter;
 use outbound::kafka::{Connection, Problem};
 use runtime::data_directory::stored_topics;
+use serde_json::Value;
 
 use super::super::broker::{Snapshot, items, text};
-use super::{AS_ROOT, is_denied};
+use super::rights::{self, Subject};
+use super::{AS_ROOT, is_denied, joins};
 
 /// Target topics that are checked for each mirror; bounds the traffic on a metered link.
-const TOPICS_MAX: usize = 100;
+pub(super) const TOPICS_MAX: usize = 100;
 
 /// The bit of Kafka's ACL operation WRITE in a set of authorized operations.
 const WRITE_OPERATION: i32 = 1 << 4;
@@ -39,43 +42,74 @@ struct Targets {
     unverified: u64,
     missing: Vec<String>,
     leaders: BTreeSet<i32>,
+    /// The partition counts of those that exist.
+    partition_counts: BTreeMap<String, u64>,
 }
 
 pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
     let mut stored: BTreeSet<String> = stored_topics(&config.data_dir).collect_by_insert();
     stored.remove(METADATA_TOPIC);
-    // A new topic has its records in the journal for a while before it gets a directory.
     let ask = |one: &Snapshot| (one.mirrors.clone()).or_else(|| one.get_json("/mirrors").ok());
-    if let Some(status) = broker.and_then(ask) {
-        let lanes = items(&status, "mirrors")
-            .iter()
-            .flat_map(|mirror| items(mirror, "lanes"));
-        stored.extend(
-            lanes
-                .filter_map(|lane| text(lane, "topic"))
-                .map(str::to_owned),
-        );
+    let report = broker.and_then(ask).unwrap_or_default();
+    let mut findings = Vec::new();
+    for mirror in &config.mirrors {
+        let mut statuses = items(&report, "mirrors").iter();
+        let status = statuses.find(|status| text(status, "name") == Some(&mirror.name));
+        let status = status.unwrap_or(&Value::Null);
+        let spelling = spelling_of(mirror, status);
+        findings.extend(examine_mirror(&Subject {
+            mirror,
+            status,
+            spelling,
+            targets: &target_topics(mirror, status, spelling, &stored),
+        }));
     }
-    let check = |mirror| examine_mirror(mirror, &target_topics(mirror, &stored));
-    config.mirrors.iter().map(check).collect()
+    findings
+}
+
+/// A mirror that began under release 0.1.0 spells a site that is not ASCII without a hash.
+fn spelling_of(mirror: &MirrorConfig, status: &Value) -> SiteSpelling {
+    let is_plain = |lane: &Value| {
+        let plain = text(lane, "topic").map(|topic| mirror.target.of(&mirror.site_name(), topic));
+        plain.as_deref() == text(lane, "target_topic")
+    };
+    let has_site = mirror.target.of("a", "") != mirror.target.of("b", "");
+    match has_site && items(status, "lanes").iter().any(is_plain) {
+        true => SiteSpelling::Plain,
+        false => SiteSpelling::Hashed,
+    }
 }
 
 /// The targets of the stored topics that the mirror selects, and of those that it names in full.
-fn target_topics(mirror: &MirrorConfig, stored: &BTreeSet<String>) -> Vec<String> {
-    let named = mirror
-        .topics
-        .iter()
-        .filter(|name| !name.contains(['*', '!']));
-    let sources = named.chain(stored);
-    let selected = sources.filter(|name| mirror.priority_of(name).is_some());
-    let site = mirror.site_name();
+fn target_topics(
+    mirror: &MirrorConfig,
+    status: &Value,
+    spelling: SiteSpelling,
+    stored: &BTreeSet<String>,
+) -> Vec<String> {
+    let listed = |list| {
+        items(status, list)
+            .iter()
+            .filter_map(|row| text(row, "topic"))
+    };
+    let left_out: BTreeSet<&str> = listed("left_out").collect_by_insert();
+    let named = mirror.topics.iter().filter(|name| !name.contains('*'));
+    // A new topic has its records in the journal for a while before it gets a directory.
+    let sources = named
+        .chain(stored)
+        .map(String::as_str)
+        .chain(listed("lanes"));
+    let selected =
+        sources.filter(|name| mirror.priority_of(name).is_some() && !left_out.contains(name));
+    let site = spelling.label(&mirror.site_name());
     let targets: BTreeSet<String> = selected
         .map(|name| mirror.target.of(&site, name))
         .collect_by_insert();
     targets.into_iter().take(TOPICS_MAX).collect()
 }
 
-fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Finding {
+fn examine_mirror(subject: &Subject<'_>) -> Vec<Finding> {
+    let mirror = subject.mirror;
     let name = format!("mirror {}", mirror.name);
     let security = match Security::load(mirror) {
         Ok(security) => security,
@@ -83,14 +117,22 @@ fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Finding {
             let secrets = [&mirror.sasl_password_file, &mirror.tls_files.key];
             let skipped = Finding::skipped(&name, error);
             return match secrets.into_iter().flatten().any(|file| is_denied(file)) {
-                true => skipped.advise(AS_ROOT),
-                false => skipped,
+                true => vec![skipped.advise(AS_ROOT)],
+                false => vec![skipped],
             };
         }
     };
-    let meter = Meter::default();
-    let mut finding = match probe(mirror, &security, &meter, topics) {
-        Ok((address, targets)) => judge(&name, &address, &targets),
+    let (meter, mut findings) = (Meter::default(), Vec::new());
+    let mut finding = match probe(mirror, &security, &meter, subject.targets) {
+        Ok((address, targets, mut controller)) => {
+            findings = rights::examine(subject, &mut controller);
+            findings.extend(joins::examine(
+                mirror,
+                subject.status,
+                &targets.partition_counts,
+            ));
+            judge(&name, &address, &targets)
+        }
         Err(problem) => Finding::failed(&name, problem.detail).advise(problem.advice),
     };
     let (sent, received) = meter.totals();
@@ -101,7 +143,8 @@ fn examine_mirror(mirror: &MirrorConfig, topics: &[String]) -> Finding {
             count(sent + received, "byte")
         );
     }
-    finding
+    findings.insert(0, finding);
+    findings
 }
 
 fn judge(name: &str, address: &HostPort, targets: &Targets) -> Finding {
@@ -121,12 +164,13 @@ fn judge(name: &str, address: &HostPort, targets: &Targets) -> Finding {
     )
 }
 
+/// Returns the address that responded, the state of the targets, and a connection to the controller.
 fn probe(
     mirror: &MirrorConfig,
     security: &Security,
     meter: &Meter,
     topics: &[String],
-) -> Result<(HostPort, Targets), Problem> {
+) -> Result<(HostPort, Targets, Connection), Problem> {
     let open = |address: &HostPort| Connection::open(address, security, meter);
     let mut opened = Err(Problem::new("no bootstrap address", "set bootstrap"));
     for one in &mirror.bootstrap {
@@ -155,18 +199,21 @@ fn probe(
         if !targets.leaders.contains(id) && controller != Some(*id) {
             continue;
         }
-        let mut connection = open(address).map_err(|problem| {
+        let opened = open(address).map_err(|problem| {
             let detail = format!("{bootstrap} advertises broker {id}: {}", problem.detail);
             Problem::new(detail, "correct advertised.listeners of the remote cluster")
         })?;
-        if controller == Some(*id) && !targets.missing.is_empty() {
-            validate_creation(&mut connection, &targets.missing)?;
+        if controller == Some(*id) {
+            connection = opened;
         }
     }
-    Ok((bootstrap, targets))
+    if !targets.missing.is_empty() {
+        validate_creation(&mut connection, &targets.missing)?;
+    }
+    Ok((bootstrap, targets, connection))
 }
 
-fn metadata_request(topics: &[String]) -> MetadataRequest<'_> {
+pub(super) fn metadata_request(topics: &[String]) -> MetadataRequest<'_> {
     let topics = topics.iter().map(|name| MetadataRequestTopic {
         name: Some(name.as_str().into()),
         ..MetadataRequestTopic::default()
@@ -211,6 +258,7 @@ fn classify(topics: &[MetadataResponseTopic<'_>], may_create: bool) -> Result<Ta
             };
             targets.leaders.insert(leader);
         }
+        (targets.partition_counts).insert(name.to_owned(), topic.partitions.len() as u64);
         targets.writable += u64::from(is_reported);
         targets.unverified += u64::from(!is_reported);
     }
@@ -218,17 +266,7 @@ fn classify(topics: &[MetadataResponseTopic<'_>], may_create: bool) -> Result<Ta
 }
 
 fn validate_creation(connection: &mut Connection, names: &[String]) -> Result<(), Problem> {
-    let topics = names.iter().map(|name| CreatableTopic {
-        name: name.as_str().into(),
-        num_partitions: Some(1),
-        replication_factor: None,
-        ..CreatableTopic::default()
-    });
-    let frame = connection.call(&CreateTopicsRequest {
-        topics: topics.collect(),
-        timeout_ms: 5000,
-        validate_only: true,
-    })?;
+    let frame = connection.call(&rights::creation_request(names))?;
     let response: CreateTopicsResponse<'_> = frame.decode()?;
     // The running mirror may have created it in the meantime.
     let accepted = [ErrorCode::None, ErrorCode::TopicAlreadyExists];
