@@ -170,6 +170,22 @@ def test_join_refuses_before_it_writes(site, root, tmp_path):
     run_sluice("site", *join, "--force")
 
 
+@pytest.mark.parametrize(
+    ("centre", "mechanism"),
+    [
+        ("pkc-1.eu-west-1.aws.confluent.cloud:9092", "PLAIN"),
+        ("plants.servicebus.windows.net:9093", "PLAIN"),
+        ("b-1.plants.c2.kafka.eu-west-1.amazonaws.com:9096", "SCRAM-SHA-512"),
+        ("ec2-192-0-2-1.compute.amazonaws.com:9093", "SCRAM-SHA-256"),
+    ],
+)
+def test_the_default_login_is_the_one_that_a_hosted_centre_offers(site, centre, mechanism):
+    """`site init` only writes files, and connects to nothing."""
+    login = ("--centre", centre, "--centre-username", "plant")
+    run_sluice("site", "init", site, "--nodes", "a", *login, stdin="secret\n")
+    assert f'sasl.mechanism = "{mechanism}"' in (site / "mirror.toml").read_text()
+
+
 def test_each_flag_of_the_centre_changes_only_its_own_key(site, tmp_path):
     login = ("--centre-username", "plant", "--centre-sasl-mechanism", "PLAIN")
     run_sluice("site", "init", site, "--nodes", "a", *CENTRE, *login, stdin="first\n")

@@ -16,12 +16,16 @@ const MESSAGE_BYTES_DEFAULT: u32 = 1_048_588;
 /// Added to the source's `max.message.bytes` for the mirror's headers and another codec's framing.
 const MESSAGE_BYTES_MARGIN: u32 = 16 << 10;
 
+/// A `retention.ms` from this value on, a century, means no limit. Debezium sets 2^63 - 1.
+const UNLIMITED_RETENTION_MS: i64 = 100 * 365 * 86_400_000;
+
 /// The configs of the topic of status records. The centre's clock tells which gateways are silent,
 /// and small segments are compacted soon, so that a reader finds little more than the last records.
+/// Confluent Cloud allows no smaller ones.
 const STATUS_CONFIGS: [(&str, &str); 3] = [
     ("cleanup.policy", "compact"),
     ("message.timestamp.type", "LogAppendTime"),
-    ("segment.bytes", "16777216"),
+    ("segment.bytes", "52428800"),
 ];
 
 /// What a target topic inherits from its source.
@@ -44,9 +48,12 @@ impl From<&TopicConfig> for TopicSettings {
             "compact"
         };
         let message_bytes = config.max_message_bytes;
+        let has_time_limit = config
+            .retention_ms
+            .is_some_and(|ms| ms < UNLIMITED_RETENTION_MS);
         Self {
             compaction: policy.is_compact.then_some(compaction),
-            is_kept_forever: config.retention_ms.is_none() && config.retention_bytes.is_none(),
+            is_kept_forever: !has_time_limit && config.retention_bytes.is_none(),
             message_bytes_max: (message_bytes > MESSAGE_BYTES_DEFAULT).then_some(message_bytes),
         }
     }

@@ -51,7 +51,8 @@ pub(super) struct CentreArguments {
     /// File with that user's password [default: ask for it]
     #[arg(long, value_name = "FILE", value_parser = path_parser())]
     centre_password_file: Option<PathBuf>,
-    /// SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN [default: SCRAM-SHA-256]
+    /// SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN [default: the one that a hosted service needs, or
+    /// SCRAM-SHA-256]
     #[arg(long, value_name = "NAME")]
     centre_sasl_mechanism: Option<String>,
     /// Client certificate to show there
@@ -76,6 +77,20 @@ fn bootstrap(text: &str) -> Result<String, String> {
     };
     let addresses: Result<Vec<String>, String> = urls.into_iter().map(address).collect();
     Ok(json!(addresses?).to_string())
+}
+
+/// The SASL mechanism for a text with the bootstrap addresses.
+/// These hosted services do not offer SCRAM-SHA-256.
+fn default_mechanism(bootstrap: &str) -> &'static str {
+    let services = [
+        (".confluent.cloud:", "PLAIN"),
+        (".servicebus.windows.net:", "PLAIN"),
+        (".amazonaws.com:9096", "SCRAM-SHA-512"),
+        (".amazonaws.com:9196", "SCRAM-SHA-512"),
+    ];
+    let bootstrap = bootstrap.to_ascii_lowercase();
+    let service = services.iter().find(|(end, _)| bootstrap.contains(end));
+    service.map_or("SCRAM-SHA-256", |(_, mechanism)| mechanism)
 }
 
 /// A JSON string is a TOML string.
@@ -120,7 +135,8 @@ impl CentreArguments {
         }
         let mut named = self.tls_files()?;
         self.set_protocol(&mut mirror, !named.0.is_empty());
-        self.set_login(&mut mirror, &mut named)?;
+        let mechanism = default_mechanism(self.centre.as_deref().unwrap_or(&text));
+        self.set_login(&mut mirror, &mut named, mechanism)?;
         for (key, name) in FILE_KEYS {
             if let Some(text) = named.0.remove(name) {
                 mirror.set(key, &quoted(&installed(name)));
@@ -157,12 +173,17 @@ impl CentreArguments {
         }
     }
 
-    fn set_login(&self, mirror: &mut MirrorText, files: &mut Bundle) -> Result<(), String> {
+    fn set_login(
+        &self,
+        mirror: &mut MirrorText,
+        files: &mut Bundle,
+        default_mechanism: &str,
+    ) -> Result<(), String> {
         let mut mechanism = self.centre_sasl_mechanism.as_deref();
         if let Some(username) = &self.centre_username {
             mirror.set("sasl.username", &quoted(username));
             if mirror.get("sasl.mechanism").is_none() {
-                mechanism = mechanism.or(Some("SCRAM-SHA-256"));
+                mechanism = mechanism.or(Some(default_mechanism));
             }
         }
         let has_password = self.centre_username.is_some() || self.centre_password_file.is_some();
