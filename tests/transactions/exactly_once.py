@@ -24,6 +24,19 @@ LOGGING = [
 ]
 
 
+def maven_jars(pom: Path, name: str) -> Path:
+    """The directory with the dependencies of a pom, which are fetched when it has changed."""
+    stamp, jars = CACHE / name / "pom.xml", CACHE / name / "libs"
+    if not stamp.exists() or stamp.read_text() != pom.read_text():
+        for jar in jars.glob("*.jar"):
+            jar.unlink()
+        goal = ["dependency:copy-dependencies", "-DincludeScope=runtime"]
+        command = ["mvn", "-q", "-B", "-f", str(pom), *goal, f"-DoutputDirectory={jars}"]
+        subprocess.run(command, check=True)
+        stamp.write_text(pom.read_text())
+    return jars
+
+
 class Program:
     """A JVM that may be killed and started again. Its input is the topic `readings`."""
 
@@ -93,15 +106,7 @@ class Flink(Program):
     source = "FlinkCount"
 
     def libraries(self) -> Path:
-        pom, stamp, jars = SOURCES / "pom.xml", CACHE / "flink/pom.xml", CACHE / "flink/libs"
-        if not stamp.exists() or stamp.read_text() != pom.read_text():
-            for jar in jars.glob("*.jar"):
-                jar.unlink()
-            goal = ["dependency:copy-dependencies", "-DincludeScope=runtime"]
-            command = ["mvn", "-q", "-B", "-f", str(pom), *goal, f"-DoutputDirectory={jars}"]
-            subprocess.run(command, check=True)
-            stamp.write_text(pom.read_text())
-        return jars
+        return maven_jars(SOURCES / "pom.xml", "flink")
 
     def arguments(self) -> list[str]:
         checkpoints = self.directory / "checkpoints"
@@ -156,18 +161,21 @@ class Connect(Program):
         if is_first:
             wait_until(self._create_connector, "Connect to accept the connector")
 
-    def _create_connector(self) -> bool:
-        self.check()
-        settings = {
+    def connector(self) -> dict[str, str]:
+        """The settings of its connector."""
+        return {
             "connector.class": self.source,
             "file": str(self._input),
             "exactly.once.support": "required",
             "transaction.boundary": "interval",
             "transaction.boundary.interval.ms": "500",
         }
+
+    def _create_connector(self) -> bool:
+        self.check()
         request = urllib.request.Request(
             f"{self._url}/connectors/lines/config",
-            json.dumps(settings).encode(),
+            json.dumps(self.connector()).encode(),
             {"Content-Type": "application/json"},
             method="PUT",
         )
