@@ -14,6 +14,7 @@
 pub mod access;
 pub mod acl;
 pub mod admission;
+pub mod advice;
 pub mod audit;
 pub mod certificate;
 pub mod crl;

@@ -15,8 +15,8 @@ use security::acl::{
     ANY, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
     SUBJECT_PREFIX, USER_PREFIX, WILDCARD,
 };
-use security::mosquitto;
 use security::principal::check_user;
+use security::{advice, mosquitto};
 use serde_json::json;
 
 use super::client::{CommandError, TableOptions};
@@ -135,6 +135,7 @@ impl AclCommand {
             Self::Create(arguments) => {
                 let rules = arguments.rules()?;
                 create(&mut arguments.options.connect()?, &rules)?;
+                warn_of_ineffective_rules(&rules);
                 (&arguments.options, rules)
             }
             Self::List(arguments) => (
@@ -175,6 +176,12 @@ impl AclCommand {
         }
         Ok(options.output().table(&table)?)
     }
+}
+
+/// Such rules are stored all the same, as Kafka and earlier releases do.
+fn warn_of_ineffective_rules(rules: &[Acl]) {
+    let warnings: BTreeSet<String> = rules.iter().filter_map(advice::warning).collect_by_insert();
+    warnings.into_iter().for_each(complain);
 }
 
 /// Earlier releases stored such rules, which apply to no certificate.
