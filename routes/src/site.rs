@@ -190,8 +190,7 @@ impl Site {
         let copies = self.transforms.copies.iter();
         let copies = Vec::from_iter(copies.map(|(input, output)| (&**input, &**output)));
         let lineage = Lineage::new(self.transforms.definitions.iter(), &copies);
-        let chain = lineage.on_mirror((mirror, topic), false).ok()?;
-        Some(Vec::from_iter(chain))
+        lineage.on_mirror((mirror, topic), false).ok()
     }
 
     /// A topic, followed by all topics that transforms derive from it.

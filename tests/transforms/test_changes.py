@@ -27,17 +27,9 @@ def test_a_removed_transform_has_no_backlog_of_delivered_records(broker):
     wait_for_readers(broker, "orphaned_records", transform=1)
 
 
-def test_declaring_a_deployed_transform_is_refused(broker):
-    deploy_builtin(broker, "t", "filter", f"{FLAGS} raw")
-    result = broker.cli("site", "apply", "-", stdin=table(), check=False)
-    assert result.returncode == 1 and "sluice transform delete t" in result.stderr
-    broker.cli("transform", "delete", "t")
-    assert apply(broker, table())["committed"]
-
-
-def test_an_apply_warns_of_a_rename_a_missing_input_and_an_earlier_pause(broker):
+def test_an_apply_warns_of_a_twin_a_missing_input_and_an_earlier_pause(broker):
     assert apply(broker, table())["warnings"] == []
-    assert "out gets duplicates" in str(apply(broker, table("u"), "--dry-run")["warnings"])
+    assert "out gets duplicates" in str(warnings_of(broker, table() + table("u")))
     assert "rae does not exist" in str(apply(broker, table(topic="rae"), "--dry-run")["warnings"])
     broker.cli("transform", "pause", "t")
     apply(broker, NOTHING)
@@ -45,11 +37,12 @@ def test_an_apply_warns_of_a_rename_a_missing_input_and_an_earlier_pause(broker)
 
 
 def test_a_replacement_says_that_it_skips_records(broker):
+    broker.cli("topic", "create", "other")
     results = [
         deploy_builtin(broker, "t", "filter", f"{FLAGS} {topic}")
-        for topic in ("raw", "raw", "rae", "raw")
+        for topic in ("raw", "raw", "rae", "raw", "other")
     ]
-    assert ["--from-offset" in one.stderr for one in results] == [False, False, False, True]
+    assert ["--from-offset" in one.stderr for one in results] == [False] * 4 + [True]
 
 
 def warnings_of(broker, text):

@@ -278,17 +278,6 @@ impl Definition {
                 "at most {TRANSFORMS_MAX} transforms can be deployed"
             ));
         }
-        let is_rival = |other: &&&Self| {
-            self.on != Place::Topic
-                && (other.on, &other.input_topic) == (self.on, &self.input_topic)
-                && other.mirror == self.mirror
-        };
-        if let Some(rival) = others.iter().find(is_rival) {
-            let (topic, place, name) = (&self.input_topic, self.on.name(), &rival.name);
-            return Err(format!(
-                "topic `{topic}` already has the transform `{name}` on {place}; only one can run there"
-            ));
-        }
         let (mut reached, mut pending) = (BTreeSet::new(), self.written_topics());
         while let Some(topic) = pending.pop() {
             if topic == self.input_topic {
@@ -350,6 +339,16 @@ pub struct Deployment {
     pub module_bytes: usize,
     /// The rest.
     pub definition: Definition,
+    /// Whether the settings declare it. Such a transform is never stored.
+    #[serde(skip)]
+    pub is_declared: bool,
+    /// Rises along the declared members of a chain, and along the deployed ones.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub chain_index: usize,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 /// The JSON of a catalog entry. A release skips an entry whose definition it cannot decode, and

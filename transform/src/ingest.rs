@@ -30,11 +30,12 @@ pub enum Verdict {
     },
 }
 
-/// One produced batch on its way through a module.
+/// One produced batch on its way through a chain of transforms.
 #[derive(Debug)]
 pub struct Ingest {
-    /// Run it until it is done, then call [`Ingest::finish`].
+    /// Run it until it is done, then call [`Ingest::next_transform`] or [`Ingest::finish`].
     pub pass: Pass,
+    options: PassOptions,
     header: BatchHeader,
 }
 
@@ -72,18 +73,42 @@ impl Ingest {
             decompress_limits,
         };
         let pass = Pass::new(vec![batch], 0..header.next_offset(), options);
-        Ok(Self { pass, header })
+        Ok(Self {
+            pass,
+            options,
+            header,
+        })
     }
 
-    /// Decides after the pass is done.
+    /// Replaces the finished pass by one over its outputs.
+    ///
+    /// # Errors
+    /// The refusal by the transform that has just run.
+    pub fn next_transform(&mut self) -> Result<(), Verdict> {
+        let batch = self.rewrite(None)?;
+        self.pass = Pass::over_outputs(vec![batch.into()], self.pass.range(), self.options);
+        Ok(())
+    }
+
+    /// Decides after the last pass is done.
     #[must_use]
     pub fn finish(&self) -> Verdict {
+        match self.rewrite(Some(&self.header)) {
+            Err(refusal) => refusal,
+            Ok(_) if self.pass.output().is_empty() && self.header.producer().is_none() => {
+                Verdict::Dropped
+            }
+            Ok(batch) => Verdict::Append(batch),
+        }
+    }
+
+    fn rewrite(&self, model: Option<&BatchHeader>) -> Result<Vec<u8>, Verdict> {
         if let Some(rejection) = self.pass.rejections().next() {
-            return Verdict::Refused {
+            return Err(Verdict::Refused {
                 code: ErrorCode::InvalidRecord,
                 record_number: i32::try_from(rejection.record.offset).ok(),
                 cause: rejection.failure.cause.clone(),
-            };
+            });
         }
         // Producers respond to this code with smaller batches.
         let too_large = || Verdict::Refused {
@@ -92,13 +117,10 @@ impl Ingest {
             cause: "the transformed batch is too large".to_owned(),
         };
         if self.pass.range().end < self.header.next_offset() {
-            return too_large();
+            return Err(too_large());
         }
-        if self.pass.output().is_empty() && self.header.producer().is_none() {
-            return Verdict::Dropped;
-        }
-        let rewritten = self.pass.rewrite(true).ok();
+        let rewritten = self.pass.rewrite(model).ok();
         let batch = rewritten.and_then(|mut batches| batches.pop());
-        batch.map_or_else(too_large, Verdict::Append)
+        batch.ok_or_else(too_large)
     }
 }

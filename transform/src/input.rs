@@ -55,6 +55,8 @@ pub(crate) struct Input {
     range: Range<i64>,
     limits: DecompressLimits,
     open: Option<OpenBatch>,
+    /// Whether the range is known to have no records after the last piece.
+    pub(crate) is_complete: bool,
     /// The headers of the batches that were opened.
     pub(crate) headers: Vec<BatchHeader>,
 }
@@ -97,6 +99,9 @@ impl Input {
     /// `None` when the caller is to go on.
     fn open_batch(&mut self) -> Option<Next> {
         let Some(piece) = self.pieces.front_mut() else {
+            if self.is_complete {
+                self.range.start = self.range.end;
+            }
             return Some(Next::End);
         };
         if piece.is_empty() {

@@ -9,10 +9,11 @@
 //! Source            Redpanda's data transform ABI, versions 1 and 2; WASI preview 1.
 //! Reading order     [`Definition`], [`Module`], [`Processor`], [`Pass`], then [`ingest`],
 //!                   [`delivery`] and [`mirror_cache`] for the three places where modules run;
-//!                   [`Builtin`].
+//!                   [`Builtin`]; [`chain`] and [`progress`] for how transforms are managed.
 #![forbid(unsafe_code)]
 
 mod builtin;
+pub mod chain;
 mod definition;
 pub mod delivery;
 mod failure;
@@ -27,8 +28,10 @@ mod module;
 mod output;
 mod pass;
 mod processor;
+pub mod progress;
 pub mod redaction;
 pub mod state;
+pub mod takeover;
 
 pub use builtin::{Births, Builtin, Occurrences};
 pub use definition::{Definition, Deployment, Place, StartOffset, check_name};

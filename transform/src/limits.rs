@@ -138,3 +138,11 @@ pub const UNSEEN_MEMBER_RECORDS: u64 = 100;
 
 /// Sparkplug nodes and devices that are counted for having sent an unknown alias. Others are not.
 pub const UNRESOLVED_SOURCES_MAX: usize = 100;
+
+/// Deleted transforms whose position a declared one can still continue. Beyond it the oldest is
+/// dropped, and a transform of that name begins at the start of its input.
+pub const ENDED_IDS_MAX: usize = 64;
+
+/// Earlier names that are remembered of a renamed transform. Beyond it the oldest is dropped, and
+/// the transform is then recognised only by its input and output.
+pub const NAMES_PER_ID_MAX: usize = 8;

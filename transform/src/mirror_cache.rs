@@ -5,7 +5,8 @@
 //! would answer differently the second time, so the mirror is given the first result again.
 //!
 //! Invariants        1. the batches of a partition are contiguous. 2. an instance never sees an
-//!                   offset of a partition twice, or below one that it has seen.
+//!                   offset of a partition twice, or below one that it has seen. 3. a result is
+//!                   returned only for the earlier members of the chain that it was made with.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,9 +22,13 @@ use crate::processor::Processor;
 /// Topic id and partition.
 pub type PartitionKey = (Uuid, i32);
 
+/// Identifies the transforms that records have passed before this one; `None` for stored records.
+pub type Upstream = Option<u64>;
+
 /// The result of one pass.
 #[derive(Debug)]
 struct Piece {
+    upstream: Upstream,
     range: Range<i64>,
     /// Uncompressed batches with the offsets of their inputs.
     batches: Bytes,
@@ -55,9 +60,10 @@ pub struct MirrorCache {
 impl MirrorCache {
     /// The batches that contain `offset`, and the offset after them. They may begin below it.
     #[must_use]
-    pub fn get(&self, key: PartitionKey, offset: i64) -> Option<(Bytes, i64)> {
+    pub fn get(&self, key: PartitionKey, upstream: Upstream, offset: i64) -> Option<(Bytes, i64)> {
         let mut pieces = self.partitions.get(&key)?.pieces.iter();
-        let piece = pieces.find(|piece| piece.range.contains(&offset))?;
+        let piece =
+            pieces.find(|piece| piece.upstream == upstream && piece.range.contains(&offset))?;
         Some((piece.batches.clone(), piece.range.end))
     }
 
@@ -78,17 +84,19 @@ impl MirrorCache {
     pub fn insert(
         &mut self,
         key: PartitionKey,
+        upstream: Upstream,
         pass: &Pass,
         generation: u64,
     ) -> Result<(Bytes, i64), BuildError> {
-        let (range, batches) = (pass.range(), Bytes::from(pass.rewrite(false)?.concat()));
+        let (range, batches) = (pass.range(), Bytes::from(pass.rewrite(None)?.concat()));
         let result = (batches.clone(), range.end);
         let last = self.partitions.get(&key).and_then(|one| one.pieces.back());
-        if last.is_some_and(|last| last.range.end != range.start) {
+        if last.is_some_and(|last| (last.upstream, last.range.end) != (upstream, range.start)) {
             self.release(key, i64::MAX);
         }
         self.last_number += 1;
         let piece = Piece {
+            upstream,
             range,
             batches,
             number: self.last_number,

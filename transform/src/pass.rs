@@ -90,6 +90,14 @@ impl Pass {
         }
     }
 
+    /// A pass over what the previous transform of a chain has made of all offsets in `range`.
+    #[must_use]
+    pub fn over_outputs(batches: Vec<Bytes>, range: Range<i64>, options: PassOptions) -> Self {
+        let mut pass = Self::new(batches, range, options);
+        pass.work.input.is_complete = true;
+        pass
+    }
+
     /// Names the input partition. Built-ins keep the keys of partitions apart.
     pub fn set_partition(&mut self, partition: i32) {
         self.work.partition = partition;
@@ -201,8 +209,9 @@ impl Pass {
     }
 
     /// The input batches with each record replaced by its output, for a module that writes at most
-    /// one. They keep their offsets and producer fields, like batches after compaction.
-    pub(crate) fn rewrite(&self, keeps_codec: bool) -> Result<Vec<Vec<u8>>, BuildError> {
+    /// one. They keep their offsets and producer fields, like batches after compaction. They are
+    /// compressed like `model`, or else not at all.
+    pub(crate) fn rewrite(&self, model: Option<&BatchHeader>) -> Result<Vec<Vec<u8>>, BuildError> {
         let done = self.range();
         let mut outputs = self.work.output.iter().map(|one| one.record).peekable();
         let headers = self.work.input.headers.iter();
@@ -211,11 +220,11 @@ impl Pass {
             let base_offset = header.base_offset.max(done.start);
             let end_offset = header.next_offset().min(done.end);
             let delta = |offset| i32::try_from(offset - base_offset).unwrap_or(i32::MAX);
-            let codec = field::ATTRIBUTE_CODEC_MASK * i16::from(!keeps_codec);
+            let codec = model.map_or(0, |model| model.attributes & field::ATTRIBUTE_CODEC_MASK);
             let mut builder = BatchBuilder::rewrite(&BatchHeader {
                 base_offset,
                 last_offset_delta: delta(end_offset - 1),
-                attributes: header.attributes & !codec,
+                attributes: (header.attributes & !field::ATTRIBUTE_CODEC_MASK) | codec,
                 ..*header
             })?;
             while let Some(mut record) = outputs.next_if(|record| record.offset < end_offset) {

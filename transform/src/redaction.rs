@@ -103,7 +103,8 @@ pub struct Lineage<'a> {
 }
 
 impl<'a> Lineage<'a> {
-    /// `copies` are earlier results of [`Lineage::redacted_copies`].
+    /// `all` has the members of each chain in their order. `copies` are earlier results of
+    /// [`Lineage::redacted_copies`].
     pub fn new(all: impl Iterator<Item = &'a Definition>, copies: &[(&'a str, &'a str)]) -> Self {
         let all = Vec::from_iter(all);
         let mut flows = Vec::from_iter(copies.iter().map(|&(input, output)| Flow {
@@ -142,19 +143,19 @@ impl<'a> Lineage<'a> {
         copies
     }
 
-    /// The transform through which a mirror reads a topic: the topic's own, or an inherited one.
+    /// The chain through which a mirror reads a topic: the topic's own, or that of one source.
     ///
     /// Dead letters inherit their source's. The outputs of built-ins inherit `redact` and `keep`,
     /// since they have the form of their input. A retry sends records that may be transformed
     /// already, so it too inherits only these two.
     ///
     /// # Errors
-    /// An inherited redaction that the topic's one transform would skip. A module is trusted.
+    /// An inherited redaction that this chain would skip. A module is trusted.
     pub fn on_mirror(
         &self,
         (mirror, topic): (&str, &str),
         is_retry: bool,
-    ) -> Result<Option<&'a Definition>, &'a Definition> {
+    ) -> Result<Vec<&'a Definition>, &'a Definition> {
         let all = || {
             self.all
                 .iter()
@@ -170,18 +171,22 @@ impl<'a> Lineage<'a> {
                 false => one.may_redact() && !is_retry && has_letters_of(topic, &one.input_topic),
             }
         }));
-        let skipped_by = |chosen: &Definition| {
+        let skipped_by = |chain: &[&Definition]| {
             let mut required = inherited.iter().copied().filter(|one| one.is_redaction());
-            required.find(|one| chosen.builtin.is_some() && !chosen.covers(one))
+            required.find(|redaction| {
+                (chain.iter()).all(|member| member.builtin.is_some() && !member.covers(redaction))
+            })
         };
-        let best = || {
-            inherited
-                .iter()
-                .copied()
-                .min_by_key(|one| skipped_by(one).is_some())
-        };
-        let chosen = all().find(|one| one.input_topic == topic).or_else(best);
-        chosen.and_then(skipped_by).map_or(Ok(chosen), Err)
+        let mut chain = Vec::from_iter(all().filter(|member| member.input_topic == topic));
+        if chain.is_empty() {
+            let of_sources = inherited.iter().map(|source| {
+                let members = inherited.iter().copied();
+                Vec::from_iter(members.filter(|member| member.shares_chain_with(source)))
+            });
+            let best = of_sources.min_by_key(|chain| skipped_by(chain).is_some());
+            chain = best.unwrap_or_default();
+        }
+        skipped_by(&chain).map_or(Ok(chain), Err)
     }
 
     /// The topics derived from the input of a redaction on a mirror that do not pass it, each with
@@ -200,7 +205,9 @@ impl<'a> Lineage<'a> {
         let letters = inputs.filter(|topic| sources.iter().any(|one| has_letters_of(topic, one)));
         let topics: BTreeSet<_> = letters.chain(sources.iter().copied()).collect_by_insert();
         let exposed = |topic: &'a str| match self.on_mirror((mirror, topic), false) {
-            Ok(chosen) => (!chosen.is_some_and(Definition::is_redaction)).then_some((topic, false)),
+            Ok(chain) => {
+                (!chain.into_iter().any(Definition::is_redaction)).then_some((topic, false))
+            }
             Err(skipped) => (skipped == redaction).then_some((topic, true)),
         };
         topics.into_iter().filter_map(exposed).collect()
@@ -269,8 +276,15 @@ mod tests {
             ("raw2.dead-letter", false, None),
         ] {
             let found = lineage.on_mirror(("hq", topic), is_retry).unwrap();
-            assert_eq!(found.map(|one| &*one.input_topic), expected, "{topic}");
-            assert_eq!(lineage.on_mirror(("other", topic), is_retry), Ok(None));
+            assert_eq!(
+                found.first().map(|one| &*one.input_topic),
+                expected,
+                "{topic}"
+            );
+            assert_eq!(
+                lineage.on_mirror(("other", topic), is_retry),
+                Ok(Vec::new())
+            );
         }
         assert_eq!(
             lineage.exposed_topics(&all[0]),

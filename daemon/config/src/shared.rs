@@ -103,7 +103,11 @@ impl Config {
             let module = read_module(&one.file)
                 .ok()
                 .map(|bytes| crc32c::crc32c(&bytes));
-            format!("{:?}{module:?}", one.definition)
+            // Nothing outside a chain, so that the checksum stays that of earlier releases.
+            let previous = self
+                .previous_in_chain(&one.definition.name)
+                .unwrap_or_default();
+            format!("{:?}{module:?}{previous}", one.definition)
         }))
     }
 

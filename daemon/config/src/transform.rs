@@ -118,6 +118,16 @@ impl Table for TransformConfig {
     }
 }
 
+impl Config {
+    /// The name of the declared transform that runs right before this one in its chain.
+    pub(crate) fn previous_in_chain(&self, name: &str) -> Option<&str> {
+        let mut earlier = self.transforms.iter().rev().map(|table| &table.definition);
+        let own = earlier.find(|definition| definition.name == name)?;
+        let previous = earlier.find(|definition| definition.shares_chain_with(own))?;
+        Some(&previous.name)
+    }
+}
+
 /// Reads the memory limit of an instance.
 ///
 /// # Errors

@@ -435,9 +435,7 @@ impl Runner {
             is_retry: lane.source.is_retry(),
         };
         let shard = &self.shard;
-        let transformed = shard
-            .services()
-            .find_map(|one| one.read_for_mirror(shard, &read));
+        let transformed = (shard.transforms()).and_then(|all| all.read_for_mirror(shard, &read));
         let is_transformed = transformed.is_some();
         (self.mirror.borrow_mut()).set_transformed(lane, is_transformed);
         if let Some(transformed) = transformed {

@@ -136,9 +136,8 @@ impl Runner {
             offsets: first..end,
             is_tiered: partition.is_remote(first),
             unstable_count: (partition.high_watermark() - end.max(from)).max(0),
-            is_transformed: shard
-                .services()
-                .any(|one| one.transforms_for_mirror(shard, name, topic)),
+            is_transformed: (shard.transforms())
+                .is_some_and(|all| all.transforms_for_mirror(shard, name, topic)),
             ..self.inspect(|mirror, _| mirror.verification_plan(source_key(partition), topic))
         }
     }

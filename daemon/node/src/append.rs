@@ -233,10 +233,9 @@ fn append_on_owner(shard: &Rc<Shard>, append: Append, observer: Rc<dyn AppendObs
     let observer = observe_first_batch(shard, partition.as_deref(), &append, observer);
     match partition {
         Some(partition) => {
-            let mut services = shard.services();
             let is_of_client = append.request.author != Author::Broker;
-            let transform =
-                services.find(|one| is_of_client && one.transforms_ingest(shard, &partition));
+            let transform = (shard.transforms())
+                .filter(|all| is_of_client && all.transforms_ingest(shard, &partition));
             let incoming = Incoming {
                 partition,
                 request: append.request,

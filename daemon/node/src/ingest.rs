@@ -37,14 +37,13 @@ pub fn judges_records(shard: &Rc<Shard>, topic_id: Uuid) -> bool {
 
 /// As [`is_transformed`], for a topic that need not exist.
 pub fn is_name_transformed(shard: &Rc<Shard>, topic: &str) -> bool {
-    let mut services = shard.services();
-    services.any(|one| one.may_transform_ingest(shard, topic))
+    let transforms = shard.transforms();
+    transforms.is_some_and(|transforms| transforms.may_transform_ingest(shard, topic))
 }
 
-/// The id of the deployment that transforms what clients write to a topic.
+/// The id of the chain that transforms what clients write to a topic.
 pub fn deployment(shard: &Rc<Shard>, topic: &str) -> Option<u64> {
-    let mut services = shard.services();
-    services.find_map(|one| one.ingest_deployment(shard, topic))
+    shard.transforms()?.ingest_deployment(shard, topic)
 }
 
 /// A transform that records are meant to pass before they are stored, or before they leave.
@@ -59,10 +58,8 @@ pub struct TopicTransform {
 
 /// Those that are deployed, or that `settings` declare.
 pub fn topic_transforms(shard: &Shard, settings: &Config) -> Vec<TopicTransform> {
-    let services = shard.services();
-    services
-        .flat_map(|one| one.topic_transforms(shard, settings))
-        .collect()
+    let transforms = shard.transforms();
+    transforms.map_or_else(Vec::new, |all| all.topic_transforms(shard, settings))
 }
 
 /// `None` if a producer's records in this topic cannot reach MQTT subscribers.
@@ -73,8 +70,7 @@ pub fn subscribed_topic<'a>(shard: &Shard, topic: &'a str) -> Option<SubscribedT
 
 /// What the [`deployment`] of a topic makes of a batch; `None` if there is none.
 pub fn preview(shard: &Rc<Shard>, topic: &str, batch: &Bytes) -> Option<Preview> {
-    let mut services = shard.services();
-    services.find_map(|one| one.preview_ingest(shard, topic, batch))
+    shard.transforms()?.preview_ingest(shard, topic, batch)
 }
 
 /// A batch on the leader of its partition. Each method that takes `self` gives it its one result.

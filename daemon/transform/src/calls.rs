@@ -2,6 +2,7 @@
 //!
 //! Every request can be repeated, so a caller treats all failures alike and tries again.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 use transform::StartOffset;
+use transform::progress::StoredCheckpoint;
 
 use super::limits::CALL_TIMEOUT;
-use super::{TransformService, births};
+use super::{TransformService, births, progress};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -30,6 +32,10 @@ pub(super) enum Request {
     Write(Vec<u8>),
     /// Return batches from this offset on; none at the end. From protocol version 3.
     Batches(i64),
+    /// Return the checkpoints in this topic, and those of this id. From release 0.4.0.
+    Checkpoints(Option<[u8; 16]>, Option<u64>),
+    /// List these offsets as skipped by the transform of this name. From release 0.4.0.
+    Skip(String, Range<i64>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,7 +45,10 @@ pub(super) enum Response {
     Offset(i64),
     /// The topic does not take the records of an offer.
     Refused(String),
+    Checkpoints(Vec<StoredCheckpoint>),
 }
+
+pub(super) const UNEXPECTED: &str = "a leader sent an unexpected response";
 
 /// A response with its payload, or why there is none for now.
 pub(super) type Outcome = Result<(Response, Bytes), String>;
@@ -84,7 +93,10 @@ impl LeaderCall for TransformCall {
 
     /// An offer is committed, or covered by what is; the store confirms its own reads.
     fn needs_confirmation(&self) -> bool {
-        matches!(self.request, Request::Locate(_) | Request::Batches(_))
+        matches!(
+            self.request,
+            Request::Locate(_) | Request::Batches(_) | Request::Checkpoints(..)
+        )
     }
 }
 
@@ -133,6 +145,15 @@ async fn handle(
         Request::Read(key) => Ok((Response::Done, store()?.read(&key).await?)),
         Request::Write(key) => Ok((Response::Done, store()?.write(&key, payload).await?)),
         Request::Batches(offset) => Ok((Response::Done, births::read(partition, offset).await?)),
+        Request::Checkpoints(topic_id, id) => {
+            let mut all = store()?.checkpoints().await?;
+            all.retain(|stored| Some(stored.topic_id) == topic_id || Some(stored.id) == id);
+            Ok((Response::Checkpoints(all), payload))
+        }
+        Request::Skip(name, offsets) => {
+            progress::record_skip(shard, partition, &name, offsets).await;
+            Ok((Response::Done, payload))
+        }
     }
 }
 

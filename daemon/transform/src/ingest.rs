@@ -1,4 +1,4 @@
-//! Transforms on ingest: the batches of clients wait here, per topic, for their module.
+//! Transforms on ingest: the batches of clients wait here, per topic, for their chain.
 //!
 //! Invariants        1. batches leave in the order in which they came, also across a replacement or
 //!                   deletion of the transform. 2. a batch that came while a transform was deployed
@@ -25,6 +25,7 @@ use transform::ingest::{Ingest, Verdict};
 use transform::limits::TURN;
 use transform::{Builtin, PassError, Unavailable};
 
+use super::chains::Chain;
 use super::limits::{PREVIEW_WAIT_MAX, WAIT_MAX};
 use super::running::{Backoff, Running};
 use super::undecided::Undecided;
@@ -33,7 +34,7 @@ use super::{TransformService, metrics};
 struct Waiting {
     incoming: Incoming,
     /// `None` for a batch that came while the shard knew no transform of its topic.
-    running: Option<Rc<Running>>,
+    chain: Option<Chain>,
     /// It came before the leadership was confirmed.
     is_early: bool,
     /// When it has waited too long, on the shard's clock.
@@ -50,7 +51,7 @@ impl IngestQueues {
         self.0.borrow().contains_key(topic)
     }
 
-    pub(super) fn push(&self, shard: &Rc<Shard>, running: Option<Rc<Running>>, incoming: Incoming) {
+    pub(super) fn push(&self, shard: &Rc<Shard>, chain: Option<Chain>, incoming: Incoming) {
         // As in the queue of a partition: a producer's request may time out and stop counting.
         let bytes = u64::try_from(incoming.request.batch.len()).unwrap_or(u64::MAX);
         let memory = shard.budgets().waiting_appends.try_reserve(bytes);
@@ -72,7 +73,7 @@ impl IngestQueues {
             .or_default()
             .push_back(Waiting {
                 incoming,
-                running,
+                chain,
                 is_early,
                 deadline: shard.clock().now() + WAIT_MAX,
                 _memory: memory,
@@ -104,21 +105,23 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
         }
         // The shard may have caught up with a deployment since the batch came.
         let is_known = !was_unconfirmed && !waiting.is_early;
-        let running = match waiting.running {
-            Some(running) if is_known => Some(running),
-            known => service.ingest_transform(&shard, &topic).or(known),
+        let chain = match waiting.chain {
+            Some(chain) if is_known => Some(chain),
+            known => service.ingest_chain(&shard, &topic).or(known),
         };
-        let Some(running) = running else {
+        let Some(chain) = chain else {
             incoming.append();
             continue;
         };
-        if let Some(undecided) = running.undecided.take()
-            && !undecided.may_affect(&incoming.request.batch).await
-        {
-            running.forget();
+        for running in chain.iter() {
+            if let Some(undecided) = running.undecided.take()
+                && !undecided.may_affect(&incoming.request.batch).await
+            {
+                running.forget();
+            }
         }
-        let verdict = transform(&shard, &running, &incoming, waiting.deadline).await;
-        conclude(running, incoming, verdict);
+        let transformed = transform(&shard, &chain, &incoming, waiting.deadline).await;
+        conclude(chain, incoming, transformed);
         if clock.now() >= turn_end {
             shard.yield_now().await;
             turn_end = clock.now() + TURN;
@@ -126,105 +129,148 @@ async fn drain(shard: Rc<Shard>, topic: Arc<str>) {
     }
 }
 
+/// The batch to store in the place of the client's; `None` if nothing has to be stored.
 async fn transform(
     shard: &Rc<Shard>,
-    running: &Running,
+    chain: &[Rc<Running>],
     incoming: &Incoming,
     deadline: Duration,
-) -> Result<Verdict, AppendFault> {
+) -> Result<Option<Vec<u8>>, AppendFault> {
     let (topic, request) = (incoming.partition.topic(), &incoming.request);
-    let loaded = running.wait_until_loaded(shard, deadline).await;
-    loaded.map_err(|reason| unavailable(topic, &reason))?;
-    let limits = DecompressLimits {
-        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
-    };
+    for running in chain {
+        let loaded = running.wait_until_loaded(shard, deadline).await;
+        loaded.map_err(|reason| unavailable(topic, &reason))?;
+    }
     let (mut backoff, mut reason) = (Backoff::new(), "it is too slow".to_owned());
-    while shard.clock().now() < deadline {
-        let ingest = Ingest::new(request.batch.clone(), request.api_version, limits);
+    'attempts: while shard.clock().now() < deadline {
+        let ingest = Ingest::new(request.batch.clone(), request.api_version, limits(shard));
         let mut ingest = ingest.map_err(|fault| incoming.fault_of(&fault))?;
-        ingest.pass.set_partition(incoming.partition.index());
-        let lock = running.lock().await;
-        let is_cancelled = || !running.may_run() && shard.clock().now() >= deadline;
-        let result = running
-            .run(shard, &lock, &mut ingest.pass, is_cancelled)
-            .await;
-        match result.ok_or_else(|| unavailable(topic, "it was stopped"))? {
-            Ok(()) => return Ok(ingest.finish()),
-            Err(error @ PassError::Unavailable(Unavailable::Memory)) => reason = error.to_string(),
-            Err(error) => return Err(unavailable(topic, &error.to_string())),
+        for (index, running) in chain.iter().enumerate() {
+            ingest.pass.set_partition(incoming.partition.index());
+            let lock = running.lock().await;
+            let is_cancelled = || !running.may_run() && shard.clock().now() >= deadline;
+            let result = running.run(shard, &lock, &mut ingest.pass, is_cancelled);
+            match result
+                .await
+                .ok_or_else(|| unavailable(topic, "it was stopped"))?
+            {
+                Ok(()) => drop(lock),
+                Err(error @ PassError::Unavailable(Unavailable::Memory)) => {
+                    reason = error.to_string();
+                    drop(lock);
+                    forget(chain);
+                    backoff.wait().await;
+                    continue 'attempts;
+                }
+                Err(error) => return Err(unavailable(topic, &error.to_string())),
+            }
+            let verdict = match index + 1 == chain.len() {
+                true => Some(ingest.finish()),
+                false => ingest.next_transform().err(),
+            };
+            if let Some(verdict) = verdict {
+                return outcome(running, verdict);
+            }
         }
-        drop(lock);
-        backoff.wait().await;
     }
     Err(unavailable(topic, &reason))
 }
 
-/// What the module makes of a batch that is not stored now. It starts from an empty state and
+/// Applies the verdict that was reached at the transform `running`.
+fn outcome(running: &Running, verdict: Verdict) -> Result<Option<Vec<u8>>, AppendFault> {
+    match verdict {
+        Verdict::Append(batch) => Ok(Some(batch)),
+        Verdict::Dropped => Ok(None),
+        Verdict::Refused {
+            code,
+            record_number,
+            cause,
+        } => {
+            let message = format!("transform {} refused the record: {cause}", running.name());
+            let mut fault = AppendFault::with_message(code, message.clone());
+            fault.record_errors = Vec::from_iter(record_number.map(|number| (number, message)));
+            Err(fault)
+        }
+    }
+}
+
+fn limits(shard: &Shard) -> DecompressLimits {
+    DecompressLimits {
+        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+    }
+}
+
+/// What a chain makes of a batch that is not stored now. Each module starts from an empty state and
 /// leaves one, so that a filter drops neither this batch nor the same records when they do come.
 pub(super) async fn preview(
     shard: Rc<Shard>,
-    running: Rc<Running>,
+    chain: Chain,
     batch: Bytes,
 ) -> Result<Option<Bytes>, String> {
     let deadline = shard.clock().now() + PREVIEW_WAIT_MAX;
-    running.wait_until_loaded(&shard, deadline).await?;
-    // The result is known, so the keys of all other clients need not be forgotten.
-    if running.definition().builtin.is_some_and(Builtin::has_state) {
-        return Ok(Some(batch));
+    let mut previous: Option<Ingest> = None;
+    for running in chain.iter() {
+        running.wait_until_loaded(&shard, deadline).await?;
+        // The result is known, so the keys of all other clients need not be forgotten.
+        if running.definition().builtin.is_some_and(Builtin::has_state) {
+            continue;
+        }
+        let mut ingest = match previous {
+            None => Ingest::new(batch.clone(), OWN_API_VERSION, limits(&shard))
+                .map_err(|fault| fault.to_string())?,
+            Some(mut ingest) => match ingest.next_transform() {
+                Ok(()) => ingest,
+                Err(refusal) => return previewed(refusal),
+            },
+        };
+        let lock = running.lock().await;
+        running.forget();
+        let is_late = || shard.clock().now() >= deadline;
+        let result = running.run(&shard, &lock, &mut ingest.pass, is_late).await;
+        running.forget();
+        let result = result.ok_or("it is too slow")?;
+        result.map_err(|error| error.to_string())?;
+        previous = Some(ingest);
     }
-    let limits = DecompressLimits {
-        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
-    };
-    let ingest = Ingest::new(batch, OWN_API_VERSION, limits);
-    let mut ingest = ingest.map_err(|fault| fault.to_string())?;
-    let lock = running.lock().await;
-    running.forget();
-    let is_late = || shard.clock().now() >= deadline;
-    let result = running.run(&shard, &lock, &mut ingest.pass, is_late).await;
-    running.forget();
-    let result = result.ok_or("it is too slow")?;
-    result.map_err(|error| error.to_string())?;
-    match ingest.finish() {
+    previous.map_or(Ok(Some(batch)), |ingest| previewed(ingest.finish()))
+}
+
+fn previewed(verdict: Verdict) -> Result<Option<Bytes>, String> {
+    match verdict {
         Verdict::Append(batch) => Ok(Some(batch.into())),
         Verdict::Dropped => Ok(None),
         Verdict::Refused { cause, .. } => Err(cause),
     }
 }
 
-fn conclude(running: Rc<Running>, incoming: Incoming, verdict: Result<Verdict, AppendFault>) {
-    match verdict {
+/// Resets every member, because each may have seen records that were not stored and come again.
+fn forget(chain: &[Rc<Running>]) {
+    chain.iter().for_each(|running| running.forget());
+}
+
+fn conclude(chain: Chain, incoming: Incoming, transformed: Result<Option<Vec<u8>>, AppendFault>) {
+    match transformed {
         Err(fault) => {
-            if Undecided::of(&incoming.partition, &incoming.request.batch).is_some() {
-                running.forget();
-            }
+            forget(&chain);
             incoming.refuse(fault);
         }
-        Ok(Verdict::Dropped) => incoming.discard(),
-        Ok(Verdict::Append(batch)) => {
-            // A retry is acknowledged without being stored, so the module must not remember it.
+        Ok(None) => incoming.discard(),
+        Ok(Some(batch)) => {
+            // A retry is acknowledged without being stored, so no module must remember it.
             let partition = &incoming.partition;
             let check = BatchHeader::decode(&batch).map(|header| partition.check_producer(&header));
             if check != Ok(ProducerCheck::Append) {
-                running.forget();
+                forget(&chain);
             }
             let undecided = Undecided::of(&incoming.partition, &batch);
-            running.undecided.set(undecided.clone());
+            for running in chain.iter() {
+                running.undecided.set(undecided.clone());
+            }
             incoming.append_instead(batch.into(), move |offset| match (offset, undecided) {
-                (None, _) => running.forget(),
+                (None, _) => forget(&chain),
                 (offset, Some(undecided)) => undecided.offset.set(offset),
                 (Some(_), None) => {}
             });
-        }
-        Ok(Verdict::Refused {
-            code,
-            record_number,
-            cause,
-        }) => {
-            running.forget();
-            let message = format!("transform {} refused the record: {cause}", running.name());
-            let mut fault = AppendFault::with_message(code, message.clone());
-            fault.record_errors = Vec::from_iter(record_number.map(|number| (number, message)));
-            incoming.refuse(fault);
         }
     }
 }

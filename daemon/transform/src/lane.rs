@@ -79,15 +79,18 @@ pub(super) async fn read_pass(
     let read = partition.try_read_stable(offset..end, READ_BYTES).await;
     let pieces = read.map_err(|error| format!("failed to read the input: {error}"))?;
     let pieces = pieces.ok_or("the input is being downloaded from the bucket")?;
-    let options = PassOptions {
+    let mut pass = Pass::new(pieces, offset..end, pass_options(shard));
+    pass.set_partition(partition.index());
+    Ok(pass)
+}
+
+pub(super) fn pass_options(shard: &Shard) -> PassOptions {
+    PassOptions {
         decompress_limits: DecompressLimits {
             output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
         },
         ..PassOptions::default()
-    };
-    let mut pass = Pass::new(pieces, offset..end, options);
-    pass.set_partition(partition.index());
-    Ok(pass)
+    }
 }
 
 impl Lane {

@@ -11,6 +11,7 @@
 
 mod births;
 mod calls;
+mod chains;
 mod copies;
 mod facts;
 mod ingest;
@@ -22,6 +23,7 @@ mod metrics;
 mod mirrored;
 mod modules;
 mod positions;
+mod progress;
 mod redaction;
 mod routes;
 mod running;
@@ -40,19 +42,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::transform::TransformConfig;
 use kafka_lite::catalog::{CatalogSnapshot, TRANSFORMS_TOPIC};
+use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use node::ingest::{Incoming, TopicTransform};
 use node::partition::{Leadership, Partition};
 use node::readers::{self, PositionStore, Reader, ReaderKind};
 use node::shard::Shard;
-use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service};
+use node::shard::service::{Loading, MirrorRead, Preview, Reading, Service, Transforms};
 use node::site::routes::TransformList;
 use runtime::notify::Notify;
 use runtime::task;
 use storage::disk::Clock;
 use tracing::error;
+use transform::chain::combined_id;
+use transform::progress::{DEPLOYMENTS, IDS, PAUSED, Registry};
 use transform::{Deployment, ModuleHash, Place};
 
+use self::chains::Chain;
 use self::ingest::IngestQueues;
 use self::lane::Lane;
 use self::limits::UNDER_WAY_MAX;
@@ -62,13 +68,6 @@ use self::store::Store;
 use self::takeover::Takeovers;
 use self::writer::Offers;
 
-/// Catalog entries by name: the [`Deployment`]s, and an empty value for each paused transform.
-const DEPLOYMENTS: &str = "transforms";
-const PAUSED: &str = "transforms.paused";
-
-/// Set in the id of a transform that the configuration declares.
-const DECLARED_BIT: u64 = 1 << 63;
-
 /// Name of a transform, topic id and partition.
 type LaneKey = (String, Uuid, i32);
 
@@ -76,8 +75,10 @@ type LaneKey = (String, Uuid, i32);
 #[derive(Default)]
 pub struct TransformService {
     transforms: RefCell<BTreeMap<String, Rc<Running>>>,
+    /// What they were made from.
+    registry: RefCell<Registry>,
     /// Those on ingest, by topic.
-    on_ingest: RefCell<BTreeMap<String, Rc<Running>>>,
+    on_ingest: RefCell<BTreeMap<String, Chain>>,
     /// Topics whose transform on ingest was deleted, and until when its batches may be under way.
     formerly_on_ingest: RefCell<BTreeMap<String, Duration>>,
     /// Whether these show the shard's catalog.
@@ -103,9 +104,11 @@ impl Service for TransformService {
         calls::serve(shard);
         status::serve(shard);
         takeover::serve(shard);
+        progress::serve(shard);
         metrics::register(shard);
         if shard.id() == 0 {
             task::spawn(copies::record(Rc::clone(shard)));
+            task::spawn(chains::keep_guards(Rc::clone(shard)));
         }
         let shard = Rc::clone(shard);
         task::spawn(async move {
@@ -182,52 +185,57 @@ impl Service for TransformService {
         self.changed.notify();
     }
 
-    fn transform_list(
-        &self,
-        settings: &config::Config,
-        catalog: &CatalogSnapshot,
-    ) -> Option<TransformList> {
-        Some(routes::list(settings, catalog))
-    }
-
     fn position_store(&self) -> Option<&dyn PositionStore> {
         Some(self)
     }
 
+    fn transforms(&self) -> Option<&dyn Transforms> {
+        Some(self)
+    }
+}
+
+impl Transforms for TransformService {
     fn transforms_ingest(&self, shard: &Rc<Shard>, partition: &Partition) -> bool {
         let topic: &str = partition.topic();
-        self.ingest_transform(shard, topic).is_some()
+        self.ingest_chain(shard, topic).is_some()
             || self.queues.has(topic)
             || self.takeovers.unconfirmed_since(shard, partition).is_some()
     }
 
     fn may_transform_ingest(&self, shard: &Rc<Shard>, topic: &str) -> bool {
         let until = || self.formerly_on_ingest.borrow().get(topic).copied();
-        self.ingest_transform(shard, topic).is_some()
+        self.ingest_chain(shard, topic).is_some()
             || until().is_some_and(|at| shard.clock().now() < at)
     }
 
     fn ingest_deployment(&self, shard: &Rc<Shard>, topic: &str) -> Option<u64> {
-        Some(self.ingest_transform(shard, topic)?.deployment.id)
+        let chain = self.ingest_chain(shard, topic)?;
+        combined_id(chain.iter().map(|running| running.deployment.id))
     }
 
     fn preview_ingest(&self, shard: &Rc<Shard>, topic: &str, batch: &Bytes) -> Option<Preview> {
-        let running = self.ingest_transform(shard, topic)?;
-        let preview = ingest::preview(Rc::clone(shard), running, batch.clone());
+        let chain = self.ingest_chain(shard, topic)?;
+        let preview = ingest::preview(Rc::clone(shard), chain, batch.clone());
         Some(Box::pin(preview))
     }
 
     fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming) {
-        let running = self.ingest_transform(shard, incoming.partition.topic());
-        self.queues.push(shard, running, incoming);
+        let chain = self.ingest_chain(shard, incoming.partition.topic());
+        self.queues.push(shard, chain, incoming);
     }
 
     fn transforms_for_mirror(&self, shard: &Rc<Shard>, mirror: &str, topic: &str) -> bool {
         self.refresh(shard);
-        !matches!(
-            redaction::on_mirror(shard, &self.all(), (mirror, topic), false),
-            Ok(None)
-        )
+        let chain = redaction::on_mirror(shard, &self.all(), (mirror, topic), false);
+        !chain.is_ok_and(|chain| chain.is_empty())
+    }
+
+    fn transform_list(
+        &self,
+        settings: &config::Config,
+        catalog: &CatalogSnapshot,
+    ) -> TransformList {
+        routes::list(settings, catalog)
     }
 
     fn topic_transforms(&self, shard: &Shard, settings: &config::Config) -> Vec<TopicTransform> {
@@ -243,7 +251,7 @@ impl Service for TransformService {
 }
 
 impl TransformService {
-    fn ingest_transform(&self, shard: &Rc<Shard>, topic: &str) -> Option<Rc<Running>> {
+    fn ingest_chain(&self, shard: &Rc<Shard>, topic: &str) -> Option<Chain> {
         self.refresh(shard);
         self.on_ingest.borrow().get(topic).cloned()
     }
@@ -254,15 +262,17 @@ impl TransformService {
         let (all, topic) = (self.all(), &**read.partition.topic());
         let find = |mirror: &str| redaction::on_mirror(shard, &all, (mirror, topic), read.is_retry);
         match find(read.mirror) {
-            Ok(Some(running)) => return Some(mirrored::read(shard, running, read)),
-            Ok(None) => {}
+            Ok(chain) if chain.is_empty() => {}
+            Ok(chain) => return Some(mirrored::read(shard, chain, read)),
             Err(reason) => return Some(Box::pin(std::future::ready(Err(reason)))),
         }
         // The transform may be meant for this mirror, which has been renamed.
         let reason = all.iter().find_map(|one| {
             mirrored::missing_mirror(shard, one)?;
             let found = find(one.definition().mirror.as_ref()?);
-            found.map_or_else(Some, |found| mirrored::missing_mirror(shard, found?))
+            found.map_or_else(Some, |chain| {
+                mirrored::missing_mirror(shard, chain.first()?)
+            })
         })?;
         Some(Box::pin(std::future::ready(Err(reason))))
     }
@@ -282,9 +292,13 @@ impl TransformService {
             return;
         }
         let (catalog, mut previous) = (shard.catalog(), self.transforms.take());
-        let (mut transforms, mut on_ingest) = (BTreeMap::new(), BTreeMap::new());
+        let mut transforms = BTreeMap::new();
         let declared = &shard.settings().transforms;
-        for (name, deployment) in deployments(declared, &catalog) {
+        let registry = registry(declared, &catalog);
+        for (key, reason) in &registry.undecodable {
+            error!(transform = key, reason, "failed to decode a deployment");
+        }
+        for (name, deployment) in registry.all() {
             let config = declared.iter().find(|one| one.definition.name == name);
             let contents = config
                 .and_then(|one| one.contents)
@@ -301,10 +315,6 @@ impl TransformService {
             });
             let is_paused = catalog.entry(PAUSED, &name).is_some();
             running.is_paused.set(is_paused);
-            let definition = running.definition();
-            if definition.on == Place::Ingest {
-                on_ingest.insert(definition.input_topic.clone(), Rc::clone(&running));
-            }
             transforms.insert(name, running);
         }
         let (now, mut former) = (shard.clock().now(), self.formerly_on_ingest.take());
@@ -315,10 +325,10 @@ impl TransformService {
             readers::reload(shard);
             let reader = Reader::new(ReaderKind::Transform, retired.name());
             // A declared one keeps its checkpoints, as an orphan.
-            let is_deleted = !is_declared(&retired.deployment)
-                && transforms
-                    .values()
-                    .all(|one| one.deployment.id != retired.deployment.id);
+            let Deployment {
+                id, is_declared, ..
+            } = retired.deployment;
+            let is_deleted = !is_declared && !registry.is_in_use(id) && !registry.holds_input(id);
             for partition in shard.state().partitions().all() {
                 if is_deleted {
                     partition.record_deleted_reader(&reader);
@@ -333,7 +343,8 @@ impl TransformService {
         self.formerly_on_ingest.replace(former);
         self.version.set(version_in_force(shard, &catalog));
         self.transforms.replace(transforms);
-        self.on_ingest.replace(on_ingest);
+        self.registry.replace(registry);
+        self.on_ingest.replace(chains::on_ingest(self.all()));
         let lanes = self.lanes.borrow();
         let halted = lanes.values().filter(|lane| !lane.running.may_run());
         halted.for_each(|lane| lane.stop());
@@ -356,8 +367,11 @@ impl TransformService {
         }
     }
 
+    /// All transforms, with the members of each chain in their order.
     fn all(&self) -> Vec<Rc<Running>> {
-        self.transforms.borrow().values().cloned().collect()
+        let mut all = Vec::from_iter(self.transforms.borrow().values().cloned());
+        all.stable_sort_by_key(|running| running.deployment.chain_order());
+        all
     }
 }
 
@@ -392,36 +406,22 @@ fn deployments(
     declared: &[TransformConfig],
     catalog: &CatalogSnapshot,
 ) -> BTreeMap<String, Deployment> {
-    let mut all = BTreeMap::new();
-    for (name, value) in catalog.entries(DEPLOYMENTS) {
-        match Deployment::decode(value) {
-            Ok(deployment) => drop(all.insert(name.to_owned(), deployment)),
-            Err(reason) => error!(transform = name, reason, "failed to decode a deployment"),
+    registry(declared, catalog).all()
+}
+
+fn registry(declared: &[TransformConfig], catalog: &CatalogSnapshot) -> Registry {
+    let mut registry = Registry::default();
+    for table in declared {
+        // It only tells the dead letters of different modules apart.
+        let module = ModuleHash::of(table.file.as_os_str().as_encoded_bytes());
+        registry.declare(&table.definition, module);
+    }
+    for space in [DEPLOYMENTS, IDS] {
+        for (key, value) in catalog.entries(space) {
+            registry.add_entry(space, key, value);
         }
     }
-    for TransformConfig {
-        file, definition, ..
-    } in declared
-    {
-        let deployment = Deployment {
-            id: declared_id(&definition.name),
-            // It only tells the dead letters of different modules apart.
-            module: ModuleHash::of(file.as_os_str().as_encoded_bytes()),
-            module_bytes: 0,
-            definition: definition.clone(),
-        };
-        all.insert(definition.name.clone(), deployment);
-    }
-    all
-}
-
-fn declared_id(name: &str) -> u64 {
-    ModuleHash::of(name.as_bytes()).prefix() | DECLARED_BIT
-}
-
-/// Whether the configuration declares it.
-fn is_declared(deployment: &Deployment) -> bool {
-    deployment.id & DECLARED_BIT != 0
+    registry
 }
 
 /// Runs an asynchronous task on a shard and returns its result.

@@ -1,16 +1,14 @@
 //! Deploying, pausing and deleting, on the home shard of any node.
 //!
 //! A deployment stores its module and its start offsets first, and its catalog entry last. One that
-//! fails in between leaves records that nothing refers to, and the store deletes them.
+//! fails in between leaves records that nothing refers to, and the store deletes them. Where it
+//! starts, and which entries change, is decided in [`transform::progress`].
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use config::transform::{check_memory, check_mirror, start_once};
-use kafka_lite::catalog::Topic;
-use kafka_lite::primitive::Uuid;
 use node::controller;
 use node::shard::Shard;
 use runtime::task;
@@ -18,16 +16,16 @@ use serde::Deserialize;
 use storage::disk::Clock;
 use tracing::info;
 use transform::limits::CHUNK_BYTES;
-use transform::state::{Checkpoint, StateKey};
+use transform::progress::{EntryChange, Registry};
+use transform::state::StateKey;
 use transform::{Definition, Deployment, Module, ModuleHash, Place, StartOffset};
 
-use super::calls::{self, Request, Response};
 use super::limits::DEPLOY_STEP_TIMEOUT;
 pub use super::modules::HOME_SHARD;
 use super::modules::compiler;
 use super::running::{Backoff, release_idle_instances};
 use super::{
-    DECLARED_BIT, DEPLOYMENTS, PAUSED, deployments, is_declared, memory, routes, status, store,
+    DEPLOYMENTS, PAUSED, chains, deployments, memory, progress, registry, routes, status, store,
     writer,
 };
 
@@ -102,40 +100,36 @@ pub async fn deploy(
     let module = try_module(shard, &definition, hash, &bytes).await;
     let _module = module.map_err(Refusal::Invalid)?;
 
-    let continued = replaced.filter(|old| {
-        let is_same = |old: &Definition| {
-            (old.on, &old.input_topic) == (definition.on, &definition.input_topic)
-        };
-        request.from_offset.is_none() && is_same(&old.definition)
-    });
-    let new_id = || uuid::Uuid::new_v4().as_u64_pair().0 & !DECLARED_BIT;
-    let deployment = Deployment {
-        id: continued.map_or_else(new_id, |old| old.id),
-        module: hash,
-        module_bytes: bytes.len(),
-        definition,
-    };
-    let start = continued
-        .is_none()
-        .then(|| request.from_offset.unwrap_or(StartOffset::BeforeEnd(0)));
-    let prepared = prepare(shard, &deployment, &bytes, start).await;
-    let mut notices = prepared.map_err(Refusal::Unavailable)?;
-    let checked = wait_for_replicas(shard, &deployment.definition).await;
+    let joinable = chains::check_nodes(shard, &definition).await;
+    joinable.map_err(Refusal::Unavailable)?;
+    let stored = store_module_and_topics(shard, &definition, hash, &bytes).await;
+    let mut notices = stored.map_err(Refusal::Unavailable)?;
+    let start = progress::prepare(shard, &definition, request.from_offset).await;
+    let mut start = start.map_err(Refusal::Unavailable)?;
+    notices.append(&mut start.notices);
+    let checked = wait_for_replicas(shard, &definition).await;
     checked.map_err(|reason| Refusal::Unavailable(format!("{reason}; nothing was deployed")))?;
-    commit(shard, &deployment).await?;
+    let (committed, module) = (definition.clone(), (hash, bytes.len()));
+    change_registry(shard, move |registry| {
+        registry.deploy(&committed, module, &start)
+    })
+    .await?;
     info!(transform = name, module = %hash, "deployed a transform");
     if shard.catalog().entry(PAUSED, &name).is_some() {
         notices.push(format!(
             "it stays paused until `sluice transform resume {name}`"
         ));
     }
-    let checked = wait_for_replicas(shard, &deployment.definition).await;
+    let checked = wait_for_replicas(shard, &definition).await;
     checked.map_err(|reason| {
         Refusal::Unavailable(format!(
             "the transform is stored, but {reason}; deploy it again"
         ))
     })?;
-    notices.extend(replaced.and_then(|old| moved(&old.definition, &deployment.definition)));
+    notices.extend(replaced.and_then(|old| moved(&old.definition, &definition)));
+    let in_force = registry(&shard.settings().transforms, &shard.catalog());
+    notices.extend(chains::describe(&in_force, &definition));
+    notices.extend(duplicate_warning(&in_force, &name));
     notices.extend(wait_until_applied(shard, &name).await);
     notices.extend(warnings);
     Ok(Deployed {
@@ -168,8 +162,8 @@ fn moved(old: &Definition, new: &Definition) -> Option<String> {
 pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String>, String> {
     let (current, catalog) = (shard.settings(), shard.catalog());
     let mut warnings = Vec::new();
-    let all = deployments(&next.transforms, &catalog);
-    let in_force = deployments(&current.transforms, &catalog);
+    let proposed = registry(&next.transforms, &catalog);
+    let all = proposed.all();
     let both = [&*current, next];
     for added in next
         .transforms
@@ -181,8 +175,8 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
             .definition
             .check_among(all.values().map(|one| &one.definition));
         checked.map_err(|reason| next.site_text.locate(format!("transform {name}: {reason}")))?;
-        let checked = check_added(&catalog, &added.definition, [&in_force, &all]);
-        warnings.extend(checked.map_err(|reason| next.site_text.locate(reason))?);
+        warnings.extend(duplicate_warning(&proposed, name));
+        warnings.extend(added_warnings(&catalog, &added.definition));
     }
     for Deployment { definition, .. } in all.values() {
         let [before, after] = both.map(|one| check_mirror(one, definition));
@@ -221,36 +215,21 @@ pub fn check_settings(shard: &Shard, next: &config::Config) -> Result<Vec<String
     Ok(warnings)
 }
 
-/// Checks a new or changed declaration against all transforms before and after; returns warnings.
-fn check_added(
+/// A warning if another transform does the same job, as after a typing error in a name.
+fn duplicate_warning(registry: &Registry, name: &str) -> Option<String> {
+    let (other, output) = registry.duplicate_of(registry.all().get(name)?)?;
+    Some(format!(
+        "transform {name} does the same as transform {other}, so {output} gets duplicates; remove \
+         one of them"
+    ))
+}
+
+/// The warnings about a new or changed declaration.
+fn added_warnings(
     catalog: &kafka_lite::catalog::CatalogSnapshot,
     added: &Definition,
-    [before, after]: [&BTreeMap<String, Deployment>; 2],
-) -> Result<Vec<String>, String> {
+) -> Vec<String> {
     let (name, input, mut warnings) = (&added.name, &added.input_topic, Vec::new());
-    let is_new = !before.get(name).is_some_and(is_declared);
-    for old in before.values().map(|one| &one.definition) {
-        let shared = old
-            .output_topics
-            .iter()
-            .find(|one| added.output_topics.contains(one));
-        let Some(output) = shared.filter(|_| is_new && old.input_topic == *input) else {
-            continue;
-        };
-        if old.name == *name {
-            return Err(format!(
-                "transform {name} is deployed, and a declared one would write its records to \
-                 {output} again; leave it out, or accept the duplicates and first run `sluice \
-                 transform delete {name}`"
-            ));
-        } else if !after.contains_key(&old.name) {
-            warnings.push(format!(
-                "transform {name} does not take the position of transform {}, so {output} gets \
-                 duplicates; keep the name to avoid that",
-                old.name
-            ));
-        }
-    }
     if catalog.entry(DEPLOYMENTS, name).is_some() {
         warnings.push(format!(
             "transform {name} takes the place of a deployed one"
@@ -267,7 +246,7 @@ fn check_added(
             "transform {name}: topic {input} does not exist yet"
         ));
     }
-    Ok(warnings)
+    warnings
 }
 
 /// Checks that a majority of the replicas of each input partition is up, for the transforms on
@@ -352,15 +331,15 @@ async fn wait_for_replicas(shard: &Rc<Shard>, definition: &Definition) -> Result
     patiently(shard, check).await
 }
 
-/// Creates the output topics and stores what the deployment refers to; returns notices.
-async fn prepare(
+/// Stores the module and creates the output topics; returns notices.
+async fn store_module_and_topics(
     shard: &Rc<Shard>,
-    deployment: &Deployment,
+    definition: &Definition,
+    module: ModuleHash,
     bytes: &Bytes,
-    start: Option<StartOffset>,
 ) -> Result<Vec<String>, String> {
-    let (definition, mut notices) = (&deployment.definition, Vec::new());
-    let keys = StateKey::chunks(deployment.module, bytes.len());
+    let mut notices = Vec::new();
+    let keys = StateKey::chunks(module, bytes.len());
     for (key, chunk) in keys.zip(bytes.chunks(CHUNK_BYTES)) {
         patiently(shard, async || {
             store::write(shard, key, bytes.slice_ref(chunk)).await
@@ -373,59 +352,15 @@ async fn prepare(
             notices.push(format!("created topic {name}"));
         }
     }
-    let (catalog, name) = (shard.catalog(), &definition.input_topic);
-    match (catalog.topic(name), start) {
-        (None, _) => notices.push(format!("topic {name} does not exist yet")),
-        (Some(input), Some(start)) if definition.on == Place::Topic => {
-            let partitions = (0..).take(input.partitions.len());
-            let stored =
-                partitions.map(|index| store_start(shard, deployment.id, (input, index), start));
-            futures_util::future::try_join_all(stored).await?;
-            let is_replacement = catalog.entry(DEPLOYMENTS, &definition.name).is_some();
-            if is_replacement && matches!(start, StartOffset::BeforeEnd(0)) {
-                notices.push(format!(
-                    "it skips the records that {name} has now; --from-offset sets an earlier start"
-                ));
-            }
-        }
-        (Some(_), _) => {}
+    let name = &definition.input_topic;
+    if shard.catalog().topic(name).is_none() {
+        notices.push(format!("topic {name} does not exist yet"));
     }
     Ok(notices)
 }
 
-async fn store_start(
-    shard: &Rc<Shard>,
-    id: u64,
-    (topic, partition): (&Topic, i32),
-    start: StartOffset,
-) -> Result<(), String> {
-    let locate = async || {
-        calls::ask(
-            shard,
-            (topic, partition),
-            Request::Locate(start),
-            Bytes::new(),
-        )
-        .await
-    };
-    let (Response::Offset(next_offset), _) = patiently(shard, locate).await? else {
-        return Err("a leader sent an unexpected response".to_owned());
-    };
-    let key = StateKey::Checkpoint {
-        id,
-        topic_id: Uuid(topic.topic_id),
-        partition,
-    };
-    let checkpoint = Checkpoint {
-        next_offset,
-        targets: Vec::new(),
-    };
-    let write = async || store::write(shard, key, checkpoint.encode().into()).await;
-    patiently(shard, write).await.map(drop)
-}
-
 /// Repeats a step while a leader may be being elected.
-async fn patiently<T>(
+pub(super) async fn patiently<T>(
     shard: &Shard,
     mut step: impl AsyncFnMut() -> Result<T, String>,
 ) -> Result<T, String> {
@@ -436,27 +371,6 @@ async fn patiently<T>(
             result => return result,
         }
     }
-}
-
-/// Writes the catalog entry, unless another deployment has come in between and conflicts with it.
-async fn commit(shard: &Rc<Shard>, deployment: &Deployment) -> Result<(), Refusal> {
-    let (declared, deployment) = (shard.settings().transforms.clone(), deployment.clone());
-    change(shard, move |catalog| {
-        let all = deployments(&declared, catalog);
-        let definition = &deployment.definition;
-        definition.check_among(all.values().map(|one| &one.definition))?;
-        let mut entries = vec![(
-            DEPLOYMENTS,
-            definition.name.clone(),
-            Some(deployment.encode()),
-        )];
-        if !all.contains_key(&definition.name) {
-            // Left by a transform that was removed from the configuration.
-            entries.push((PAUSED, definition.name.clone(), None));
-        }
-        Ok(entries)
-    })
-    .await
 }
 
 /// Pauses or resumes a transform.
@@ -485,8 +399,8 @@ pub async fn delete(shard: &Rc<Shard>, name: String) -> Result<Vec<String>, Refu
         refuse_declared(&find(shard, &name)?)?;
     }
     let warnings = routes::check(shard, &name, None).map_err(Refusal::Invalid)?;
-    let entries = [DEPLOYMENTS, PAUSED].map(|space| (space, name.clone(), None));
-    change(shard, move |_| Ok(entries.to_vec())).await?;
+    let deleted = name.clone();
+    change_registry(shard, move |registry| Ok(registry.delete(&deleted))).await?;
     info!(transform = name, "deleted a transform");
     wait_until_applied(shard, &name).await;
     Ok(warnings)
@@ -504,7 +418,7 @@ pub fn find(shard: &Shard, name: &str) -> Result<Deployment, Refusal> {
 
 fn refuse_declared(deployment: &Deployment) -> Result<(), Refusal> {
     let name = &deployment.definition.name;
-    match is_declared(deployment) {
+    match deployment.is_declared {
         true => Err(Refusal::Invalid(format!(
             "transform {name} is declared in the configuration; change it there and reload, or with \
              `sluice site apply`"
@@ -513,8 +427,14 @@ fn refuse_declared(deployment: &Deployment) -> Result<(), Refusal> {
     }
 }
 
-/// Space, key and new value of a catalog entry.
-type EntryChange = (&'static str, String, Option<Vec<u8>>);
+/// Plans on the latest catalog and this node's settings, and commits the result.
+pub(super) async fn change_registry(
+    shard: &Rc<Shard>,
+    plan: impl Fn(&Registry) -> Result<Vec<EntryChange>, String> + Send + 'static,
+) -> Result<(), Refusal> {
+    let declared = shard.settings().transforms.clone();
+    change(shard, move |catalog| plan(&registry(&declared, catalog))).await
+}
 
 pub(super) async fn change(
     shard: &Rc<Shard>,

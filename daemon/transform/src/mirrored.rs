@@ -1,7 +1,10 @@
-//! Transforms on a mirror: its reads of a source partition return the module's records.
+//! Transforms on a mirror: its reads of a source partition return the chain's records.
 //!
 //! The batches keep the offsets of the source, with gaps, so the mirror treats them like a
 //! compacted log: its cursor, intents and origin headers mean what they always do.
+//!
+//! Each member of a chain has its own cache, from which the next one reads. So a member that stops
+//! in the middle of its input does not make an earlier one see a record twice.
 
 use std::rc::Rc;
 
@@ -10,12 +13,15 @@ use node::partition::Partition;
 use node::shard::Shard;
 use node::shard::service::{MirrorRead, Reading};
 use storage::disk::Clock;
-use transform::Processor;
+use transform::chain::combined_id;
 use transform::delivery::{Source, Stream};
 use transform::limits::PASS_TIME;
+use transform::mirror_cache::Upstream;
 use transform::redaction::DEAD_LETTER_SUFFIX;
+use transform::{Pass, Processor};
 
-use super::lane::{read_pass, source, wait_for_input};
+use super::chains::Chain;
+use super::lane::{pass_options, read_pass, source, wait_for_input};
 use super::limits::BACKOFF;
 use super::running::Running;
 use super::{TransformService, writer};
@@ -65,28 +71,29 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
     })
 }
 
-pub(super) fn read(shard: &Rc<Shard>, running: &Rc<Running>, read: &MirrorRead<'_>) -> Reading {
-    let (shard, running) = (Rc::clone(shard), Rc::clone(running));
+pub(super) fn read(shard: &Rc<Shard>, chain: Chain, read: &MirrorRead<'_>) -> Reading {
+    let shard = Rc::clone(shard);
     let (partition, range, bytes_max) = (
         Rc::clone(read.partition),
         read.range.clone(),
         read.bytes_max,
     );
     let key = (partition.topic_id(), partition.index());
-    running
-        .cache
-        .borrow_mut()
-        .release(key, read.acknowledged_offset);
+    for running in chain.iter() {
+        let mut cache = running.cache.borrow_mut();
+        cache.release(key, read.acknowledged_offset);
+    }
     Box::pin(async move {
-        let failed = |reason: String| format!("transform {}: {reason}", running.name());
         let began = shard.clock().now();
-        // Not for long: the read holds one of the mirror's few slots.
-        let loaded = running.wait_until_loaded(&shard, began + BACKOFF.1).await;
-        loaded.map_err(failed)?;
+        for running in chain.iter() {
+            // Not for long: the read holds one of the mirror's few slots.
+            let loaded = running.wait_until_loaded(&shard, began + BACKOFF.1).await;
+            loaded.map_err(|reason| failed(running, &reason))?;
+        }
         let (mut pieces, mut offset, mut bytes) = (Vec::new(), range.start, 0);
         while offset < range.end {
-            let next = next_piece(&shard, &running, &partition, (offset, range.end));
-            let (piece, end_offset) = next.await.map_err(failed)?;
+            let next = next_piece(&shard, &chain, &partition, (offset, range.end));
+            let (piece, end_offset) = next.await?;
             (offset, bytes) = (end_offset, bytes + piece.len());
             pieces.push(piece);
             let is_late = shard.clock().now() > began + PASS_TIME
@@ -100,20 +107,59 @@ pub(super) fn read(shard: &Rc<Shard>, running: &Rc<Running>, read: &MirrorRead<'
     })
 }
 
-/// The transformed batches that contain `offset`, and the offset after them.
+fn failed(running: &Running, reason: &str) -> String {
+    format!("transform {}: {reason}", running.name())
+}
+
+/// Transformed batches, and the offset after them.
+type Piece = (Bytes, i64);
+
+/// What the whole chain has made of the batches that contain `offset`.
 async fn next_piece(
+    shard: &Rc<Shard>,
+    chain: &[Rc<Running>],
+    partition: &Partition,
+    (offset, end): (i64, i64),
+) -> Result<Piece, String> {
+    let key = (partition.topic_id(), partition.index());
+    let upstream = |index| combined_id(chain.iter().take(index).map(|earlier| earlier.log_id));
+    let cached = chain.iter().enumerate().rev().find_map(|(index, running)| {
+        let piece = running.cache.borrow().get(key, upstream(index), offset)?;
+        Some((index + 1, Some(piece)))
+    });
+    let (done_count, mut piece) = cached.unwrap_or_default();
+    for (index, running) in chain.iter().enumerate().skip(done_count) {
+        let input = (upstream(index), piece);
+        let output = transform(shard, running, partition, input, (offset, end)).await;
+        piece = Some(output.map_err(|reason| failed(running, &reason))?);
+    }
+    piece.ok_or_else(|| "the chain has no transform".to_owned())
+}
+
+/// Runs one member on the piece of the previous one, or else on the stored records.
+async fn transform(
     shard: &Rc<Shard>,
     running: &Running,
     partition: &Partition,
+    (upstream, input): (Upstream, Option<Piece>),
     (offset, end): (i64, i64),
-) -> Result<(Bytes, i64), String> {
+) -> Result<Piece, String> {
     let key = (partition.topic_id(), partition.index());
-    wait_for_input(partition, offset).await?;
+    if input.is_none() {
+        wait_for_input(partition, offset).await?;
+    }
     let lock = running.lock().await;
-    if let Some(cached) = running.cache.borrow().get(key, offset) {
+    if let Some(cached) = running.cache.borrow().get(key, upstream, offset) {
         return Ok(cached);
     }
-    let mut pass = read_pass(shard, partition, (offset, end)).await?;
+    let mut pass = match input {
+        None => read_pass(shard, partition, (offset, end)).await?,
+        Some((batches, input_end)) => {
+            let range = offset..input_end.min(end);
+            Pass::over_outputs(vec![batches], range, pass_options(shard))
+        }
+    };
+    pass.set_partition(partition.index());
     running.with_processor(|processor| running.cache.borrow().begin(key, offset, processor));
     let result = running.run(shard, &lock, &mut pass, || !running.may_run());
     let result = result.await.ok_or("it was stopped")?;
@@ -142,7 +188,7 @@ async fn next_piece(
     let generation = running.with_processor(|processor| processor.generation());
     let kept = sent.and_then(|()| {
         let mut cache = running.cache.borrow_mut();
-        let inserted = cache.insert(key, &pass, generation.unwrap_or(0));
+        let inserted = cache.insert(key, upstream, &pass, generation.unwrap_or(0));
         inserted.map_err(|error| error.to_string())
     });
     if kept.is_err() || is_inherited_module {

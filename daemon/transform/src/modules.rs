@@ -15,7 +15,7 @@ use transform::state::StateKey;
 use transform::{Deployment, MemoryPool, Module, ModuleHash, Processor};
 
 use super::running::release_idle_instances;
-use super::{TransformService, is_declared, run_on, store};
+use super::{TransformService, run_on, store};
 
 /// The shard that compiles and deploys.
 pub const HOME_SHARD: ShardId = 0;
@@ -132,7 +132,7 @@ async fn get(
     let loaded = run_on(shard, HOME_SHARD, async move |home: Rc<Shard>| {
         let fetch = fetch(&home, &deployment);
         // A file may have changed since it was hashed, so no deployed transform may share it.
-        let contents = match is_declared(&deployment) {
+        let contents = match deployment.is_declared {
             true => ModuleHash::of(&[contents.0, deployment.module.0].concat()),
             false => contents,
         };
@@ -142,7 +142,7 @@ async fn get(
 }
 
 async fn fetch(shard: &Rc<Shard>, deployment: &Deployment) -> Result<Bytes, String> {
-    if is_declared(deployment) {
+    if deployment.is_declared {
         let settings = shard.settings();
         let mut declared = settings.transforms.iter();
         let found = declared.find(|one| one.definition.name == deployment.definition.name);

@@ -16,9 +16,9 @@ use storage::LogKey;
 use transform::Place;
 use transform::state::{Checkpoint, StateKey};
 
+use super::TransformService;
 use super::limits::CALL_TIMEOUT;
 use super::running::Running;
-use super::{DECLARED_BIT, TransformService, declared_id};
 
 const NOT_LOADED: &str = "it is not loaded";
 
@@ -34,11 +34,14 @@ fn id_of(name: &str) -> Option<u64> {
 /// Gives a declared transform a position even if the settings of its input's leader lack it. An
 /// empty checkpoint leaves a stored one as it is.
 pub(super) fn register(shard: &Rc<Shard>, running: &Rc<Running>) {
+    if running.awaits_claim.get() {
+        return;
+    }
     let (id, definition) = (running.deployment.id, running.definition());
     let is_due = shard.is_clustered()
         && shard.id() == 0
         && !shard.config().is_witness
-        && id & DECLARED_BIT != 0
+        && running.deployment.is_declared
         && definition.on == Place::Topic;
     let input = shard
         .catalog()
@@ -100,7 +103,14 @@ impl PositionStore for TransformService {
         let store = self.store.borrow().clone();
         Box::pin(async move {
             let all = store.ok_or(NOT_LOADED)?.checkpoints().await?.into_iter();
-            let all = all.map(|(key, id, offset)| (key, name_of(id), Position::at(offset)));
+            let all = all.map(|stored| {
+                let (topic_id, partition) = (stored.topic_id, stored.partition);
+                let key = LogKey {
+                    topic_id,
+                    partition,
+                };
+                (key, name_of(stored.id), Position::at(stored.next_offset))
+            });
             Ok(readers::positions_in(&keys, all))
         })
     }
@@ -125,14 +135,18 @@ impl PositionStore for TransformService {
         name_of(
             present
                 .or_else(|| id_of(name))
-                .unwrap_or_else(|| declared_id(name)),
+                .unwrap_or_else(|| self.registry.borrow().former_id(name)),
         )
     }
 
     fn reader(&self, stored_name: &str) -> Option<Reader> {
         let (id, transforms) = (id_of(stored_name)?, self.transforms.borrow());
         let present = transforms.values().find(|one| one.deployment.id == id);
-        let orphan = (id & DECLARED_BIT != 0).then_some(stored_name);
+        let orphan = self
+            .registry
+            .borrow()
+            .holds_input(id)
+            .then_some(stored_name);
         Some(Reader::new(
             ReaderKind::Transform,
             present.map(|one| one.name()).or(orphan)?,

@@ -8,23 +8,25 @@ use node::shard::Shard;
 use transform::redaction::Lineage;
 use transform::{Definition, Deployment, Place};
 
+use super::chains::Chain;
 use super::running::Running;
 use super::{copies, deployments};
 
-/// The transform through which a mirror reads a topic, or why it holds the topic back.
-pub(super) fn on_mirror<'a>(
+/// The chain through which a mirror reads a topic, or why it holds the topic back.
+pub(super) fn on_mirror(
     shard: &Shard,
-    all: &'a [Rc<Running>],
+    all: &[Rc<Running>],
     (mirror, topic): (&str, &str),
     is_retry: bool,
-) -> Result<Option<&'a Rc<Running>>, String> {
+) -> Result<Chain, String> {
     let catalog = shard.catalog();
     let lineage = Lineage::new(
         all.iter().map(|one| one.definition()),
         &copies::stored(&catalog),
     );
+    let find = |member: &Definition| all.iter().find(|running| running.name() == member.name);
     match lineage.on_mirror((mirror, topic), is_retry) {
-        Ok(found) => Ok(found.and_then(|found| all.iter().find(|one| one.name() == found.name))),
+        Ok(chain) => Ok(chain.into_iter().filter_map(find).cloned().collect()),
         Err(skipped) => Err(describe(skipped, topic)),
     }
 }

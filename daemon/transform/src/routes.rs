@@ -2,14 +2,17 @@
 
 use config::Config;
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::order::StableSort;
 use node::shard::Shard;
 use node::site::routes::{TransformList, check_transforms};
-use transform::{Builtin, Definition, Place};
+use transform::{Builtin, Definition, Deployment, Place};
 
 use super::{copies, deployments};
 
 pub(super) fn list(settings: &Config, catalog: &CatalogSnapshot) -> TransformList {
-    let all = deployments(&settings.transforms, catalog).into_values();
+    let mut all = Vec::from_iter(deployments(&settings.transforms, catalog).into_values());
+    all.stable_sort_by_key(Deployment::chain_order);
+    let all = all.into_iter();
     let copies = copies::stored(catalog).into_iter();
     TransformList {
         definitions: all.map(|deployment| deployment.definition).collect(),
@@ -39,7 +42,15 @@ pub(super) fn check(
              this to a data node"
         ));
     }
+    // A replacement keeps its place in a chain.
+    let is_in_place = |old: &Definition| {
+        old.name == name && deployed.is_some_and(|new| new.shares_chain_with(old))
+    };
+    let index = next.definitions.iter().position(is_in_place);
     next.definitions.retain(|old| old.name != name);
-    next.definitions.extend(deployed.cloned());
+    if let Some(deployed) = deployed {
+        let index = index.unwrap_or(next.definitions.len());
+        next.definitions.insert(index, deployed.clone());
+    }
     check_transforms(shard, next).map(|review| review.warnings)
 }

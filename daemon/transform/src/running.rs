@@ -12,12 +12,12 @@ use storage::disk::Clock;
 use tracing::warn;
 use transform::mirror_cache::MirrorCache;
 use transform::{
-    Definition, Deployment, Module, Pass, PassError, Processor, Progress, Turn, Unavailable,
+    Definition, Deployment, Module, Pass, PassError, Place, Processor, Progress, Turn, Unavailable,
 };
 
 use super::limits::{BACKOFF, UNCOMMITTED_BYTES};
 use super::undecided::Undecided;
-use super::{TransformService, metrics, modules};
+use super::{TransformService, metrics, modules, progress};
 
 /// Pauses that double after each failure.
 pub(super) struct Backoff(kafka_lite::backoff::Backoff);
@@ -31,7 +31,7 @@ impl Backoff {
         self.0.fail_without_jitter(BACKOFF.0, BACKOFF.1)
     }
 
-    fn is_at_maximum(&self) -> bool {
+    pub(super) fn is_at_maximum(&self) -> bool {
         Self(self.0).next_pause() == BACKOFF.1
     }
 
@@ -59,6 +59,8 @@ pub(super) struct Running {
     pub(super) uncommitted: Rc<MemoryBudget>,
     pub(super) cache: RefCell<MirrorCache>,
     pub(super) is_paused: Cell<bool>,
+    /// It is declared, and may have to take the id of an earlier transform before it runs.
+    pub(super) awaits_claim: Cell<bool>,
     /// It was replaced or deleted.
     pub(super) is_retired: Cell<bool>,
     /// Why the module is not loaded or does not run.
@@ -76,7 +78,11 @@ impl Running {
         deployment: Deployment,
         contents: transform::ModuleHash,
     ) -> Rc<Self> {
+        let awaits_claim = deployment.is_declared
+            && deployment.definition.on == Place::Topic
+            && !shard.config().is_witness;
         let running = Rc::new(Self {
+            awaits_claim: Cell::new(awaits_claim),
             code_bytes: Cell::new(Module::compiled_bytes(deployment.module_bytes)),
             deployment,
             contents,
@@ -94,6 +100,9 @@ impl Running {
             dead_letters: Cell::new(0),
         });
         task::spawn(Rc::clone(&running).load(Rc::clone(shard)));
+        if awaits_claim {
+            task::spawn(progress::claim(Rc::clone(shard), Rc::clone(&running)));
+        }
         running
     }
 
@@ -143,7 +152,10 @@ impl Running {
     }
 
     pub(super) fn may_run(&self) -> bool {
-        self.is_loaded() && !self.is_paused.get() && !self.is_retired.get()
+        self.is_loaded()
+            && !self.awaits_claim.get()
+            && !self.is_paused.get()
+            && !self.is_retired.get()
     }
 
     /// Calls `use_it` if the module is loaded.

@@ -17,7 +17,7 @@ use transform::{Definition, Deployment, LogLine, Occurrences, Place, Processor};
 use super::limits::{CALL_TIMEOUT, STATUS_PARTITIONS_MAX};
 use super::mirrored::missing_mirror;
 use super::running::Running;
-use super::{PAUSED, TransformService, deployments, is_declared};
+use super::{PAUSED, TransformService, registry};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct StatusCall {
@@ -227,6 +227,18 @@ async fn of_cluster(shard: &Rc<Shard>, call: StatusCall) -> (Vec<ShardStatus>, V
     (all, silent)
 }
 
+/// Whether another node serves the calls of transforms.
+pub(super) async fn has_started(shard: &Rc<Shard>, node: i32) -> bool {
+    let called = peers::call(
+        shard,
+        node,
+        StatusCall::default(),
+        Bytes::new(),
+        CALL_TIMEOUT,
+    );
+    called.await.is_ok()
+}
+
 /// Checks that every node that is up has the latest change and the module of a transform.
 pub(super) async fn check_applied(shard: &Rc<Shard>, name: &str) -> Result<(), String> {
     let (name, wanted) = (Some(name.to_owned()), version(shard));
@@ -299,15 +311,23 @@ async fn check_topic(shard: &Rc<Shard>, transform: &str, name: &str) -> Result<(
 pub async fn list(shard: &Rc<Shard>) -> Value {
     let (shards, silent) = of_cluster(shard, StatusCall::default()).await;
     let catalog = shard.catalog();
-    let all = deployments(&shard.settings().transforms, &catalog);
+    let registry = registry(&shard.settings().transforms, &catalog);
+    let all = registry.all();
     let describe = |(name, deployment): (&String, &Deployment)| {
         let is_paused = catalog.entry(PAUSED, name).is_some();
-        transform_json(deployment, is_paused, &shards)
+        let chain = registry.chain(&deployment.definition).into_iter();
+        let chain = Vec::from_iter(chain.map(|member| member.definition.name));
+        transform_json(deployment, is_paused, &chain, &shards)
     };
     json!({"transforms": Vec::from_iter(all.iter().map(describe)), "silent_nodes": silent})
 }
 
-fn transform_json(deployment: &Deployment, is_paused: bool, shards: &[ShardStatus]) -> Value {
+fn transform_json(
+    deployment: &Deployment,
+    is_paused: bool,
+    chain: &[String],
+    shards: &[ShardStatus],
+) -> Value {
     let definition = &deployment.definition;
     let parts = shards.iter().filter_map(|shard| {
         let mut transforms = shard.transforms.iter();
@@ -336,18 +356,19 @@ fn transform_json(deployment: &Deployment, is_paused: bool, shards: &[ShardStatu
     });
     let mut occurrences = Occurrences::default();
     (parts.clone()).for_each(|(_, part)| occurrences.merge(&part.occurrences));
-    let has_stored_module = !is_declared(deployment) && definition.builtin.is_none();
+    let has_stored_module = !deployment.is_declared && definition.builtin.is_none();
     let mut described = json!({
         "name": definition.name,
         "on": definition.on,
         "input_topic": definition.input_topic,
         "output_topics": definition.output_topics,
         "mirror": definition.mirror,
+        "chain": chain,
         // Values may be secrets.
         "variables": Vec::from_iter(definition.variables.keys()),
         "memory_bytes": definition.memory_bytes,
         "timeout_ms": definition.timeout_ms,
-        "declared": is_declared(deployment),
+        "declared": deployment.is_declared,
         "builtin": definition.builtin,
         "module_sha256": has_stored_module.then_some(deployment.module),
         "state": state,

@@ -5,7 +5,7 @@
 //!                   nothing: without its checkpoint a transform would begin again.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,15 +20,14 @@ use node::shard::Shard;
 use node::state::{self, Acks, StateLog};
 use runtime::notify::Notify;
 use runtime::task;
-use storage::LogKey;
 use storage::Urgency;
 use storage::disk::Clock;
-use transform::Deployment;
+use transform::progress::StoredCheckpoint;
 use transform::state::{Checkpoint, StateKey};
 
 use super::calls::{self, Request};
 use super::limits::UNUSED_RECORD_AGE;
-use super::{DECLARED_BIT, DEPLOYMENTS};
+use super::registry;
 
 enum Value {
     /// The offset of the chunk.
@@ -203,8 +202,8 @@ impl Store {
         Ok(value)
     }
 
-    /// The partition, the transform's id and the next offset of each checkpoint.
-    pub(super) async fn checkpoints(&self) -> Result<Vec<(LogKey, u64, i64)>, String> {
+    /// All checkpoints. The latest ones may not be committed yet.
+    pub(super) async fn checkpoints(&self) -> Result<Vec<StoredCheckpoint>, String> {
         self.log.ready().await.map_err(text)?;
         let entries = self.entries.borrow();
         let all = entries
@@ -213,28 +212,20 @@ impl Store {
                 (
                     StateKey::Checkpoint {
                         id,
-                        topic_id: Uuid(topic_id),
-                        partition,
-                    },
-                    Value::Checkpoint(stored),
-                ) => Some((
-                    LogKey {
                         topic_id,
                         partition,
                     },
-                    id,
-                    stored.next_offset,
-                )),
+                    Value::Checkpoint(stored),
+                ) => Some(StoredCheckpoint::new(id, (topic_id.0, partition), stored)),
                 _ => None,
             });
         Ok(all.collect())
     }
 
     pub(super) async fn delete_checkpoints(&self, id: u64, topic_id: Uuid) -> Result<(), String> {
-        let all = self.checkpoints().await?.into_iter();
-        for (LogKey { partition, .. }, ..) in
-            all.filter(|one| (one.0.topic_id, one.1) == (topic_id.0, id))
-        {
+        let mut own = self.checkpoints().await?;
+        own.retain(|stored| (stored.topic_id, stored.id) == (topic_id.0, id));
+        for StoredCheckpoint { partition, .. } in own {
             let key = StateKey::Checkpoint {
                 id,
                 topic_id,
@@ -273,21 +264,12 @@ impl Store {
 
     fn unused(&self) -> Vec<StateKey> {
         let catalog = self.shard.catalog();
-        let (mut ids, mut modules) = (BTreeSet::new(), BTreeSet::new());
-        for (_, value) in catalog.entries(DEPLOYMENTS) {
-            // A deployment of a later release may refer to anything.
-            let Ok(deployment) = Deployment::decode(value) else {
-                return Vec::new();
-            };
-            ids.insert(deployment.id);
-            modules.insert(deployment.module);
-        }
+        let registry = registry(&[], &catalog);
         let exists = |topic_id: &Uuid| catalog.topic_by_id(&topic_id.0).is_some();
         let is_used = |key: &StateKey| match key {
-            StateKey::Chunk { module, .. } => modules.contains(module),
-            // The configuration of any node may declare it, now or again later.
+            StateKey::Chunk { module, .. } => registry.needs_module(*module),
             StateKey::Checkpoint { id, topic_id, .. } => {
-                (id & DECLARED_BIT != 0 || ids.contains(id)) && exists(topic_id)
+                registry.needs_checkpoints(*id) && exists(topic_id)
             }
         };
         let entries = self.entries.borrow();

@@ -1,13 +1,6 @@
-//! A new leader finds out whether it has missed a transform of its topic.
-//!
-//! A deployment succeeds only when the leader and a majority of the replicas of each input
-//! partition have it. A later leader asks a majority of its voters, so one of them knows. That
-//! needs no controller, and a topic without a transform waits for one round trip at most.
-//!
-//! Invariants        1. a report counts only if it was requested after the leadership began.
+//! Asks the other replicas for their transforms, by the rules of [`transform::takeover`].
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +16,7 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
 use transform::Place;
+use transform::takeover::{self, Report};
 
 use super::limits::{BACKOFF, REPORT_TIMEOUT};
 use super::{TransformService, status};
@@ -33,15 +27,6 @@ struct ReportCall;
 impl Call for ReportCall {
     const ID: u16 = 82;
     type Response = Report;
-}
-
-/// The transforms that a node has applied.
-#[derive(Debug, Serialize, Deserialize)]
-struct Report {
-    /// Version of its catalog at the last change of a transform.
-    version: u64,
-    /// The topics with a transform on ingest or on a mirror.
-    topics: Vec<String>,
 }
 
 /// Serves the calls of other nodes.
@@ -56,19 +41,9 @@ pub(crate) fn serve(shard: &Shard) {
     });
 }
 
-/// One leadership.
-#[derive(Clone, Copy)]
-struct Takeover {
-    term: u32,
-    /// When it was first seen, on the shard's clock; `None` once it is confirmed.
-    unconfirmed_since: Option<Duration>,
-}
-
 /// The leaderships of a shard that have other replicas.
 pub(super) struct Takeovers {
-    partitions: RefCell<BTreeMap<(Uuid, i32), Takeover>>,
-    /// The last report of each node, and when it was requested. One serves many partitions.
-    reports: RefCell<BTreeMap<i32, (Duration, Report)>>,
+    state: RefCell<takeover::Takeovers>,
     /// Held while reports are requested.
     lock: Rc<MemoryBudget>,
 }
@@ -76,8 +51,7 @@ pub(super) struct Takeovers {
 impl Default for Takeovers {
     fn default() -> Self {
         Self {
-            partitions: RefCell::default(),
-            reports: RefCell::default(),
+            state: RefCell::default(),
             lock: MemoryBudget::new("transform_reports", 1),
         }
     }
@@ -94,26 +68,17 @@ impl Takeovers {
             return None;
         }
         let term = partition.leadership()?.term;
-        let mut partitions = self.partitions.borrow_mut();
-        if let Some(known) = partitions
-            .get(&key(partition))
-            .filter(|one| one.term == term)
-        {
-            return known.unconfirmed_since;
-        }
-        // A build of protocol version 1 does not report, and must not stop writes in an upgrade.
-        let must_ask = partition.has_peers() && shard.catalog().protocol_version() > 1;
-        let unconfirmed_since = must_ask.then(|| shard.clock().now());
-        let takeover = Takeover {
-            term,
-            unconfirmed_since,
-        };
-        partitions.insert(key(partition), takeover);
-        unconfirmed_since
+        let mut state = self.state.borrow_mut();
+        state.unconfirmed_since(key(partition), term, || {
+            // A build of protocol version 1 does not report, and must not stop writes in an upgrade.
+            let must_ask = partition.has_peers() && shard.catalog().protocol_version() > 1;
+            must_ask.then(|| shard.clock().now())
+        })
     }
 
     pub(super) fn forget(&self, partition: &Partition) {
-        self.partitions.borrow_mut().remove(&key(partition));
+        let mut state = self.state.borrow_mut();
+        state.handle_leadership_lost(key(partition));
     }
 
     /// Waits until this shard has the transforms of the partition, or does not lead it.
@@ -129,9 +94,7 @@ impl Takeovers {
         while let Some(since) = self.unconfirmed_since(shard, partition) {
             let wanted = self.wanted_version(shard, partition, since);
             if wanted.is_some_and(|version| version <= status::version(shard)) {
-                if let Some(takeover) = self.partitions.borrow_mut().get_mut(&key(partition)) {
-                    takeover.unconfirmed_since = None;
-                }
+                self.state.borrow_mut().handle_confirmed(key(partition));
             } else if shard.clock().now() >= deadline {
                 return Err(match wanted {
                     Some(_) => {
@@ -151,20 +114,8 @@ impl Takeovers {
 
     /// The version that this shard needs; `None` until a majority of the voters has reported.
     fn wanted_version(&self, shard: &Shard, partition: &Partition, since: Duration) -> Option<u64> {
-        let reports = self.reports.borrow();
-        let fresh = || reports.iter().filter(|(_, (at, _))| *at >= since);
-        let is_known = |node: &&i32| {
-            **node == shard.node_id() || fresh().any(|(reporter, _)| reporter == *node)
-        };
-        let has_majority = |side: &Vec<i32>| {
-            side.is_empty() || 2 * side.iter().filter(is_known).count() > side.len()
-        };
-        let topic: &str = partition.topic();
-        let versions = fresh()
-            .filter(|(_, (_, report))| report.topics.iter().any(|one| one == topic))
-            .map(|(_, (_, report))| report.version);
-        let is_complete = partition.voters().iter().all(has_majority);
-        is_complete.then(|| versions.max().unwrap_or(0))
+        let (state, topic) = (self.state.borrow(), &**partition.topic());
+        state.wanted_version((topic, since), shard.node_id(), &partition.voters())
     }
 
     /// Asks the other voters, until a majority has responded.
@@ -183,7 +134,9 @@ impl Takeovers {
             && let Some((node, outcome)) = calls.next().await
         {
             if let Ok((report, _)) = outcome {
-                self.reports.borrow_mut().insert(node, (asked_at, report));
+                self.state
+                    .borrow_mut()
+                    .handle_report(node, asked_at, report);
             }
         }
     }

@@ -77,6 +77,7 @@ pub(super) async fn send(
         match calls::ask(shard, target, request, offer.batch.into()).await? {
             (Response::Done, _) => delivery.handle_committed(),
             (Response::Offset(watermark), _) => delivery.handle_covered(watermark),
+            (Response::Checkpoints(_), _) => return Err(calls::UNEXPECTED.to_owned()),
             (Response::Refused(reason), _) => {
                 return Ok(Some(format!(
                     "topic {} refused it: {reason}",

@@ -385,6 +385,8 @@ fn a_release_that_lacks_a_builtin_decodes_its_deployment_and_cannot_run_it() {
         module: ModuleHash::of(&module),
         module_bytes: module.len(),
         definition: defined(Builtin::Redact, &["FIELDS=ssn"]),
+        is_declared: false,
+        chain_index: 0,
     };
     let stored = text(Some(&deployment.encode()));
     assert!(stored.ends_with(r#""timeout_ms":15},"builtin":"redact"}"#));

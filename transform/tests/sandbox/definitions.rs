@@ -45,7 +45,7 @@ fn a_wrong_definition_is_refused_with_the_cause() {
 }
 
 #[test]
-fn loops_and_two_transforms_in_one_place_are_refused() {
+fn loops_are_refused_and_chains_are_not() {
     let deployed = [between("x", "a", "b"), between("y", "b", "c")];
     for looping in [
         between("z", "c", "a"),
@@ -60,8 +60,7 @@ fn loops_and_two_transforms_in_one_place_are_refused() {
     let (first, mut second) = (definition(Place::Ingest), definition(Place::Ingest));
     second.check_among([&first]).unwrap();
     second.name = "other".to_owned();
-    let error = second.check_among([&first]).unwrap_err();
-    assert!(error.contains("already has the transform `t`"), "{error}");
+    second.check_among([&first]).unwrap();
 }
 
 #[test]
@@ -101,6 +100,8 @@ fn stored_forms_are_those_of_the_format_page() {
         module,
         module_bytes: 5,
         definition: between("t", "a", "b"),
+        is_declared: false,
+        chain_index: 0,
     };
     let bytes = [&[1], json.as_bytes()].concat();
     assert_eq!(deployment.encode(), bytes);

@@ -102,12 +102,14 @@ fn a_mirror_that_reads_again_gets_the_same_records_or_a_new_instance() {
     let (key, mut cache) = ((Uuid([1; 16]), 0), MirrorCache::default());
     let mut processor = processor(Place::Mirror, &changes_only());
     let mut read = |cache: &mut MirrorCache, range: std::ops::Range<i64>| {
-        let (batches, _) = cache.get(key, range.start).unwrap_or_else(|| {
+        let (batches, _) = cache.get(key, None, range.start).unwrap_or_else(|| {
             cache.begin(key, range.start, &mut processor);
             let pieces = vec![batch(0, &["a", "a", "b"]), batch(3, &["b", "b", "c"])];
             let mut pass = Pass::new(pieces, range, PassOptions::default());
             finish(&mut pass, &mut processor).unwrap();
-            cache.insert(key, &pass, processor.generation()).unwrap()
+            cache
+                .insert(key, None, &pass, processor.generation())
+                .unwrap()
         });
         records(&batches)
     };

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod builtins;
+mod chains;
 mod definitions;
 mod delivery;
 mod failures;

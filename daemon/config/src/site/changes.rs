@@ -171,7 +171,12 @@ fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
         _ => {
             let is_named = |one: &&TransformConfig| one.definition.name == name;
             let [old, new] = both.map(|config| config.transforms.iter().find(is_named));
-            of_transform(old, new)
+            let mut effects = of_transform(old, new);
+            let [before, after] = both.map(|config| config.previous_in_chain(name));
+            if let Some(previous) = after.filter(|_| after != before) {
+                effects.push(format!("It runs after transform {previous}."));
+            }
+            effects
         }
     }
 }
@@ -215,7 +220,8 @@ fn of_transform(old: Option<&TransformConfig>, new: Option<&TransformConfig>) ->
             ),
             Place::Mirror => format!("It applies to the records of {topic} that are not yet sent."),
             Place::Topic => format!(
-                "It reads {topic} from its stored position, or else from the oldest record."
+                "It reads {topic} from its stored position, or that of a removed transform with the \
+                 same output, or else from the oldest record."
             ),
         }
     });

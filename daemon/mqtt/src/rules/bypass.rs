@@ -37,9 +37,9 @@ pub fn bypasses(shard: &Rc<Shard>, settings: &Config) -> Vec<String> {
 pub(crate) fn may_fall_back(shard: &Rc<Shard>, topic: &str) -> bool {
     let settings = shard.settings();
     let is_on_mirror = settings.mirrors.iter().any(|mirror| {
-        let mut services = shard.services();
         mirror.priority_of(CATCH_ALL_TOPIC).is_some()
-            && services.any(|one| one.transforms_for_mirror(shard, &mirror.name, topic))
+            && (shard.transforms())
+                .is_some_and(|all| all.transforms_for_mirror(shard, &mirror.name, topic))
     });
     let is_missed = |one: &TopicTransform| {
         one.topic == topic && one.covered_topics.iter().all(|own| own != CATCH_ALL_TOPIC)

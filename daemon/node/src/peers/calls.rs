@@ -103,7 +103,7 @@ pub async fn call<C: Call>(
 }
 
 /// Whether `node` responds that it does not serve a call, as an older release does.
-pub(crate) async fn lacks_call<C: Call>(
+pub async fn lacks_call<C: Call>(
     shard: &Rc<Shard>,
     node: i32,
     request: C,

@@ -103,33 +103,6 @@ pub trait Service: 'static {
     /// Logins may have been revoked: a front end closes their connections.
     fn handle_rights_changed(&self, _shard: &Rc<Shard>) {}
 
-    /// Whether clients' batches for this partition go to [`Self::handle_ingest`]. It is asked for
-    /// every batch.
-    fn transforms_ingest(&self, _shard: &Rc<Shard>, _partition: &Partition) -> bool {
-        false
-    }
-
-    /// Whether a batch for this topic that is under way may be, or have been, transformed. This
-    /// stays true for a while after a transform is deleted.
-    fn may_transform_ingest(&self, _shard: &Rc<Shard>, _topic: &str) -> bool {
-        false
-    }
-
-    /// The id of the deployment that transforms what clients write to this topic.
-    fn ingest_deployment(&self, _shard: &Rc<Shard>, _topic: &str) -> Option<u64> {
-        None
-    }
-
-    /// Runs that deployment on a batch of the broker's making, and stores nothing.
-    fn preview_ingest(&self, _shard: &Rc<Shard>, _topic: &str, _batch: &Bytes) -> Option<Preview> {
-        None
-    }
-
-    /// Takes a client's batch. Batches of one partition must be passed on in their order.
-    fn handle_ingest(&self, _shard: &Rc<Shard>, incoming: Incoming) {
-        incoming.append();
-    }
-
     /// Whether clients' batches for this partition go to [`Self::handle_validation`], after any
     /// transform. It is asked for every batch.
     fn validates_ingest(&self, _shard: &Shard, _partition: &Partition) -> bool {
@@ -141,24 +114,13 @@ pub trait Service: 'static {
         incoming.append_validated();
     }
 
-    /// See [`crate::ingest::topic_transforms`].
-    fn topic_transforms(&self, _shard: &Shard, _settings: &Config) -> Vec<TopicTransform> {
-        Vec::new()
-    }
-
     /// See [`crate::ingest::subscribed_topic`].
     fn subscribed_topic<'a>(&self, _shard: &Shard, _topic: &'a str) -> Option<SubscribedTopic<'a>> {
         None
     }
 
-    /// Whether [`Service::read_for_mirror`] may drop records of a topic.
-    fn transforms_for_mirror(&self, _shard: &Rc<Shard>, _mirror: &str, _topic: &str) -> bool {
-        false
-    }
-
-    /// The batches that a mirror forwards in the place of the stored ones, if the service
-    /// transforms them. They have the stored offsets.
-    fn read_for_mirror(&self, _shard: &Rc<Shard>, _read: &MirrorRead<'_>) -> Option<Reading> {
+    /// The transforms, if this service runs them.
+    fn transforms(&self) -> Option<&dyn Transforms> {
         None
     }
 
@@ -181,14 +143,45 @@ pub trait Service: 'static {
     fn shared_link(&self, _mirror: &str) -> Option<Rc<dyn SharedLink>> {
         None
     }
+}
 
-    /// The transforms that these settings declare or this catalog has, if the service runs them.
-    fn transform_list(
-        &self,
-        _settings: &Config,
-        _catalog: &CatalogSnapshot,
-    ) -> Option<TransformList> {
-        None
+/// The transforms on ingest and on mirrors. Each topic has one chain of them in each place.
+pub trait Transforms {
+    /// Whether clients' batches for this partition go to [`Self::handle_ingest`]. It is asked for
+    /// every batch.
+    fn transforms_ingest(&self, shard: &Rc<Shard>, partition: &Partition) -> bool;
+
+    /// Whether a batch for this topic that is under way may be, or have been, transformed. This
+    /// stays true for a while after a transform is deleted.
+    fn may_transform_ingest(&self, shard: &Rc<Shard>, topic: &str) -> bool;
+
+    /// The id of the chain that transforms what clients write to this topic.
+    fn ingest_deployment(&self, shard: &Rc<Shard>, topic: &str) -> Option<u64>;
+
+    /// Runs that chain on a batch of the broker's making, and stores nothing.
+    fn preview_ingest(&self, shard: &Rc<Shard>, topic: &str, batch: &Bytes) -> Option<Preview>;
+
+    /// Takes a client's batch. Batches of one partition must be passed on in their order.
+    fn handle_ingest(&self, shard: &Rc<Shard>, incoming: Incoming);
+
+    /// The transforms that these settings declare or this catalog has, with each chain in order.
+    fn transform_list(&self, settings: &Config, catalog: &CatalogSnapshot) -> TransformList;
+
+    /// See [`crate::ingest::topic_transforms`].
+    fn topic_transforms(&self, shard: &Shard, settings: &Config) -> Vec<TopicTransform>;
+
+    /// Whether [`Self::read_for_mirror`] may drop records of a topic.
+    fn transforms_for_mirror(&self, shard: &Rc<Shard>, mirror: &str, topic: &str) -> bool;
+
+    /// The batches that a mirror forwards in the place of the stored ones, if they are transformed.
+    /// They have the stored offsets.
+    fn read_for_mirror(&self, shard: &Rc<Shard>, read: &MirrorRead<'_>) -> Option<Reading>;
+}
+
+impl Shard {
+    /// The transforms, if a service runs them.
+    pub fn transforms(&self) -> Option<&dyn Transforms> {
+        self.services().find_map(Service::transforms)
     }
 }
 

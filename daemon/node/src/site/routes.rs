@@ -81,8 +81,7 @@ fn settings_of(config: &Arc<Config>) -> Settings {
 }
 
 fn site_of(shard: &Shard, settings: &Arc<Config>, catalog: Arc<CatalogSnapshot>) -> Site {
-    let transforms =
-        (shard.services()).find_map(|service| service.transform_list(settings, &catalog));
+    let transforms = (shard.transforms()).map(|all| all.transform_list(settings, &catalog));
     Site::new(
         settings_of(settings),
         transforms.unwrap_or_default(),
