@@ -84,6 +84,10 @@ pub struct ShardFacts {
     pub is_memory_tight: bool,
     /// Why it does not trust the clock.
     pub clock_problem: Option<String>,
+    /// How far the clock is ahead of the centre's, if the two disagree; negative if it is behind.
+    pub ahead_of_centre_ms: Option<i64>,
+    /// Mirrors correct the timestamps that the broker sets now.
+    pub is_clock_corrected: bool,
     /// What keeps records from their destinations.
     pub forwarding: Forwarding,
     /// MQTT client ids that devices keep taking from each other.

@@ -1,6 +1,7 @@
 //! The checks of one machine: its readiness, storage, memory and clock.
 
-use crate::text::{count, size};
+use crate::facts::ShardFacts;
+use crate::text::{count, duration, size};
 use crate::{Facts, Finding};
 
 /// The logs of one shard.
@@ -139,7 +140,30 @@ pub(crate) fn clock(facts: &Facts) -> Option<Finding> {
         let advice = "enable NTP (`timedatectl set-ntp true`) or fit a real-time clock";
         return Some(Finding::warning("clock", "the clock is not set").advise(advice));
     }
+    if let Some(finding) = facts.shards.first().and_then(clock_against_centre) {
+        return Some(finding);
+    }
     let problem = facts.shards.first()?.clock_problem.as_ref()?;
     let advice = "check `timedatectl`; if the time is right, this warning ends within an hour";
     Some(Finding::warning("clock", problem).advise(advice))
+}
+
+fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
+    let ahead_ms = shard.ahead_of_centre_ms?;
+    // Half a percent more, so that the delay of a response does not turn 3 h into 2 h.
+    let span = duration((ahead_ms.unsigned_abs()).div_euclid(995));
+    let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    let (effect, advice) = match shard.is_clock_corrected {
+        true => (
+            "mirrors correct the times that the broker stamps",
+            "enable NTP (`timedatectl set-ntp true`) with a time server that this machine reaches, \
+             or set the clock with `timedatectl set-time`",
+        ),
+        false => (
+            "a time service keeps this clock, so its times are forwarded unchanged",
+            "check the centre's clock, and this machine's NTP server (`timedatectl`)",
+        ),
+    };
+    let detail = format!("the clock is {span} {direction} the centre's; {effect}");
+    Some(Finding::warning("clock", detail).advise(advice))
 }

@@ -7,6 +7,7 @@ use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BuildError, RecordHeader, set_producer,
 };
+use kafka_lite::wall_clock::ClockTag;
 
 use crate::Refusal;
 use crate::limits::{BATCHES_BYTES_MAX, RECORDS_MAX};
@@ -25,6 +26,8 @@ pub struct Context<'a> {
     pub user: &'a str,
     /// The timestamp of records that have none, ms since 1970.
     pub now_ms: i64,
+    /// The tag for batches with that timestamp.
+    pub clock_tag: ClockTag,
 }
 
 /// The batches of one part.
@@ -113,6 +116,10 @@ impl<'a> Collector<'a> {
         }
         let builder = self.builders.entry(partition).or_insert_with(new);
         self.records.push((partition, builder.records_count()));
+        // A record with its own timestamp is the only one of its request.
+        if record.timestamp_ms.is_none() {
+            builder.set_clock_tag(self.context.clock_tag);
+        }
         let timestamp = record.timestamp_ms.unwrap_or(self.context.now_ms);
         (builder.append(timestamp, record.key, record.value, record.headers)).map_err(not_built)?;
         debug_assert_eq!(builder.uncompressed_bytes(), batch_bytes);

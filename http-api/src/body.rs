@@ -123,17 +123,17 @@ pub(crate) fn record(
         key: name.as_bytes(),
         value: value.as_deref(),
     });
-    let timestamp_ms = time.map(timestamp).transpose()?.unwrap_or(context.now_ms);
+    let timestamp_ms = time.map(timestamp).transpose()?;
     collector.add(&NewRecord {
         key: key.as_ref().map(|(_, bytes)| &**bytes),
         value: value.as_ref().map(|(_, bytes)| &**bytes),
         headers: &headers.collect::<Vec<_>>(),
         partition: (partition.map(|one| number("partition_id", one.0))).transpose()?,
-        timestamp_ms: Some(timestamp_ms),
+        timestamp_ms,
     })?;
     let size = |typed: Typed<'_>| typed.map(|(name, bytes)| (name, bytes.len()));
     Ok(Echo {
-        timestamp_ms,
+        timestamp_ms: timestamp_ms.unwrap_or(context.now_ms),
         key: size(key),
         value: size(value),
     })

@@ -31,6 +31,7 @@ const CONTEXT: Context<'_> = Context {
     connection_id: 0,
     user: "ada",
     now_ms: 7,
+    clock_tag: kafka_lite::wall_clock::ClockTag(1),
 };
 
 fn head<'a>(method: &'a str, url: &'a str) -> Head<'a> {

@@ -5,17 +5,18 @@
 //! What it is not    a choice of when: the lane says which range.
 //! Invariants        1. with a fixed end the result depends on the source and the [`Batching`]
 //!                   alone: a resend has the same records. 2. a timestamp changes only as
-//!                   [`Timestamps`] says, and the original one is kept in a header.
+//!                   [`Corrections`] or [`Timestamps`] says, and the original one is kept in a
+//!                   header.
 
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError,
     Compression, DecompressLimits, Record, RecordHeader,
 };
-use kafka_lite::wall_clock::CLOCK_SET_MS;
+use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
 use thiserror::Error;
 
 use crate::limits::{CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
-use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER};
+use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER, UNVERIFIED_HEADER};
 use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
 use crate::schemas::{Translation, Unknown, with_id};
@@ -54,7 +55,9 @@ pub struct Batching<'a> {
     pub records_max: usize,
     /// Own lane and number of lanes when records go by key.
     pub lane: Option<(i32, i32)>,
-    /// What becomes of timestamps.
+    /// The errors of the timestamps that the broker has set.
+    pub corrections: &'a Corrections,
+    /// What becomes of the timestamps that have no known error.
     pub timestamps: Timestamps,
     /// What is added to timestamps of before the clock was set, ms; 0 sets them to `built_ms`.
     pub shift_ms: i64,
@@ -76,7 +79,8 @@ pub enum Timestamps {
     Clamp(i64),
     /// Like `Clamp`, but this wall clock may be slow: those ahead of it stay if they are plausible.
     KeepAhead(i64),
-    /// Those in this period are shifted. For the others it is `KeepAhead` at the shifted end.
+    /// Only from release 0.3.0: those in this period are shifted. For the others it is `KeepAhead`
+    /// at the shifted end.
     Shift(SlowPeriod),
     /// They are left out, Kafka's -1: the centre refuses what this clock says.
     Omit,
@@ -296,7 +300,7 @@ impl<'a> Building<'a> {
             }
             Err(unknown) => return Err(BuildFault::Schema(unknown)),
         };
-        self.append(record, headers, ids)?;
+        self.append(record, batch.clock_tag(), headers, ids)?;
         self.bytes = self.bytes.saturating_add(size);
         self.built.end_offset = record.offset.saturating_add(1);
         Ok(true)
@@ -305,10 +309,16 @@ impl<'a> Building<'a> {
     fn append(
         &mut self,
         record: &Record<'_>,
+        tag: ClockTag,
         headers: Vec<RecordHeader<'_>>,
         [key_id, value_id]: [Option<i32>; 2],
     ) -> Result<(), BuildFault> {
-        let timestamp = self.timestamp(record.timestamp);
+        let correction = self.batching.corrections.find(tag, record.timestamp);
+        let is_omitted = self.batching.timestamps == Timestamps::Omit;
+        let timestamp = match matches!(correction, Correction::Shift(_)) && !is_omitted {
+            true => correction.apply(record.timestamp),
+            false => self.timestamp(record.timestamp),
+        };
         let original = record.timestamp.to_be_bytes();
         let gap = self.gap();
         self.batching
@@ -317,6 +327,9 @@ impl<'a> Building<'a> {
         let mut headers: Vec<RecordHeader<'_>> = headers;
         if timestamp != record.timestamp {
             headers.push(header(TIMESTAMP_HEADER, &original));
+        }
+        if correction == Correction::Unverified {
+            headers.push(header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1));
         }
         if let Some(gap) = &gap {
             headers.push(header(GAP_HEADER, gap));

@@ -31,6 +31,7 @@ macro_rules! planted {
 pub mod batching;
 mod dead_letter;
 pub mod downlink;
+mod expiry;
 mod fetched;
 pub mod handover;
 mod indexed;
@@ -74,7 +75,7 @@ pub use dead_letter::{DEAD_LETTER_SUFFIX, ERROR_HEADER};
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
 pub use link::creation::TopicSettings;
 pub use link_pool::LinkPool;
-pub use mirror::{CLOCK_HEADER, ClockHistory, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};
+pub use mirror::{CLOCK_HEADER, Expired, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};
 pub use naming::{SiteSpelling, near_miss};
 pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{Origin, Site, incarnation_of};

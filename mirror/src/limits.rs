@@ -286,10 +286,6 @@ pub const FUTURE_MAX_MS: i64 = 5 * 60 * 1000;
 /// present, because they would block the retention of a centre that accepts them.
 pub const CLOCK_SLOW_MAX_MS: i64 = 5 * 365 * 24 * 3600 * 1000;
 
-/// By how much the correction of a slow clock may exceed its known error, ms: the downtime before
-/// the boot is not known.
-pub const CLOCK_OVERSHOOT_MAX_MS: i64 = 7 * 24 * 3600 * 1000;
-
 /// Time in which timestamps are clamped or omitted after the centre has refused some: each attempt
 /// costs a batch on the link, and a wrong clock stays wrong for a while.
 pub const TIMESTAMPS_OMITTED_TIME: Duration = Duration::from_secs(60);

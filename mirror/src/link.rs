@@ -66,6 +66,11 @@ pub(crate) enum Purpose {
     Probe(LaneKey),
     /// The gateway's status record.
     Status,
+    /// DescribeQuorum, for the centre's clock.
+    Clock,
+    /// The retention and the log start of a lane's target, for an expiry on arrival.
+    Retention(LaneKey),
+    LogStart(LaneKey),
     Describe(LaneKey),
     ListOffsets(LaneKey),
     TailFetch(LaneKey),
@@ -336,6 +341,9 @@ impl Link {
             | Purpose::Produce(..)
             | Purpose::Probe(_)
             | Purpose::Status
+            | Purpose::Clock
+            | Purpose::Retention(_)
+            | Purpose::LogStart(_)
             | Purpose::Describe(_)
             | Purpose::ListOffsets(_)
             | Purpose::TailFetch(_)

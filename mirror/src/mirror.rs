@@ -23,15 +23,16 @@ use crate::pace::Pace;
 use crate::progress::{LaneKey, Progress, StateKey};
 use crate::random::Random;
 use crate::schedule::{Gate, Schedule, Share, Usage};
-use crate::slow_clock::SlowClock;
 use crate::status::Counters;
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
 
 mod answers;
+mod centre_clock;
 mod deleted;
 mod destination;
 mod drive;
+mod expiry_checks;
 mod heartbeat;
 mod idle_checks;
 mod inventory;
@@ -51,10 +52,10 @@ mod unplaced;
 mod verification;
 mod waking;
 
+pub use expiry_checks::Expired;
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
 pub use start::SourceStart;
-pub use stop::ClockHistory;
 use unplaced::Unplaced;
 use waking::Fact;
 
@@ -119,9 +120,8 @@ pub struct Mirror {
     turns: u32,
     /// The lane that sent last, for fairness between equals.
     last_sent: Option<LaneKey>,
-    /// What was added to the wall clock when it was set, ms.
-    clock_shift_ms: i64,
-    slow_clock: SlowClock,
+    clocks: centre_clock::Clocks,
+    expiry: expiry_checks::ExpiryChecks,
     /// Something was to be sent or found out at the last input.
     was_wanted: bool,
     /// When the link moved last, or began to be wanted.
@@ -178,8 +178,8 @@ impl Mirror {
             keeps_mappings: false,
             turns: 0,
             last_sent: None,
-            clock_shift_ms: 0,
-            slow_clock: SlowClock::default(),
+            clocks: centre_clock::Clocks::default(),
+            expiry: expiry_checks::ExpiryChecks::default(),
             was_wanted: false,
             progressed_at: now.monotonic,
             last_now: *now,
@@ -532,11 +532,6 @@ impl Mirror {
         self.drive(now);
     }
 
-    /// The wall clock was set: what it said before, in this process, is wrong by this much.
-    pub fn handle_clock_set(&mut self, shift_ms: i64) {
-        self.clock_shift_ms = shift_ms;
-    }
-
     /// Time has come for something.
     pub fn handle_timeout(&mut self, now: &Now) {
         let link = self.link.poll_timeout(self.is_wanted(), self.last_timeout);
@@ -595,6 +590,7 @@ impl Mirror {
             .chain([
                 self.idle_checks_timeout(),
                 self.queries.poll_timeout(),
+                self.expiry.poll_timeout(),
                 self.unplaced_retry_at,
             ])
             .flatten()
@@ -726,6 +722,8 @@ impl Mirror {
                     }
                 }
                 Purpose::Status => self.heartbeat.handle_lost(),
+                Purpose::Clock => self.clocks.handle_lost(&self.last_now),
+                Purpose::Retention(_) | Purpose::LogStart(_) => self.expiry.is_sent = false,
                 Purpose::Probe(key) => {
                     if let Some(lane) = self.lanes.get_mut(&key) {
                         lane.handle_probe_lost();

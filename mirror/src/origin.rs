@@ -19,6 +19,9 @@ pub const ORIGIN_HEADER: &[u8] = b"_o";
 /// Key of the header with the timestamp that was changed on the way: 8 bytes, ms since 1970.
 pub const TIMESTAMP_HEADER: &[u8] = b"_ots";
 
+/// The key and the value of the header on a record whose time is probably wrong, by an unknown span.
+pub const UNVERIFIED_HEADER: (&[u8], &[u8]) = (b"_clock", b"unverified");
+
 /// Key of the gap marker: first missing offset and the end (exclusive), 8 bytes each. The record
 /// that carries it is the first one behind the gap.
 pub const GAP_HEADER: &[u8] = b"_gap";
@@ -127,6 +130,7 @@ pub(crate) fn is_mirrored(batch: &BatchHeader, headers: RecordHeaders<'_>) -> bo
 pub(crate) fn is_mirror_header(header: &RecordHeader<'_>) -> bool {
     match header.key {
         ORIGIN_HEADER => header.value.and_then(Origin::decode).is_some(),
+        key if key == UNVERIFIED_HEADER.0 => header.value == Some(UNVERIFIED_HEADER.1),
         key => key == GAP_HEADER || key == TIMESTAMP_HEADER,
     }
 }

@@ -65,7 +65,7 @@ def produce(gateway, *timestamps):
     assert producer.flush(20) == 0
 
 
-def test_a_slow_clock_makes_no_record_look_old(mirrored, tmp_path):
+def test_a_slow_clock_changes_no_timestamp_of_a_producer(mirrored, tmp_path):
     clock = WallClock(tmp_path)
     pair = mirrored("sluice", relay=True, environment=clock.environment,
                     centre_settings=["--log-retention-ms", "-1"])
@@ -84,8 +84,7 @@ def test_a_slow_clock_makes_no_record_look_old(mirrored, tmp_path):
     clock.set(0)
     pair.relay.mend()
     wait_until_mirrored(gateway)
-    shifted = pytest.approx(slow + 30 * DAY * 1000, abs=5000)
-    assert read_timestamps(pair.centre.bootstrap, "events") == [correct, shifted, correct, old]
+    assert read_timestamps(pair.centre.bootstrap, "events") == [correct, slow, correct, old]
 
 
 def test_a_future_timestamp_that_the_centre_refuses_is_set_to_the_present(mirrored):

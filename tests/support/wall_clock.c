@@ -2,11 +2,17 @@
 
    clock_gettime(CLOCK_REALTIME) is shifted by the seconds in the file that WALL_CLOCK names, a decimal
    number that is read anew each time; other clocks stay. Only for processes that reach the clock through
-   the C library. */
+   the C library.
+
+   The kernel reports no time service. If the file that BOOT_ID names exists, it stands for the kernel's id of
+   this boot. */
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <stdarg.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/syscall.h>
+#include <sys/timex.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -24,4 +30,16 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
   int result = (int)syscall(SYS_clock_gettime, clock, now);
   if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += shift_seconds();
   return result;
+}
+
+int adjtimex(struct timex *state) { return TIME_ERROR; }
+
+int open64(const char *path, int flags, ...) {
+  va_list arguments;
+  va_start(arguments, flags);
+  int mode = va_arg(arguments, int);
+  va_end(arguments);
+  const char *boot_id = getenv("BOOT_ID");
+  if (boot_id && !strcmp(path, "/proc/sys/kernel/random/boot_id") && !access(boot_id, F_OK)) path = boot_id;
+  return openat64(AT_FDCWD, path, flags, mode);
 }

@@ -3,6 +3,7 @@
 import pathlib
 import subprocess
 import time
+import uuid
 
 HERE = pathlib.Path(__file__).resolve().parent
 
@@ -16,7 +17,14 @@ class WallClock:
         subprocess.run(["cc", "-O1", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library,
                         HERE / "wall_clock.c"], check=True)
         self.environment = {"LD_PRELOAD": str(library), "WALL_CLOCK": str(self.path)}
+        self._boot_id = directory / "boot_id"
+        self.environment["BOOT_ID"] = str(self._boot_id)
         self.set(0)
+
+    def boot(self, shift):
+        """The next process runs in a new boot of the machine, which starts with this clock."""
+        self._boot_id.write_text(f"{uuid.uuid4()}\n")
+        self.set(shift)
 
     def set(self, shift):
         self.shift = int(shift)

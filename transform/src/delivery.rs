@@ -220,10 +220,14 @@ impl<'a> Delivery<'a> {
             return Ok(None);
         };
         let mut builder = BatchBuilder::new(BatchOptions::default());
+        let tag = self.output.clock_tag(first_offset);
+        builder.set_clock_tag(tag);
         let (mut inputs, mut end_offset) = (0, first_offset);
         for mut record in records {
             if record.offset >= end_offset {
-                if inputs >= self.inputs_max || builder.uncompressed_bytes() >= BATCH_BYTES {
+                let is_full =
+                    inputs >= self.inputs_max || builder.uncompressed_bytes() >= BATCH_BYTES;
+                if is_full || self.output.clock_tag(record.offset) != tag {
                     break;
                 }
                 (inputs, end_offset) = (inputs + 1, record.offset + 1);

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use kafka_lite::record_batch::{Record, RecordHeader, decode_payload, encode_payload};
+use kafka_lite::record_batch::{BatchHeader, Record, RecordHeader, decode_payload, encode_payload};
+use kafka_lite::wall_clock::ClockTag;
 
 /// One written record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +27,8 @@ struct Entry {
 pub struct Output {
     payloads: Vec<u8>,
     entries: Vec<Entry>,
+    /// The input offsets at which the clock tag changes. Outputs keep the timestamps of inputs.
+    clock_tags: Vec<(i64, ClockTag)>,
 }
 
 impl Output {
@@ -45,6 +48,21 @@ impl Output {
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.payloads.len() + self.entries.len() * size_of::<Entry>()
+    }
+
+    /// Takes the clock tags of the input batches.
+    pub(crate) fn set_clock_tags(&mut self, inputs: &[BatchHeader]) {
+        let tags = inputs
+            .iter()
+            .map(|header| (header.base_offset, header.clock_tag()));
+        self.clock_tags = tags.collect();
+        self.clock_tags.dedup_by_key(|(_, tag)| *tag);
+    }
+
+    /// The clock tag of the input at this offset.
+    pub(crate) fn clock_tag(&self, offset: i64) -> ClockTag {
+        let found = self.clock_tags.iter().rfind(|(first, _)| *first <= offset);
+        found.map_or(ClockTag::NONE, |(_, tag)| *tag)
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {

@@ -122,6 +122,7 @@ impl Pass {
         let result = self.step(processor, turn);
         if result != Ok(Progress::Yield) {
             self.work.input.close();
+            self.work.output.set_clock_tags(&self.work.input.headers);
             self.count(processor);
         }
         result

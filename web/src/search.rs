@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use kafka_lite::producer::AbortedTransaction;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use kafka_lite::wall_clock::Corrections;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -91,7 +92,7 @@ impl Transactions<'_> {
 pub struct Row {
     /// Its offset.
     pub offset: i64,
-    /// Its timestamp.
+    /// Its timestamp, corrected if the broker has set it by a wrong clock.
     pub time_ms: i64,
     /// Its key.
     pub key: Option<Excerpt>,
@@ -134,6 +135,7 @@ pub struct Search {
     examined_bytes: usize,
     next_offset: i64,
     decoded: BTreeMap<i64, [Option<String>; 2]>,
+    corrections: Corrections,
 }
 
 impl Excerpt {
@@ -263,7 +265,13 @@ impl Search {
             window_bytes: 0,
             examined_bytes: 0,
             decoded: BTreeMap::new(),
+            corrections: Corrections::NONE,
         }
+    }
+
+    /// Gives the rows the times that a mirror sends.
+    pub fn set_corrections(&mut self, corrections: Corrections) {
+        self.corrections = corrections;
     }
 
     /// The offset to read next; `None` when the search is complete.
@@ -357,6 +365,8 @@ impl Search {
         let records = batch.records(&self.limits, &mut scratch);
         for record in records.map_err(|error| error.to_string())? {
             let mut record = record.map_err(|error| error.to_string())?;
+            let tag = batch.header().clock_tag();
+            record.timestamp = self.corrections.true_time_ms(tag, record.timestamp);
             if let Some([key, value]) = self.decoded.get(&record.offset) {
                 record.key = key.as_ref().map(String::as_bytes).or(record.key);
                 record.value = value.as_ref().map(String::as_bytes).or(record.value);

@@ -211,6 +211,7 @@ fn any_topic<'a>(connection: &Connection, session: &'a Session) -> Context<'a> {
         connection_id: connection.id,
         user: session.user().map_or("", |user| user),
         now_ms: connection.shard.wall_clock_ms(),
+        clock_tag: connection.shard.clock_tag(),
     }
 }
 

@@ -8,6 +8,7 @@
 //! Reading order     [`MirrorService::run`], [`lifecycle`], [`forward`], [`runner`], [`state`].
 
 mod centre_loss;
+mod clock;
 mod connection;
 pub mod control;
 mod downlink;

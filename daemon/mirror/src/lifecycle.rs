@@ -37,7 +37,7 @@ use super::limits::{
     MIRROR_POLL_INTERVAL, MIRROR_STATE_RETRY, MIRROR_STOP_PAUSE, MIRROR_STOP_TIMEOUT,
 };
 use super::lookup::Lookups;
-use super::runner::{self, Clocks, Runner};
+use super::runner::{self, Runner};
 use super::sources::Sources;
 use super::{MirrorService, fleet, handover, metrics, naming, pool, source_key, state};
 
@@ -55,7 +55,6 @@ pub(super) struct Lifecycle {
     /// Of stopped mirrors and downlinks.
     stopped_sources: RefCell<Vec<Weak<Sources>>>,
     lookups: RefCell<Option<Rc<Lookups>>>,
-    clocks: Cell<Clocks>,
 }
 
 impl Lifecycle {
@@ -103,9 +102,6 @@ impl MirrorService {
             return;
         }
         self.stop(&settings.mirrors);
-        for runner in self.runners.borrow().iter() {
-            self.lifecycle.clocks.set(runner.clocks());
-        }
         self.runners.borrow_mut().retain(|one| !one.is_stopped());
         self.share_memory(shard);
         self.start_missing(shard, true);
@@ -210,7 +206,6 @@ impl MirrorService {
         let pool = pool::open(shard, config, usage).await;
         let runner = Self::build(shard, config, (spelling, usage, pool), &lookups)?;
         runner.is_reloaded.set(is_reloaded);
-        runner.set_clocks(self.lifecycle.clocks.get());
         runner.load_deleted().await;
         runner.load_continued_topics().await;
         // Last, because a pause command reaches the mirror only from now on.

@@ -116,3 +116,10 @@ pub(crate) const MIRROR_UNKNOWN_IDS_MAX: usize = 8;
 
 /// Ids of a downlink's records that a shard remembers. Above it they are looked up again.
 pub(crate) const MIRROR_FETCHED_IDS_MAX: usize = 1_000;
+
+/// How long the first batches of a mirror with `status.interval` wait for the centre's clock, while
+/// the own one is in doubt. After it they are sent with the times as they are known.
+pub(crate) const CENTRE_TIME_WAIT: Duration = Duration::from_secs(5);
+
+/// How often they look whether the centre's clock is known. Another shard sends the status record.
+pub(crate) const CENTRE_TIME_POLL_INTERVAL: Duration = Duration::from_millis(50);

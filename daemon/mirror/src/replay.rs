@@ -31,7 +31,7 @@ const UNKNOWN_OUTCOME: &str =
 pub enum ReplayStart {
     /// At this offset, or at the log start if that is higher.
     Offset(i64),
-    /// At the first record with at least this timestamp, ms since 1970.
+    /// At the first record with at least this corrected time, ms since 1970.
     Timestamp(i64),
 }
 
@@ -134,7 +134,7 @@ impl ReplayStart {
         match self {
             Self::Offset(offset) => Ok(offset.min(end)),
             Self::Timestamp(timestamp) => {
-                let found = partition.offset_at_time(timestamp, end).await;
+                let found = partition.offset_at_true_time(timestamp, end).await;
                 found.map_err(|error| format!("failed to search the log: {error}"))
             }
         }

@@ -16,8 +16,8 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::handover::Handover;
 use mirror::{
-    Claimed, ClockHistory, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output,
-    SourceKey, StateResponse,
+    Claimed, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
+    StateResponse,
 };
 use node::dead_letter::append_to;
 use node::limits::TIER_READ_TIMEOUT;
@@ -32,7 +32,7 @@ use runtime::task;
 use storage::Urgency;
 use storage::disk::Clock;
 use storage::notify::unless;
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
 use super::MirrorReport;
 use super::connection::{Host, Links};
@@ -44,9 +44,6 @@ use super::sources::Sources;
 use super::state::{self, write_state_with};
 use super::token::Token;
 use super::transport::Transport;
-
-/// What a mirror has seen of the wall clock, for its successor.
-pub(super) type Clocks = (Option<(bool, i64)>, ClockHistory);
 
 /// A mirror's part of the memory.
 #[derive(Clone, Copy, Default)]
@@ -88,8 +85,7 @@ pub(crate) struct Runner {
     pub(super) handovers: Cell<u64>,
     pub(super) registry: super::schemas::Registry,
     is_draining: Cell<bool>,
-    /// At the last input: whether the wall clock was set, and its distance to the monotonic one.
-    clock: Cell<Option<(bool, i64)>>,
+    pub(super) clock: super::clock::ClockState,
     /// It was said that partitions keep an earlier setting.
     has_told_mappings: Cell<bool>,
     /// A task is moving losses of the centre to the loss list.
@@ -127,7 +123,7 @@ impl Runner {
             handover: RefCell::default(),
             handovers: Cell::new(0),
             is_draining: Cell::new(false),
-            clock: Cell::default(),
+            clock: super::clock::ClockState::default(),
             has_told_mappings: Cell::new(false),
             is_listing_losses: Cell::new(false),
             timer_changed: Notify::default(),
@@ -211,15 +207,6 @@ impl Runner {
         });
     }
 
-    pub(super) fn clocks(&self) -> Clocks {
-        (self.clock.get(), self.mirror.borrow().clock_history())
-    }
-
-    pub(super) fn set_clocks(&self, (clock, history): Clocks) {
-        self.clock.set(clock);
-        self.mirror.borrow_mut().set_clock_history(history);
-    }
-
     /// Counts its lanes, and limits them to what the other mirrors leave.
     fn update_limits(&self) {
         let all = &self.shard.service::<super::MirrorService>().lifecycle.lanes;
@@ -268,11 +255,12 @@ impl Runner {
     /// Gives the mirror an input and does what follows.
     pub(super) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Mirror, &Now)) {
         let now = now(&self.shard);
-        self.follow_clock(&now);
+        self.follow_clock(&mut self.mirror.borrow_mut());
         input(&mut self.mirror.borrow_mut(), &now);
         self.update_limits();
         let outcomes = self.mirror.borrow_mut().poll_outcomes();
         self.record_outcomes(outcomes);
+        self.record_centre_findings(&mut self.mirror.borrow_mut());
         if self.is_draining.replace(true) {
             return;
         }
@@ -290,22 +278,6 @@ impl Runner {
         self.list_unrecoverable();
         self.is_draining.set(false);
         self.timer_changed.notify();
-    }
-
-    /// Tells the mirror when the wall clock is set or corrected, and by how much.
-    fn follow_clock(&self, now: &Now) {
-        let error_ms = self.shard.distrusted_jump_ms();
-        self.mirror.borrow_mut().handle_clock_sample(now, error_ms);
-        let monotonic_ms = i64::try_from(now.monotonic.as_millis()).unwrap_or(i64::MAX);
-        let offset_ms = now.wall_ms.saturating_sub(monotonic_ms);
-        let before = self.clock.replace(Some((now.is_synchronised, offset_ms)));
-        if let Some((false, unset_offset_ms)) = before
-            && now.is_synchronised
-        {
-            let shift_ms = offset_ms.saturating_sub(unset_offset_ms);
-            info!(mirror = %self.config.name, shift_ms, "the wall clock was set");
-            self.mirror.borrow_mut().handle_clock_set(shift_ms);
-        }
     }
 
     fn carry_out(self: &Rc<Self>, output: Output) {
@@ -359,6 +331,7 @@ impl Runner {
         // What is read, and what is built of it.
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
         task::spawn(async move {
+            runner.wait_for_centre_time().await;
             let needed = first..if bytes_max == usize::MAX {
                 end
             } else {

@@ -156,6 +156,7 @@ impl Batcher {
         }
         let spare = state.spare_builders.take();
         let mut builder = spare.unwrap_or_else(|| BatchBuilder::new(BatchOptions::default()));
+        builder.set_clock_tag(shard.clock_tag());
         record.append_to(&mut builder)?;
         if let Some((_, index)) = newest {
             *index = state.open.len();
@@ -297,6 +298,9 @@ fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
         return true;
     }
     let (mut builder, mut built) = (BatchBuilder::new(BatchOptions::default()), true);
+    if let Ok(header) = kafka_lite::record_batch::BatchHeader::decode(bytes) {
+        builder.set_clock_tag(header.clock_tag());
+    }
     let mut members = batch.members.iter();
     for_each_record(vec![bytes.clone()], 0, |record| {
         if !members.next().is_some_and(has_failed) {

@@ -195,6 +195,7 @@ fn start(
     let (told, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let now_ms = shard.wall_clock_ms();
+    builder.set_clock_tag(shard.clock_tag());
     let mut built = Ok(());
     for (_, _, record) in members {
         built = built.and_then(|()| record.append_to(&mut builder, now_ms));

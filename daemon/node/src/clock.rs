@@ -3,13 +3,16 @@
 //! The rules are in `storage::age`. A member of a cluster applies them to the cluster time, because
 //! the clocks of a site share their time source and their power cuts, and so go wrong together.
 
+mod timeline;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use cluster::time::{LocalTime, SKEW_MAX_MS, in_words};
+use kafka_lite::wall_clock::ClockStatus;
 use runtime::clock_files;
 use runtime::lock::lock;
 use runtime::task;
@@ -17,6 +20,7 @@ use storage::RecoveredLog;
 use storage::age::{Ages, ClockHistory, Sample};
 use tracing::{info, warn};
 
+pub(crate) use self::timeline::serve;
 use crate::controller::CONTROLLER_SHARD;
 use crate::housekeeping::ages::note_arrivals;
 use crate::shard::Shard;
@@ -35,6 +39,12 @@ pub struct NodeClock {
     continuous_since_ms: AtomicI64,
     /// [`ClockHistory::distrusted_jump_ms`], or 0.
     distrusted_jump_ms: AtomicI64,
+    /// What follows from the timeline. It is locked after `ages`.
+    status: Mutex<Arc<ClockStatus>>,
+    /// [`ClockStatus::tag`]
+    tag: AtomicU8,
+    /// Rises with each change of `status`.
+    generation: AtomicU64,
     /// Held during a save.
     files: Mutex<()>,
     has_save_failed: AtomicBool,
@@ -126,7 +136,10 @@ pub(crate) fn with_ages<T>(shard: &Shard, work: impl FnOnce(&mut Ages) -> T) -> 
     let clock = &shard.process().clock;
     let mut ages = lock(&clock.ages);
     let ages = ages.as_mut()?;
-    let (history, now) = (&mut ages.history, sample(shard.site_time()));
+    let now = sample(shard.site_time());
+    // After that sample, so that the timeline has each step that the history has.
+    timeline::follow(shard, ages);
+    let history = &mut ages.history;
     let is_steady = now.jump_ms(history.origin_ms()).is_none();
     let urgent_jump_ms = history.handle_sample(now);
     let has_changed = clock.publish(history);
@@ -168,7 +181,7 @@ pub(crate) fn handle_agreement(shard: &Shard) {
 fn start(shard: &Shard, copies: &[Vec<u8>], logs: &[RecoveredLog]) {
     let clock = &shard.process().clock;
     let now = sample(shard.site_time());
-    let ages = match Ages::decode(copies.iter().map(Vec::as_slice)) {
+    let mut ages = match Ages::decode(copies.iter().map(Vec::as_slice)) {
         Some(mut ages) => {
             ages.history.handle_start(now);
             ages
@@ -182,6 +195,7 @@ fn start(shard: &Shard, copies: &[Vec<u8>], logs: &[RecoveredLog]) {
             Ages::new(ClockHistory::after_loss(now))
         }
     };
+    timeline::start(shard, &mut ages);
     (clock.first_origin_ms).store(ages.history.origin_ms(), SeqCst);
     clock.publish(&ages.history);
     if !shard.is_clustered() && !ages.history.is_trusted() {
@@ -226,6 +240,7 @@ async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {
 /// Saves the state if that is due.
 pub(crate) async fn save_if_due(shard: &Shard) {
     if with_ages(shard, |ages| ages.history.poll_save()) == Some(true) {
+        timeline::refresh(shard);
         save(shard).await;
     }
 }

@@ -48,6 +48,8 @@ pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
         damage: damage_facts(shard),
         is_memory_tight: shard.budgets().requests.is_tight(),
         clock_problem: shard.clock_problem(),
+        ahead_of_centre_ms: shard.clock_status().disagreement_ms(),
+        is_clock_corrected: shard.clock_status().shift_ms != 0,
         kafka_connections: shard.metrics().open_connections(),
         repair: report.as_ref().map(|one| repair_facts(&one.repair)),
         cluster: report.map(cluster_facts),

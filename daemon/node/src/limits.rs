@@ -199,3 +199,17 @@ pub(crate) const DOWNLOAD_PAUSE: (Duration, Duration) =
 
 /// How long a service waits for a download before its read fails and is tried again.
 pub const TIER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a node looks whether another lacks the present period of its clock. Until the two have
+/// exchanged their timelines, the other does not correct the records that this one has stamped.
+pub const TIMELINE_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for one exchange of timelines. After it, the exchange is repeated.
+pub const TIMELINE_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Bytes that a search by corrected time reads after the first candidate. At the limit it ends
+/// there, which is too early and so omits no record.
+pub const TRUE_TIME_SCAN_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes of one read of that search; a larger batch is read whole.
+pub const TRUE_TIME_READ_BYTES: usize = 256 << 10;

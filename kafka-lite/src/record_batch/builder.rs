@@ -17,6 +17,7 @@ use super::patch::recompute_crc;
 use super::record::{Record, RecordHeader};
 use super::varint::{put_varlong, varlong_bytes};
 use super::view::BatchError;
+use crate::wall_clock::ClockTag;
 
 /// Header fields that do not follow from the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +87,7 @@ pub struct BatchBuilder {
     records_count: i32,
     last_offset_delta: i32,
     last_offset_delta_min: i32,
+    clock_tag: ClockTag,
 }
 
 impl BatchBuilder {
@@ -100,6 +102,7 @@ impl BatchBuilder {
             records_count: 0,
             last_offset_delta: -1,
             last_offset_delta_min: -1,
+            clock_tag: ClockTag::NONE,
         }
     }
 
@@ -124,10 +127,16 @@ impl BatchBuilder {
         });
         builder.base_timestamp = Some(header.base_timestamp);
         builder.last_offset_delta_min = header.last_offset_delta;
+        builder.clock_tag = header.clock_tag();
         if header.timestamp_type() == TimestampType::LogAppendTime {
             builder.max_timestamp = header.max_timestamp;
         }
         Ok(builder)
+    }
+
+    /// Marks the timestamps of all records as the broker's own.
+    pub const fn set_clock_tag(&mut self, tag: ClockTag) {
+        self.clock_tag = tag;
     }
 
     /// Sets the delete horizon, ms since 1970; only before the first record.
@@ -310,6 +319,7 @@ impl BatchBuilder {
         };
         let append_time = self.options.timestamp_type == TimestampType::LogAppendTime;
         codec.id()
+            | (i16::from(self.clock_tag.0) << field::ATTRIBUTE_CLOCK_TAG_SHIFT)
             | set(append_time, field::ATTRIBUTE_LOG_APPEND_TIME)
             | set(
                 self.options.is_transactional,

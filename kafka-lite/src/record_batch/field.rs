@@ -54,3 +54,5 @@ pub const ATTRIBUTE_TRANSACTIONAL: i16 = 0x10;
 pub const ATTRIBUTE_CONTROL: i16 = 0x20;
 /// Set: `BASE_TIMESTAMP` is the delete horizon of the tombstones inside.
 pub const ATTRIBUTE_DELETE_HORIZON: i16 = 0x40;
+/// Bits 8 to 15, which Kafka leaves unused, hold the [`crate::wall_clock::ClockTag`].
+pub const ATTRIBUTE_CLOCK_TAG_SHIFT: u32 = 8;

@@ -8,6 +8,7 @@
 use super::compression::Compression;
 use super::field;
 use super::view::BatchError;
+use crate::wall_clock::ClockTag;
 
 /// Whose clock stamped the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -121,6 +122,13 @@ impl BatchHeader {
         } else {
             TimestampType::CreateTime
         }
+    }
+
+    /// Returns in which period of its clock the broker has stamped the records, if it has.
+    #[must_use]
+    pub const fn clock_tag(&self) -> ClockTag {
+        let [tag, _] = self.attributes.to_be_bytes();
+        ClockTag(tag)
     }
 
     /// Returns the producer fields, or `None` for a batch without producer id.

@@ -37,8 +37,8 @@ pub use compression::{Compression, DecompressError, DecompressLimits, compress, 
 pub use control::ControlRecord;
 pub use header::{BatchHeader, BatchProducer, TimestampType};
 pub use patch::{
-    emptied, patch_base_offset_and_leader_epoch, set_log_append_time, set_max_timestamp,
-    set_producer,
+    emptied, patch_base_offset_and_leader_epoch, set_clock_tag, set_log_append_time,
+    set_max_timestamp, set_producer,
 };
 pub use payload::{decode_payload, encode_payload, take_field};
 pub use recompress::{TargetCompression, recompress};

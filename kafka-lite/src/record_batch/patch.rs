@@ -40,6 +40,14 @@ pub fn set_log_append_time(bytes: &mut [u8], timestamp: i64) -> Result<(), Batch
     set_max_timestamp(bytes, timestamp)
 }
 
+/// Writes the clock tag and leaves the CRC, so it must precede [`set_log_append_time`].
+///
+/// # Errors
+/// [`BatchError::Truncated`] when there is no whole header.
+pub fn set_clock_tag(bytes: &mut [u8], tag: crate::wall_clock::ClockTag) -> Result<(), BatchError> {
+    put(bytes, field::ATTRIBUTES.start, [tag.0])
+}
+
 /// Writes the max timestamp and computes the CRC anew.
 ///
 /// `bytes` are exactly one batch; `timestamp` is in ms since 1970.

@@ -95,6 +95,19 @@ impl Lane {
         });
     }
 
+    /// A batch was rebuilt, perhaps with corrected timestamps. The centre may store either copy,
+    /// and forgets the producer by the older one, so the intent must say that before it is sent.
+    pub(crate) fn handle_rebuilt(&mut self, index: usize, max_timestamp: i64) {
+        let intent = self.progress.in_flight.get_mut(index);
+        if let Some(intent) = intent.filter(|intent| max_timestamp < intent.max_timestamp) {
+            intent.max_timestamp = max_timestamp;
+            let version = self.touch();
+            if let Some(batch) = self.batches.get_mut(index) {
+                batch.version = version;
+            }
+        }
+    }
+
     /// Counts a gap that is announced or that nothing can announce.
     pub(crate) fn count_gap(&mut self, start: i64, end: i64) {
         self.outcomes.push((Outcome::Skipped, start..end));

@@ -38,6 +38,9 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::Identity
         | Purpose::Metadata
         | Purpose::Status
+        | Purpose::Clock
+        | Purpose::Retention(_)
+        | Purpose::LogStart(_)
         | Purpose::Verify(_)
         | Purpose::CreateTopics => false,
     }

@@ -30,6 +30,9 @@ impl Mirror {
                 self.handle_produced(now, batches, &answer.read()?);
             }
             Purpose::Status => self.handle_status_response(now, &answer.read()?),
+            Purpose::Clock => self.handle_quorum(now, answer.read().ok()),
+            Purpose::Retention(key) => self.handle_retention_response(now, *key, answer),
+            Purpose::LogStart(key) => self.handle_log_start(now, *key, answer),
             Purpose::Probe(key) => {
                 let response = answer.read()?;
                 self.with_lane(*key, |mirror, lane| {
@@ -125,6 +128,11 @@ impl Mirror {
     ) {
         for (key, first_offset) in batches {
             self.check_base_offset(now, (*key, *first_offset), response);
+            let stored = (self.lanes.get(key)).and_then(|lane| partition_response(lane, response));
+            if let Some(stored) = stored.filter(|stored| stored.error_code.is_none()) {
+                let offsets = (stored.base_offset, stored.log_start_offset);
+                self.watch_arrival(now, (*key, *first_offset), offsets);
+            }
             let Some(lane) = self.lanes.get_mut(key) else {
                 continue;
             };
@@ -369,16 +377,7 @@ fn result_for(
             "the response omits the partition".to_owned(),
         )
     };
-    let target = lane.progress.target.as_ref().ok_or_else(nothing)?;
-    let answer: &PartitionProduceResponse<'_> = response
-        .responses
-        .iter()
-        .filter(|topic| {
-            topic.name == target.topic || is_same_id(topic.topic_id.0, target.topic_id.0)
-        })
-        .flat_map(|topic| &topic.partition_responses)
-        .find(|partition| partition.index == target.partition)
-        .ok_or_else(nothing)?;
+    let answer = partition_response(lane, response).ok_or_else(nothing)?;
     let code = answer.error_code;
     if code.is_none() {
         return Ok(Some(answer.base_offset).filter(|offset| *offset >= 0));
@@ -395,6 +394,21 @@ fn result_for(
         ));
     }
     Err((code, sentence.to_owned()))
+}
+
+fn partition_response<'a>(
+    lane: &Lane,
+    response: &'a ProduceResponse<'a>,
+) -> Option<&'a PartitionProduceResponse<'a>> {
+    let target = lane.progress.target.as_ref()?;
+    response
+        .responses
+        .iter()
+        .filter(|topic| {
+            topic.name == target.topic || is_same_id(topic.topic_id.0, target.topic_id.0)
+        })
+        .flat_map(|topic| &topic.partition_responses)
+        .find(|partition| partition.index == target.partition)
 }
 
 fn is_same_id(left: [u8; 16], right: [u8; 16]) -> bool {

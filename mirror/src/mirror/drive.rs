@@ -58,6 +58,7 @@ impl Mirror {
         self.pump_verification(now);
         self.end_idle_checks();
         self.pump_status(now);
+        self.pump_expiry_checks(now);
         self.pump(now);
         self.settle_usage(now);
         self.refresh();
@@ -164,6 +165,7 @@ impl Mirror {
     }
 
     fn drive_lane(&mut self, now: &Now, lane: &mut Lane) {
+        self.discard_outdated(lane);
         let must_wait = self.follow_centre(now, lane) || self.check_receipts(now, lane);
         if !must_wait && !is_resting(now, &self.options, lane) {
             self.advance_phase(now, lane);
@@ -325,7 +327,8 @@ impl Mirror {
         if rebuild.is_none() && !lane.may_read_new(now) {
             return;
         }
-        if self.leader(now, lane).is_none() {
+        let leader = self.leader(now, lane);
+        if leader.is_none_or(|id| self.awaits_centre_time(now, lane.key, id)) {
             return;
         }
         let Some(intent) = rebuild else {
@@ -455,7 +458,7 @@ impl Mirror {
         if !is_expected || !lane.may_read_new(now) {
             return;
         }
-        let batching = self.new_batching(lane, pieces, now);
+        let batching = self.batching(lane, None, now);
         let (gap_start, first_offset) = (batching.gap_start, batching.first_offset);
         let intent_of = |built: &Built| Intent {
             first_offset: match gap_start {
@@ -536,6 +539,7 @@ impl Mirror {
                 if let Some(batch) = lane.batches.get_mut(place) {
                     batch.bytes = Some(built.batch.into());
                 }
+                lane.handle_rebuilt(place, built.max_timestamp);
                 if let Some(intent) = lane.progress.in_flight.get_mut(place) {
                     intent.compression = compression;
                 }

@@ -43,6 +43,7 @@ pub struct StatusRecord {
 pub(super) struct Heartbeat {
     waiting: Option<StatusRecord>,
     sent: Option<StatusRecord>,
+    sent_at: Duration,
     /// After a failure: when the waiting record is tried again.
     pub(super) retry_at: Option<Duration>,
     retry: Backoff,
@@ -93,7 +94,10 @@ impl Mirror {
             return;
         };
         match self.try_send_status(now, &record) {
-            Ok(true) => self.heartbeat.sent = self.heartbeat.waiting.take(),
+            Ok(true) => {
+                self.heartbeat.sent = self.heartbeat.waiting.take();
+                self.heartbeat.sent_at = now.monotonic;
+            }
             Ok(false) => {}
             Err(reason) => self.fail_status(now, &record.topic, &reason),
         }
@@ -133,7 +137,11 @@ impl Mirror {
     pub(super) fn handle_status_response(&mut self, now: &Now, response: &ProduceResponse<'_>) {
         let topics = response.responses.iter();
         let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
-        let reason = match partitions.next().map(|partition| partition.error_code) {
+        let partition = partitions.next();
+        if let Some(centre_ms) = partition.and_then(|partition| partition.log_append_time_ms) {
+            (self.clocks).handle_centre_time(now, self.heartbeat.sent_at, centre_ms);
+        }
+        let reason = match partition.map(|partition| partition.error_code) {
             Some(code) if code.is_none() => {
                 self.heartbeat.sent = None;
                 return self.heartbeat.retry.reset();

@@ -1,10 +1,8 @@
 //! Which source records go into a batch, and how.
 //!
 //! Invariants        1. a batch that has an intent is built as the intent says, whatever is
-//!                   configured or known now. Only its codec may change.
-
-use bytes::Bytes;
-use kafka_lite::producer::batch_headers;
+//!                   configured or known now. Only its codec and the corrections of the
+//!                   timestamps that the broker has set may change.
 
 use super::Mirror;
 use crate::batching::{Batching, Timestamps};
@@ -22,31 +20,6 @@ impl Mirror {
         self.options.batch_bytes.min(passing).min(of_month)
     }
 
-    /// The clocks before an input; the monotonic one must count from the start of the process.
-    /// `error_ms` is how far the wall clock is ahead of the last trusted one, or 0.
-    pub fn handle_clock_sample(&mut self, now: &Now, error_ms: i64) {
-        self.slow_clock.handle_sample(now, error_ms);
-    }
-
-    /// How a new batch is built from `pieces`, which a slow clock may have stamped.
-    pub(super) fn new_batching(&self, lane: &Lane, pieces: &[Bytes], now: &Now) -> Batching<'_> {
-        let mut batching = self.batching(lane, None, now);
-        if let Some((period, shift_ms)) = self.slow_clock.correction
-            && batching.timestamps != Timestamps::Omit
-            && batch_headers(pieces).any(|header| {
-                period.contains(header.base_timestamp) || period.contains(header.max_timestamp)
-            })
-        {
-            if batching.first_offset < lane.own_offset {
-                batching.end_offset = batching.end_offset.min(lane.own_offset);
-            } else {
-                batching.timestamps = Timestamps::Shift(period);
-                batching.shift_ms = shift_ms;
-            }
-        }
-        batching
-    }
-
     /// How a range of this lane is read and built.
     pub(super) fn batching<'a>(
         &'a self,
@@ -58,7 +31,8 @@ impl Mirror {
         let own = (lanes > 1).then_some((lane.key.lane, lanes));
         let first_offset = lane.first_unread();
         // What an earlier process wrote knows another clock: a batch holds one or the other.
-        let is_own = self.clock_shift_ms == 0 || first_offset >= lane.own_offset;
+        let corrections = &self.clocks.own.corrections;
+        let is_own = corrections.unset_shift_ms == 0 || first_offset >= lane.own_offset;
         let base = Batching {
             site: &self.options.site,
             centre: self.link.metadata.cluster_id(),
@@ -75,7 +49,12 @@ impl Mirror {
             records_max: lane.adaptations.records_max().unwrap_or(usize::MAX),
             lane: own,
             timestamps: lane.timestamps(now),
-            shift_ms: if is_own { self.clock_shift_ms } else { 0 },
+            corrections,
+            shift_ms: if is_own {
+                corrections.unset_shift_ms
+            } else {
+                0
+            },
             gap_start: lane.gap_start(),
             translation: self.translation(lane),
             compression: lane.compression(now, self.options.compression),
@@ -135,7 +114,9 @@ mod tests {
             )
         };
         assert_eq!(range(&mirror, &lane), (0, 20, 0));
-        mirror.handle_clock_set(5000);
+        let mut status = kafka_lite::wall_clock::ClockStatus::default();
+        status.corrections.unset_shift_ms = 5000;
+        mirror.set_clock_status(status.into(), false);
         assert_eq!(range(&mirror, &lane), (0, 10, 0));
         lane.read_offset = 10;
         assert_eq!(range(&mirror, &lane), (10, 20, 5000));

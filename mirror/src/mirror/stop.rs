@@ -4,15 +4,7 @@
 
 use super::Mirror;
 use crate::lane::Lane;
-use crate::slow_clock::SlowClock;
 use crate::time::Now;
-
-/// The corrections of the wall clock that a mirror has seen in this process.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ClockHistory {
-    shift_ms: i64,
-    slow_clock: SlowClock,
-}
 
 impl Mirror {
     /// Sends nothing more, and stores the progress as the outstanding responses arrive.
@@ -36,20 +28,6 @@ impl Mirror {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.lanes.values().all(Lane::is_settled)
-    }
-
-    /// For [`Mirror::set_clock_history`] of a later mirror.
-    #[must_use]
-    pub fn clock_history(&self) -> ClockHistory {
-        ClockHistory {
-            shift_ms: self.clock_shift_ms,
-            slow_clock: self.slow_clock,
-        }
-    }
-
-    /// Continues to correct timestamps as an earlier mirror did; call it before any input.
-    pub fn set_clock_history(&mut self, history: ClockHistory) {
-        (self.clock_shift_ms, self.slow_clock) = (history.shift_ms, history.slow_clock);
     }
 
     /// Replaces the limits of the options, which depend on the other mirrors.

@@ -179,7 +179,7 @@ impl Mirror {
             }
             Subject::Policy | Subject::Topic => {
                 self.link
-                    .send(now, connection, &policy_request(topic), purpose)
+                    .send(now, connection, &configs_request(topic, &[POLICY]), purpose)
             }
         };
         entry.is_sent = sent.is_ok();
@@ -245,12 +245,12 @@ impl Mirror {
     }
 }
 
-fn policy_request(topic: &str) -> DescribeConfigsRequest<'_> {
+pub(super) fn configs_request<'a>(topic: &'a str, keys: &[&'a str]) -> DescribeConfigsRequest<'a> {
     DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: TOPIC_RESOURCE,
             resource_name: topic.into(),
-            configuration_keys: Some(vec![POLICY.into()]),
+            configuration_keys: Some(keys.iter().map(|key| (*key).into()).collect()),
         }],
         ..DescribeConfigsRequest::default()
     }

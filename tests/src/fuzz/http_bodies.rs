@@ -110,6 +110,7 @@ fn parse(input: &[u8]) -> Result<Vec<Batches>, Refusal> {
         connection_id: 0,
         user: "",
         now_ms: 1,
+        clock_tag: kafka_lite::wall_clock::ClockTag(1),
     };
     let bytes = parts.next().unwrap_or_default();
     let mut spool = Spool::new(Bounds::of_write(write.format, 0, 0), mode & GZIP != 0, 0);

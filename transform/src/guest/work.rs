@@ -11,7 +11,7 @@ use crate::output::Output;
 
 /// Headers that the broker relies on: the mirror's origin, gap and timestamp headers prevent loops
 /// and duplicates, and `mqtt.delivery` identifies a QoS 2 publish after a crash.
-const BROKER_HEADERS: [&[u8]; 4] = [b"_o", b"_gap", b"_ots", b"mqtt.delivery"];
+const BROKER_HEADERS: [&[u8]; 5] = [b"_o", b"_gap", b"_ots", b"_clock", b"mqtt.delivery"];
 
 /// Without this header a record is no MQTT message.
 pub(crate) const MQTT_TOPIC_HEADER: &[u8] = b"mqtt.topic";

@@ -101,6 +101,14 @@ impl Request {
 }
 
 impl Results {
+    /// Adds a note if the centre may have other times for the rows.
+    pub fn note_times(&mut self, corrections: &kafka_lite::wall_clock::Corrections) {
+        let mut times = self.rows.iter().map(|(_, row)| row.time_ms);
+        let caveat = times.find_map(|time_ms| corrections.caveat(time_ms));
+        self.notes
+            .extend(caveat.map(|caveat| format!("Note: {caveat}.")));
+    }
+
     /// Whether a search back has examined many offsets, or has reached its bounds.
     fn is_costly(&self) -> bool {
         let (mut offsets, mut is_cut) = (0, false);

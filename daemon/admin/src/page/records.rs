@@ -159,7 +159,7 @@ impl FindRecords {
         time_ms: i64,
         end: i64,
     ) -> Result<i64, String> {
-        let searching = partition.offset_at_time(time_ms, end);
+        let searching = partition.offset_at_true_time(time_ms, end);
         let found = if partition.is_remote(partition.first_offset()) {
             let ended = task::timeout(self.time_max, searching).await;
             ended.map_err(|_| "the search in the bucket has not ended yet; reload the page")?
@@ -180,6 +180,7 @@ impl FindRecords {
         let output_bytes_max = shard.budgets().plan.decompressed_bytes_max();
         let (end, limits) = (stored.end, DecompressLimits { output_bytes_max });
         let mut search = Search::new(self.filter.clone(), stored, offset, is_backward, limits);
+        search.set_corrections(shard.clock_status().corrections.clone());
         let (mut reads, mut fault) = (0, None);
         while let Some(offset) = search.poll_read()
             && search.examined_bytes() < self.bytes_max
@@ -266,6 +267,7 @@ async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Result
                 .push(format!("Partition {partition} is missing: {reason}.")),
         }
     }
+    results.note_times(&asker.shard.clock_status().corrections);
     Ok(results)
 }
 

@@ -57,6 +57,8 @@ pub struct Delivery<'a> {
     pub record: &'a Record<'a>,
     /// Epoch of the leader that appended it.
     pub leader_epoch: i32,
+    /// Says whether the broker has set its timestamp.
+    pub clock_tag: kafka_lite::wall_clock::ClockTag,
     /// First offset that is still there.
     pub log_start_offset: i64,
     /// End of what is committed, exclusive.
@@ -485,6 +487,7 @@ impl Reader<'_> {
                 source: self.source,
                 record: &record,
                 leader_epoch: batch.header().partition_leader_epoch,
+                clock_tag: batch.header().clock_tag(),
                 log_start_offset: self.log_start_offset,
                 high_watermark: self.high_watermark,
             })?;

@@ -12,6 +12,7 @@ use kafka_lite::api::describe_configs::{
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, OFFSETS_TOPIC, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{ConfigLayers, ConfigMap, ConfigSynonym, DescribedConfig};
+use kafka_lite::wall_clock::CORRECTIONS_CONFIG;
 use node::shard::Shard;
 
 use super::cluster_view::{make_room, refresh_catalog};
@@ -50,6 +51,7 @@ async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
             Ok(configs) => (None, configs),
             Err(fault) => (Some(fault), Vec::new()),
         };
+        let clock = clock_corrections(&shard, &body).filter(|_| fault.is_none());
         DescribeConfigsResult {
             error_code: fault
                 .as_ref()
@@ -60,10 +62,28 @@ async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
             configs: configs
                 .into_iter()
                 .map(|config| told(config, &body))
+                .chain(clock)
                 .collect(),
         }
     });
     reply.send_results(results);
+}
+
+/// The errors of the node's clock, by which `sluice consume` corrects the times of an export.
+fn clock_corrections<'a>(
+    shard: &Shard,
+    request: &DescribeConfigsRequest<'_>,
+) -> Option<DescribeConfigsResourceResult<'a>> {
+    let [resource] = request.resources.as_slice() else {
+        return None;
+    };
+    let keys = resource.configuration_keys.as_deref()?;
+    matches!(keys, [key] if *key == CORRECTIONS_CONFIG).then(|| DescribeConfigsResourceResult {
+        name: CORRECTIONS_CONFIG.into(),
+        value: Some(shard.clock_status().corrections.to_text().into()),
+        read_only: true,
+        ..DescribeConfigsResourceResult::default()
+    })
 }
 
 /// The resources, and whether each repeats an earlier one. That one is answered with all configs

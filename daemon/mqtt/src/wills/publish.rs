@@ -171,6 +171,7 @@ fn batch_of(
         BatchBuilder::new(BatchOptions::default()),
         shard.wall_clock_ms(),
     );
+    builder.set_clock_tag(shard.clock_tag());
     let deployment = node::ingest::deployment(shard, &target.topic);
     let transformed = will.transformed.as_deref();
     let Some(record) = transformed.filter(|one| Some(one.deployment) == deployment) else {

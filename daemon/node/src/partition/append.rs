@@ -13,9 +13,9 @@ use cluster::{Admission, Conditions, Refusal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{
     AppendRules, BatchSummary, ProduceFault, RecordWalk, TimestampBounds, TimestampType,
-    check_produced, recompress,
+    check_produced, recompress, set_clock_tag,
 };
-use kafka_lite::wall_clock::UNCONFIRMED_LAG_MAX_MS;
+use kafka_lite::wall_clock::{ClockTag, UNCONFIRMED_LAG_MAX_MS};
 use runtime::promise::promise;
 use runtime::task;
 use storage::disk::Clock;
@@ -217,8 +217,10 @@ impl Partition {
             }
             Ok(Admission::New) => {
                 let (bytes, summary) = self.with_topic_codec(request, summary, &rules)?;
+                let tag = || Some(self.shard.upgrade()?.clock_tag());
+                let tag = summary.needs_append_time.then(tag).flatten();
                 Ok(Checked::Append(
-                    stamped(bytes, &summary, request.now_ms)?,
+                    stamped(bytes, &summary, request.now_ms, tag)?,
                     summary,
                 ))
             }
@@ -376,12 +378,18 @@ impl Partition {
 }
 
 /// The bytes to store: as they came, or with the broker's time written into a copy.
-fn stamped(batch: Bytes, summary: &BatchSummary, now_ms: i64) -> Result<Bytes, AppendFault> {
+fn stamped(
+    batch: Bytes,
+    summary: &BatchSummary,
+    now_ms: i64,
+    tag: Option<ClockTag>,
+) -> Result<Bytes, AppendFault> {
     if !summary.needs_timestamp_patch() {
         return Ok(batch);
     }
     let mut bytes = BytesMut::from(batch.as_ref());
-    let patched = summary.patch_timestamps(&mut bytes, now_ms);
+    let tagged = tag.map_or(Ok(()), |tag| set_clock_tag(&mut bytes, tag));
+    let patched = tagged.and_then(|()| summary.patch_timestamps(&mut bytes, now_ms));
     let refused = |_| AppendFault::code(ErrorCode::CorruptMessage);
     patched.map_err(refused).map(|()| bytes.freeze())
 }

@@ -2,12 +2,16 @@
 
 use std::rc::Rc;
 
-use kafka_lite::record_batch::TimestampedOffset;
+use bytes::Bytes;
+use kafka_lite::producer::batch_headers;
+use kafka_lite::record_batch::{BatchView, DecompressLimits, TimestampedOffset};
+use kafka_lite::wall_clock::Corrections;
 use runtime::task;
 use storage::ReadError;
 use tier::TierError;
 
-use super::Partition;
+use super::{Isolation, Partition};
+use crate::limits::{TRUE_TIME_READ_BYTES, TRUE_TIME_SCAN_BYTES_MAX};
 use crate::shard::service::TimeSearch;
 
 /// Why a search by time has no result.
@@ -70,6 +74,40 @@ impl Partition {
         })
     }
 
+    /// As [`Self::offset_at_time`], by the corrected times that a mirror sends.
+    ///
+    /// # Errors
+    /// Those of [`Self::search_time`].
+    #[inline(never)]
+    pub fn offset_at_true_time(
+        self: &Rc<Self>,
+        time_ms: i64,
+        end_offset: i64,
+    ) -> impl Future<Output = Result<i64, SearchError>> {
+        task::boxed(async move {
+            let status = self.shard().map(|shard| shard.clock_status());
+            let Some(status) = status.filter(|status| !status.corrections.periods.is_empty())
+            else {
+                return self.offset_at_time(time_ms, end_offset).await;
+            };
+            let lowest_ms = status.corrections.lowest_stored_ms(time_ms);
+            let mut offset = self.offset_at_time(lowest_ms, end_offset).await?;
+            let mut scanned_bytes = 0;
+            while offset < end_offset && scanned_bytes < TRUE_TIME_SCAN_BYTES_MAX {
+                let (offsets, isolation) = (offset..end_offset, Isolation::ReadUncommitted);
+                let pieces = self.read(offsets, isolation, TRUE_TIME_READ_BYTES).await?;
+                let limits = &self.decompress_limits;
+                if let Some(found) = first_at(&pieces, &status.corrections, time_ms, limits) {
+                    return Ok(found.clamp(offset, end_offset));
+                }
+                scanned_bytes += pieces.iter().map(Bytes::len).sum::<usize>();
+                let last = batch_headers(&pieces).last();
+                offset = last.map_or(end_offset, |header| header.next_offset());
+            }
+            Ok(offset.min(end_offset))
+        })
+    }
+
     async fn search_both_tiers(
         self: &Rc<Self>,
         search: TimeSearch,
@@ -106,4 +144,29 @@ impl Partition {
         let found = self.log().end_offset_of_term(epoch);
         found.map_or_else(|| self.log().log_start_offset(), |(_, end)| end)
     }
+}
+
+/// The first record whose true time is at least `time_ms`. One that cannot be read may be that.
+fn first_at(
+    pieces: &[Bytes],
+    corrections: &Corrections,
+    time_ms: i64,
+    limits: &DecompressLimits,
+) -> Option<i64> {
+    let mut scratch = Vec::new();
+    for piece in pieces {
+        let mut rest = piece.as_ref();
+        while let Ok(Some((batch, after))) = BatchView::split_first(rest) {
+            let (header, tag) = (batch.header(), batch.header().clock_tag());
+            rest = after;
+            let is_late = |stored_ms| corrections.true_time_ms(tag, stored_ms) >= time_ms;
+            if header.is_control() || !is_late(header.max_timestamp) {
+                continue;
+            }
+            let records = batch.records(limits, &mut scratch).into_iter().flatten();
+            let first = (records.map_while(Result::ok)).find(|record| is_late(record.timestamp));
+            return Some(first.map_or(header.base_offset, |record| record.offset));
+        }
+    }
+    None
 }

@@ -157,6 +157,7 @@ impl ShardState {
                 state.catalog_received.taken().await;
                 losses::start(shard);
             }
+            crate::clock::serve(shard);
             crate::readers::serve(shard);
             crate::site::requests::serve(shard);
             state.open_placed(shard).await;

@@ -20,3 +20,25 @@ pub fn is_synchronized() -> Option<bool> {
         .is_dir()
         .then(|| directory.join("synchronized").exists())
 }
+
+/// The kernel's random id of this boot; `None` without `/proc`.
+pub fn boot_id() -> Option<u128> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).ok()
+}
+
+/// Milliseconds since the machine started, including the time for which it was suspended.
+pub fn boot_ms() -> i64 {
+    // A time namespace can advance the monotonic clock beyond the other.
+    read_ms(libc::CLOCK_BOOTTIME).max(read_ms(libc::CLOCK_MONOTONIC))
+}
+
+fn read_ms(clock: libc::clockid_t) -> i64 {
+    let mut time = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the pointer is valid for one `timespec`, which the call only fills in.
+    unsafe { libc::clock_gettime(clock, time.as_mut_ptr()) };
+    // SAFETY: all zeros is a valid `timespec`, and so is the result of the call.
+    let time = unsafe { time.assume_init() };
+    let total_ms = i128::from(time.tv_sec) * 1000 + i128::from(time.tv_nsec).div_euclid(1_000_000);
+    i64::try_from(total_ms).unwrap_or(i64::MAX)
+}

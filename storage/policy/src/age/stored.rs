@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::StableSort;
+use kafka_lite::wall_clock::Timeline;
 
 use super::{Arrivals, ClockHistory};
 use crate::LogKey;
@@ -16,13 +17,18 @@ pub struct Ages {
     pub history: ClockHistory,
     /// Its logs.
     pub logs: BTreeMap<LogKey, Arrivals>,
+    /// The periods of its wall clock; `None` in the files of older releases.
+    pub timeline: Option<Timeline>,
 }
 
 impl Ages {
     /// Without arrival marks.
     pub const fn new(history: ClockHistory) -> Self {
-        let logs = BTreeMap::new();
-        Self { history, logs }
+        Self {
+            history,
+            logs: BTreeMap::new(),
+            timeline: None,
+        }
     }
 
     /// The bytes of a file. The history comes first and has its own checksum, so it survives a
@@ -33,7 +39,9 @@ impl Ages {
     pub fn encode(&self) -> postcard::Result<Vec<u8>> {
         let (mut bytes, mut crc) = (MAGIC.to_vec(), 0);
         let history = postcard::to_allocvec(&self.history)?;
-        for body in [history, postcard::to_allocvec(&self.logs)?] {
+        let timeline = self.timeline.as_ref().map(postcard::to_allocvec);
+        let bodies = [history, postcard::to_allocvec(&self.logs)?];
+        for body in bodies.into_iter().chain(timeline.transpose()?) {
             crc = crc32c::crc32c_append(crc, &body);
             bytes.extend((body.len() as u64).to_be_bytes());
             bytes.extend(crc.to_be_bytes());
@@ -47,18 +55,24 @@ impl Ages {
         let mut valid: Vec<Self> = copies.filter_map(Self::decode_copy).collect();
         valid.stable_sort_by_key(|one| one.history.running_ms());
         let mut latest = valid.pop()?;
-        if let Some(other) = valid.pop().filter(|_| latest.logs.is_empty()) {
-            latest.logs = other.logs;
+        if let Some(other) = valid.pop() {
+            latest.timeline = latest.timeline.or(other.timeline);
+            if latest.logs.is_empty() {
+                latest.logs = other.logs;
+            }
         }
         Some(latest)
     }
 
     fn decode_copy(bytes: &[u8]) -> Option<Self> {
         let (history, crc, rest) = section(bytes.strip_prefix(MAGIC)?, 0)?;
-        let logs = section(rest, crc).and_then(|(logs, ..)| postcard::from_bytes(logs).ok());
+        let marks = section(rest, crc);
+        let logs = marks.and_then(|(logs, ..)| postcard::from_bytes(logs).ok());
+        let timeline = marks.and_then(|(_, crc, rest)| section(rest, crc));
         Some(Self {
             history: postcard::from_bytes(history).ok()?,
             logs: logs.unwrap_or_default(),
+            timeline: timeline.and_then(|(body, ..)| postcard::from_bytes(body).ok()),
         })
     }
 }

@@ -116,7 +116,7 @@ impl Ledger {
                 )
                 && !matches!(
                     one.cause,
-                    Cause::Forgotten | Cause::Refused | Cause::CentreLost
+                    Cause::Forgotten | Cause::Refused | Cause::CentreLost | Cause::CentreDeleted
                 )
         });
         let mut added = Vec::new();

@@ -2,19 +2,32 @@
 
 use std::io::{self, BufWriter, Write};
 
+use kafka_lite::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
 use kafka_lite::record_batch::Record;
+use kafka_lite::wall_clock::{CORRECTIONS_CONFIG, ClockTag, Corrections};
 use web::csv::{Entry, Selection, Sheet, Span};
 
-use super::range::{OffsetRange, StopAt};
+use super::range::{OffsetRange, StartAt, StopAt};
 use super::{Cluster, Fetcher, Position, TopicPartition, Verdict};
 use super::{CommandError, ConsumeArguments, Decoder, complain, has_raw_records, with_decoded};
 use crate::client::ClientError;
 use crate::command::terminal;
 
+const TOPIC_RESOURCE: i8 = 2;
+
+const UNCORRECTED: &str = "times are as stored, and the centre may have corrected ones: the broker \
+                           has not described its clock, which needs DescribeConfigs on the topic";
+
 struct Reader<'a> {
     arguments: &'a ConsumeArguments,
     cluster: Cluster,
     decoder: Option<Decoder<'a>>,
+    /// `None` if the broker does not return them.
+    corrections: Option<Corrections>,
+    /// Why the times of the records that were read may differ from the centre's.
+    caveat: Option<&'static str>,
 }
 
 /// A signal ends the process at once, so that a partial file does not pass for a success.
@@ -25,13 +38,20 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
         StopAt::Offset(_) => range.stop,
         StopAt::Never | StopAt::End | StopAt::Time(_) => StopAt::End,
     };
-    let stored = OffsetRange { stop, ..range };
+    let corrections = fetch_corrections(&mut cluster, &arguments.topics);
+    let start = match (range.start_time(), &corrections) {
+        (Some(time_ms), Some(known)) => StartAt::Time(known.lowest_stored_ms(time_ms)),
+        _ => range.start,
+    };
+    let stored = OffsetRange { start, stop };
     let positions = stored.positions(&mut cluster, &partitions, arguments.isolation)?;
     let decoder = arguments.decode.then(|| Decoder::new(&arguments.registry));
     let mut reader = Reader {
         arguments,
         cluster,
         decoder,
+        corrections,
+        caveat: None,
     };
     let mut sheet = Sheet::new(Selection {
         key: arguments.key.clone(),
@@ -74,10 +94,28 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
         })?;
     }
     out.flush()?;
+    reader.caveat.into_iter().for_each(complain);
     if sheet.rows() == 0 {
         complain("no record matches; --key takes the whole key, and a date alone is in UTC");
     }
     Ok(sheet.finish().map_err(ClientError::Other)?)
+}
+
+/// What the broker knows about the errors of its clock. It is the same for all topics.
+fn fetch_corrections(cluster: &mut Cluster, topics: &[String]) -> Option<Corrections> {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: TOPIC_RESOURCE,
+            resource_name: topics.first()?.as_str().into(),
+            configuration_keys: Some(vec![CORRECTIONS_CONFIG.into()]),
+        }],
+        ..DescribeConfigsRequest::default()
+    };
+    let answer = cluster.any().ok()?.call(&request).ok()?;
+    let response: DescribeConfigsResponse<'_> = answer.read().ok()?;
+    let mut configs = response.results.iter().flat_map(|result| &result.configs);
+    let config = configs.find(|config| config.name == CORRECTIONS_CONFIG)?;
+    Corrections::from_text(config.value.as_deref()?)
 }
 
 impl Reader<'_> {
@@ -101,7 +139,18 @@ impl Reader<'_> {
         let mut verdict = Verdict::More;
         while verdict == Verdict::More && !fetcher.is_done() {
             verdict = fetcher.poll(&mut self.cluster, &mut |_, delivery| {
-                with_decoded(self.decoder.as_mut(), delivery.record, &mut visit)
+                let (mut record, tag) = (*delivery.record, delivery.clock_tag);
+                let caveat = match &self.corrections {
+                    Some(known) => {
+                        record.timestamp = known.true_time_ms(tag, record.timestamp);
+                        known.caveat(record.timestamp)
+                    }
+                    None => Some(UNCORRECTED),
+                };
+                self.caveat = self
+                    .caveat
+                    .or_else(|| caveat.filter(|_| tag != ClockTag::NONE));
+                with_decoded(self.decoder.as_mut(), &record, &mut visit)
             })?;
             fetcher.take_notices().iter().for_each(complain);
         }

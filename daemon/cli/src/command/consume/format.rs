@@ -252,6 +252,7 @@ mod tests {
             .records(&DecompressLimits::default(), &mut scratch)
             .unwrap();
         let delivery = Delivery {
+            clock_tag: kafka_lite::wall_clock::ClockTag::NONE,
             source: &TopicPartition::new("orders", 3),
             record: &records.next().unwrap().unwrap(),
             leader_epoch: 5,

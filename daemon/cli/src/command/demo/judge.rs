@@ -134,6 +134,7 @@ mod tests {
             });
             source.append(0, None, Some(b"x"), &[]).unwrap();
             let batching = Batching {
+                corrections: &kafka_lite::wall_clock::Corrections::default(),
                 translation: None,
                 centre: "",
                 kind: mirror::SourceKind::Clients,

@@ -1,0 +1,158 @@
+//! Reads the centre's clock, and applies what the node knows about its own to waiting batches.
+//!
+//! The centre's clock is in the response to a status record. While the own clock is in doubt, a
+//! mirror that sends no status reads it from DescribeQuorum, before it builds a batch.
+//!
+//! Invariants        1. a centre that does not respond to that request delays records only for a
+//!                      few attempts.
+//!                   2. a correction changes the timestamps of a batch, never its records or its
+//!                      sequences. So the centre still recognises a resend.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_lite::api::describe_quorum::{
+    DescribeQuorumRequest, DescribeQuorumResponse, QuorumPartition, QuorumTopic,
+};
+use kafka_lite::catalog::METADATA_TOPIC;
+use kafka_lite::wall_clock::{CLOCK_TOLERANCE_MS, ClockStatus};
+
+use super::Mirror;
+use crate::lane::{BatchState, Lane};
+use crate::link::{Purpose, SendFault};
+use crate::output::ConnectionId;
+use crate::progress::LaneKey;
+use crate::time::Now;
+
+/// Time between two readings of the centre's clock. A free-running clock drifts by seconds in it.
+const READ_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// The same while the clocks disagree, or after the request was lost several times.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Lost requests in a row after which records no longer wait for the centre's clock.
+const LOST_REQUESTS_MAX: u32 = 3;
+
+/// What a mirror knows about the clocks.
+#[derive(Debug, Default)]
+pub(super) struct Clocks {
+    pub(super) own: Arc<ClockStatus>,
+    sends_status: bool,
+    next_read_at: Duration,
+    /// When the request was sent whose response is outstanding.
+    sent_at: Option<Duration>,
+    lost_count: u32,
+    /// The centre's time, until the caller takes it.
+    centre_ms: Option<i64>,
+    /// Lanes with batches that were built before the last change of the corrections.
+    outdated: BTreeSet<LaneKey>,
+}
+
+impl Clocks {
+    pub(super) fn handle_lost(&mut self, now: &Now) {
+        self.sent_at = None;
+        self.lost_count += 1;
+        if self.lost_count >= LOST_REQUESTS_MAX {
+            self.next_read_at = now.monotonic + RETRY_INTERVAL;
+        }
+    }
+
+    /// The response to a request that left at `sent_at` shows the centre's clock.
+    pub(super) fn handle_centre_time(&mut self, now: &Now, sent_at: Duration, centre_ms: i64) {
+        let round_trip = now.monotonic.saturating_sub(sent_at);
+        if round_trip > Duration::from_millis(CLOCK_TOLERANCE_MS) {
+            self.next_read_at = now.monotonic + RETRY_INTERVAL;
+            return;
+        }
+        let delay_ms = i64::try_from((round_trip / 2).as_millis()).unwrap_or(0);
+        self.centre_ms = Some(centre_ms.saturating_add(delay_ms));
+        self.next_read_at = match now.wall_ms.abs_diff(centre_ms) > CLOCK_TOLERANCE_MS {
+            true => now.monotonic + RETRY_INTERVAL,
+            false => now.monotonic + READ_INTERVAL,
+        };
+    }
+}
+
+impl Mirror {
+    /// Takes what the node knows about its clock; to be called before an input whenever it changes.
+    /// `sends_status` says that some shard of the node sends this mirror's status records.
+    pub fn set_clock_status(&mut self, status: Arc<ClockStatus>, sends_status: bool) {
+        self.clocks.sends_status = sends_status;
+        if status.tag != self.clocks.own.tag {
+            self.clocks.next_read_at = Duration::ZERO;
+        }
+        if status.corrections != self.clocks.own.corrections {
+            for lane in self.lanes.values().filter(|lane| !lane.batches.is_empty()) {
+                self.clocks.outdated.insert(lane.key);
+                self.due.insert(lane.key);
+            }
+        }
+        self.clocks.own = status;
+    }
+
+    /// The time that the centre's clock showed at the last input, if that input revealed it.
+    pub fn poll_centre_time(&mut self) -> Option<i64> {
+        self.clocks.centre_ms.take()
+    }
+
+    /// Discards batches with outdated timestamps, so that they are rebuilt from their intents.
+    pub(super) fn discard_outdated(&mut self, lane: &mut Lane) {
+        let is_waiting = |state: &BatchState| *state == BatchState::Waiting;
+        if lane.batches.iter().all(|batch| is_waiting(&batch.state))
+            && self.clocks.outdated.remove(&lane.key)
+        {
+            lane.batches.iter_mut().for_each(|batch| batch.bytes = None);
+        }
+    }
+
+    /// Requests the centre's clock if that is due; returns whether the lane must wait for it.
+    pub(super) fn awaits_centre_time(&mut self, now: &Now, key: LaneKey, id: ConnectionId) -> bool {
+        let own = &self.clocks.own;
+        let is_wanted =
+            (own.is_in_doubt || own.disagreement_ms().is_some()) && !self.clocks.sends_status;
+        if self.clocks.sent_at.is_some() || !is_wanted || now.monotonic < self.clocks.next_read_at {
+            return self.clocks.sent_at.is_some();
+        }
+        let request = DescribeQuorumRequest {
+            topics: vec![QuorumTopic {
+                topic_name: METADATA_TOPIC.into(),
+                partitions: vec![QuorumPartition { partition_index: 0 }],
+            }],
+        };
+        match self.link.send(now, id, &request, Purpose::Clock) {
+            Ok(()) => self.clocks.sent_at = Some(now.monotonic),
+            Err(SendFault::Busy) => {
+                self.blocked.push(Some(id), key);
+            }
+            Err(SendFault::Unsupported) => {
+                self.clocks.next_read_at = now.monotonic + READ_INTERVAL;
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The controller's leader reports itself as caught up at the present time (KIP-836).
+    pub(super) fn handle_quorum(
+        &mut self,
+        now: &Now,
+        response: Option<DescribeQuorumResponse<'_>>,
+    ) {
+        (self.clocks.lost_count, self.clocks.next_read_at) = (0, now.monotonic + READ_INTERVAL);
+        let topics = response.iter().flat_map(|response| &response.topics);
+        let centre_ms = topics
+            .flat_map(|topic| &topic.partitions)
+            .find_map(|quorum| {
+                let mut voters = quorum.current_voters.iter();
+                let leader = voters.find(|voter| Some(voter.replica_id) == quorum.leader_id)?;
+                leader
+                    .last_caught_up_timestamp
+                    .or(leader.last_fetch_timestamp)
+            });
+        if let Some((sent_at, centre_ms)) = self.clocks.sent_at.take().zip(centre_ms) {
+            self.clocks.handle_centre_time(now, sent_at, centre_ms);
+        }
+        self.wake_all();
+    }
+}

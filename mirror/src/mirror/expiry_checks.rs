@@ -1,0 +1,252 @@
+//! Notices records that the centre deletes on arrival. The rule is in [`crate::expiry`].
+//!
+//! Each Produce response has the centre's log start, so a busy lane needs no request. A lane that
+//! falls silent asks for it a few times, if its records were old or their time is unconfirmed.
+//!
+//! Invariants        1. fresh records with a confirmed time cause no request.
+//!                   2. a check opens no connection, and obeys the pause, the windows and the cap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use kafka_lite::wall_clock::ClockTag;
+
+use super::Mirror;
+use super::place::EARLIEST;
+use super::verification::configs_request;
+use crate::expiry::{Arrival, Arrivals, CentreTime, OLD_MS, RETENTION_CONFIGS, Retention};
+use crate::fetched::listed_offset;
+use crate::link::{Answer, Purpose, SendFault};
+use crate::output::SourceKey;
+use crate::progress::{LaneKey, Target};
+use crate::schedule::Gate;
+use crate::time::Now;
+
+/// The first and the last pause between the checks of a lane. It doubles, so they span 8 minutes.
+const CHECK_PAUSE: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(256));
+
+/// For how long the retention of a topic counts as known.
+const RETENTION_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Source offsets that the centre has deleted on arrival.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expired {
+    /// Their partition.
+    pub source: SourceKey,
+    /// The offsets.
+    pub offsets: Range<i64>,
+    /// False if the cause is inferred, or other lanes have sent some of the offsets.
+    pub is_certain: bool,
+}
+
+#[derive(Debug, Default)]
+struct Watch {
+    /// [`Target::fingerprint`]
+    target: u64,
+    arrivals: Arrivals,
+    log_start_offset: i64,
+    /// When the next check is due, and the pause before it.
+    check: Option<(Duration, Duration)>,
+}
+
+/// The state of all lanes.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryChecks {
+    watches: BTreeMap<LaneKey, Watch>,
+    due: BTreeSet<(Duration, LaneKey)>,
+    /// By target topic, with the time until which it counts.
+    retentions: BTreeMap<String, (Retention, Duration)>,
+    /// Target topics that were checked for the unconfirmed time since the last loss.
+    sampled: BTreeSet<String>,
+    expired: Vec<Expired>,
+    /// A request is outstanding. There is one at a time.
+    pub(super) is_sent: bool,
+}
+
+impl ExpiryChecks {
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        self.due.first().map(|(at, _)| *at)
+    }
+
+    /// Replaces the next check of a lane. A pause above the last one ends its checks.
+    fn schedule(&mut self, now: &Now, key: LaneKey, pause: Duration) {
+        let Some(watch) = self.watches.get_mut(&key) else {
+            return;
+        };
+        let check = (pause <= CHECK_PAUSE.1).then(|| (now.monotonic + pause, pause));
+        if let Some((at, _)) = std::mem::replace(&mut watch.check, check) {
+            self.due.remove(&(at, key));
+        }
+        self.due.extend(check.map(|(at, _)| (at, key)));
+    }
+
+    fn retention(&self, now: &Now, topic: &str) -> Option<Retention> {
+        let (retention, until) = self.retentions.get(topic)?;
+        (now.monotonic < *until).then_some(*retention)
+    }
+}
+
+impl Mirror {
+    /// Takes the offsets that the centre has deleted on arrival since the last call.
+    pub fn poll_expired(&mut self) -> Vec<Expired> {
+        std::mem::take(&mut self.expiry.expired)
+    }
+
+    fn centre_time(&self, now: &Now) -> CentreTime {
+        let own = &self.clocks.own;
+        let ahead_ms = own.ahead_of_centre_ms.unwrap_or(-own.shift_ms);
+        CentreTime {
+            monotonic: now.monotonic,
+            wall_ms: now.wall_ms.saturating_sub(ahead_ms),
+            is_confirmed: own.ahead_of_centre_ms.is_some() || !own.is_in_doubt,
+        }
+    }
+
+    /// The centre has stored the batch in flight that begins at `first_offset`.
+    pub(super) fn watch_arrival(
+        &mut self,
+        now: &Now,
+        (key, first_offset): (LaneKey, i64),
+        (base_offset, log_start_offset): (i64, Option<i64>),
+    ) -> Option<()> {
+        // Ages mean nothing before the caller has described the clock.
+        (self.clocks.own.tag != ClockTag::NONE && base_offset >= 0).then_some(())?;
+        let (time, progress) = (self.centre_time(now), &self.lanes.get(&key)?.progress);
+        let mut intents = progress.in_flight.iter();
+        let intent = intents.find(|intent| intent.first_offset == first_offset)?;
+        let (target, checks) = (progress.target.as_ref()?, &mut self.expiry);
+        let arrival = Arrival {
+            source_offsets: intent.first_offset..intent.end_offset,
+            target_offset: base_offset.saturating_add(i64::from(intent.records) - 1),
+            max_timestamp: Some(intent.max_timestamp).filter(|time_ms| *time_ms >= 0)?,
+            acknowledged_at: now.monotonic,
+        };
+        let must_check = arrival.age_ms(time) > OLD_MS
+            || !time.is_confirmed && checks.sampled.insert(target.topic.clone());
+        if checks.watches.len() > self.lanes.len() {
+            checks
+                .watches
+                .retain(|key, _| self.lanes.get(key).is_some());
+        }
+        let watch = checks.watches.entry(key).or_default();
+        if std::mem::replace(&mut watch.target, target.fingerprint()) != watch.target {
+            watch.arrivals = Arrivals::default();
+        }
+        watch.arrivals.push(arrival);
+        watch.log_start_offset = log_start_offset.unwrap_or(0);
+        if must_check {
+            checks.schedule(now, key, CHECK_PAUSE.0);
+        }
+        self.judge_deletions(now, key)
+    }
+
+    /// The target of a lane, while it is the one that its watch is about.
+    fn watched_target(&self, key: LaneKey) -> Option<&Target> {
+        let target = self.lanes.get(&key)?.progress.target.as_ref()?;
+        (self.expiry.watches.get(&key)?.target == target.fingerprint()).then_some(target)
+    }
+
+    /// Decides about the arrivals below the centre's log start, once its retention is known.
+    fn judge_deletions(&mut self, now: &Now, key: LaneKey) -> Option<()> {
+        let retention = self.expiry.retention(now, &self.watched_target(key)?.topic);
+        let (time, lanes) = (self.centre_time(now), self.lanes.get(&key)?.progress.lanes);
+        let watch = self.expiry.watches.get_mut(&key)?;
+        let (start, expired) = (watch.log_start_offset, &mut self.expiry.expired);
+        let (count, mut is_undecided) = (expired.len(), false);
+        watch.arrivals.0.retain(|arrival| {
+            if arrival.target_offset >= start || arrival.is_harmless(time) {
+                return arrival.target_offset >= start;
+            }
+            is_undecided |= retention.is_none();
+            if retention.is_some_and(|retention| arrival.is_expired(time, retention)) {
+                expired.push(Expired {
+                    source: key.source,
+                    offsets: arrival.source_offsets.clone(),
+                    is_certain: lanes <= 1 && time.is_confirmed,
+                });
+            }
+            retention.is_none()
+        });
+        if is_undecided && watch.check.is_none() {
+            self.expiry.schedule(now, key, CHECK_PAUSE.0);
+        } else if self.expiry.expired.len() > count && !self.expiry.sampled.is_empty() {
+            // The clock is wrong, so the lanes that were not in the sample have lost records too.
+            self.expiry.sampled.clear();
+            let watches = self.expiry.watches.iter();
+            let idle = watches.filter(|(_, watch)| watch.check.is_none());
+            for key in Vec::from_iter(idle.map(|(key, _)| *key)) {
+                self.expiry.schedule(now, key, CHECK_PAUSE.0);
+            }
+        }
+        Some(())
+    }
+
+    /// Sends the next check that is due.
+    pub(super) fn pump_expiry_checks(&mut self, now: &Now) {
+        while !self.expiry.is_sent
+            && let Some(&(at, key)) = self.expiry.due.first()
+            && at <= now.monotonic
+        {
+            self.expiry.due.pop_first();
+            let check = self.expiry.watches.get(&key).and_then(|watch| watch.check);
+            let pause = check.map_or(Duration::MAX, |(_, pause)| pause * 2);
+            let must_continue = self.send_expiry_check(now, key).is_some();
+            let pause = if must_continue { pause } else { Duration::MAX };
+            self.expiry.schedule(now, key, pause);
+        }
+    }
+
+    /// `None` if the lane needs no further check.
+    fn send_expiry_check(&mut self, now: &Now, key: LaneKey) -> Option<()> {
+        let (target, time) = (self.watched_target(key)?.clone(), self.centre_time(now));
+        let retention = self.expiry.retention(now, &target.topic);
+        let mut arrivals = self.expiry.watches.get(&key)?.arrivals.0.iter();
+        arrivals.find(|arrival| retention.is_none_or(|known| arrival.is_expired(time, known)))?;
+        let leader = self.link.metadata.leader(&target.topic, target.partition);
+        let connection = leader.and_then(|address| self.link.ready_connection(&address));
+        let Some(id) = connection.filter(|_| self.gate(now) == Gate::Open) else {
+            return Some(());
+        };
+        let sent = match retention {
+            Some(_) => self.ask_offset(now, (id, &target), EARLIEST, Purpose::LogStart(key)),
+            None => {
+                let request = configs_request(&target.topic, &RETENTION_CONFIGS);
+                self.link.send(now, id, &request, Purpose::Retention(key))
+            }
+        };
+        self.expiry.is_sent = sent.is_ok();
+        if retention.is_none() && sent == Err(SendFault::Unsupported) {
+            self.handle_retention(now, key, Retention::Unknown);
+        }
+        Some(())
+    }
+
+    pub(super) fn handle_retention_response(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
+        let retention = answer.read().map(|response| Retention::of(&response));
+        self.handle_retention(now, key, retention.unwrap_or(Retention::Unknown));
+    }
+
+    fn handle_retention(&mut self, now: &Now, key: LaneKey, retention: Retention) {
+        self.expiry.is_sent = false;
+        if let Some(topic) = self.watched_target(key).map(|target| target.topic.clone()) {
+            let until = now.monotonic + RETENTION_LIFETIME;
+            self.expiry
+                .retentions
+                .retain(|_, (_, end)| *end > now.monotonic);
+            self.expiry.retentions.insert(topic, (retention, until));
+            self.judge_deletions(now, key);
+            // The log start is asked for at once, because this request has used a check.
+            self.send_expiry_check(now, key);
+        }
+    }
+
+    pub(super) fn handle_log_start(&mut self, now: &Now, key: LaneKey, answer: &Answer) {
+        self.expiry.is_sent = false;
+        let start = (answer.read().ok()).and_then(|response| listed_offset(&response).ok());
+        if let Some((watch, start)) = self.expiry.watches.get_mut(&key).zip(start) {
+            watch.log_start_offset = start;
+            self.judge_deletions(now, key);
+        }
+    }
+}

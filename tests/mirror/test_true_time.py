@@ -1,0 +1,270 @@
+"""A reading reaches the centre with its true time (docs/reference/time.md)."""
+
+import contextlib
+import csv
+import datetime
+import json
+import time
+
+import pytest
+
+from support import Broker, page, wait_until
+from support.cluster import Cluster
+from support.http_ingest import Http, listen
+from support.kafka import EARLIEST, Connection, Record, batch
+from support.producers import publish
+from support.secure import table
+from support.true_time import DAY, HOUR, YEAR, Uplink, clocked_gateway, is_marked
+from support.wall_clock import WallClock
+
+PROMPT_RETENTION = {"log.retention.check.interval.ms": 500}
+
+
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as opened:
+        yield opened
+
+
+def produce(gateway, topic, value, timestamp_ms):
+    with Connection(gateway.bootstrap) as kafka:
+        kafka.produce(topic, 0, batch([Record(None, value, timestamp_ms)]))
+
+
+def iso(seconds):
+    return datetime.datetime.fromtimestamp(seconds, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def findings(gateway, name):
+    checks = gateway.admin_json("/status")["checks"]
+    return [one["detail"] for one in checks if one["name"] == name and one["status"] != "ok"]
+
+
+def losses(gateway):
+    rows = gateway.admin_json("/losses")["losses"]
+    return [(row["cause"], row["first_offset"], row["last_offset"]) for row in rows]
+
+
+@pytest.mark.parametrize("hours", [pytest.param(-3, marks=pytest.mark.default), 3, -24 * 400])
+def test_a_step_corrects_what_the_broker_has_stamped_and_nothing_else(stack, tmp_path, hours):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, hours * HOUR, {"shards": 2})
+    http = Http(listen(gateway))
+    stack.enter_context(gateway)
+    gateway.cli("topic", "create", "stamped", "-c", "message.timestamp.type=LogAppendTime")
+    uplink.publish(gateway, b"mqtt")
+    uplink.written_at |= dict.fromkeys([b"http", b"own", b"kafka", b"appended"], time.time())
+    assert http.post("/topics/mqtt", b"http").status == 200
+    own = {"value": {"type": "STRING", "data": "own"}, "timestamp": iso(clock.now_ms() / 1000)}
+    assert http.post("/v3/clusters/c/topics/mqtt/records", json.dumps(own)).status == 200
+    produce(gateway, "mqtt", b"kafka", clock.now_ms())
+    produce(gateway, "stamped", b"appended", 1)
+    gateway.kill()
+    gateway.start()
+    clock.set(0)
+    uplink.publish(gateway, b"after")
+    gateway.stop()
+    clock.boot(0)
+    gateway.start()
+    uplink.mend(gateway)
+    assert uplink.errors(uplink.received(5) + uplink.received(1, "stamped")) == [
+        (b"mqtt", 0, hours),
+        (b"http", 0, hours),
+        (b"own", hours, None),
+        (b"kafka", hours, None),
+        (b"after", 0, None),
+        (b"appended", 0, hours),
+    ]
+    with Connection(gateway.bootstrap) as kafka:
+        assert uplink.errors(kafka.read("mqtt"))[0] == (b"mqtt", hours, None)
+
+
+def test_bridged_messages_and_the_outputs_of_transforms_are_corrected(stack, tmp_path):
+    uplink, remote = Uplink(stack, tmp_path), stack.enter_context(Broker(tmp_path / "remote"))
+    gateway, clock = clocked_gateway(tmp_path, uplink, -3 * HOUR)
+    with gateway:
+        for topic in ("mqtt", "copy"):
+            gateway.cli("topic", "create", topic)
+    address = f"mqtt://127.0.0.1:{remote.mqtt_port}"
+    gateway.tables += table("mqtt.bridge", {"name": "b", "address": address, "filters": ["#"]})
+    keys = {"name": "copy", "builtin": "keep", "var.FIELDS": "n", "input.topic": "mqtt"}
+    gateway.tables += table("transform", keys | {"output.topics": ["copy"]})
+    stack.enter_context(gateway)
+    value = b'{"n":1}'
+    uplink.written_at[value] = time.time()
+
+    def is_copied():
+        publish(remote.mqtt_port, [("plant/boiler", value)])
+        with Connection(gateway.bootstrap) as kafka:
+            return kafka.read("copy")
+
+    wait_until(is_copied, "the bridge and the transform")
+    clock.set(0)
+    uplink.mend(gateway)
+    for topic in ("mqtt", "copy"):
+        assert uplink.errors(uplink.received(1, topic))[0] == (value, 0, -3)
+
+
+def test_a_time_that_the_clock_shows_in_two_boots_is_corrected_only_in_the_second(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, -9 * HOUR)
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"first boot")
+    gateway.kill()
+    clock.boot(-9 * HOUR - 5)
+    gateway.start()
+    uplink.publish(gateway, b"second boot")
+    clock.set(0)
+    uplink.mend(gateway)
+    records = uplink.received(2)
+    assert uplink.errors(records) == [(b"first boot", -9, None), (b"second boot", 0, -9)]
+    assert [is_marked(one) for one in records] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("jump", "shows_clock"), [(10 * YEAR, False), (-10 * YEAR, False), (30 * DAY, True)]
+)
+def test_a_jump_that_returns_moves_no_right_time(stack, tmp_path, jump, shows_clock):
+    uplink = Uplink(stack, tmp_path, shows_clock)
+    gateway, clock = clocked_gateway(tmp_path, uplink)
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"before")
+    clock.set(jump)
+    uplink.mend(gateway)
+    uplink.received(1)
+    uplink.link.cut()
+    uplink.publish(gateway, b"during")
+    clock.set(0)
+    uplink.mend(gateway)
+    expected = [(b"before", 0, None), (b"during", 0, jump // HOUR)]
+    assert uplink.errors(uplink.received(2)) == expected
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize(("action", "error"), [("drop", (0, 3)), ("hold", (3, None))])
+def test_a_batch_in_flight_during_a_step_arrives_once(stack, tmp_path, action, error, is_killed):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, 3 * HOUR)
+    stack.enter_context(gateway)
+    uplink.mend(gateway)
+    uplink.publish(gateway, b"first")
+    uplink.received(1)
+    uplink.link.arm(action)
+    uplink.publish(gateway, b"in flight")
+    assert (uplink.link.answered if action == "hold" else uplink.link.seen).wait(30)
+    uplink.link.cut()
+    clock.set(0)
+    uplink.publish(gateway, b"last")
+    if is_killed:
+        gateway.kill()
+        gateway.start()
+    uplink.mend(gateway)
+    expected = [(b"first", 3, None), (b"in flight", *error), (b"last", 0, None)]
+    assert uplink.errors(uplink.received(3)) == expected
+
+
+@pytest.mark.parametrize("steps_first", [False, True])
+def test_a_new_leader_corrects_what_the_old_one_has_stamped(stack, tmp_path, steps_first):
+    uplink, clock = Uplink(stack, tmp_path), WallClock(tmp_path)
+    clock.boot(-3 * HOUR)
+    cluster = Cluster(tmp_path / "site")
+    for node in cluster.nodes:
+        node.tables, node.environment = uplink.mirror, clock.environment
+    stack.enter_context(cluster)
+    cluster.create_topic("mqtt", 1)
+    cluster.wait_until_in_sync("mqtt")
+    leader = cluster.leader("mqtt")
+    for node in cluster.nodes:
+        uplink.publish(node, b"at %d" % node.node_id)
+    # Nodes exchange their periods within a second of their start.
+    time.sleep(3)
+    if steps_first:
+        clock.set(0)
+        time.sleep(3)
+    leader.kill()
+    clock.set(0)
+    survivor = cluster.leader("mqtt", among=cluster.others(leader))
+    wait_until(lambda: findings(survivor, "clock"), "the cluster to notice the step")
+    uplink.link.mend()
+    assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -3)] * 3
+
+
+@pytest.mark.parametrize("source", [pytest.param("status", marks=pytest.mark.default), "quorum"])
+def test_without_a_time_server_the_clock_of_the_centre_counts(stack, tmp_path, source):
+    keys = {"status.interval": "60s"} if source == "status" else {}
+    uplink = Uplink(stack, tmp_path, source == "quorum", PROMPT_RETENTION, keys)
+    gateway, clock = clocked_gateway(tmp_path, uplink, -10 * DAY, {"shards": 2})
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"reading")
+    uplink.mend(gateway)
+    assert uplink.errors(uplink.received(1)) == [(b"reading", 0, -240)]
+    for command in ("status", "doctor"):
+        text = " ".join(gateway.cli(command, check=False).stdout.split())
+        assert "10 days behind the centre's" in text
+        assert "timedatectl set-time" in text
+    clock.set(0)
+    assert not [one for one in findings(gateway, "clock") if "centre" in one]
+
+
+def test_what_the_centre_expires_on_arrival_is_listed_and_can_be_replayed(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path, settings=PROMPT_RETENTION)
+    gateway, clock = clocked_gateway(tmp_path, uplink, -10 * DAY)
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"a", b"b", b"c")
+    uplink.mend(gateway)
+    wait_until(lambda: losses(gateway) == [("centre_deleted", 0, 2)], "the loss")
+    assert "on arrival" in findings(gateway, "losses")[0]
+    clock.set(0)
+    gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", 0, "--wait")
+    assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -240)] * 3
+    wait_until(lambda: not losses(gateway), "the loss to be withdrawn")
+
+
+def test_an_old_backlog_is_a_loss_and_ordinary_retention_is_none(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path, True, PROMPT_RETENTION)
+    gateway, clock = clocked_gateway(tmp_path, uplink)
+    stack.enter_context(gateway)
+    uplink.centre.cli("topic", "create", "brief", "-c", "retention.ms=1000")
+    uplink.centre.cli("topic", "create", "old")
+    for topic in ("brief", "old"):
+        gateway.cli("topic", "create", topic, "-c", "retention.ms=-1")
+    uplink.mend(gateway)
+    for end in (1, 2):
+        produce(gateway, "brief", b"fresh", clock.now_ms())
+
+        def is_deleted(end=end):
+            with Connection(uplink.centre.bootstrap) as kafka:
+                return kafka.offset("brief", 0, EARLIEST) == end
+
+        wait_until(is_deleted, "retention at the centre")
+    produce(gateway, "old", b"old", clock.now_ms() - 10 * DAY * 1000)
+    rows = wait_until(lambda: gateway.admin_json("/losses")["losses"], "the loss")
+    assert [(row["topic"], row["certainty"]) for row in rows] == [("old", "lost")]
+
+
+@pytest.mark.parametrize("hours", [-3, 3])
+def test_the_export_the_page_and_a_replay_use_the_true_time(stack, tmp_path, hours):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, hours * HOUR)
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"early")
+    time.sleep(2)
+    start = iso(time.time())
+    uplink.publish(gateway, b"wanted")
+    clock.set(0)
+    uplink.publish(gateway, b"late")
+    uplink.mend(gateway)
+    times = [iso(one.timestamp // 1000)[11:19] for one in uplink.received(3)[1:]]
+
+    export = gateway.cli("consume", "mqtt", "--output", "csv", "-o", f"@{start}")
+    rows = list(csv.DictReader(export.stdout.splitlines()))
+    assert [row["value"] for row in rows] == ["wanted", "late"]
+    assert [row["time_utc"][11:19] for row in rows] == times
+    assert "clock was wrong" in export.stderr
+
+    text = page.get(gateway, "/ui/records", topic="mqtt", time=start).text
+    assert "early" not in text
+    assert all(one in text for one in [*times, "wanted", "clock was wrong"])
+
+    gateway.cli("mirror", "replay", "hq", "--topic", "mqtt", "--from", start, "--wait")
+    assert uplink.errors(uplink.received(5))[3:] == [(b"wanted", 0, hours), (b"late", 0, None)]
