@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 # The `reader_kind` of a loss that concerns every destination.
 ALL = "all"
+# A write is retried for minutes at most, and every wrong clock is wrong by an hour or more.
+TIME_TOLERANCE_SECONDS = 900
 
 
 class Violation(Exception):
@@ -126,6 +128,13 @@ class Books:
             counted = {one.number for one in covered if one.offset in offsets}
             left = [one for one in left if one.number not in counted]
         return left
+
+
+def check_time(reading, timestamp_ms):
+    """A reading must carry the true time at which it was written."""
+    error = timestamp_ms / 1000 - reading.written_at
+    if abs(error) > TIME_TOLERANCE_SECONDS:
+        raise Violation(f"falsified: the time of {reading} is wrong by {error / 3600:.1f} hours")
 
 
 def last_offset(loss):

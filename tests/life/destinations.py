@@ -6,7 +6,7 @@ import struct
 
 import zstandard
 
-from life.books import Account, Violation
+from life.books import Account, Violation, check_time
 from life.clients import RETRIABLE, Cursor, batches, copied_value, number_of, value
 from life.plant import BRIDGE, COPIES, HISTORY, MIRROR, TOPICS, places
 from support.mqtt_client import Client
@@ -61,6 +61,8 @@ class Centre(Destination):
     def __init__(self, plant, books):
         super().__init__(plant, books, "mirror", MIRROR, TOPICS)
         self.cursors = {place: Cursor(*place) for place in places()}
+        # Ranges of numbers that a cluster without a majority of right clocks may have stamped.
+        self.untimed = []
 
     def poll(self, topic):
         for place in places([topic]):
@@ -69,6 +71,8 @@ class Centre(Destination):
                 reading = self.take(record.value)
                 if reading and reading[1:4] != (topic, *origin):
                     raise Violation(f"falsified: {reading} has the origin {origin} in {topic}")
+                if reading and not any(reading.number in numbers for numbers in self.untimed):
+                    check_time(reading, record.timestamp)
 
 
 class TransformOutput(Destination):

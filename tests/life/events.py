@@ -67,10 +67,43 @@ def wrong_clock(life, chance):
     life.log(f"  {node} by {shift / DAY:.2f} days{' at boot' * is_at_boot}")
     if is_at_boot:
         node.kill()
-    node.clock.set(shift)
+    untimed, first = life.centre.untimed, life.books.next_number
+    has_majority = not life.plant.dead
+    untimed.append(range(0) if has_majority else range(first, 1 << 62))
+    node.clock.boot(shift) if is_at_boot else node.clock.set(shift)
     life.plant.start()
     yield
     node.clock.set(0)
+    untimed[-1] = range(0) if has_majority else range(first, life.books.next_number)
+
+
+@event("clock", "mirror")
+def saved_clock(life, chance):
+    """`fake-hwclock` restores the time of a shutdown, or after a power cut that of its last save."""
+    for unsaved_seconds in (0, chance.uniform(0, HOUR)):
+        boot_at_saved_time(life, unsaved_seconds, chance.choice([3 * HOUR, DAY]))
+
+
+def boot_at_saved_time(life, unsaved_seconds, off_seconds):
+    """The uplink returns after the boot, and brings the true time."""
+    plant = life.plant
+    plant.uplink.cut()
+    with life.blocked(life.centre, is_reported=False):
+        life.write(1)
+        saved_at = life.now() - unsaved_seconds
+        for node in plant.living():
+            node.kill()
+        plant.timeline.skip(off_seconds)
+        for node in plant.living():
+            node.clock.boot(saved_at - life.now())
+        plant.start()
+        life.write(2)
+        for node in plant.living():
+            node.clock.set(0)
+        life.write(1)
+    plant.uplink.mend()
+    life.pass_time(5 * MINUTE)
+    life.step()
 
 
 # Outages

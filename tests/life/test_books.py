@@ -2,7 +2,7 @@
 
 import pytest
 
-from life.books import ALL, Account, Books, Reading, Violation, describe
+from life.books import ALL, Account, Books, Reading, Violation, check_time, describe
 
 pytestmark = pytest.mark.default
 
@@ -73,3 +73,10 @@ def test_copies_and_wrong_order_are_reported(books, is_exactly_once, repeats, ac
         account.receive(books.readings[number])
     with pytest.raises(Violation, match="order"):
         account.receive(books.readings[refused])
+
+
+def test_a_reading_that_is_an_hour_early_is_falsified():
+    reading = Reading(0, "t", 0, 0, 7200)
+    check_time(reading, 7_201_000)
+    with pytest.raises(Violation, match=r"wrong by -1\.0 hours"):
+        check_time(reading, 3_600_000)

@@ -57,6 +57,7 @@ def test_a_short_life_accounts_for_every_record(tmp_path):
         pytest.param("mistyped-transform weeks-pass", id="repeated outputs"),
         pytest.param("lost-claim-and-state", id="fenced by a lost claim"),
         pytest.param("damaged-local-object", id="evicted without a copy"),
+        pytest.param("saved-clock", id="readings that are hours early"),
         pytest.param("trimmed-topic crash", id="delivered records listed as lost"),
     ],
 )
