@@ -132,7 +132,7 @@ impl<'a> Lineage<'a> {
             .iter()
             .filter(|one| one.mirror.is_some() && one.removes_members())
         {
-            for topic in self.reach(one, true) {
+            for topic in self.reach(one) {
                 let flows = self
                     .flows
                     .iter()
@@ -165,7 +165,7 @@ impl<'a> Lineage<'a> {
         let inherited = Vec::from_iter(all().filter(|one| {
             match one.removes_members() {
                 true => self
-                    .reach(one, true)
+                    .reach(one)
                     .iter()
                     .any(|source| is_within(topic, source)),
                 false => one.may_redact() && !is_retry && has_letters_of(topic, &one.input_topic),
@@ -189,32 +189,8 @@ impl<'a> Lineage<'a> {
         skipped_by(&chain).map_or(Ok(chain), Err)
     }
 
-    /// The topics derived from the input of a redaction on a mirror that do not pass it, each with
-    /// whether the mirror holds it back for that reason.
-    #[must_use]
-    pub fn exposed_topics(&self, redaction: &'a Definition) -> Vec<(&'a str, bool)> {
-        let Some(mirror) = redaction
-            .mirror
-            .as_deref()
-            .filter(|_| redaction.is_redaction())
-        else {
-            return Vec::new();
-        };
-        let sources = self.reach(redaction, false);
-        let inputs = self.all.iter().map(|one| one.input_topic.as_str());
-        let letters = inputs.filter(|topic| sources.iter().any(|one| has_letters_of(topic, one)));
-        let topics: BTreeSet<_> = letters.chain(sources.iter().copied()).collect_by_insert();
-        let exposed = |topic: &'a str| match self.on_mirror((mirror, topic), false) {
-            Ok(chain) => {
-                (!chain.into_iter().any(Definition::is_redaction)).then_some((topic, false))
-            }
-            Err(skipped) => (skipped == redaction).then_some((topic, true)),
-        };
-        topics.into_iter().filter_map(exposed).collect()
-    }
-
-    /// The topics that may hold what a redaction removes from its input.
-    fn reach(&self, redaction: &'a Definition, in_same_form: bool) -> Vec<&'a str> {
+    /// The topics that may hold what a redaction removes from its input, in the same form.
+    fn reach(&self, redaction: &'a Definition) -> Vec<&'a str> {
         let (mut topics, mut next) = (vec![redaction.input_topic.as_str()], 0);
         while let Some(&topic) = topics.get(next) {
             for flow in self
@@ -222,7 +198,7 @@ impl<'a> Lineage<'a> {
                 .iter()
                 .filter(|one| one.carries(topic, redaction))
             {
-                if (!in_same_form || flow.keeps_form()) && !topics.contains(&flow.output) {
+                if flow.keeps_form() && !topics.contains(&flow.output) {
                     topics.push(flow.output);
                 }
             }
@@ -287,8 +263,9 @@ mod tests {
             );
         }
         assert_eq!(
-            lineage.exposed_topics(&all[0]),
-            [("converted", false), ("thin", true)]
+            lineage.on_mirror(("hq", "converted"), false),
+            Ok(Vec::new())
         );
+        assert_eq!(lineage.on_mirror(("hq", "thin"), false), Err(&all[0]));
     }
 }
