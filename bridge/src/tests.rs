@@ -200,7 +200,7 @@ impl World {
 
 #[test]
 fn all_arrives_in_order_through_losses_and_crashes_and_is_held_until_then() {
-    for seed in 0..10 {
+    for seed in test_seeds::shifted(0..10) {
         let mut world = World::new(seed, ForwardOptions::default());
         world.loss = 100;
         for round in 0..20 {

@@ -150,7 +150,7 @@ fn changing_rights_with_losses_and_crashes_release_nothing_that_has_not_arrived(
         |one| &*one.topic == "a",
         |one| &*one.topic != "a",
     ];
-    for (seed, code) in (0..40).zip(CODES.into_iter().cycle()) {
+    for (seed, code) in test_seeds::shifted(0..40).zip(CODES.into_iter().cycle()) {
         let mut world = world(seed, code, |_| true);
         world.loss = 20;
         for _ in 0..30 {

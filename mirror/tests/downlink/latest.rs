@@ -40,7 +40,7 @@ impl World {
 
 #[test]
 fn a_partition_that_is_added_begins_with_its_first_record_on_every_shard() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let mut world = World::starting_at(Start::Latest, seed);
         world.centre.partitions.truncate(1);
@@ -57,7 +57,7 @@ fn a_partition_that_is_added_begins_with_its_first_record_on_every_shard() {
 
 #[test]
 fn a_partition_that_was_there_begins_behind_its_last_record_however_late_it_begins() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let mut world = World::starting_at(Start::Latest, seed);
         // The leader of the other one is not there, and the gateway starts again.
@@ -75,7 +75,7 @@ fn a_partition_that_was_there_begins_behind_its_last_record_however_late_it_begi
 
 #[test]
 fn a_partition_that_could_not_begin_begins_behind_its_last_record_after_the_next_start() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let mut world = World::starting_at(Start::Latest, seed);
         world.centre.leaders = [(1, None)].into();

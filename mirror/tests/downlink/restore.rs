@@ -83,9 +83,7 @@ fn failure(seed: u64) -> Option<String> {
 
 #[test]
 fn every_record_comes_once_whichever_side_is_restored() {
-    let seeds = std::env::var("MIRROR_SEEDS").unwrap_or_else(|_| "0..30".to_owned());
-    let (first, end) = seeds.split_once("..").expect("FIRST..END");
-    let seeds = first.parse().expect("a seed")..end.parse().expect("a seed");
+    let seeds = crate::seeds(0..30);
     let failed = seeds.filter_map(|seed| Some((seed, failure(seed)?)));
     let failed: Vec<(u64, String)> = failed.take(10).collect();
     assert!(failed.is_empty(), "{failed:#?}");

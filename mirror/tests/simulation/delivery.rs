@@ -85,7 +85,7 @@ fn a_refused_record_is_put_aside_once_whatever_stands_before_it() {
 
 #[test]
 fn old_timestamps_and_a_forgetful_centre_make_no_duplicates() {
-    for seed in 0..15 {
+    for seed in crate::seeds(0..15) {
         println!("seed {seed}");
         let mut world = World::new(seed, 2, Weather::STORM, |options| {
             options.batch_bytes = 3_000;
@@ -105,7 +105,7 @@ fn old_timestamps_and_a_forgetful_centre_make_no_duplicates() {
 #[test]
 fn without_the_right_to_look_possible_duplicates_are_counted() {
     let mut counted = 0;
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         let mut world = World::new(seed, 1, Weather::STORM, |options| {
             options.batch_bytes = 3_000;
         });

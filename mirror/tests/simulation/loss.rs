@@ -21,7 +21,7 @@ fn what_no_replica_has_is_sent_again_to_the_next_leader() {
 
 #[test]
 fn what_no_replica_has_stands_there_once_though_the_centre_forgets_who_sent_it() {
-    for seed in 0..10 {
+    for seed in crate::seeds(0..10) {
         println!("seed {seed}");
         let mut world = World::new(seed, 1, Weather::CALM, |_| {});
         world.append(0, 10);
@@ -68,7 +68,7 @@ fn what_a_restored_gateway_takes_under_offsets_that_were_used_before_arrives() {
 
 #[test]
 fn what_takes_the_offsets_of_lost_records_arrives() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let mut world = World::new(seed, 1, Weather::CALM, |_| {});
         world.append(0, 10);
@@ -76,9 +76,9 @@ fn what_takes_the_offsets_of_lost_records_arrives() {
         let mut backup = world.back_up();
         world.append(0, 10);
         // Some of it may be acknowledged, and some of that written down.
-        world.run_until(20_000 + 400 * seed);
+        world.run_until(20_000 + 400 * (seed % 20));
         world.append(0, 10);
-        world.run_until(20_050 + 400 * seed);
+        world.run_until(20_050 + 400 * (seed % 20));
         backup.journal = world.journal.clone();
         world.restore(backup);
         world.append(0, 15);

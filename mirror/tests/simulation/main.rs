@@ -35,11 +35,8 @@ mod schemas;
 mod target;
 mod world;
 
-/// The seeds that `MIRROR_SEEDS=FIRST..END` names, or else the default ones.
-fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
-    let Ok(seeds) = std::env::var("MIRROR_SEEDS") else {
-        return default;
-    };
-    let (first, end) = seeds.split_once("..").expect("FIRST..END");
-    first.parse().expect("a seed")..end.parse().expect("a seed")
+/// The seeds of one test: `fixed`, or five times as many new ones.
+fn seeds(fixed: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let new_count = 5 * (fixed.end - fixed.start);
+    test_seeds::choose("MIRROR_SEEDS", fixed, new_count)
 }

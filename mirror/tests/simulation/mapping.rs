@@ -9,7 +9,7 @@ use crate::world::{Weather, World};
 
 #[test]
 fn partition_numbers_are_preserved_through_storms() {
-    for seed in 0..10 {
+    for seed in crate::seeds(0..10) {
         println!("seed {seed}");
         let world = World::after_storm(seed, PartitionMapping::Preserve);
         world.judge(&BTreeSet::new());
@@ -18,7 +18,7 @@ fn partition_numbers_are_preserved_through_storms() {
 
 #[test]
 fn records_go_by_key_through_storms() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let world = World::after_storm(seed, PartitionMapping::Key);
         world.judge_once();
@@ -35,7 +35,7 @@ fn a_change_of_the_mapping_between_starts_loses_and_doubles_nothing() {
         (sticky, key),
         (preserve, key),
     ] {
-        for seed in 0..4 {
+        for seed in crate::seeds(0..4) {
             println!("seed {seed}, {before:?} to {after:?}");
             let mut world = World::new(seed, 3, Weather::STORM, |options| {
                 options.mapping = before;

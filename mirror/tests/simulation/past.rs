@@ -282,9 +282,9 @@ fn a_restored_backlog_arrives_once_or_is_counted() {
 
 #[test]
 fn copies_that_run_at_once_send_their_common_backlog_once() {
-    for seed in 0..10 {
+    for seed in crate::seeds(0..10) {
         let (mut history, image) = with_backlog(seed, false);
-        history.run(1_000 + 50 * seed);
+        history.run(1_000 + 50 * (seed % 10));
         for number in 1..3 {
             let copy = history.first().copy(image.clone(), number);
             history.gateways.push(copy);
@@ -299,7 +299,7 @@ fn copy_beside_a_gap(seed: u64) {
     let (mut history, image) = with_backlog(seed, false);
     history.first().trim(0, 13);
     history.first().go_offline(0);
-    history.run(seed * 20);
+    history.run(seed % 500 * 20);
     let copy = history.first().copy(image, 1);
     history.gateways.push(copy);
     (history.removed, history.must_count) = ((4..14).collect(), false);
@@ -318,7 +318,7 @@ fn reissued_producer_id(seed: u64) {
     let empty = history.first().back_up();
     let next_producer = history.first().centre.next_producer;
     history.first().append(0, 3);
-    history.run(10_000 + seed);
+    history.run(10_000 + seed % 500);
     history.removed.extend(history.at_centre());
     let centre = &mut history.first().centre;
     centre.lose_end(TOPIC, 0, usize::MAX);

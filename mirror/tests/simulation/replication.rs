@@ -53,7 +53,7 @@ fn a_batch_that_only_the_leader_has_is_not_delivered() {
 
 #[test]
 fn clean_elections_lose_and_duplicate_nothing() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         storm(seed, |_| {}).judge(&BTreeSet::new());
     }
 }
@@ -69,7 +69,7 @@ fn a_centre_without_an_api_or_the_right_to_read_gets_each_record_once() {
         ],
         &[],
     ];
-    for seed in 0..10 {
+    for seed in crate::seeds(0..10) {
         for apis in missing {
             let world = storm(seed, |world| {
                 world.centre.missing_apis = apis.to_vec();
@@ -82,7 +82,7 @@ fn a_centre_without_an_api_or_the_right_to_read_gets_each_record_once() {
 
 #[test]
 fn a_lagging_centre_that_forgets_producers_loses_nothing() {
-    for seed in 0..15 {
+    for seed in crate::seeds(0..15) {
         let world = storm(seed, |world| {
             world.write_old(48 * 3_600_000);
             world.centre.faults.forget_producers = 200;

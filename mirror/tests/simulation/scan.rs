@@ -30,7 +30,7 @@ fn before_a_long_scan(seed: u64) -> World {
 #[test]
 fn a_long_scan_ends_whatever_the_watchdog_and_the_link_do() {
     let mut landed = 0;
-    for seed in 0..8 {
+    for seed in crate::seeds(0..8) {
         for cut_every_ms in [0, 60_000] {
             println!("seed {seed}, a cut every {cut_every_ms} ms");
             let mut world = before_a_long_scan(seed);

@@ -10,7 +10,7 @@ use crate::world::{TOPIC, Weather, World};
 
 #[test]
 fn a_recreated_target_topic_gets_what_was_not_acknowledged() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let mut world = World::new(seed, 1, Weather::STORM, |options| {
             options.batch_bytes = 3_000;
@@ -39,7 +39,7 @@ fn a_recreated_target_topic_gets_what_was_not_acknowledged() {
 
 #[test]
 fn a_target_that_is_made_anew_with_fewer_partitions_takes_all_keys() {
-    for seed in 0..20 {
+    for seed in crate::seeds(0..20) {
         println!("seed {seed}");
         let mut world = World::new(seed, 3, Weather::STORM, |options| {
             options.mapping = PartitionMapping::Key;

@@ -56,7 +56,7 @@ fn writers_that_replay_from_old_checkpoints_and_race_each_other_store_everything
     let mut processor = processor(Place::Topic, &body);
     let copies = |(index, value): (usize, &&'_ str)| vec![(*value).to_owned(); index % 3];
     let expected: Vec<String> = values.iter().enumerate().flat_map(copies).collect();
-    for seed in 1..40_i64 {
+    for seed in test_seeds::shifted(1..40).map(u64::cast_signed) {
         let mut state = seed;
         let mut random = |below: i64| {
             state = (state * 48_271) % 0x7fff_ffff;
