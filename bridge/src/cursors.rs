@@ -441,6 +441,21 @@ impl Cursors {
         })
     }
 
+    /// Asserts that the offsets of a partition fit those of its messages in the queue.
+    pub(super) fn check_invariants(&self, key: SourceKey, queued: &[i64]) {
+        let Some(source) = self.sources.get(&key) else {
+            return;
+        };
+        let first = queued.first().copied().unwrap_or(source.read_offset);
+        assert!(
+            source.queued == queued.len()
+                && queued.is_sorted()
+                && source.cursor <= first
+                && source.stored_offset <= source.deferred.first_or(source.cursor),
+            "[bridge cursor] {queued:?} are queued: {source:?}"
+        );
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = SourceKey> {
         self.sources.keys().copied()
     }

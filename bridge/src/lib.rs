@@ -12,6 +12,7 @@
 mod cursors;
 mod deferred;
 mod denials;
+mod invariants;
 pub mod limits;
 mod refusal;
 mod stored;

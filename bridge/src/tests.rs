@@ -162,8 +162,10 @@ impl World {
         for step in 1..=seconds * 200 {
             self.now.monotonic += STEP;
             self.read();
+            self.forwarder.check_invariants();
             if self.now.monotonic >= self.connect_at {
                 self.exchange();
+                self.forwarder.check_invariants();
             }
             if let Some(letters) = self.forwarder.dead_letters() {
                 self.forwarder.handle_dead_letters(letters.messages.len());
@@ -178,6 +180,7 @@ impl World {
                     self.stored.extend(value.map(|value| (key, value)));
                 }
                 self.forwarder.handle_saved(&saves);
+                self.forwarder.check_invariants();
             }
         }
     }
@@ -324,4 +327,31 @@ fn a_missing_acknowledgement_is_overdue_later_for_a_large_message() {
         world.now.monotonic = due;
         assert!(world.forwarder.is_overdue(&world.now));
     }
+}
+
+#[test]
+fn each_invariant_fails_on_a_corrupt_state() {
+    let check = |corrupt: fn(&mut Forwarder), invariant: &str| {
+        let mut world = World::new(1, ForwardOptions::default());
+        (0..3).for_each(|_| world.append(0, "a", 10));
+        world.read();
+        world.forwarder.check_invariants();
+        corrupt(&mut world.forwarder);
+        let check = std::panic::AssertUnwindSafe(|| world.forwarder.check_invariants());
+        let panic = std::panic::catch_unwind(check).unwrap_err();
+        assert!(panic.downcast_ref::<String>().unwrap().contains(invariant));
+    };
+    check(
+        |bridge| bridge.cursors.pass(key(0), 0, None),
+        "[bridge cursor]",
+    );
+    check(|bridge| bridge.queue_bytes -= 1, "[bridge memory]");
+    check(
+        |bridge| bridge.set_state(0, super::State::Sent),
+        "[bridge window]",
+    );
+    check(
+        |bridge| bridge.set_state(0, super::State::Refused),
+        "[bridge letters]",
+    );
 }

@@ -93,6 +93,11 @@ impl Window {
         self.sent.len()
     }
 
+    /// The numbers of the messages in flight.
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.sent.iter().map(|sent| sent.number)
+    }
+
     /// Lets the next message be alone in flight, if nothing is in flight now.
     pub(super) fn make_alone(&mut self) -> bool {
         if self.sent.is_empty() {

@@ -34,6 +34,7 @@ mod divergence;
 mod drive;
 mod fetching;
 mod inlet;
+mod invariants;
 mod options;
 mod records;
 mod returned;

@@ -9,7 +9,7 @@
 //!                   batches are sent in their order, a batch only when its intent is durable. 3.
 //!                   nothing is sent again before everything sent was answered or its connection is
 //!                   gone. 4. a sequence number that the centre may have stored is never used for
-//!                   another record.
+//!                   another record. `invariants` asserts all four.
 //! Source            KIP-98: a leader recognises the last five batches of a producer.
 
 use std::collections::VecDeque;
@@ -32,6 +32,7 @@ mod destination;
 mod due;
 mod durability;
 mod inheritance;
+mod invariants;
 mod oversize;
 mod receipts;
 mod recovery;
@@ -178,6 +179,8 @@ pub(crate) struct Lane {
     replaying: Option<Box<replay::Replaying>>,
     /// What is left after a tail check is cut anew.
     pub(crate) must_recut: bool,
+    /// Only [`Lane::check_invariants`] reads this.
+    abandoned_sequences: Option<invariants::AbandonedSequences>,
     /// Tail checks since the last acknowledgement that came of a refusal.
     pub(crate) checks: u32,
     /// An InitProducerId is under way.
@@ -228,6 +231,7 @@ impl Lane {
             inheritance: Inheritance::default(),
             replaying: None,
             must_recut: false,
+            abandoned_sequences: None,
             checks: 0,
             is_asking: false,
             durability: durability::Durability::new(progress.cursor),

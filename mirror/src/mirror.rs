@@ -5,6 +5,7 @@
 //! What it is not    the rules of a lane (`lane`), of connections (`link`) or of the tail (`tail`).
 //! Invariants        1. after each input every lane that it touches is driven until it waits for
 //!                   something. 2. outputs are bounded by lanes and connections.
+//!                   [`Mirror::check_invariants`] asserts both.
 //! Reading order     [`Mirror::new`], the inputs, then `drive` and `pump`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,6 +36,7 @@ mod drive;
 mod expiry_checks;
 mod heartbeat;
 mod idle_checks;
+mod invariants;
 mod inventory;
 mod place;
 mod range;
@@ -483,7 +485,9 @@ impl Mirror {
             && let Some(lane) = self.lanes.get_mut(&key)
         {
             lane.handle_written(now, is_durable);
-            self.due.insert(key);
+            if !planted!(ForgetsWrittenLane) {
+                self.due.insert(key);
+            }
         }
         self.drive(now);
     }

@@ -40,6 +40,22 @@ pub enum Bug {
     DownlinkTrustsOffset,
     /// The downlink keeps a cursor that is ahead of the local log.
     DownlinkIgnoresEpochEnd,
+    /// The downlink does not count its appends, so they have no bound.
+    DownlinkMiscountsAppends,
+    /// Intents are given up, and their batches are kept.
+    KeepsBatchesWithoutIntents,
+    /// A batch is sent before its intent is durable.
+    SendsBeforeIntent,
+    /// The newest waiting batch is sent first.
+    SendsNewestFirst,
+    /// A refused batch is sent again while later ones await their response.
+    ResendsWhileUnanswered,
+    /// Batches that the centre may have stored are split under the same producer id.
+    ReusesDoubtfulSequences,
+    /// The end of a write does not drive its lane.
+    ForgetsWrittenLane,
+    /// Any number of lanes read at once.
+    IgnoresReadLimit,
 }
 
 thread_local! {

@@ -399,7 +399,7 @@ impl Downlink {
             },
         };
         inlet.appending = Some(Appending { taken, bytes });
-        self.appends += 1;
+        self.appends += usize::from(!planted!(DownlinkMiscountsAppends));
         self.outputs.push_back(output);
     }
 

@@ -167,6 +167,8 @@ impl Lane {
     pub(crate) fn follow(&mut self, now: &Now, last_sequence: i32, next_offset: i64, end: i64) {
         let common_end = self.common_end();
         self.recut(now);
+        // The centre has said where the sequences end.
+        self.abandoned_sequences = None;
         self.progress.next_sequence = sequence::advance(last_sequence, 1);
         self.progress.acknowledged_offset = Some(end.saturating_sub(1));
         self.advance_cursor(now, next_offset.min(common_end));

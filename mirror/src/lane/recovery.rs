@@ -102,6 +102,7 @@ impl Lane {
     pub(crate) fn recut(&mut self, now: &Now) {
         self.must_recut = false;
         self.forget_losses();
+        self.note_abandoned_sequences();
         if let Some(first) = self.progress.in_flight.front() {
             self.progress.next_sequence = first.first_sequence;
             // A gap that the first one announces must be announced again.
@@ -114,7 +115,9 @@ impl Lane {
             }
         }
         self.progress.in_flight.clear();
-        self.batches.clear();
+        if !planted!(KeepsBatchesWithoutIntents) {
+            self.batches.clear();
+        }
         self.read_offset = self.progress.cursor;
         self.linger_until = Some(now.monotonic);
         self.touch();

@@ -66,7 +66,7 @@ impl Verdict {
 impl Lane {
     /// What to do about refusals, once nothing is outstanding.
     pub(crate) fn poll_verdict(&self, now: &Now) -> Option<(Verdict, ErrorCode, String)> {
-        if !self.has_failed() || self.outstanding() > 0 {
+        if !self.has_failed() || (self.outstanding() > 0 && !planted!(ResendsWhileUnanswered)) {
             return None;
         }
         let has_overtaken = self.has_overtaken();

@@ -144,13 +144,15 @@ impl Lane {
         if !is_flowing || !has_waited || is_probing || self.has_failed() || self.is_unconfirmed() {
             return None;
         }
-        let place = self
-            .batches
-            .iter()
-            .position(|batch| batch.state == BatchState::Waiting)?;
+        let is_waiting = |batch: &Batch| batch.state == BatchState::Waiting;
+        let place = match planted!(SendsNewestFirst) {
+            true => self.batches.iter().rposition(is_waiting)?,
+            false => self.batches.iter().position(is_waiting)?,
+        };
         let batch = self.batches.get(place)?;
         self.progress.producer?;
-        let is_ready = batch.bytes.is_some() && self.durability.is_durable(batch.version);
+        let is_durable = self.durability.is_durable(batch.version) || planted!(SendsBeforeIntent);
+        let is_ready = batch.bytes.is_some() && is_durable;
         let unanswered = self.outstanding();
         (is_ready && unanswered < self.in_flight_max(now)).then_some(place)
     }
@@ -252,6 +254,7 @@ impl Lane {
         self.plan_cursor_write(now);
         self.is_proven = true;
         self.checks = 0;
+        self.abandoned_sequences = None;
         self.forget_losses();
         self.refused = Refused::default();
         self.retry_at = None;

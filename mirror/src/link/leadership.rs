@@ -17,6 +17,14 @@ impl Link {
             .map(|(id, _)| *id)
             .collect()
     }
+
+    /// The requests that await their response.
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = (ConnectionId, &Purpose)> {
+        self.connections.iter().flat_map(|(id, connection)| {
+            let pending = connection.pending.iter();
+            pending.map(|request| (*id, &request.purpose))
+        })
+    }
 }
 
 fn concerns(purpose: &Purpose, source: SourceKey) -> bool {

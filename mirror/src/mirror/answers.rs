@@ -355,7 +355,8 @@ impl Mirror {
                           request size limit of the centre";
             self.narrow(lane, reason);
         }
-        let must_renew = must_renew || (lane.must_recut && lane.is_in_doubt());
+        let is_in_doubt = lane.is_in_doubt() && !planted!(ReusesDoubtfulSequences);
+        let must_renew = must_renew || (lane.must_recut && is_in_doubt);
         let has_landed = lane.has_landed();
         if lane.must_recut {
             lane.recut(now);

@@ -392,7 +392,8 @@ impl Mirror {
         // Reads under way become batches, and so will this one.
         let coming = (self.reads + 1).saturating_mul(self.options.batch_bytes);
         let is_alone = kept == 0 && self.reads == 0;
-        self.reads < READS_MAX && (is_alone || kept.saturating_add(coming) <= limit)
+        let has_slot = self.reads < READS_MAX || planted!(IgnoresReadLimit);
+        has_slot && (is_alone || kept.saturating_add(coming) <= limit)
     }
 
     /// A read waits for a download. Other lanes get its slot until [`Mirror::resume_read`].

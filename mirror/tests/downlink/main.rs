@@ -122,6 +122,7 @@ impl World {
     fn input(&mut self, input: impl FnOnce(&mut Downlink, &Now)) {
         let now = self.now();
         input(&mut self.downlink, &now);
+        self.downlink.check_invariants();
         while let Some(output) = self.downlink.poll_output() {
             let task = match output {
                 DownlinkOutput::Link(Output::Connect { connection, .. }) => {

@@ -91,9 +91,13 @@ fn every_record_comes_once_whichever_side_is_restored() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::DownlinkTrustsOffset, Bug::DownlinkIgnoresEpochEnd] {
+    for (bug, check) in [
+        (Bug::DownlinkTrustsOffset, "[loss]"),
+        (Bug::DownlinkIgnoresEpochEnd, "[loss]"),
+        (Bug::DownlinkMiscountsAppends, "[downlink appends]"),
+    ] {
         plant(Some(bug));
-        let found = (0..200).find(|seed| failure(*seed).is_some_and(|one| one.contains("[loss]")));
+        let found = (0..200).find(|seed| failure(*seed).is_some_and(|one| one.contains(check)));
         plant(None);
         println!("{bug:?}: seed {found:?}");
         assert!(found.is_some(), "{bug:?} was not found");

@@ -18,6 +18,7 @@ mod cost;
 mod damage;
 mod delivery;
 mod identity;
+mod invariants;
 mod limits;
 mod link;
 mod loss;

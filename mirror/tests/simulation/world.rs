@@ -314,6 +314,10 @@ impl World {
     }
 
     pub(crate) fn carry_out(&mut self) {
+        // The check visits every lane, which the tests of cost with thousands cannot afford.
+        if self.sources.len() <= 20 {
+            self.mirror.check_invariants();
+        }
         while let Some(output) = self.mirror.poll_output() {
             self.carry_out_one(output);
         }

@@ -273,6 +273,7 @@ impl Runner {
     pub(super) fn input(self: &Rc<Self>, input: impl FnOnce(&mut Mirror, &Now)) {
         let mut mirror = self.mirror.borrow_mut();
         input(&mut mirror, &now(&self.world, &self.process));
+        mirror.check_invariants();
         let outputs: Vec<Output> = std::iter::from_fn(|| mirror.poll_output()).collect();
         while let Some(warning) = mirror.poll_warning() {
             let node = self.process.node;

@@ -1,0 +1,88 @@
+//! The invariants of a mirror, as assertions. The simulators check them after each input.
+
+use std::collections::BTreeMap;
+
+use super::Mirror;
+use crate::lane::Lane;
+use crate::limits::READS_MAX;
+use crate::link::Purpose;
+use crate::output::Output;
+use crate::progress::LaneKey;
+use crate::time::Now;
+
+impl Mirror {
+    /// Asserts the invariants of the mirror and of its lanes. Call it before the outputs are taken.
+    ///
+    /// * `[mirror driven]` A lane that can write or send does so, or is in a queue for it.
+    /// * `[mirror outputs]` A lane has one read, one write and one dead letter at a time, and the
+    ///   reads of all lanes are bounded.
+    /// * `[lane batches]` Each intent has its batch, and the intents cover consecutive offsets.
+    /// * `[lane intent]`, `[lane order]` Batches are sent in order, after their intents are durable.
+    /// * `[lane resend]` A batch counts as sent exactly while one request on the link carries it.
+    /// * `[lane sequence]` A sequence that the centre may have stored gets no other record.
+    ///
+    /// # Panics
+    /// If an invariant is broken, with its name.
+    pub fn check_invariants(&self) {
+        let mut unanswered: BTreeMap<LaneKey, Vec<i64>> = BTreeMap::new();
+        for (_, purpose) in self.link.unanswered() {
+            if let Purpose::Produce(batches, _) = purpose {
+                for (key, first_offset) in batches {
+                    unanswered.entry(*key).or_default().push(*first_offset);
+                }
+            }
+        }
+        for lane in self.lanes.values() {
+            let mut offsets = unanswered.remove(&lane.key).unwrap_or_default();
+            // After a change of the leader, the requests may be on two connections.
+            offsets.sort_unstable();
+            lane.check_invariants(&offsets);
+            self.check_driven(lane);
+        }
+        self.check_outputs();
+    }
+
+    fn check_driven(&self, lane: &Lane) {
+        if self.due.contains(&lane.key) {
+            return;
+        }
+        // A pause that has ended since the last timeout still has its timer.
+        let now = Now {
+            monotonic: self.last_timeout,
+            ..self.last_now
+        };
+        assert!(
+            !lane.has_unstarted_write(&now),
+            "[mirror driven] an intent is not being written: {lane:?}"
+        );
+        let can_send = !self.was_shut && lane.next_to_send(&now).is_some();
+        if let Some(leader) = self.leader_of(lane).filter(|_| can_send) {
+            let queue = self.ready.0.get(&leader);
+            assert!(
+                queue.is_some_and(|queue| queue.contains(&(lane.priority, lane.key))),
+                "[mirror driven] a batch is not queued for {leader:?}: {lane:?}"
+            );
+        }
+    }
+
+    fn check_outputs(&self) {
+        assert!(
+            self.reads <= READS_MAX,
+            "[mirror outputs] {} reads are in progress",
+            self.reads
+        );
+        let mut seen = Vec::new();
+        for output in &self.outputs {
+            if let Output::Read { lane, .. }
+            | Output::DeadLetter { lane, .. }
+            | Output::Write {
+                lane: Some(lane), ..
+            } = output
+            {
+                let kind = (*lane, std::mem::discriminant(output));
+                assert!(!seen.contains(&kind), "[mirror outputs] twice: {output:?}");
+                seen.push(kind);
+            }
+        }
+    }
+}
