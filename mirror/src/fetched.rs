@@ -1,18 +1,58 @@
 //! The records in the centre's response to a fetch of one partition.
 
+use std::time::Duration;
+
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 
+use crate::limits::{RETRY_PAUSE, THROTTLE_MAX};
+
+/// What a lane or a query reports while [`is_withheld`] holds.
+pub(crate) const WITHHELD: &str =
+    "the centre returns no records for a fetch; it may be throttling, or reading tiered storage";
+
+/// Whether a response has no error, no records, and no proof that the log ends at `offset`.
+///
+/// Such a response says nothing about the records. A throttled fetch is empty (KIP-219), and so is
+/// one that an object store has not served in time (KIP-405). Compaction is no explanation, because
+/// it keeps the last batch that it has cleaned.
+pub(crate) fn is_withheld(response: &FetchResponse<'_>, offset: i64) -> bool {
+    let mut partitions = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions);
+    response.error_code.is_none()
+        && partitions.next().is_none_or(|partition| {
+            let records = partition.records.as_ref();
+            let is_empty = records.is_none_or(|records| records.contiguous().is_empty());
+            let is_at_end = partition.high_watermark == offset && response.throttle_time_ms <= 0;
+            partition.error_code.is_none() && is_empty && !is_at_end
+        })
+}
+
+/// The pause that a response asks for (KIP-219).
+pub(crate) fn throttle_time(throttle_time_ms: i32) -> Duration {
+    Duration::from_millis(u64::try_from(throttle_time_ms).unwrap_or(0)).min(THROTTLE_MAX)
+}
+
+/// The pause before a fetch is repeated whose records were withheld `count` times in a row.
+pub(crate) fn withheld_pause(response: &FetchResponse<'_>, count: u32) -> Duration {
+    let (first, longest) = RETRY_PAUSE;
+    let pause = first.saturating_mul(2_u32.saturating_pow(count.saturating_sub(1)));
+    (pause.min(longest)).max(throttle_time(response.throttle_time_ms))
+}
+
 /// Calls `visit` with each record from `offset` on, markers included, until it returns false.
 /// Returns where the next fetch starts.
 ///
-/// Errors: the centre's, or `CorruptMessage` for a batch that cannot be read.
+/// Errors: the centre's, `OffsetNotAvailable` if there are no records, or `CorruptMessage` for a
+/// batch that cannot be read.
 pub(crate) fn visit_records(
     response: &FetchResponse<'_>,
     offset: i64,
-    mut visit: impl FnMut(&Record<'_>) -> bool,
+    mut visit: impl FnMut(&BatchHeader, &Record<'_>) -> bool,
 ) -> Result<i64, ErrorCode> {
     succeeded(response.error_code)?;
     let mut partitions = response.responses.iter().flat_map(|one| &one.partitions);
@@ -21,10 +61,7 @@ pub(crate) fn visit_records(
     let bytes = partition.records.as_ref().map(|one| one.contiguous());
     let mut rest: &[u8] = bytes.as_ref().map_or(&[], AsRef::as_ref);
     if rest.is_empty() {
-        // A throttled fetch is empty too (KIP-219). Otherwise compaction has left nothing.
-        let is_compacted = partition.high_watermark > offset && response.throttle_time_ms <= 0;
-        let end = is_compacted.then_some(partition.high_watermark);
-        return end.ok_or(ErrorCode::OffsetNotAvailable);
+        return Err(ErrorCode::OffsetNotAvailable);
     }
     let (mut next, mut scratch) = (offset, Vec::new());
     // The last batch may be incomplete.
@@ -32,7 +69,7 @@ pub(crate) fn visit_records(
         let records = view.records(&DecompressLimits::default(), &mut scratch);
         for record in records.map_err(|_| ErrorCode::CorruptMessage)? {
             let record = record.map_err(|_| ErrorCode::CorruptMessage)?;
-            if record.offset >= offset && !visit(&record) {
+            if record.offset >= offset && !visit(view.header(), &record) {
                 return Ok(record.offset.saturating_add(1));
             }
         }

@@ -86,6 +86,17 @@ pub const LOSS_SEARCH_BYTES: usize = 1 << 20;
 /// Failed fetches of one receipt check. At the bound: it ends with a warning, and the lane sends.
 pub const RECEIPT_FETCHES_FAILED_MAX: u32 = 8;
 
+/// Time for which the centre may hold a fetch of records that it is known to have. With tiered
+/// storage, Kafka returns nothing unless it can read them from its object store in that time.
+pub const FETCH_WAIT: Duration = Duration::from_secs(10);
+
+/// Empty fetches in a row after which a precautionary check ends without a result, so that new
+/// records are not delayed any longer. The pauses between them add up to 13 seconds.
+pub const EMPTY_FETCHES_MAX: u32 = 8;
+
+/// The same for a check that decides which records are sent again: more than four minutes.
+pub const DECISIVE_EMPTY_FETCHES_MAX: u32 = 16;
+
 /// Time for which the centre must deny that a target exists before its records count as lost.
 pub const TARGET_ABSENCE_TIME: Duration = Duration::from_secs(10);
 
@@ -118,7 +129,10 @@ pub const VERIFY_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs of offsets in one response to `sluice mirror verify`. At the bound: the response ends.
 pub const VERIFY_RUNS_MAX: usize = 8192;
 
-/// Source offsets that `sluice mirror verify` compares at once, two bits each. At the bound: it
+/// Fingerprints of the centre's records in one such response. At the bound: the response ends.
+pub const VERIFY_FINGERPRINTS_MAX: usize = 1 << 15;
+
+/// Source offsets that `sluice mirror verify` compares at once, four bits each. At the bound: it
 /// reads the target again for the rest.
 pub const VERIFY_PASS_OFFSETS: i64 = 1 << 26;
 

@@ -7,17 +7,21 @@
 //!
 //! Invariants        1. only a log that ends before the newest receipt, or another writer's record
 //!                      or a placeholder in its place, is a loss. Retention and compaction are not.
-//!                   2. a search that is cut short reports too much as lost, never too little.
+//!                   2. a search that is refused or too long reports too much as lost.
+//!                   3. a fetch that fails or is empty shows no loss.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use kafka_lite::api::describe_producers::DescribeProducersResponse;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::Record;
 
-use crate::fetched::{is_lost, visit_records};
-use crate::limits::{LOSS_SEARCH_BYTES, RECEIPT_FETCHES_FAILED_MAX};
+use crate::fetched::{is_lost, is_withheld, visit_records, withheld_pause};
+use crate::limits::{
+    DECISIVE_EMPTY_FETCHES_MAX, EMPTY_FETCHES_MAX, LOSS_SEARCH_BYTES, RECEIPT_FETCHES_FAILED_MAX,
+};
 use crate::output::ConnectionId;
 use crate::progress::{Progress, Receipt, Receipts, Target};
 use crate::sequence;
@@ -77,6 +81,8 @@ pub(crate) struct ReceiptCheck {
     pub(crate) connection: ConnectionId,
     pub(crate) target: Target,
     pub(crate) failed_fetches: u32,
+    /// Fetches in a row whose records the centre has withheld.
+    empty_fetches: u32,
     /// The target is another log than the receipts', which may hold copies at any offsets.
     is_replaced: bool,
     /// The target offsets at which acknowledged records may remain.
@@ -101,6 +107,7 @@ impl ReceiptCheck {
             connection,
             target,
             failed_fetches: 0,
+            empty_fetches: 0,
             is_replaced,
             bounds: 0..i64::MAX,
             probed_from: 0,
@@ -175,6 +182,25 @@ impl ReceiptCheck {
         self.window.is_empty().then(|| self.conclude(receipts))
     }
 
+    /// The offset that the present step fetches, if it is a fetch.
+    pub(crate) const fn fetch_offset(&self) -> Option<i64> {
+        match self.step {
+            Step::Probe(receipt) => Some(receipt.target_offset),
+            Step::Scan(offset) => Some(offset),
+            Step::Describe | Step::End | Step::Start => None,
+        }
+    }
+
+    /// The pause before the step is repeated, if the response to its fetch proves nothing.
+    pub(crate) fn count_withheld(&mut self, response: &FetchResponse<'_>) -> Option<Duration> {
+        if !is_withheld(response, self.fetch_offset()?) {
+            self.empty_fetches = 0;
+            return None;
+        }
+        self.empty_fetches += 1;
+        Some(withheld_pause(response, self.empty_fetches))
+    }
+
     /// `source_offset` recognises the lane's records.
     pub(crate) fn handle_fetched(
         &mut self,
@@ -185,7 +211,7 @@ impl ReceiptCheck {
         match self.step {
             Step::Probe(receipt) => {
                 let mut is_own = None;
-                visit_records(response, receipt.target_offset, |record| {
+                visit_records(response, receipt.target_offset, |_, record| {
                     let is_there = record.offset == receipt.target_offset;
                     is_own = is_there.then(|| source_offset(record).is_some());
                     false
@@ -198,7 +224,7 @@ impl ReceiptCheck {
             Step::Scan(offset) => {
                 // A batch in flight may have arrived after the loss.
                 let acknowledged_end = receipts.newest().map_or(0, |one| one.end_offset);
-                let next = visit_records(response, offset, |record| {
+                let next = visit_records(response, offset, |_, record| {
                     let is_within = record.offset < self.window.end;
                     let own = source_offset(record).filter(|own| *own < acknowledged_end);
                     if let Some(own) = own.filter(|_| is_within) {
@@ -248,12 +274,28 @@ impl ReceiptCheck {
     /// The request may succeed later.
     pub(crate) fn handle_failed(&mut self) {
         self.is_sent = false;
-        self.failed_fetches += u32::from(matches!(self.step, Step::Probe(_) | Step::Scan(_)));
+        self.failed_fetches += u32::from(self.fetch_offset().is_some());
     }
 
     /// Whether new records have waited long enough for a batch that cannot be downloaded.
-    pub(crate) const fn is_exhausted(&self) -> bool {
-        self.failed_fetches >= RECEIPT_FETCHES_FAILED_MAX
+    pub(crate) fn is_exhausted(&self, receipts: &Receipts) -> bool {
+        let empty_fetches_max = match self.has_found_loss(receipts) {
+            true => DECISIVE_EMPTY_FETCHES_MAX,
+            false => EMPTY_FETCHES_MAX,
+        };
+        self.failed_fetches >= RECEIPT_FETCHES_FAILED_MAX || self.empty_fetches >= empty_fetches_max
+    }
+
+    /// The outcome of an exhausted check. Only receipts that the target's end or another writer's
+    /// record has refuted are void, also in a cluster that may be a copy of the earlier one.
+    pub(crate) fn give_up(&self, receipts: &Receipts) -> Outcome {
+        match receipts.newest() {
+            _ if self.survivor.is_some() => self.conclude(receipts),
+            Some(newest) if newest.target_offset >= self.bounds.end => {
+                Outcome::Lost(Truncation::at(receipts, self.bounds.end, false))
+            }
+            Some(_) | None => Outcome::Intact,
+        }
     }
 
     /// The centre does not support or allow the request.
@@ -273,8 +315,11 @@ impl ReceiptCheck {
         let is_estimate = !matches!(self.step, Step::Scan(_));
         let mut lost = Truncation::at(receipts, self.probed_from, is_estimate);
         if let Some(survivor) = self.survivor {
-            // After a replay, a record of the earlier pass says nothing of the replayed ones.
-            lost.first_offset = survivor.end_offset.min(void.end_offset);
+            // A record from before a replay, or from before the gateway was restored, may have a
+            // higher source offset than the receipt that follows it.
+            let mut all = receipts.list.iter().filter(|_| !self.is_replaced);
+            let next = all.find(|receipt| receipt.target_offset >= survivor.target_offset);
+            lost.first_offset = survivor.end_offset.min(next.unwrap_or(&void).end_offset);
             lost.survivor = Some(survivor.target_offset);
         }
         Outcome::Lost(lost)

@@ -10,22 +10,30 @@
 //!                   and sequences belong together. 4. only a fetch proves delivery:
 //!                   DescribeProducers also shows batches that no follower has yet. 5. only records
 //!                   under the lane's producer id and epoch prove it: a copy of this directory may
-//!                   have other records at the same source offsets.
+//!                   have other records at the same source offsets. For a centre that returns no
+//!                   producer ids, see `anonymous`. 6. an empty fetch proves nothing.
 //! Source            KIP-664 (DescribeProducers); Fetch 4–17; ListOffsets 1–10.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kafka_lite::api::describe_producers::{DescribeProducersResponse, ProducerState};
 use kafka_lite::api::fetch::{FetchResponse, PartitionData};
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 
 use crate::batching::lane_of;
-use crate::limits::{BACKLOG_SEARCH_BYTES, TAIL_FETCH_BYTES};
+use crate::fetched::{is_withheld, withheld_pause};
+use crate::limits::{
+    BACKLOG_SEARCH_BYTES, DECISIVE_EMPTY_FETCHES_MAX, EMPTY_FETCHES_MAX, FETCH_WAIT,
+    TAIL_FETCH_BYTES,
+};
 use crate::origin::Site;
-use crate::progress::{LaneKey, Progress, Receipt};
+use crate::progress::{Intent, LaneKey, Progress, Receipt};
 use crate::sequence;
+
+mod anonymous;
 
 /// What was found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +66,8 @@ pub(crate) enum Question {
 pub(crate) enum TailFault {
     /// Ask again, perhaps elsewhere.
     Again(ErrorCode),
+    /// The centre has returned no records: repeat the fetch after this pause.
+    Withheld(Duration),
 }
 
 /// A tail check under way.
@@ -97,6 +107,9 @@ pub(crate) struct Tail {
     next_offset: Option<i64>,
     /// The last record of a batch in flight that the scan saw.
     pub(crate) receipt: Option<Receipt>,
+    /// Fetches in a row whose records the centre has withheld.
+    empty_fetches: u32,
+    anonymous: anonymous::AnonymousRecords,
 }
 
 impl Tail {
@@ -120,6 +133,8 @@ impl Tail {
             foreign_sequence: None,
             next_offset: None,
             receipt: None,
+            empty_fetches: 0,
+            anonymous: anonymous::AnonymousRecords::default(),
         }
     }
 
@@ -153,6 +168,15 @@ impl Tail {
     /// Bytes to ask for in the next fetch.
     pub(crate) fn fetch_bytes(&self) -> i32 {
         self.search_bytes.unwrap_or(TAIL_FETCH_BYTES)
+    }
+
+    /// How long the centre may hold the next fetch. The first one does not wait: at the end of the
+    /// log, that would delay every resend.
+    pub(crate) fn fetch_wait(&self) -> Duration {
+        match self.empty_fetches > 0 || self.end_offset.is_some() {
+            true => FETCH_WAIT,
+            false => Duration::ZERO,
+        }
     }
 
     /// DescribeProducers was answered.
@@ -232,6 +256,8 @@ impl Tail {
     /// `None` where they may be those of another process, or nothing is scanned yet.
     pub(crate) fn take_found(&mut self) -> Option<(BTreeSet<i64>, i64)> {
         match self.question {
+            // A later scan must see these records again.
+            _ if self.anonymous.has_unproven() => None,
             Question::Fetch(next_offset) if !self.is_foreign() && !self.is_search() => {
                 Some((std::mem::take(&mut self.landed), next_offset))
             }
@@ -283,6 +309,10 @@ impl Tail {
         if !response.error_code.is_none() {
             return Err(TailFault::Again(response.error_code));
         }
+        if is_withheld(response, offset) {
+            return self.handle_withheld(response);
+        }
+        self.empty_fetches = 0;
         let partitions = response.responses.iter();
         let partition = only(partitions.flat_map(|topic| &topic.partitions), |one| {
             one.error_code
@@ -305,6 +335,9 @@ impl Tail {
             self.question = Question::Describe;
             return Ok(None);
         }
+        if self.anonymous.is_undecidable() || (next >= end && self.anonymous.has_unproven()) {
+            return Ok(Some(Landed::Unknown));
+        }
         let is_search_over = self
             .search_bytes
             .is_some_and(|left| left <= 0 || self.has_seen_copy);
@@ -313,6 +346,24 @@ impl Tail {
         }
         self.question = Question::Fetch(next);
         Ok(None)
+    }
+
+    fn handle_withheld(
+        &mut self,
+        response: &FetchResponse<'_>,
+    ) -> Result<Option<Landed>, TailFault> {
+        self.empty_fetches += 1;
+        let limit = match self.is_search() {
+            true => EMPTY_FETCHES_MAX,
+            false => DECISIVE_EMPTY_FETCHES_MAX,
+        };
+        match self.empty_fetches < limit {
+            true => Err(TailFault::Withheld(withheld_pause(
+                response,
+                self.empty_fetches,
+            ))),
+            false => Ok(Some(Landed::Unknown)),
+        }
     }
 
     /// Looks through fetched batches; returns the next offset, or `None` if they cannot be read.
@@ -324,7 +375,7 @@ impl Tail {
         offset: i64,
     ) -> Option<i64> {
         let Some(records) = &partition.records else {
-            return Some(offset.max(partition.high_watermark));
+            return Some(offset);
         };
         let bytes = records.contiguous();
         let mut rest = bytes.as_ref();
@@ -343,9 +394,10 @@ impl Tail {
             let is_own = writers.is_some_and(|(writer, own)| {
                 writer.id == own.id && (writer.epoch == own.epoch || planted!(TrustsOtherEpochs))
             });
+            let is_anonymous = view.header().producer().is_none();
             if is_own {
                 self.scanned_sequence = Some(view.header().last_sequence());
-            } else if lane.source.is_retry() {
+            } else if lane.source.is_retry() && !is_anonymous {
                 // The key does not say which lane of a retry a record belongs to.
                 continue;
             }
@@ -354,6 +406,12 @@ impl Tail {
                 .ok()?
             {
                 let record = record.ok()?;
+                if is_anonymous
+                    && (self.take_anonymous((site, lane), progress, &record)
+                        || lane.source.is_retry())
+                {
+                    continue;
+                }
                 // Another lane of the source may write into the same partition. Under our own
                 // producer id the key is not asked, since its schema id may have been translated.
                 let lanes = progress.lanes;
@@ -388,6 +446,37 @@ impl Tail {
         Some(next)
     }
 
+    /// Takes a record without a producer id. Returns whether it has the origin of a batch in flight.
+    fn take_anonymous(
+        &mut self,
+        (site, lane): (&Site, &LaneKey),
+        progress: &Progress,
+        record: &Record<'_>,
+    ) -> bool {
+        let origin = crate::origin::origins(record.headers).last();
+        let Some(offset) = origin
+            .filter(|origin| site.has_written(origin) && origin.source == lane.source)
+            .map(|origin| origin.offset)
+        else {
+            return false;
+        };
+        let mut intents = progress.in_flight.iter();
+        let covers = |intent: &&Intent| (intent.first_offset..intent.end_offset).contains(&offset);
+        let Some(intent) = intents.find(covers) else {
+            return false;
+        };
+        let is_of_lane = progress.lanes <= 1
+            || (!lane.source.is_retry()
+                && lane_of(record.key, &lane.source, progress.lanes) == lane.lane);
+        if !is_of_lane {
+            self.anonymous.add_doubtful(intent);
+        } else if self.anonymous.add(intent, offset, record.timestamp) {
+            self.landed.insert(intent.first_offset);
+            self.receipt = Some(Receipt::new(offset + 1, record.offset));
+        }
+        true
+    }
+
     /// Notes a record with this source offset; `batch` is given if the lane's producer wrote it.
     fn take_record(&mut self, progress: &Progress, batch: Option<&BatchHeader>, offset: i64) {
         let mut intents = progress.in_flight.iter();
@@ -402,7 +491,7 @@ impl Tail {
         self.has_seen_copy |= offset >= progress.next_offset();
         self.next_offset = self.next_offset.max(Some(offset.saturating_add(1)));
         // Another copy may have cut the same records into other batches.
-        let is_whole = |intent: &&crate::Intent| {
+        let is_whole = |intent: &&Intent| {
             let is_short = sequence::is_before(batch.last_sequence(), intent.last_sequence());
             self.has_replacement || !is_short
         };
@@ -439,7 +528,7 @@ fn has_acknowledged(progress: &Progress) -> bool {
 /// Whether the centre's last sequence is the end of a batch in flight or what stands before them.
 fn is_boundary(progress: &Progress, last: i32) -> bool {
     let before = sequence::advance(progress.first_open_sequence(), -1);
-    let mut ends = progress.in_flight.iter().map(crate::Intent::last_sequence);
+    let mut ends = progress.in_flight.iter().map(Intent::last_sequence);
     last == before || ends.any(|end| end == last)
 }
 

@@ -1,8 +1,9 @@
 //! `sluice mirror verify`: the messages between the command and the leader of a source partition.
 //!
 //! The leader reads both logs in small steps, the centre's over the mirror's own connection, and
-//! returns only offsets. The command holds the [`Comparison`]. So a broker needs little memory, an
-//! interrupted command stops the download, and any step can be repeated after a failover.
+//! returns only offsets and short hashes. The command holds the [`Comparison`]. So a broker needs
+//! little memory, an interrupted command stops the download, and any step can be repeated after a
+//! failover.
 
 use std::ops::Range;
 
@@ -11,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::progress::Receipt;
 
 mod comparison;
+mod fingerprint;
 
 pub use comparison::{Comparison, Findings, Verdict, passes};
+pub use fingerprint::Fingerprint;
 
 /// Topic id and partition of a source.
 pub type SourceId = ([u8; 16], i32);
@@ -29,6 +32,8 @@ pub enum Request {
     Centre(Query),
     /// Classifies the first records of these offsets, for the centre with this cluster id.
     Source(Range<i64>, String),
+    /// Returns the fingerprints of the first records of these offsets, for the run with this id.
+    Fingerprints(u64, Range<i64>),
     /// Returns the origins of the mirror's dead letters from this offset on.
     DeadLetters(i64),
     /// Replaces what the mirror knows about losses within some offsets.
@@ -98,6 +103,17 @@ pub enum Response {
     Origins(Origins),
     /// To `Source`, with the offset at which it continues.
     Source(Vec<(Range<i64>, Class)>, i64),
+    /// To `Fingerprints`.
+    Fingerprints(Fingerprints),
+}
+
+/// The fingerprints of some source records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprints {
+    /// With their offsets, which ascend.
+    pub records: Vec<(i64, Fingerprint)>,
+    /// Where the next read starts.
+    pub next_offset: i64,
 }
 
 /// A source partition at the start of its comparison.
@@ -141,6 +157,12 @@ pub struct LanePlan {
 pub struct Origins {
     /// Source, offsets, and whether they are retried dead letters, in the order of that log.
     pub runs: Vec<(SourceId, Range<i64>, bool)>,
+    /// The fingerprints of the centre's records in `runs`, in their order, grouped by producer id.
+    #[serde(default)]
+    pub fingerprints: Vec<(i64, Vec<Fingerprint>)>,
+    /// Their number, while they are collected.
+    #[serde(skip)]
+    pub(crate) fingerprint_count: usize,
     /// Where the first downloaded batch starts.
     pub first_offset: i64,
     /// Where the next read starts.

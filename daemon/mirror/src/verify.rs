@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use kafka_lite::record_batch::BatchReadError;
 use mirror::Mirror;
-use mirror::verify::{Class, Plan, Query, Request, Response};
+use mirror::verify::{Class, Fingerprints, Plan, Query, Request, Response};
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::Partition;
 use node::peers::Call;
@@ -114,6 +114,19 @@ impl Runner {
             Request::Source(offsets, centre) => {
                 self.examine(partition, &offsets, |mirror, pieces| {
                     mirror.classify(key, &centre, &offsets, pieces)
+                })
+                .await
+            }
+            Request::Fingerprints(run, _)
+                if !self.inspect(|mirror, _| mirror.has_begun_verification(run)) =>
+            {
+                Ok(Response::NotBegun)
+            }
+            Request::Fingerprints(_, offsets) => {
+                let offsets =
+                    offsets.start.max(first)..offsets.end.min(partition.last_stable_offset());
+                self.examine(partition, &offsets, |_, pieces| {
+                    Fingerprints::read(&offsets, pieces).map(Response::Fingerprints)
                 })
                 .await
             }

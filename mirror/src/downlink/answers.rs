@@ -10,6 +10,7 @@ use kafka_lite::primitive::{RecordData, Uuid};
 use super::inlet::{Inlet, Locating, Phase};
 use super::records::Fetched;
 use super::{Downlink, Question};
+use crate::fetched::WITHHELD;
 use crate::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
 use crate::link::{Answer, Purpose};
 use crate::output::{ConnectionId, SourceKey};
@@ -158,6 +159,15 @@ impl Downlink {
         if let Some(end) = found.diverging_epoch.end_offset {
             // The centre has lost the end of what was read.
             return inlet.handle_diverged(end.min(inlet.cursor.next_offset));
+        }
+        if found.high_watermark < 0
+            && found
+                .records
+                .as_ref()
+                .is_none_or(|records| records.contiguous().is_empty())
+        {
+            // A throttled response may not even say where the log ends.
+            return inlet.retry_later(now, &mut self.random, WITHHELD.to_owned());
         }
         inlet.last_success_ms = Some(now.wall_ms);
         let end = match found.last_stable_offset {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::Lane;
 use crate::limits::RECEIPTS_WRITE_INTERVAL;
 use crate::output::ConnectionId;
-use crate::progress::{Receipt, Receipts, Target};
+use crate::progress::{Intent, Receipt, Receipts, Target};
 use crate::receipt_check::{ReceiptCheck, Truncation};
 use crate::time::Now;
 
@@ -73,6 +73,23 @@ impl Lane {
         }
         receipts.leader_epoch = progress.leader_epoch;
         self.receipts = receipts;
+    }
+
+    /// The centre has acknowledged a batch, whose last record is at `target_offset`.
+    pub(super) fn take_receipt(&mut self, intent: &Intent, target_offset: i64) {
+        let preceding = target_offset - i64::from(intent.records);
+        let newest = self.receipts.newest();
+        if intent.first_sequence == 0 && newest.is_some_and(|own| own.target_offset < preceding) {
+            // The records in between may be those that this gateway sent before it was restored,
+            // with the offsets that it now uses again. This receipt says where they end.
+            self.receipts.add(Receipt {
+                is_inferred: true,
+                ..Receipt::new(intent.first_offset, preceding)
+            });
+            self.receipt_state.must_write = true;
+        }
+        self.receipts
+            .add(Receipt::new(intent.end_offset, target_offset));
     }
 
     /// Whether the newest receipt must be checked before anything is sent.

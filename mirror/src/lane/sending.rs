@@ -12,7 +12,7 @@ use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
 use crate::batching::{Built, Timestamps};
 use crate::limits::{IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
 use crate::outcomes::Outcome;
-use crate::progress::{Intent, Receipt};
+use crate::progress::Intent;
 use crate::sequence;
 use crate::time::Now;
 use std::time::Duration;
@@ -233,7 +233,7 @@ impl Lane {
                         .push((Outcome::Delivered, intent.first_offset..intent.end_offset));
                 }
                 if let Some(offset) = target_offset {
-                    self.receipts.add(Receipt::new(intent.end_offset, offset));
+                    self.take_receipt(&intent, offset);
                 }
             }
         }

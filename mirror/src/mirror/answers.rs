@@ -11,8 +11,9 @@ use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
 
 use super::Mirror;
+use crate::fetched::{WITHHELD, throttle_time};
 use crate::lane::{Lane, Phase, names_the_record};
-use crate::limits::{EXCHANGE_BYTES, THROTTLE_MAX};
+use crate::limits::EXCHANGE_BYTES;
 use crate::link::{Answer, Purpose};
 use crate::progress::{LaneKey, Producer};
 use crate::receipt_check::Truncation;
@@ -156,11 +157,25 @@ impl Mirror {
                 self.progressed_at = now.monotonic;
             }
         }
-        if let Ok(throttle_ms @ 1..) = u64::try_from(response.throttle_time_ms) {
-            // KIP-219: the broker responds at once and expects the client to wait.
-            let until = now.monotonic + Duration::from_millis(throttle_ms).min(THROTTLE_MAX);
+        self.handle_throttle(now, response.throttle_time_ms);
+    }
+
+    /// The broker responds at once to a request above its quota, and expects a pause (KIP-219).
+    pub(super) fn handle_throttle(&mut self, now: &Now, throttle_time_ms: i32) {
+        if throttle_time_ms > 0 {
+            let until = now.monotonic + throttle_time(throttle_time_ms);
             self.throttled_until = self.throttled_until.max(until);
             self.link.warnings.reach(now, Limit::CentreQuota);
+        }
+    }
+
+    /// A fetch has returned nothing, and is repeated after `pause`. The link itself works.
+    pub(super) fn handle_withheld(&mut self, now: &Now, lane: &mut Lane, pause: Duration) {
+        self.progressed_at = now.monotonic;
+        lane.retry_at = Some(now.monotonic + pause);
+        // The first few are normal.
+        if pause >= Duration::from_secs(1) {
+            lane.last_fault = Some(WITHHELD.to_owned());
         }
     }
 
@@ -260,6 +275,7 @@ impl Mirror {
                 Landed::Batches(BTreeSet::new())
             }
             Ok(Some(landed)) => landed,
+            Err(TailFault::Withheld(pause)) => return self.handle_withheld(now, lane, pause),
             Err(TailFault::Again(code)) => {
                 lane.last_fault = Some(format!(
                     "failed to check what the centre has received: {}",

@@ -9,13 +9,15 @@ use super::{Mirror, lanes_of};
 use crate::batching::{Batching, lane_of};
 use crate::dead_letter::Letter;
 use crate::lane::Lane;
-use crate::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_RUNS_MAX};
+use crate::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_FINGERPRINTS_MAX, VERIFY_RUNS_MAX};
 use crate::origin::{Site, origins};
 use crate::output::SourceKey;
 use crate::progress::{LaneKey, Progress};
 use crate::selection::{Selected, select};
 use crate::time::Now;
-use crate::verify::{Class, Conclusion, LanePlan, Origins, Plan, Response};
+use crate::verify::{
+    Class, Conclusion, Fingerprint, Fingerprints, LanePlan, Origins, Plan, Response,
+};
 
 impl Mirror {
     /// The lanes' part of the plan for a source.
@@ -131,17 +133,56 @@ impl Mirror {
         };
         let mut found = Origins::default();
         found.next_offset = visit_stored(pieces, offsets, |_, _, record| {
-            record
-                .filter(is_own)
-                .is_none_or(|record| found.add(&self.options.site, record))
+            if let Some(record) = record.filter(is_own) {
+                found.add(&self.options.site, record);
+            }
+            found.runs.len() < VERIFY_RUNS_MAX
         })?;
         Ok(Response::Origins(found))
     }
 }
 
+impl Fingerprints {
+    /// The fingerprints of the first records of `offsets` in a read.
+    ///
+    /// # Errors
+    /// A batch cannot be read.
+    pub fn read(offsets: &Range<i64>, pieces: &[Bytes]) -> Result<Self, BatchReadError> {
+        let mut records = Vec::new();
+        let next_offset = visit_stored(pieces, offsets, |_, _, record| {
+            records.extend(record.map(|record| (record.offset, Fingerprint::of_original(record))));
+            records.len() < VERIFY_RUNS_MAX
+        })?;
+        Ok(Self {
+            records,
+            next_offset,
+        })
+    }
+}
+
 impl Origins {
-    /// Notes a record if this gateway was its last hop; returns whether more records fit.
-    pub(super) fn add(&mut self, site: &Site, record: &Record<'_>) -> bool {
+    /// Notes a record of the centre; returns whether more records fit.
+    pub(super) fn add_copy(
+        &mut self,
+        site: &Site,
+        batch: &BatchHeader,
+        record: &Record<'_>,
+    ) -> bool {
+        if self.add(site, record) {
+            let producer_id = batch.producer().map_or(-1, |producer| producer.id);
+            let fingerprint = Fingerprint::of_copy(batch, record);
+            match self.fingerprints.last_mut() {
+                Some((last_id, group)) if *last_id == producer_id => group.push(fingerprint),
+                Some(_) | None => self.fingerprints.push((producer_id, vec![fingerprint])),
+            }
+            self.fingerprint_count += 1;
+        }
+        self.runs.len().max(self.fingerprints.len()) < VERIFY_RUNS_MAX
+            && self.fingerprint_count < VERIFY_FINGERPRINTS_MAX
+    }
+
+    /// Notes a record if this gateway was its last hop; returns whether it was.
+    fn add(&mut self, site: &Site, record: &Record<'_>) -> bool {
         self.record_count += 1;
         let (mut origin, mut is_retry) = (None, false);
         for hop in origins(record.headers) {
@@ -160,7 +201,7 @@ impl Origins {
                 Some(_) | None => self.runs.push((id, origin.offset..end, is_retry)),
             }
         }
-        self.runs.len() < VERIFY_RUNS_MAX
+        origin.is_some()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Where a lane writes to and who it is; and the questions of its tail check.
 
+use std::time::Duration;
+
 use kafka_lite::api::describe_producers::{DescribeProducersRequest, TopicRequest};
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_lite::api::init_producer_id::InitProducerIdRequest;
@@ -126,7 +128,7 @@ impl Mirror {
         }
     }
 
-    fn choose_partition(&self, lane: &Lane, count: i32) -> Result<i32, String> {
+    pub(super) fn choose_partition(&self, lane: &Lane, count: i32) -> Result<i32, String> {
         let source = lane.key.source.partition;
         match self.options.mapping {
             // It has begun by key, whatever is configured now. In a topic that was made anew with
@@ -271,6 +273,7 @@ impl Mirror {
                 now,
                 to,
                 (offset, tail.fetch_bytes()),
+                tail.fetch_wait(),
                 Purpose::TailFetch(key),
             ),
         };
@@ -315,12 +318,15 @@ impl Mirror {
         now: &Now,
         (id, target): (ConnectionId, &Target),
         (offset, bytes): (i64, i32),
+        wait: Duration,
         purpose: Purpose,
     ) -> Result<(), SendFault> {
         let bytes = self.link.fetch_bytes(id, bytes).max(1);
+        let wait = self.link.wait_within_session(now, id, wait);
         let request = FetchRequest {
             replica_id: -1,
-            min_bytes: 0,
+            max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
+            min_bytes: i32::from(!wait.is_zero()),
             max_bytes: bytes,
             session_epoch: -1,
             topics: vec![FetchTopic {

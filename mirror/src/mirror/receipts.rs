@@ -12,7 +12,7 @@ use super::{Mirror, lanes_of};
 use crate::batching::lane_of;
 use crate::fetched::listed_offset;
 use crate::lane::{Lane, Phase};
-use crate::limits::{TARGET_ABSENCE_TIME, VERIFY_FETCH_BYTES};
+use crate::limits::{FETCH_WAIT, TARGET_ABSENCE_TIME, VERIFY_FETCH_BYTES};
 use crate::link::{Answer, Purpose, SendFault};
 use crate::output::{ConnectionId, SourceKey};
 use crate::progress::Target;
@@ -162,8 +162,12 @@ impl Mirror {
     /// Whether batches may have gone to a recreated topic unnoticed. They would pass for survivors.
     fn may_have_written(&self, known: &Target, connection: ConnectionId) -> bool {
         let version = self.link.version(connection, ApiKey::Produce).unwrap_or(0);
-        let is_same_cluster = known.cluster_id == self.link.metadata.cluster_id();
-        self.is_replaced(known) && is_same_cluster && version < PRODUCE_BY_ID_VERSION
+        self.is_recreated(known) && version < PRODUCE_BY_ID_VERSION
+    }
+
+    /// Whether the target was deleted and created again in the same cluster.
+    fn is_recreated(&self, known: &Target) -> bool {
+        self.is_replaced(known) && known.cluster_id == self.link.metadata.cluster_id()
     }
 
     fn send_check(&mut self, now: &Now, lane: &mut Lane, id: ConnectionId) {
@@ -171,7 +175,8 @@ impl Mirror {
         else {
             return;
         };
-        if check.is_exhausted() {
+        let is_exhausted = check.is_exhausted(&lane.receipts);
+        if is_exhausted {
             let text = format!(
                 "failed to check whether the centre still has the records of topic {}; run \
                  `sluice mirror verify {}`",
@@ -179,8 +184,11 @@ impl Mirror {
             );
             self.link.warnings.warn(now, Kind::CentreLoss, &text);
         }
-        if check.is_exhausted() || self.may_have_written(known, id) {
-            let outcome = check.conclude(&lane.receipts);
+        if is_exhausted || self.may_have_written(known, id) {
+            let outcome = match self.is_recreated(known) {
+                true => check.conclude(&lane.receipts),
+                false => check.give_up(&lane.receipts),
+            };
             return self.finish_receipt_check(now, lane, outcome);
         }
         let (to, purpose) = ((id, &check.target), Purpose::Receipt(lane.key));
@@ -189,8 +197,12 @@ impl Mirror {
             Step::Describe => self.ask_describe(now, to, purpose),
             Step::End => self.ask_offset(now, to, LATEST, purpose),
             Step::Start => self.ask_offset(now, to, EARLIEST, purpose),
-            Step::Probe(receipt) => self.ask_fetch(now, to, (receipt.target_offset, 1), purpose),
-            Step::Scan(offset) => self.ask_fetch(now, to, (offset, VERIFY_FETCH_BYTES), purpose),
+            Step::Probe(receipt) => {
+                self.ask_fetch(now, to, (receipt.target_offset, 1), FETCH_WAIT, purpose)
+            }
+            Step::Scan(offset) => {
+                self.ask_fetch(now, to, (offset, VERIFY_FETCH_BYTES), FETCH_WAIT, purpose)
+            }
         };
         self.idle_checks.charge(now, self.link.sent_bytes - before);
         check.is_sent = sent.is_ok();
@@ -217,7 +229,17 @@ impl Mirror {
             return Ok(());
         };
         check.is_sent = false;
-        let result = self.read_receipt_response(lane, &mut check, answer)?;
+        let pause = match check.fetch_offset() {
+            Some(_) => check.count_withheld(&answer.read()?),
+            None => None,
+        };
+        let result = match pause {
+            Some(pause) => {
+                self.handle_withheld(now, lane, pause);
+                Ok(None)
+            }
+            None => self.read_receipt_response(lane, &mut check, answer)?,
+        };
         if result.is_ok() {
             self.progressed_at = now.monotonic;
             if self.idle_checks.is_open() {

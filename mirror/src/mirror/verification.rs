@@ -9,12 +9,13 @@ use std::time::Duration;
 use kafka_lite::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
 };
+use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::error_code::ErrorCode;
 
 use super::Mirror;
 use super::place::{EARLIEST, LATEST};
-use crate::fetched::{first_offset, listed_offset, visit_records};
-use crate::limits::{TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT};
+use crate::fetched::{WITHHELD, first_offset, is_withheld, listed_offset, visit_records};
+use crate::limits::{FETCH_WAIT, TAIL_FETCH_BYTES, VERIFY_QUERIES_MAX, VERIFY_QUERY_TIMEOUT};
 use crate::link::{Answer, Purpose, SendFault};
 use crate::schedule::Gate;
 use crate::tail::is_elsewhere;
@@ -84,6 +85,12 @@ impl Mirror {
         self.link.metadata.mark_stale();
         self.idle_checks.open(now);
         self.retry_now(now);
+    }
+
+    /// Whether a run has begun on this leader.
+    #[must_use]
+    pub fn has_begun_verification(&self, run: u64) -> bool {
+        self.queries.runs.contains(&run)
     }
 
     /// Starts a query about the target of a local topic, or collects its result.
@@ -174,9 +181,13 @@ impl Mirror {
         let sent = match entry.query.subject {
             Subject::Start => self.ask_offset(now, to, EARLIEST, purpose),
             Subject::End => self.ask_offset(now, to, LATEST, purpose),
-            Subject::Records(offset, bytes) => {
-                self.ask_fetch(now, to, (offset, bytes.clamp(1, TAIL_FETCH_BYTES)), purpose)
-            }
+            Subject::Records(offset, bytes) => self.ask_fetch(
+                now,
+                to,
+                (offset, bytes.clamp(1, TAIL_FETCH_BYTES)),
+                FETCH_WAIT,
+                purpose,
+            ),
             Subject::Policy | Subject::Topic => {
                 self.link
                     .send(now, connection, &configs_request(topic, &[POLICY]), purpose)
@@ -205,30 +216,17 @@ impl Mirror {
         let Some(entry) = self.queries.entries.get(&id) else {
             return Ok(());
         };
+        let topic = entry.topic.clone();
         let result = match entry.query.subject {
             Subject::Start | Subject::End => listed_offset(&answer.read()?).map(Response::Offset),
             Subject::Policy | Subject::Topic => {
                 Ok(Response::MayCompact(may_compact(&answer.read()?)))
             }
-            Subject::Records(offset, _) => {
-                let (fetched, mut origins) = (answer.read()?, Origins::default());
-                origins.first_offset = first_offset(&fetched).unwrap_or(offset);
-                let next = visit_records(&fetched, offset, |record| {
-                    origins.add(&self.options.site, record)
-                });
-                next.map(|next_offset| {
-                    Response::Origins(Origins {
-                        next_offset,
-                        bytes,
-                        ..origins
-                    })
-                })
-            }
+            Subject::Records(offset, _) => self.read_origins(now, &answer.read()?, offset, bytes),
         };
         let response = result.unwrap_or_else(|code| {
             let reason = format!(
-                "failed to read topic {} at the centre: {}",
-                entry.topic,
+                "failed to read topic {topic} at the centre: {}",
                 code.name()
             );
             if code == ErrorCode::OffsetOutOfRange {
@@ -242,6 +240,32 @@ impl Mirror {
         });
         self.queries.complete(id, response);
         Ok(())
+    }
+
+    /// The gateway's records in a fetch from `offset`, whose response has `bytes`.
+    fn read_origins(
+        &mut self,
+        now: &Now,
+        fetched: &FetchResponse<'_>,
+        offset: i64,
+        bytes: u64,
+    ) -> Result<Response, ErrorCode> {
+        self.handle_throttle(now, fetched.throttle_time_ms);
+        if is_withheld(fetched, offset) {
+            return Ok(match fetched.throttle_time_ms > 0 {
+                true => Response::Pending,
+                false => Response::Unavailable(WITHHELD.to_owned()),
+            });
+        }
+        let mut origins = Origins {
+            first_offset: first_offset(fetched).unwrap_or(offset),
+            bytes,
+            ..Origins::default()
+        };
+        origins.next_offset = visit_records(fetched, offset, |batch, record| {
+            origins.add_copy(&self.options.site, batch, record)
+        })?;
+        Ok(Response::Origins(origins))
     }
 }
 

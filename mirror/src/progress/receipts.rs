@@ -22,7 +22,7 @@ pub struct Receipt {
     pub target_offset: i64,
     /// The cursor was set back to `end_offset`: later records may also precede `target_offset`.
     pub is_rewound: bool,
-    /// An older release stored the target offset, and another writer's record may be there.
+    /// No record of the lane was acknowledged at the target offset: another writer's may be there.
     pub is_inferred: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Gives each source record one verdict, from the origins that were seen at the centre.
 //!
-//! Invariants        1. a pass takes two bits for each of at most [`VERIFY_PASS_OFFSETS`] offsets.
+//! Invariants        1. a pass takes four bits for each of at most [`VERIFY_PASS_OFFSETS`] offsets.
 //!                   2. an absent record is missing unless something that was observed explains it.
 
 use std::collections::BTreeMap;
@@ -8,15 +8,18 @@ use std::ops::Range;
 
 use kafka_lite::order::CollectByInsert;
 
-use super::{Class, Conclusion, LanePlan, Origins, Plan, SourceId};
+use super::fingerprint::{Copied, Likeness};
+use super::{Class, Conclusion, Fingerprints, LanePlan, Origins, Plan, SourceId};
 use crate::limits::{CENTRE_LOST_RANGES_MAX, VERIFY_PASS_OFFSETS};
 use crate::progress::merge_ranges;
 
 /// The states of an offset.
 const UNSEEN: u8 = 0;
 const REJECTED: u8 = 1;
-const ONCE: u8 = 2;
-const REPEATED: u8 = 3;
+/// See [`Likeness::Similar`].
+const SIMILAR: u8 = 2;
+const ONCE: u8 = 3;
+const REPEATED: u8 = 4;
 
 /// What has become of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,7 +121,7 @@ impl Plan {
 #[derive(Debug)]
 struct Source {
     plan: Plan,
-    /// Four offsets in a byte.
+    /// Two offsets in a byte.
     states: Vec<u8>,
     /// By target partition, the source offset of the first record there.
     first_seen: BTreeMap<i32, i64>,
@@ -140,7 +143,7 @@ impl Comparison {
             let count = usize::try_from(plan.offsets.end - plan.offsets.start).unwrap_or(0);
             let source = Source {
                 plan: plan.clone(),
-                states: vec![UNSEEN; count.div_ceil(4)],
+                states: vec![UNSEEN; count.div_ceil(2)],
                 first_seen: BTreeMap::new(),
                 missing: vec![Vec::new(); plan.lanes.len()],
             };
@@ -165,16 +168,33 @@ impl Comparison {
         self.targets.entry(partition).or_default().is_compacted = true;
     }
 
-    /// Takes the next part of a target partition.
-    pub fn handle_centre(&mut self, partition: i32, origins: &Origins) {
-        for (id, offsets, is_retry) in &origins.runs {
-            if let Some(source) = self.sources.get_mut(id) {
-                if !is_retry {
-                    source.first_seen.entry(partition).or_insert(offsets.start);
-                }
-                source.update(offsets, |state| (state + 1).clamp(ONCE, REPEATED));
+    /// Takes the next part of a target partition. `read` returns the fingerprints of the first
+    /// records of some offsets of a source.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub fn handle_centre<E>(
+        &mut self,
+        partition: i32,
+        origins: &Origins,
+        mut read: impl FnMut(SourceId, Range<i64>) -> Result<Fingerprints, E>,
+    ) -> Result<(), E> {
+        for (id, mut copies) in origins.by_source() {
+            let Some(source) = self.sources.get_mut(&id) else {
+                continue;
+            };
+            if let Some(first) = copies.iter().find(|copy| !copy.is_retry) {
+                source.first_seen.entry(partition).or_insert(first.offset);
+            }
+            copies.retain(|copy| source.plan.offsets.contains(&copy.offset));
+            let continues = |earlier: &Copied, later: &Copied| {
+                earlier.producer_id == later.producer_id && earlier.offset < later.offset
+            };
+            for series in copies.chunk_by(continues) {
+                source.take_series(series, &mut |offsets| read(id, offsets))?;
             }
         }
+        Ok(())
     }
 
     /// Takes a part of a dead-letter topic.
@@ -241,14 +261,14 @@ impl Source {
     /// The byte of an offset, and the shift of its bits.
     fn position(&self, offset: i64) -> (usize, usize) {
         let index = usize::try_from(offset - self.plan.offsets.start).unwrap_or(usize::MAX);
-        (index >> 2, (index & 3) * 2)
+        (index >> 1, (index & 1) * 4)
     }
 
     fn state(&self, offset: i64) -> u8 {
         let (index, shift) = self.position(offset);
         self.states
             .get(index)
-            .map_or(UNSEEN, |byte| (byte >> shift) & 3)
+            .map_or(UNSEEN, |byte| (byte >> shift) & 15)
     }
 
     fn update(&mut self, offsets: &Range<i64>, change: impl Fn(u8) -> u8) {
@@ -258,6 +278,57 @@ impl Source {
                 *byte ^= (state ^ change(state)) << shift;
             }
         }
+    }
+
+    /// Takes records that one producer wrote with rising offsets.
+    fn take_series<E>(
+        &mut self,
+        mut series: &[Copied],
+        read: &mut impl FnMut(Range<i64>) -> Result<Fingerprints, E>,
+    ) -> Result<(), E> {
+        let Some(last) = series.last() else {
+            return Ok(());
+        };
+        let end = last.offset + 1;
+        // Two histories of a log share their beginning, so the last record speaks for the others.
+        if last.fingerprint.is_none()
+            || self.compare(last, &read(last.offset..end)?) == Some(Likeness::Same)
+        {
+            for copy in series {
+                self.take_copy(copy, Likeness::Same);
+            }
+            return Ok(());
+        }
+        while let Some(first) = series.first() {
+            let originals = read(first.offset..end)?;
+            let count = series.partition_point(|copy| copy.offset < originals.next_offset);
+            let (copies, rest) = series.split_at(count.max(1));
+            for copy in copies {
+                let likeness = self.compare(copy, &originals).unwrap_or(Likeness::Same);
+                self.take_copy(copy, likeness);
+            }
+            series = rest;
+        }
+        Ok(())
+    }
+
+    /// `None` if the gateway no longer has the original.
+    fn compare(&self, copy: &Copied, originals: &Fingerprints) -> Option<Likeness> {
+        let records = &originals.records;
+        let index = records.binary_search_by_key(&copy.offset, |(offset, _)| *offset);
+        let (_, original) = records.get(index.ok()?)?;
+        Some(
+            copy.fingerprint?
+                .compare(*original, self.plan.is_transformed),
+        )
+    }
+
+    fn take_copy(&mut self, copy: &Copied, likeness: Likeness) {
+        self.update(&(copy.offset..copy.offset + 1), |state| match likeness {
+            Likeness::Same => (state + 1).clamp(ONCE, REPEATED),
+            Likeness::Similar => state.max(SIMILAR),
+            Likeness::Different => state,
+        });
     }
 
     /// Why the centre lacks a record that a lane sends.
@@ -277,6 +348,8 @@ impl Source {
             Verdict::DeadLetter
         } else if lane.lost.iter().any(|lost| lost.contains(&offset)) {
             Verdict::Missing
+        } else if self.state(offset) == SIMILAR {
+            Verdict::Present
         } else if target.start_offset > 0 && offset < self.expired_end(lane, target.start_offset) {
             Verdict::Expired
         } else if self.plan.is_transformed {
@@ -339,7 +412,10 @@ mod tests {
             let (id, mut findings) = (plan.source, Findings::default());
             let mut comparison = Comparison::new(&[plan]);
             comparison.handle_target_start(0, 500);
-            comparison.handle_centre(0, &origins(&[(10, 40), (50, 92), (20, 25), (20, 22)]));
+            let copies = origins(&[(10, 40), (50, 92), (20, 25), (20, 22)]);
+            comparison
+                .handle_centre(0, &copies, |_, _| Err("no fingerprints are needed"))
+                .unwrap();
             comparison.handle_dead_letters(&origins(&[(39, 43)]));
             if is_compacted {
                 comparison.handle_compacted(0);

@@ -32,6 +32,7 @@ use mirror::Origin;
 
 use super::random::Random;
 
+mod fetching;
 mod loss;
 mod refusal;
 
@@ -112,6 +113,7 @@ pub(crate) struct Centre {
     /// Every Produce request closes the connection.
     pub(crate) drops_produce: bool,
     pub(crate) throttle_ms: i32,
+    pub(crate) fetching: fetching::Fetching,
     /// A config with which no topic is created.
     pub(crate) refused_config: Option<&'static str>,
     /// Of the topic that was created last.
@@ -148,6 +150,7 @@ impl Centre {
             request_bytes_max: usize::MAX,
             drops_produce: false,
             throttle_ms: 0,
+            fetching: fetching::Fetching::default(),
             refused_config: None,
             created_configs: Vec::new(),
             leaderless: BTreeSet::new(),
@@ -248,8 +251,9 @@ impl Centre {
                 let topic = &request.topics[0];
                 let wanted = &topic.partitions[0];
                 let name = self.name_of(&topic.topic, topic.topic_id);
-                let response =
+                let mut response =
                     self.fetch(&name, topic.topic_id, wanted.partition, wanted.fetch_offset);
+                self.alter_fetched(&request, &mut response);
                 encode_response(id, version, &response)
             }
             other => panic!("the mirror sent {:?}", other.key()),

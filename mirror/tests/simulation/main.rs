@@ -17,6 +17,7 @@ mod changes;
 mod cost;
 mod damage;
 mod delivery;
+mod hosted;
 mod identity;
 mod invariants;
 mod limits;

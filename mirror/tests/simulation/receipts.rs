@@ -147,6 +147,28 @@ fn a_second_restore_that_undoes_the_replay_is_noticed() {
 }
 
 #[test]
+fn records_from_before_a_restore_of_the_gateway_do_not_hide_a_loss() {
+    for (others, restarts) in [(0, false), (3, false), (3, true)] {
+        let mut world = mirrored();
+        let image = world.back_up();
+        world.restart();
+        world.append(0, 8);
+        wait(&mut world, 10_000);
+        world.centre.append_foreign(TOPIC, 0, others, 10);
+        world.restore(image);
+        world.append(0, 10);
+        wait(&mut world, 10_000);
+        world.centre.lose_end(TOPIC, 0, 1);
+        match restarts {
+            true => world.restart(),
+            false => world.cut_at_once(),
+        }
+        wait(&mut world, 60_000);
+        assert_eq!(lost(&world), Some(200..210));
+    }
+}
+
+#[test]
 fn a_shorter_target_is_noticed_without_the_right_to_read() {
     let mut world = mirrored();
     world.centre.may_read = false;

@@ -416,6 +416,11 @@ impl World {
         self.at(time, event);
     }
 
+    /// Runs for a millisecond.
+    pub(crate) fn step(&mut self) {
+        self.run_until(self.now_ms + 1);
+    }
+
     /// Runs until nothing is left to do before `until_ms`.
     pub(crate) fn run_until(&mut self, until_ms: u64) {
         loop {

@@ -1,7 +1,9 @@
 //! What happens to logs of the centre without the mirror: others write, leaders die.
 
 use kafka_lite::producer::{ProducerTable, ProducerTableOptions};
-use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView};
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchOptions, BatchProducer, BatchView, set_producer,
+};
 
 use super::{Centre, Partition};
 
@@ -50,7 +52,29 @@ impl Centre {
         partition.producers = None;
         if is_retention {
             partition.start_offset = partition.end_offset;
+        } else {
+            // Compaction keeps the header of the last batch.
+            let options = BatchOptions {
+                base_offset: partition.end_offset - 1,
+                ..BatchOptions::default()
+            };
+            let mut batch = BatchBuilder::new(options).finish().expect("a batch");
+            // The last offset delta, and the checksum that covers it.
+            batch[23..27].fill(0);
+            let nobody = BatchProducer {
+                id: -1,
+                epoch: -1,
+                base_sequence: -1,
+            };
+            set_producer(&mut batch, nobody).expect("a header");
+            partition.batches.push(batch);
         }
+    }
+
+    /// The centre is restored from a backup in which the topic had fewer partitions.
+    pub(crate) fn lose_partitions(&mut self, topic: &str, kept: usize) {
+        let topic = self.topics.get_mut(topic).expect("a topic");
+        topic.partitions.truncate(kept);
     }
 
     /// The topic gets more partitions.

@@ -189,7 +189,10 @@ impl<'a> Run<'a> {
             let next = if let Response::Origins(origins) =
                 self.session.query(reader, partition, subject)?
             {
-                comparison.handle_centre(partition, &origins);
+                comparison.handle_centre(partition, &origins, |id, offsets| {
+                    let (source, _) = self.sources.get(&id).ok_or_else(unexpected)?;
+                    self.session.fingerprints(source, offsets)
+                })?;
                 has_holes |= origins.record_count < origins.next_offset - left.start;
                 self.downloaded_bytes += origins.bytes;
                 origins.next_offset

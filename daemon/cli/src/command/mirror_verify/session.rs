@@ -1,9 +1,10 @@
 //! The steps of a verification as requests to the admin listener, repeated across failovers.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use mirror::verify::{Plan, Query, Request, Response, Subject};
+use mirror::verify::{Fingerprints, Plan, Query, Request, Response, Subject};
 
 use crate::client::ClientError;
 use crate::command::admin_client::AdminOptions;
@@ -116,6 +117,23 @@ impl<'a> Session<'a> {
         Ok(offset)
     }
 
+    /// The fingerprints of the first records of `offsets`. A leader that runs 0.3.0 has none.
+    pub(super) fn fingerprints(
+        &self,
+        source: &Source,
+        offsets: Range<i64>,
+    ) -> Result<Fingerprints, CommandError> {
+        let next_offset = offsets.end;
+        let response = self.step(source, &Request::Fingerprints(self.run, offsets))?;
+        if let Response::Fingerprints(fingerprints) = response {
+            return Ok(fingerprints);
+        }
+        Ok(Fingerprints {
+            records: Vec::new(),
+            next_offset,
+        })
+    }
+
     pub(super) fn step(
         &self,
         source: &Source,
@@ -131,7 +149,10 @@ impl<'a> Session<'a> {
         let reason = loop {
             let response = self.admin.ask_with(method, &path, &body)?;
             let response = serde_json::from_str(&response).map_err(|_| unexpected())?;
-            if let Response::Refused(reason) = response {
+            let may_be_unknown = matches!(request, Request::Fingerprints(..));
+            if may_be_unknown && matches!(response, Response::Refused(_)) {
+                return Ok(response);
+            } else if let Response::Refused(reason) = response {
                 break reason;
             } else if let Response::Unavailable(reason) = response {
                 let since = unavailable_since.get_or_insert_with(|| {
