@@ -13,7 +13,7 @@ use std::ops::Range;
 use super::{Batch, Inheritance, Lane};
 use crate::limits::DESTINATIONS_MAX;
 use crate::outcomes::Outcome;
-use crate::progress::{Destination, Progress, Receipts};
+use crate::progress::{Destination, Progress, Receipts, Target};
 use crate::time::Now;
 
 /// What a change of the destination has done.
@@ -115,6 +115,18 @@ impl Lane {
             self.recut(now);
             self.enter_placing();
         }
+    }
+
+    /// Continues at the cursor in another partition of the same topic, under a new producer id.
+    pub(crate) fn move_to_partition(&mut self, now: &Now, target: Target) {
+        self.recut(now);
+        self.move_receipts(target.fingerprint());
+        self.progress.target = Some(target);
+        self.progress.producer = None;
+        self.progress.acknowledged_offset = None;
+        self.receipt_state.absent_since = None;
+        self.last_fault = None;
+        self.enter_placing();
     }
 
     /// Continues at an earlier destination, or starts at a new one.

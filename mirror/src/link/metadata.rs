@@ -175,6 +175,12 @@ impl Metadata {
         })
     }
 
+    /// Whether the topic of a target exists, and has too few partitions for it.
+    pub(crate) fn lacks_partition(&self, target: &Target) -> bool {
+        let index = usize::try_from(target.partition).unwrap_or(usize::MAX);
+        (self.topics.get(&target.topic)).is_some_and(|info| info.leaders.len() <= index)
+    }
+
     /// There is a record for a missing topic.
     pub(crate) fn need(&mut self, topic: &str) {
         if self.is_unneeded(topic) {

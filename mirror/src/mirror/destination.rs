@@ -28,6 +28,42 @@ impl Mirror {
         false
     }
 
+    /// Gives a lane another partition if its own is gone from the same topic: the centre was
+    /// restored from a backup that is older than that partition. The check of receipts has already
+    /// noted what was lost with it.
+    pub(super) fn leave_missing_partition(&mut self, now: &Now, lane: &mut Lane) {
+        let metadata = &self.link.metadata;
+        let Some(left) = &lane.progress.target else {
+            return;
+        };
+        let is_missing = metadata.is_current()
+            && metadata.lacks_partition(left)
+            && left.topic == lane.target_topic
+            && !self.is_replaced(left);
+        if !is_missing || !lane.is_lagging() || lane.awaits_result() {
+            return;
+        }
+        let count = metadata
+            .topic(&left.topic)
+            .map_or(0, |info| info.leaders.len());
+        let chosen = self.choose_partition(lane, i32::try_from(count).unwrap_or(i32::MAX));
+        let Some(target) = chosen
+            .ok()
+            .and_then(|index| metadata.target(&left.topic, index))
+        else {
+            return;
+        };
+        let text = format!(
+            "topic {} has lost partitions at the centre and now has {count}; topic {} continues in \
+             those, so the records of a key may be in another partition than before",
+            target.topic, lane.topic
+        );
+        if self.has_absence_lasted(lane) {
+            lane.move_to_partition(now, target);
+            self.link.warnings.warn(now, Kind::Destination, &text);
+        }
+    }
+
     pub(super) fn report_switch(&mut self, now: &Now, lane: &Lane, switch: &Switch) {
         let effect = match switch.is_return {
             true if switch.resent.is_empty() => "it continues where it stopped there",

@@ -181,12 +181,14 @@ impl Mirror {
     }
 
     fn advance_phase(&mut self, now: &Now, lane: &mut Lane) {
+        self.leave_missing_partition(now, lane);
         let metadata = &self.link.metadata;
         let has_shrunk = !matches!(lane.phase, Phase::Placing)
-            && lane.progress.target.as_ref().is_some_and(|target| {
-                self.is_replaced(target)
-                    && metadata.target(&target.topic, target.partition).is_none()
-            });
+            && lane
+                .progress
+                .target
+                .as_ref()
+                .is_some_and(|target| metadata.lacks_partition(target));
         if (has_shrunk || metadata.is_unneeded(&lane.target_topic)) && lane.outstanding() == 0 {
             // The target partition does not exist, so no response would move the lane.
             lane.enter_placing();

@@ -59,6 +59,9 @@ impl Mirror {
     /// Advances the check of a lane's receipts; returns whether the lane must wait for it.
     pub(super) fn check_receipts(&mut self, now: &Now, lane: &mut Lane) -> bool {
         self.follow_connection(lane);
+        if lane.receipt_state.absent_since.is_some() && self.present_target(lane).is_some() {
+            lane.receipt_state.absent_since = None;
+        }
         if !lane.is_unconfirmed() {
             return false;
         }
@@ -80,7 +83,6 @@ impl Mirror {
             // The lane may have to create it.
             return false;
         };
-        lane.receipt_state.absent_since = None;
         if let Some(connection) = self.leader(now, lane) {
             self.prepare_check(lane, connection, target);
             self.send_check(now, lane, connection);
@@ -123,24 +125,28 @@ impl Mirror {
         self.link.metadata.target(&known.topic, known.partition)
     }
 
-    /// A broker that has just started may not know a topic yet, so its absence has to last.
     fn handle_absent_target(&mut self, now: &Now, lane: &mut Lane) {
         let metadata = &self.link.metadata;
-        let answered_at = metadata.answered_at;
         let is_absent =
             metadata.is_missing(&lane.target_topic) || metadata.topic(&lane.target_topic).is_some();
-        if !is_absent {
-            return;
-        }
-        let since = *lane.receipt_state.absent_since.get_or_insert(answered_at);
         let is_replaced = (lane.progress.target.as_ref()).is_some_and(|one| self.is_replaced(one));
-        if is_replaced || answered_at >= since + TARGET_ABSENCE_TIME {
-            (lane.receipt_state.absent_since, lane.receipt_state.check) = (None, None);
+        if is_absent && (is_replaced || self.has_absence_lasted(lane)) {
+            lane.receipt_state.check = None;
             self.handle_truncation(now, lane, Truncation::at(&lane.receipts, 0, false));
             lane.enter_centre(now, self.link.metadata.cluster_id());
-        } else {
+        }
+    }
+
+    /// Notes that the metadata lacks the lane's target, and returns whether to believe that. A
+    /// broker that has just started may not know a topic or its new partitions yet.
+    pub(super) fn has_absence_lasted(&mut self, lane: &mut Lane) -> bool {
+        let answered_at = self.link.metadata.answered_at;
+        let since = *lane.receipt_state.absent_since.get_or_insert(answered_at);
+        let has_lasted = answered_at >= since + TARGET_ABSENCE_TIME;
+        if !has_lasted {
             self.link.metadata.refresh_by(since + TARGET_ABSENCE_TIME);
         }
+        has_lasted
     }
 
     /// Starts a check, or restarts one whose results may be outdated.

@@ -120,6 +120,8 @@ pub(crate) struct Centre {
     pub(crate) created_configs: Vec<String>,
     /// Partitions without a leader.
     pub(crate) leaderless: BTreeSet<i32>,
+    /// The metadata of a topic lists no more partitions than this.
+    pub(crate) listed_partitions_max: usize,
     /// No replica follows: what is appended is not acknowledged.
     pub(crate) is_alone: bool,
     /// If given: the value that was sent under each producer id, epoch and sequence.
@@ -154,6 +156,7 @@ impl Centre {
             refused_config: None,
             created_configs: Vec::new(),
             leaderless: BTreeSet::new(),
+            listed_partitions_max: usize::MAX,
             is_alone: false,
             sequences: None,
             produced_requests: 0,
@@ -291,7 +294,7 @@ impl Centre {
                 return answer;
             };
             answer.topic_id = topic.id;
-            let partitions = (0..).take(topic.partitions.len());
+            let partitions = (0..).take(topic.partitions.len().min(self.listed_partitions_max));
             answer.partitions = partitions
                 .map(|partition_index| MetadataResponsePartition {
                     partition_index,

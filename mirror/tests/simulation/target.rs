@@ -177,3 +177,55 @@ fn a_target_that_cannot_be_created_is_reported_and_used_once_it_exists() {
     world.finish(60_000);
     assert_eq!(world.judge(&BTreeSet::new()), 10);
 }
+
+#[test]
+fn a_centre_that_returns_with_fewer_partitions_gets_every_record() {
+    for seed in crate::seeds(0..12) {
+        println!("seed {seed}");
+        let mapping = [PartitionMapping::Sticky, PartitionMapping::Key][usize::from(seed & 1 == 1)];
+        let weather = [Weather::CALM, Weather::STORM][usize::from(seed & 2 == 2)];
+        let mut world = World::new(seed, 3, weather, |options| options.mapping = mapping);
+        world.append_records_max = 8;
+        world.start_appends(60);
+        world.run_until(20 + 300 * seed);
+        if !world.centre.has_topic(TOPIC) {
+            world.centre.create_topic(TOPIC);
+        }
+        world.end_connections();
+        world
+            .centre
+            .lose_partitions(TOPIC, 1 + usize::from(seed & 4 == 4));
+        world.run_until(8_000);
+        world.finish(120_000);
+        world.run_until(world.now_ms + 3_600_000);
+        for partition in 0..3 {
+            let now = world.now();
+            world
+                .mirror
+                .handle_replay_of_lost(&now, World::key(partition));
+        }
+        world.carry_out();
+        world.run_until(world.now_ms + 60_000);
+        world.judge_once();
+    }
+}
+
+#[test]
+fn partitions_that_a_broker_omits_for_a_moment_are_not_left() {
+    let mut world = World::new(1, 3, Weather::CALM, |_| {});
+    let target_partitions = |world: &mut World| {
+        (0..3).for_each(|partition| world.append(partition, 10));
+        world.run_until(world.now_ms + 5_000);
+        let lanes = world.mirror.status().lanes;
+        Vec::from_iter(lanes.iter().map(|lane| lane.target_partition))
+    };
+    let before = target_partitions(&mut world);
+    world.centre.listed_partitions_max = 1;
+    world.end_connections();
+    assert_eq!(target_partitions(&mut world), before);
+    assert!(!world.is_caught_up());
+    world.centre.listed_partitions_max = usize::MAX;
+    world.finish(60_000);
+    assert_eq!(target_partitions(&mut world), before);
+    assert_eq!(world.judge(&BTreeSet::new()), 90);
+}
