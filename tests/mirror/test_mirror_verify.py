@@ -9,6 +9,7 @@ import time
 import pytest
 
 from support import Broker, wait_until
+from support.hosted_centre import HostedCentre
 from support.kafka import Connection, Record, batch
 from support.losses import wait_for_entries
 from support.readers import wait_for_readers
@@ -22,6 +23,17 @@ def site(directory, keys="", partitions=1, shards=1):
         with Broker(directory / "gateway", {"shards": shards}, table) as gateway:
             gateway.cli("topic", "create", "events", "--partitions", partitions)
             yield gateway, centre
+
+
+@contextlib.contextmanager
+def hosted_site(directory):
+    with HostedCentre() as service:
+        centre = Broker(directory / "centre")
+        centre.flags, service.broker_port = ["--advertise", service.address], centre.kafka_port
+        table = f'[[mirror]]\nname = "hq"\nbootstrap = "{service.address}"\nlinger.ms = 0\n'
+        with centre, Broker(directory / "gateway", tables=table) as gateway:
+            gateway.cli("topic", "create", "events", "--partitions=1")
+            yield gateway, service
 
 
 def produce(broker, count, partition=0, topic="events", size=20):
@@ -66,6 +78,64 @@ def test_a_restored_and_refilled_centre_gets_exactly_what_it_has_lost(tmp_path):
         gateway.start()
         follow_advice(gateway)
         assert verify(gateway) == {"present": 31, "duplicated": 1}
+
+
+@pytest.mark.default
+def test_an_empty_fetch_is_no_loss(tmp_path):
+    with hosted_site(tmp_path) as (gateway, service):
+        for _ in range(3):
+            forward(gateway, 10)
+        service.store_ms = 2000
+        assert verify(gateway) == {"present": 30}
+        for throttle_ms in (0, 100):
+            service.throttled_fetches, service.throttle_ms = 5, throttle_ms
+            assert verify(gateway) == {"present": 30}
+            assert service.throttled_fetches == 0
+        assert not advised_commands(gateway)
+
+
+def test_verify_fails_without_a_verdict_if_every_fetch_is_empty(tmp_path):
+    with hosted_site(tmp_path) as (gateway, service):
+        forward(gateway, 10)
+        service.throttled_fetches = 1 << 30
+        done = gateway.cli("mirror", "verify", "hq", check=False)
+        assert (done.returncode, done.stdout) == (1, "")
+        assert "the centre returns no records for a fetch" in done.stderr
+        assert not advised_commands(gateway)
+
+
+def test_event_hubs_without_producer_ids_gets_no_duplicate_and_raises_no_alarm(tmp_path):
+    with hosted_site(tmp_path) as (gateway, service):
+        service.hides_producers = True
+        for throttled_fetches in (0, 3, 0, 3):
+            forward(gateway, 25)
+            service.lost_acknowledgements, service.throttled_fetches = 1, throttled_fetches
+            forward(gateway, 25)
+            assert (service.lost_acknowledgements, service.throttled_fetches) == (0, 0)
+        assert verify(gateway) == {"present": 200}
+        assert "another copy" not in gateway.log()
+        [mirror] = gateway.admin_json("/mirrors")["mirrors"]
+        assert [lane["possible_duplicates"] for lane in mirror["lanes"]] == [0]
+
+
+@pytest.mark.parametrize("keys", ["", 'partitions = "key"\n'], ids=["default", "key"])
+def test_offsets_that_a_restored_gateway_reuses_are_judged_by_their_records(tmp_path, keys):
+    with site(tmp_path, keys) as (gateway, centre):
+        centre.cli("topic", "create", "events", "--partitions=2")
+        forward(gateway, 10)
+        copy(gateway, gateway.data_dir, tmp_path / "image")
+        forward(gateway, 30)
+        copy(centre, centre.data_dir, tmp_path / "backup")
+        copy(gateway, tmp_path / "image", gateway.data_dir)
+        forward(gateway, 20)
+        assert verify(gateway) == {"present": 30}
+        copy(centre, tmp_path / "backup", centre.data_dir)
+        wait_until(lambda: advised_commands(gateway), "the warning")
+        assert verify(gateway) == {"present": 10, "missing": 20}
+        follow_advice(gateway)
+        assert verify(gateway) == {"present": 30}
+        gateway.cli("mirror", "replay", "hq", "--topic=events", "--from=25", "--wait")
+        assert verify(gateway) == {"present": 30, "duplicated": 5}
 
 
 def test_what_a_replaced_centre_cannot_get_again_is_listed(tmp_path):
@@ -239,3 +309,21 @@ def test_a_downlink_lists_the_same_offsets_of_a_recreated_topic_again(tmp_path):
             centre.cli("topic", "delete", "orders")
         assert gateway.admin_json("/losses")["lost_records"] == 40
         assert "has matched" not in gateway.status_text()
+
+
+def test_a_centre_that_returns_with_fewer_partitions_gets_all_records(tmp_path):
+    with site(tmp_path, partitions=4) as (gateway, centre):
+        centre.cli("topic", "create", "events", "--partitions=1")
+        copy(centre, centre.data_dir, tmp_path / "backup")
+        centre.cli("topic", "alter", "events", "--partitions=4")
+        for partition in range(4):
+            forward(gateway, 5, partition)
+        copy(centre, tmp_path / "backup", centre.data_dir)
+        for partition in range(4):
+            produce(gateway, 2, partition)
+        for partition in range(4):
+            forward(gateway, 1, partition)
+        assert "has lost partitions at the centre and now has 1" in gateway.log()
+        assert verify(gateway) == {"present": 12, "missing": 20}
+        follow_advice(gateway)
+        assert verify(gateway)["present"] == 32

@@ -1,9 +1,7 @@
 //! What happens to logs of the centre without the mirror: others write, leaders die.
 
 use kafka_lite::producer::{ProducerTable, ProducerTableOptions};
-use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchProducer, BatchView, set_producer,
-};
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BatchView, emptied};
 
 use super::{Centre, Partition};
 
@@ -48,26 +46,15 @@ impl Centre {
     /// Removes all records so far, by retention or else by compaction, and forgets their producers.
     pub(crate) fn clean(&mut self, topic: &str, index: i32, is_retention: bool) {
         let partition = self.partition(topic, index);
+        let last = partition.batches.pop().expect("a batch");
         partition.batches.clear();
         partition.producers = None;
         if is_retention {
             partition.start_offset = partition.end_offset;
         } else {
             // Compaction keeps the header of the last batch.
-            let options = BatchOptions {
-                base_offset: partition.end_offset - 1,
-                ..BatchOptions::default()
-            };
-            let mut batch = BatchBuilder::new(options).finish().expect("a batch");
-            // The last offset delta, and the checksum that covers it.
-            batch[23..27].fill(0);
-            let nobody = BatchProducer {
-                id: -1,
-                epoch: -1,
-                base_sequence: -1,
-            };
-            set_producer(&mut batch, nobody).expect("a header");
-            partition.batches.push(batch);
+            let header = emptied(&BatchView::new(&last).expect("a batch"));
+            partition.batches.push(header.to_vec());
         }
     }
 
