@@ -446,7 +446,7 @@ impl Tail {
         Some(next)
     }
 
-    /// Takes a record without a producer id. Returns whether it has the origin of a batch in flight.
+    /// Takes a record without a producer id. Returns whether an intent covers its origin.
     fn take_anonymous(
         &mut self,
         (site, lane): (&Site, &LaneKey),

@@ -25,7 +25,7 @@ class HostedCentre:
         # So many further fetches get no records, and this `throttle_time_ms`.
         self.throttled_fetches, self.throttle_ms = 0, 0
         self.hides_producers = False
-        # So many further Produce requests are stored, and lose their connection before the response.
+        # So many further Produce requests are stored, but get no response.
         self.lost_acknowledgements = 0
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"

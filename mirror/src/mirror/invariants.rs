@@ -17,7 +17,7 @@ impl Mirror {
     /// * `[mirror outputs]` A lane has one read, one write and one dead letter at a time, and the
     ///   reads of all lanes are bounded.
     /// * `[lane batches]` Each intent has its batch, and the intents cover consecutive offsets.
-    /// * `[lane intent]`, `[lane order]` Batches are sent in order, after their intents are durable.
+    /// * `[lane intent]`, `[lane order]` Batches are sent in order, with durable intents.
     /// * `[lane resend]` A batch counts as sent exactly while one request on the link carries it.
     /// * `[lane sequence]` A sequence that the centre may have stored gets no other record.
     ///
