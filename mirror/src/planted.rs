@@ -42,8 +42,8 @@ pub enum Bug {
     DownlinkIgnoresEpochEnd,
     /// The downlink does not count its appends, so they have no bound.
     DownlinkMiscountsAppends,
-    /// Intents are given up, and their batches are kept.
-    KeepsBatchesWithoutIntents,
+    /// Batches are given up, and their intents are kept.
+    KeepsIntentsWithoutBatches,
     /// A batch is sent before its intent is durable.
     SendsBeforeIntent,
     /// The newest waiting batch is sent first.

@@ -114,10 +114,10 @@ impl Lane {
                 self.progress.gaps = self.progress.gaps.saturating_sub(1);
             }
         }
-        self.progress.in_flight.clear();
-        if !planted!(KeepsBatchesWithoutIntents) {
-            self.batches.clear();
+        if !planted!(KeepsIntentsWithoutBatches) {
+            self.progress.in_flight.clear();
         }
+        self.batches.clear();
         self.read_offset = self.progress.cursor;
         self.linger_until = Some(now.monotonic);
         self.touch();

@@ -38,7 +38,7 @@ fn each_invariant_fails_under_a_planted_bug() {
     for (bug, run, invariant) in [
         (Bug::IgnoresReadLimit, many, "[mirror outputs]"),
         (Bug::ForgetsWrittenLane, storm, "[mirror driven]"),
-        (Bug::KeepsBatchesWithoutIntents, storm, "[lane batches]"),
+        (Bug::KeepsIntentsWithoutBatches, storm, "[lane batches]"),
         (Bug::SendsBeforeIntent, storm, "[lane intent]"),
         (Bug::SendsNewestFirst, storm, "[lane order]"),
         (Bug::ResendsWhileUnanswered, storm, "[lane resend]"),

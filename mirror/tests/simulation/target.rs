@@ -198,6 +198,10 @@ fn a_centre_that_returns_with_fewer_partitions_gets_every_record() {
         world.run_until(8_000);
         world.finish(120_000);
         world.run_until(world.now_ms + 3_600_000);
+        let distinct =
+            |seen: &[Seen]| BTreeSet::from_iter(seen.iter().map(|seen| seen.value)).len();
+        let seen = world.centre.seen(TOPIC);
+        assert_eq!(distinct(&seen), seen.len(), "a duplicate before the replay");
         for partition in 0..3 {
             let now = world.now();
             world
@@ -206,7 +210,12 @@ fn a_centre_that_returns_with_fewer_partitions_gets_every_record() {
         }
         world.carry_out();
         world.run_until(world.now_ms + 60_000);
-        world.judge_once();
+        world.assert_no_centre_loss();
+        let count: i64 = world.sources.values().map(|source| source.end).sum();
+        assert_eq!(
+            i64::try_from(distinct(&world.centre.seen(TOPIC))),
+            Ok(count)
+        );
     }
 }
 
