@@ -153,8 +153,21 @@ impl Baseline {
         &self.rules
     }
 
-    /// The messages that `site` takes away from a topic, by its rules or by a bridge's prefix.
-    pub(crate) fn moves<'a>(&self, site: &'a Site, topic: &str) -> Vec<Diversion<'a>> {
+    /// The messages that `site` takes away from the topics of a pattern, by its rules or by a
+    /// bridge's prefix.
+    pub(crate) fn moves<'a>(&self, site: &'a Site, pattern: &str) -> Vec<Diversion<'a>> {
+        let mut moves = self.moves_from(site, pattern);
+        if pattern.contains('*') && self.rules != site.settings.rules {
+            for target in self.rules.targets("#") {
+                if target.topic != pattern && matches_pattern(pattern, &target.topic) {
+                    moves.extend(self.moves_from(site, &target.topic));
+                }
+            }
+        }
+        moves
+    }
+
+    fn moves_from<'a>(&self, site: &'a Site, topic: &str) -> Vec<Diversion<'a>> {
         let (rules, mut moves) = (&site.settings.rules, Vec::new());
         if !self.rules.may_make(topic) {
             return moves;

@@ -104,6 +104,7 @@ impl Exposure<'_> {
             Origin::Output(name) => {
                 format!("topic {topic} is derived from {source} by transform {name}, so ")
             }
+            Origin::Copy => format!("topic {topic} is derived from {source}, so "),
             Origin::DeadLetters(name) => {
                 format!("transform {name} copies records of {source} that it fails on, so ")
             }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::baseline::Baseline;
 use crate::limits::TIERED_TOPICS_MAX;
-use crate::site::{Destination, Site, is_uploaded};
+use crate::site::{Destination, Site, is_uploaded, overlaps};
 
 /// A topic whose records reach a destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,9 @@ impl Gap {
     fn is_open(&self, site: &Site) -> bool {
         let is_fed = |moved: &Moved| {
             let targets = site.settings.rules.targets(&moved.filter);
-            targets.iter().any(|target| target.topic == self.topic)
+            targets
+                .iter()
+                .any(|target| overlaps(&target.topic, &self.topic))
         };
         let uplink = site.uplink(&self.destination);
         uplink.is_some_and(|uplink| !site.reaches(uplink, &self.topic))

@@ -13,7 +13,7 @@ use transform::redaction::DEAD_LETTER_SUFFIX;
 use transform::{Builtin, Definition, Place};
 
 use crate::baseline::Baseline;
-use crate::site::{Destination, Site, Uplink, is_within};
+use crate::site::{Destination, Site, Uplink, is_within, overlaps};
 
 /// What a transform keeps from leaving the site.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,6 +81,8 @@ pub(crate) enum Origin {
     Moved(BTreeSet<String>),
     /// It is an output of the transform with this name.
     Output(String),
+    /// It was an output of a built-in that may be gone, as [`crate::TransformList::copies`] says.
+    Copy,
     /// It holds the dead letters of the transform with this name. No mirror or bridge sends them.
     DeadLetters(String),
 }
@@ -213,13 +215,16 @@ impl Protection {
             }
             Origin::Moved(filters) => {
                 let mut targets = filters.iter().flat_map(|filter| rules.targets(filter));
-                let is_fed =
-                    targets.any(|target| target.topic == self.topic && !target.is_untransformed());
+                let is_fed = targets.any(|target| {
+                    overlaps(&target.topic, &self.topic) && !target.is_untransformed()
+                });
                 next.has_originals =
                     self.has_originals && exists || is_fed && !self.is_removed_on_ingest(site);
                 next.has_originals || is_fed
             }
-            Origin::Output(_) | Origin::DeadLetters(_) => exists && !planted!(ForgetsOutputs),
+            Origin::Output(_) | Origin::Copy | Origin::DeadLetters(_) => {
+                exists && !planted!(ForgetsOutputs)
+            }
         };
         (is_kept && !next.is_released(previous, site)).then_some(next)
     }
@@ -321,37 +326,46 @@ fn merge(all: &mut Protections, added: Protection) -> bool {
     adds_originals
 }
 
-/// Adds the outputs and dead letters of the transforms that read originals.
+/// Adds the topics to which transforms copy originals, and those derived from them.
 fn add_derived(all: &mut Protections, site: &Site) {
     let mut pending = Vec::from_iter(all.values().filter(|input| input.has_originals).cloned());
     while let Some(input) = pending.pop() {
-        for transform in &site.transforms.definitions {
-            if transform.on == Place::Ingest || !is_within(&transform.input_topic, &input.topic) {
-                continue;
-            }
-            let (name, mut copies) = (&transform.name, Vec::new());
-            if !input.redacted.is_removed_by(&[transform]) {
-                let outputs = transform.output_topics.iter().cloned();
-                copies.extend(outputs.map(|topic| (topic, Origin::Output(name.clone()))));
-            }
-            // The dead letters of these two have no value.
-            if !matches!(transform.builtin, Some(Builtin::Redact | Builtin::Keep)) {
-                copies.push((
-                    transform.dead_letter_topic(),
-                    Origin::DeadLetters(name.clone()),
-                ));
-            }
-            for (topic, origin) in copies {
-                let copy = Protection {
-                    topic,
-                    origin,
-                    has_retained_originals: false,
-                    ..input.clone()
-                };
-                if merge(all, copy.clone()) {
-                    pending.push(copy);
-                }
+        for (topic, origin) in copies_of(&input, site) {
+            let copy = Protection {
+                topic,
+                origin,
+                has_retained_originals: false,
+                ..input.clone()
+            };
+            if merge(all, copy.clone()) {
+                pending.push(copy);
             }
         }
     }
+}
+
+/// The outputs and dead letters of the transforms that read a protected topic, or have read it.
+fn copies_of(input: &Protection, site: &Site) -> Vec<(String, Origin)> {
+    let mut copies = Vec::new();
+    for transform in &site.transforms.definitions {
+        if transform.on == Place::Ingest || !is_within(&transform.input_topic, &input.topic) {
+            continue;
+        }
+        let name = &transform.name;
+        if !input.redacted.is_removed_by(&[transform]) {
+            let outputs = transform.output_topics.iter().cloned();
+            copies.extend(outputs.map(|topic| (topic, Origin::Output(name.clone()))));
+        }
+        // The dead letters of these two have no value.
+        if !matches!(transform.builtin, Some(Builtin::Redact | Builtin::Keep)) {
+            copies.push((
+                transform.dead_letter_topic(),
+                Origin::DeadLetters(name.clone()),
+            ));
+        }
+    }
+    let recorded = site.transforms.copies.iter();
+    let recorded = recorded.filter(|(source, _)| is_within(source, &input.topic));
+    copies.extend(recorded.map(|(_, output)| (output.clone(), Origin::Copy)));
+    copies
 }

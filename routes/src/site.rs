@@ -255,6 +255,11 @@ pub(crate) fn is_uploaded(configs: &ConfigMap) -> bool {
     is_tiered(configs) && !disabled.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
+/// Whether one of two topic patterns includes the other.
+pub(crate) fn overlaps(left: &str, right: &str) -> bool {
+    matches_pattern(left, right) || matches_pattern(right, left)
+}
+
 /// Whether a topic matches a pattern, or holds the dead letters of a topic that does.
 pub(crate) fn is_within(mut topic: &str, pattern: &str) -> bool {
     while !matches_pattern(pattern, topic) {

@@ -261,7 +261,7 @@ fn changes_that_expose_nothing_are_accepted() {
         (base(), base().uplink(mirror("new"), "other", "")),
         (
             base(),
-            second().transform("own", "redact pin,ssn?", "gate", "mirror new"),
+            second().transform("own", "redact ssn?", "gate", "mirror new"),
         ),
         (
             base(),

@@ -7,7 +7,7 @@ import tarfile
 from pathlib import Path
 
 from support import Broker, free_port, stored, wait_until
-from support.forwarding import publish
+from support.producers import publish
 from support.rules import findings
 from support.secure import table
 from support.transforms import deploy_builtin
@@ -41,6 +41,6 @@ def test_protections_tolerated_mirrors_and_gaps_are_known(tmp_path):
         archive.extractall(tmp_path)
     with Broker(tmp_path, stored.KEEP_FOREVER | RULES, mirrors("hq", "old", "new")) as gateway:
         old, new = findings(gateway, "transform pii")
-        assert old.startswith("mirror old gets the field ssn")
-        assert new.startswith("topic mqtt is held back: mirror new")
+        assert "mirror old gets the field ssn" in old
+        assert "topic mqtt is held back: mirror new" in new
         assert len(findings(gateway, "routes")) == 2

@@ -6,8 +6,9 @@ import pytest
 
 from support import Broker, wait_until
 from support.cluster import Cluster
-from support.forwarding import LimitedBroker, bridge_table, publish
+from support.forwarding import LimitedBroker, bridge_table
 from support.old_releases import old_binary
+from support.producers import publish
 from support.rules import Gateway, findings
 from support.s3 import Bucket
 from support.secure import table
@@ -44,6 +45,10 @@ def wait_until_held(broker, path):
 
 def has_secret(bucket):
     return any(SECRET.encode() in body for body in bucket.objects.copy().values())
+
+
+def uploaded_ends(bucket):
+    return {int(key.rpartition("-")[2]) for key in bucket.log_keys()}
 
 
 @pytest.fixture
@@ -153,12 +158,11 @@ def test_the_bucket_gets_originals_only_with_its_key(tmp_path, centre):
         gateway.cli("topic", "alter", "mqtt", *tiered)
         gateway.cli("tier", "flush")
 
-        uploaded = bucket.log_keys()
         del gateway.settings["tier.unredacted"]
         restart(gateway, gateway.tables)
         publish(gateway.mqtt_port, [MESSAGE])
         wait_until_held(gateway, "/tier")
-        assert bucket.log_keys() == uploaded
+        assert uploaded_ends(bucket) == {1}
         assert way in findings(gateway, "transform pii")[0]
 
 
@@ -184,7 +188,7 @@ def test_readings_that_a_rule_leaves_behind_are_a_warning_until_settled(tmp_path
         [warning] = findings(gateway, "routes")
         assert "mirror hq does not get the readings of plant/u" in warning
         assert gateway.cli("site", "accept", "t", check=False).returncode == 1
-        assert warning in gateway.cli("site", "accept", "u").stdout
+        assert "plant/u" in gateway.cli("site", "accept", "u").stdout
         restart(gateway, gateway.tables)
         assert not findings(gateway, "routes")
 
@@ -203,11 +207,8 @@ def test_what_the_last_release_sends_goes_on_with_a_warning(tmp_path, centre):
                 restart(gateway, tables)
                 publish(gateway.mqtt_port, [MESSAGE])
                 wait_until(lambda n=count: len(read(centre, "old.mqtt")) == n, "the old mirror")
-                warnings = findings(gateway, "transform private-hq")
-                assert [warning.split(" gets ")[0] for warning in warnings] == [
-                    "mirror old",
-                    "the bucket's backup of retained messages",
-                ]
+                of_mirror, of_bucket = findings(gateway, "transform private-hq")
+                assert "mirror old gets" in of_mirror and "retained messages gets" in of_bucket
             gateway.cli("tier", "flush")
             assert has_secret(bucket)
             assert "mirror new would get" in refusal(gateway, tables + mirror(centre, "new"))

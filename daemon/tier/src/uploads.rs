@@ -309,6 +309,13 @@ impl Uploads {
         // The generation may have changed.
         let (began, settings) = (clock.now(), self.settings);
         let step = lane.uploader.poll(began, &log, &settings)?;
+        if matches!(step, Step::Upload | Step::Repair)
+            && let Err(reason) =
+                routes::current(&shard).admit(&Destination::Bucket, led.partition.topic())
+        {
+            self.finish(lane, step, Err(TierError::Local(reason)));
+            return Some(false);
+        }
         let reader = Reader {
             store: &ShardStore::for_uploads(&shard),
             footers: &shard.service::<TierService>().footers,
@@ -477,7 +484,6 @@ impl Log for LocalLog<'_> {
         // Compression runs on the shard, one block at a time.
         self.0.yield_now().await;
         let partition = &self.1.partition;
-        routes::current(self.0).admit(&Destination::Bucket, partition.topic())?;
         let read = partition
             .read_parts(offsets, Isolation::ReadCommitted, bytes_max, true)
             .await;

@@ -154,7 +154,7 @@ impl Mapping {
         );
         let is_moved = new.rule.and_then(|number| next.rules.get(number)) == rule
             && ![old.topic.as_str(), topic].contains(&new.topic.as_str())
-            && matches_pattern(&pattern(&old.topic), topic);
+            && (matches_pattern(&pattern(&old.topic), topic) || matches_pattern(topic, &old.topic));
         is_moved.then(|| pattern(&new.topic))
     }
 }

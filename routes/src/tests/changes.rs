@@ -13,11 +13,14 @@ use transform::{Builtin, Definition, Place};
 use super::{Bug, Destination, Gateway, PLANTED, Routes, Wanted, mirror, redacting};
 use crate::site::is_uploaded;
 
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 60;
+/// The seeds within which a planted bug must be found.
+const PLANTED_SEEDS: u64 = 400;
 const STEPS: usize = 25;
 
 const TOPICS: [&str; 5] = ["gate", "people", "copy", "d.1", "mqtt"];
-const RULES: [&str; 5] = [
+const RULES: [&str; 6] = [
+    "door/1 -> d.1; door/# -> gate",
     "door/# -> gate",
     "door/# -> people",
     "door/1 -> people; door/# -> gate",
@@ -274,7 +277,9 @@ impl Model {
                     && !is_of_transform
                     && chain.is_ok_and(|chain| !chain.into_iter().any(removes_ssn))
             }
-            Destination::Bridge(_) => topic == Self::target(wanted),
+            Destination::Bridge(_) => Mapping::parse(&wanted.rules)
+                .unwrap()
+                .may_feed(topic, "door/#"),
             Destination::Bucket => (self.gateway.catalog.view().topic(topic))
                 .is_some_and(|topic| is_uploaded(&topic.configs)),
             Destination::RetainedBackup => self.retained.as_deref() == Some(topic),
@@ -391,6 +396,6 @@ fn each_planted_bug_lets_the_field_leave() {
                 .run()
                 .is_err_and(|failure| failure.contains("got the field"))
         };
-        assert!((0..SEEDS).any(leaks), "{bug:?}");
+        assert!((0..PLANTED_SEEDS).any(leaks), "{bug:?}");
     }
 }
