@@ -2,7 +2,7 @@
 //!
 //! Invariants        1. records that were younger than the centre's retention when they arrived are
 //!                      no loss, whenever and however the centre deletes them.
-//!                   2. without the true time, only a deletion that the retention cannot explain is.
+//!                   2. without the true time, a deletion that the retention explains is no loss.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -189,7 +189,7 @@ def test_a_new_leader_corrects_what_the_old_one_has_stamped(stack, tmp_path, ste
     assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -3)] * 3
 
 
-@pytest.mark.parametrize("source", [pytest.param("status", marks=pytest.mark.default), "quorum"])
+@pytest.mark.parametrize("source", ["status", pytest.param("quorum", marks=pytest.mark.default)])
 def test_without_a_time_server_the_clock_of_the_centre_counts(stack, tmp_path, source):
     keys = {"status.interval": "60s"} if source == "status" else {}
     uplink = Uplink(stack, tmp_path, source == "quorum", PROMPT_RETENTION, keys)

@@ -66,18 +66,7 @@ impl Mirror {
             Purpose::TailFetch(key) => {
                 let response: FetchResponse<'_> = answer.read()?;
                 self.with_lane(*key, |mirror, lane| {
-                    let Phase::Checking(tail) = &mut lane.phase else {
-                        return;
-                    };
-                    let site = &mirror.options.site;
-                    let found = tail.handle_fetched(site, &lane.key, &lane.progress, &response);
-                    let receipt = tail.receipt;
-                    mirror.handle_found(now, lane, found);
-                    if let Some(receipt) =
-                        receipt.filter(|one| one.end_offset <= lane.progress.cursor)
-                    {
-                        lane.receipts.add(receipt);
-                    }
+                    mirror.handle_tail_fetched(now, lane, &response)
                 });
             }
             Purpose::Receipt(key) => {
@@ -97,6 +86,19 @@ impl Mirror {
             | Purpose::Downlink(_) => {}
         }
         Ok(())
+    }
+
+    fn handle_tail_fetched(&mut self, now: &Now, lane: &mut Lane, response: &FetchResponse<'_>) {
+        let Phase::Checking(tail) = &mut lane.phase else {
+            return;
+        };
+        let site = &self.options.site;
+        let found = tail.handle_fetched(site, &lane.key, &lane.progress, response);
+        let receipt = tail.receipt;
+        self.handle_found(now, lane, found);
+        if let Some(receipt) = receipt.filter(|one| one.end_offset <= lane.progress.cursor) {
+            lane.receipts.add(receipt);
+        }
     }
 
     /// Adds an exchange to the cost of its lane's present attempt.
