@@ -7,7 +7,7 @@ use mirror::planted::{Bug, plant};
 use crate::centre::Faults;
 use crate::world::{Weather, World};
 
-/// A storm with refused records, so that batches are split and built again.
+/// A storm with many small batches.
 fn storm(seed: u64) {
     let weather = Weather {
         crash_every_ms: 5_000,
@@ -15,9 +15,23 @@ fn storm(seed: u64) {
     };
     let mut world = World::new(seed, 1, weather, |options| options.batch_bytes = 500);
     world.centre.faults = Faults::BAD_DAY;
-    world.centre.poison = (1..20).map(|number| 97 * number).collect();
     world.start_appends(100);
     world.run_until(15_000);
+}
+
+/// A batch with a refused record loses its connection, and is split while it may be stored.
+fn split_in_doubt(seed: u64) {
+    let mut world = World::new(seed, 1, Weather::CALM, |_| {});
+    world.append(0, 3);
+    world.run_until(5_000);
+    world.centre.poison = [6].into();
+    let requests = world.centre.produced_requests;
+    world.append(0, 5);
+    while world.centre.produced_requests == requests {
+        world.step();
+    }
+    world.cut_at_once();
+    world.run_until(30_000);
 }
 
 fn backlog_in_many_partitions(seed: u64) {
@@ -29,6 +43,7 @@ fn backlog_in_many_partitions(seed: u64) {
 #[test]
 fn the_invariants_hold_without_a_planted_bug() {
     crate::seeds(0..10).for_each(storm);
+    split_in_doubt(0);
     backlog_in_many_partitions(0);
 }
 
@@ -38,11 +53,19 @@ fn each_invariant_fails_under_a_planted_bug() {
     for (bug, run, invariant) in [
         (Bug::IgnoresReadLimit, many, "[mirror outputs]"),
         (Bug::ForgetsWrittenLane, storm, "[mirror driven]"),
-        (Bug::KeepsIntentsWithoutBatches, storm, "[lane batches]"),
+        (
+            Bug::KeepsIntentsWithoutBatches,
+            split_in_doubt,
+            "[lane batches]",
+        ),
         (Bug::SendsBeforeIntent, storm, "[lane intent]"),
         (Bug::SendsNewestFirst, storm, "[lane order]"),
         (Bug::ResendsWhileUnanswered, storm, "[lane resend]"),
-        (Bug::ReusesDoubtfulSequences, storm, "[lane sequence]"),
+        (
+            Bug::ReusesDoubtfulSequences,
+            split_in_doubt,
+            "[lane sequence]",
+        ),
     ] {
         plant(Some(bug));
         let is_found = |seed: &u64| {
@@ -52,7 +75,7 @@ fn each_invariant_fails_under_a_planted_bug() {
                 .and_then(|panic| panic.downcast_ref::<String>());
             message.is_some_and(|message| message.contains(invariant))
         };
-        let found = (0..100).find(is_found);
+        let found = (0..10).find(is_found);
         plant(None);
         println!("{bug:?}: seed {found:?}");
         assert!(found.is_some(), "{bug:?} was not found");

@@ -45,11 +45,31 @@ fn every_record_arrives_once_with_the_centres_id_over_cuts_and_crashes() {
     crate::seeds(0..12).for_each(storm);
 }
 
+/// One crash during the first registrations, each of which gives a new id.
+fn crash_while_registering(seed: u64) {
+    let weather = Weather {
+        latency_ms: 40,
+        ..Weather::CALM
+    };
+    let mut world = world(seed, weather, PartitionMapping::Sticky);
+    world.registries.deletions = 1000;
+    world.append(0, 10);
+    while world.centre.produced_requests == 0 {
+        world.step();
+    }
+    world.restart();
+    world.append(0, 10);
+    world.finish(60_000);
+    world.judge_schemas();
+}
+
 #[test]
 fn an_intent_before_its_mapping_is_found() {
     plant(Some(Bug::IntentBeforeMapping));
-    let mut failures = (0..40).filter_map(|seed| catch_unwind(|| storm(seed)).err());
-    let failure = failures.next().expect("the planted bug is found");
+    let run = |seed| Some((seed, catch_unwind(|| crash_while_registering(seed)).err()?));
+    let (seed, failure) = (0..100).find_map(run).expect("the planted bug is found");
+    plant(None);
+    crash_while_registering(seed);
     assert!(
         failure
             .downcast_ref::<String>()
