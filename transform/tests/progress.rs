@@ -1,7 +1,8 @@
 //! Simulates one job that is deployed, declared, mistyped, renamed, replaced and deleted, with a
 //! crash at any step. No output may be repeated, and no input may be skipped unless it is listed.
 //!
-//! The job copies the topic `in` to `out`. A second transform reads the same input all the time.
+//! The job copies the topic `in` to `out`. A second transform reads the same input all the time. A
+//! mistyped input is a missing topic, or one whose records the job drops.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -16,7 +17,7 @@ use std::task::{Context, Poll, Waker};
 
 use kafka_lite::primitive::Uuid;
 use transform::progress::{
-    EntryChange, Host, PAUSED, Positions, Registry, StoredCheckpoint, prepare,
+    EntryChange, Host, IDS, PAUSED, Positions, Registry, StoredCheckpoint, prepare,
 };
 use transform::state::Checkpoint;
 use transform::{Definition, Deployment, ModuleHash, Place, StartOffset};
@@ -73,6 +74,8 @@ struct World {
     /// Records below this offset may be written again, because the operator has asked for that.
     replay_end: Cell<i64>,
     fault: RefCell<Option<String>>,
+    /// What has happened, for the report of a fault.
+    trace: RefCell<Vec<String>>,
 }
 
 fn topic_id(name: &str) -> Option<TopicId> {
@@ -162,6 +165,13 @@ impl World {
             bug,
             replay_end: Cell::new(0),
             fault: RefCell::default(),
+            trace: RefCell::default(),
+        }
+    }
+
+    fn note(&self, event: String) {
+        if self.fault.borrow().is_none() {
+            self.trace.borrow_mut().push(event);
         }
     }
 
@@ -183,6 +193,7 @@ impl World {
         self.writes_left.set(writes);
         if let Err(reason) = step() {
             assert_eq!(reason, "crashed");
+            self.note(format!("crash after {writes} writes"));
             self.lanes.take();
             self.claimed.take();
         }
@@ -205,6 +216,10 @@ impl World {
         self.write()?;
         let catalog = &mut self.stored.borrow_mut().catalog;
         for (space, key, value) in changes {
+            if space == IDS {
+                let text = value.as_deref().map(String::from_utf8_lossy);
+                self.note(format!("  {key:.4} = {}", text.unwrap_or_default()));
+            }
             match value {
                 Some(value) => catalog.insert((space, key), value),
                 None => catalog.remove(&(space, key)),
@@ -250,6 +265,16 @@ impl World {
         let Poll::Ready(start) = prepared.poll(&mut Context::from_waker(Waker::noop())) else {
             unreachable!("the host never waits");
         };
+        let Definition {
+            name,
+            on,
+            input_topic,
+            ..
+        } = definition;
+        let id = start.as_ref().map(|start| start.id >> 48);
+        self.note(format!(
+            "deploy {name} on {on:?} {input_topic} from {from:?}: {id:04x?}"
+        ));
         let start = start?;
         // The replaced transform runs until the commit.
         self.run_transforms()?;
@@ -290,12 +315,19 @@ impl World {
         let running = self.lanes.borrow().get(&key).copied();
         let first = running.map_or_else(|| self.write_checkpoint(key, 0, None), Ok)?;
         let end = self.stored.borrow().end_offset.max(first);
-        if first < end {
+        if first < end && key.1 == INPUT {
             self.write_checkpoint(key, 0, Some(output))?;
             self.write()?;
             let stored = &mut *self.stored.borrow_mut();
+            if output == OUTPUT {
+                self.note(format!(
+                    "  {:04x} copies {first}..{end} of partition {}",
+                    key.0 >> 48,
+                    key.2
+                ));
+            }
             let watermark = stored.watermarks.entry((key, output)).or_default();
-            for offset in (first.max(*watermark)..end).filter(|_| key.1 == INPUT) {
+            for offset in first.max(*watermark)..end {
                 let is_new = stored.written.insert((output, key.2, offset));
                 if !is_new && (offset >= self.replay_end.get() || output != OUTPUT) {
                     self.fault
@@ -312,7 +344,7 @@ impl World {
     }
 
     fn settle(&self) {
-        (0..3).for_each(|_| self.run_transforms().unwrap());
+        (0..5).for_each(|_| self.run_transforms().unwrap());
     }
 
     /// Ten minutes pass, so the store deletes what nothing refers to.
@@ -324,6 +356,10 @@ impl World {
 
     /// Replaces the job's declaration, and keeps that of the second transform.
     fn declare(&self, definition: Option<Definition>) {
+        let shown = definition
+            .as_ref()
+            .map(|job| (&job.name, job.on, &job.input_topic));
+        self.note(format!("declare {shown:?}"));
         let declared = &mut self.stored.borrow_mut().declared;
         declared.truncate(1);
         declared.extend(definition);
@@ -350,7 +386,10 @@ impl World {
             }
             5 | 6 => self.declare(Some(definition)),
             7 => self.declare(None),
-            8 => self.commit(self.registry().delete(name))?,
+            8 => {
+                self.note(format!("delete {name}"));
+                self.commit(self.registry().delete(name))?;
+            }
             9 if current.is_none() => *name = if *name == "t" { "u" } else { "t" },
             10 => self.collect_garbage(),
             _ => self.run_transforms()?,
@@ -374,7 +413,7 @@ impl World {
     }
 }
 
-/// Returns the check that has failed.
+/// Returns the trace, and the check that has failed.
 fn simulate(seed: u64, bug: Option<Bug>) -> Option<String> {
     let (world, mut name) = (World::new(seed, bug), "t");
     world
@@ -412,14 +451,20 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Option<String> {
             .skipped(OUTPUT, 0)
             .or_else(|| world.skipped([3; 16], 0))
     };
-    world.fault.take().or_else(skipped)
+    let fault = world.fault.take().or_else(skipped)?;
+    Some(format!("{}\n{fault}", world.trace.take().join("\n")))
 }
 
 #[test]
 fn no_way_of_managing_a_transform_repeats_output_or_skips_input_unlisted() {
-    for seed in test_seeds::shifted(0..300) {
-        assert_eq!(simulate(seed, None), None, "seed {seed}");
-    }
+    let seeds = test_seeds::shifted(0..300);
+    let mut faults = Vec::from_iter(seeds.filter_map(|seed| Some((seed, simulate(seed, None)?))));
+    faults.sort_by_key(|(_, trace)| trace.len());
+    let shortest = faults.iter().take(3);
+    let shown: String = shortest
+        .map(|(seed, trace)| format!("\nseed {seed}:\n{trace}\n"))
+        .collect();
+    assert!(faults.is_empty(), "{} seeds fail{shown}", faults.len());
 }
 
 #[test]

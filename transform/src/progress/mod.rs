@@ -81,6 +81,11 @@ fn derived_id(name: &str) -> u64 {
     ModuleHash::of(name.as_bytes()).prefix() | DERIVED_BIT
 }
 
+/// The id of a declared transform that cannot have `id`.
+fn alternative_id(name: &str, id: u64) -> u64 {
+    derived_id(&format!("{name}/{id:016x}"))
+}
+
 impl Registry {
     /// Adds the next declared transform of the settings.
     pub fn declare(&mut self, definition: &Definition, module: ModuleHash) {
@@ -141,8 +146,7 @@ impl Registry {
         let mut taken = BTreeSet::new();
         for transform in by_priority {
             while !taken.insert(transform.id) {
-                let name = &transform.definition.name;
-                transform.id = derived_id(&format!("{name}/{:016x}", transform.id));
+                transform.id = alternative_id(&transform.definition.name, transform.id);
             }
         }
         all
@@ -231,7 +235,15 @@ impl Registry {
     fn predecessor(&self, positions: &Positions) -> Option<u64> {
         let writers = positions.writers().into_iter();
         let available = writers.filter(|id| self.is_available(*id));
-        available.max_by_key(|id| positions.progress(*id))
+        available.max_by_key(|id| self.recency(*id, positions))
+    }
+
+    /// Orders ids by how recently they read the input; `None` without a position there. Offsets
+    /// alone cannot tell, because outputs may be ahead of the last checkpoint.
+    fn recency(&self, id: u64, positions: &Positions) -> Option<(u64, (i64, bool))> {
+        let ended = (self.ids.get(&id)).filter(|entry| entry.state == State::Ended);
+        let sequence = ended.map_or(u64::MAX, |entry| entry.sequence);
+        Some((sequence, positions.progress(id)?))
     }
 
     /// The changes that give a declared transform between topics the progress that it continues.
@@ -255,11 +267,17 @@ impl Registry {
             id = hidden.id;
         }
         if progress(id).is_none() {
-            let is_ahead = |other: &u64| positions.progress(*other) > positions.progress(id);
-            id = self.predecessor(positions).filter(is_ahead).unwrap_or(id);
+            let is_later =
+                |other: &u64| self.recency(*other, positions) > self.recency(id, positions);
+            id = self.predecessor(positions).filter(is_later).unwrap_or(id);
+        }
+        // Using an ended id for another input would bring back its outdated positions.
+        while self.state(id) == Some(State::Ended) && positions.progress(id).is_none() {
+            id = alternative_id(name, id);
         }
         let mut ids = self.ids.clone();
-        if id != derived_id(name) || ids.contains_key(&id) || hidden.is_some() {
+        let is_implied = id == derived_id(name) && self.bound_id(name).is_none();
+        if !is_implied || ids.contains_key(&id) || hidden.is_some() {
             bind(&mut ids, id, name);
         }
         self.changes_to(&ids)
@@ -302,7 +320,11 @@ impl Registry {
         for superseded in &start.superseded {
             end(&mut next.ids, *superseded);
         }
-        if id & DERIVED_BIT != 0 || next.ids.contains_key(&id) {
+        // Only the entry then tells that the id has a position, which a deletion has to end.
+        let was_between_topics = |old: &Deployment| old.definition.on == Place::Topic;
+        let has_moved =
+            definition.on != Place::Topic && all.get(name).is_some_and(was_between_topics);
+        if has_moved || id & DERIVED_BIT != 0 || next.ids.contains_key(&id) {
             bind(&mut next.ids, id, name);
         }
         next.deployed.insert(name.clone(), deployment);

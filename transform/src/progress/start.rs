@@ -143,12 +143,12 @@ fn orphan(registry: &Registry, own_id: u64, positions: &Positions) -> Option<u64
     })
 }
 
-/// The id of a deleted transform with the same name or job that was furthest in the input.
+/// The id of a deleted transform with the same name or job that last read the input.
 fn ended(registry: &Registry, own_id: u64, positions: &Positions) -> Option<u64> {
     let own = positions.progress(own_id).map(|_| own_id);
     let candidates = own.into_iter().chain(positions.writers());
     let ended = candidates.filter(|id| registry.is_available(*id) && !registry.holds_input(*id));
-    ended.max_by_key(|id| positions.progress(*id))
+    ended.max_by_key(|id| registry.recency(*id, positions))
 }
 
 /// Lists what is skipped, and stores the first checkpoints. `left` is the id whose position in the
