@@ -114,11 +114,12 @@ impl World {
         };
         let partition = usize::try_from(source.partition).unwrap();
         let log = self.logs[partition].iter();
-        let found = Vec::from_iter(log.skip(usize::try_from(first).unwrap()).take(30));
+        let start = first.max(self.bounds(partition).log_start_offset);
+        let found = Vec::from_iter(log.skip(usize::try_from(start).unwrap()).take(30));
         let matching = found.iter().filter(|one| &*one.topic != "other");
         let chunk = Chunk {
             bounds: self.bounds(partition),
-            end_offset: first + offset(found.len()),
+            end_offset: start + offset(found.len()),
             messages: matching.map(|one| ((*one).clone(), None)).collect(),
             ..Chunk::default()
         };
