@@ -115,7 +115,7 @@ def test_event_hubs_without_producer_ids_gets_no_duplicate_and_raises_no_alarm(t
         assert verify(gateway) == {"present": 200}
         assert "another copy" not in gateway.log()
         [mirror] = gateway.admin_json("/mirrors")["mirrors"]
-        assert [lane["possible_duplicates"] for lane in mirror["lanes"]] == [0]
+        assert mirror["possible_duplicate_batches"] == 0
 
 
 @pytest.mark.parametrize("keys", ["", 'partitions = "key"\n'], ids=["default", "key"])
