@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from support import Broker, free_port, run_sluice
+from support import Broker, free_port, run_sluice, wait_until
 from support.secure import secret_file, table
 
 GUIDE = {
@@ -14,6 +14,13 @@ GUIDE = {
     ("sluice-fleet", "write"): "does not list this site",
     ("to.plant", "read"): "the downlink copies nothing",
 }
+
+
+def rights_checks(directory, keys):
+    """What the doctor says about the rights of a mirror with these keys."""
+    file = Broker(directory / "gateway", tables=table("mirror", keys)).write_config()
+    result = run_sluice("doctor", "-c", file, "--output", "json", check=False)
+    return [check for check in json.loads(result.stdout)["checks"] if check["name"] == "rights hq"]
 
 
 @pytest.fixture
@@ -44,10 +51,8 @@ def test_the_doctor_names_the_one_right_that_is_missing(centre, tmp_path, missin
         "sasl.username": "plant",
         "sasl.password.file": secret_file(tmp_path / "password", "secret"),
     }
-    file = Broker(tmp_path / "gateway", tables=table("mirror", keys)).write_config()
     topics = centre.cli("topic", "list").stdout
-    result = run_sluice("doctor", "-c", file, "--output", "json", check=False)
-    found = [one for one in json.loads(result.stdout)["checks"] if one["name"] == "rights hq"]
+    found = rights_checks(tmp_path, keys)
     if missing is None:
         assert found == []
     else:
@@ -55,3 +60,21 @@ def test_the_doctor_names_the_one_right_that_is_missing(centre, tmp_path, missin
         assert check["status"] == "warning" and GUIDE[missing] in check["detail"]
         assert f"`{missing[1]}` on topic {missing[0]}" in check["detail"]
     assert centre.cli("topic", "list").stdout == topics
+
+
+def test_apache_kafka_denies_the_same_requests(mirrored, tmp_path):
+    authorizer = (
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found=true",
+    )
+    centre = mirrored("kafka", centre_settings=authorizer).centre
+    run_sluice("topic", "create", "blind", "fleet", "-b", centre.bootstrap)
+    for topic, right in [("blind", "write"), ("fleet", "read")]:
+        acl = ("acl", "create", "--user=*", "--allow", right, "--topic", topic)
+        run_sluice(*acl, "-b", centre.bootstrap)
+    keys = {"name": "hq", "bootstrap": centre.bootstrap, "topics": ["blind", "*"]}
+    keys |= {"status.interval": "5m", "status.topic": "fleet"}
+    # Kafka applies an ACL shortly after it has stored it.
+    wait_until(lambda: len(rights_checks(tmp_path, keys)) == 2, "both denials", 30)
+    details = [check["detail"] for check in rights_checks(tmp_path, keys)]
+    assert "`read` on topic blind," in details[0] and "`write` on topic fleet," in details[1]
