@@ -24,7 +24,7 @@ pub const ALIAS_COUNT: i32 = 128;
 #[must_use]
 pub fn alias(id: i32, number: i32) -> Option<i32> {
     let fits = (0..1 << ID_BITS).contains(&id) && (0..ALIAS_COUNT).contains(&number);
-    fits.then(|| ALIAS_MIN | (number << ID_BITS) | id)
+    fits.then_some(ALIAS_MIN | (number << ID_BITS) | id)
 }
 
 /// Passes a record to `read` with the centre's ids in place of aliases.

@@ -263,3 +263,18 @@ def test_a_record_waits_if_only_another_centre_has_its_id(centre, remote, tmp_pa
         assert fields(gateway, "prices") == []
         vendor.registry.adopt("prices-value", avro("euro"), 1)
         assert wait_until(lambda: fields(gateway, "prices"), "the record") == ["euro"]
+
+
+def test_partitions_that_wait_for_the_registry_hold_up_no_other_topic(centre, remote, tmp_path):
+    remote.fields, remote.is_down = ["open"], True
+    waiting = ["valve-1", "valve-2", "valve-3"]
+    centre.cli("topic", "create", *waiting, "valve-text")
+    for topic in waiting:
+        write(centre, topic, 1)
+    with gateway_of(centre, remote, tmp_path, DOWNLINK.format("valve*")) as gateway:
+        wait_until(lambda: "HTTP 503" in gateway.admin("GET", "/mirrors")[1], "the reason")
+        centre.cli("produce", "valve-text", stdin="stop\n")
+        read = ["consume", "valve-text", "-e", "-f", "%v"]
+        wait_until(lambda: gateway.cli(*read, check=False).stdout == "stop", "the plain command")
+        remote.is_down = False
+        wait_until(lambda: all(fields(gateway, one) == ["open"] for one in waiting), "the others")

@@ -241,8 +241,11 @@ impl DownlinkRunner {
         let result = match self.sources.active(lane) {
             None => Err(ErrorCode::UnknownTopicOrPartition),
             Some(source) => match self.uplink.fetch_schemas(&source, batch).await {
-                Some(batch) => append_to_log(self.shard(), &source, batch).await,
-                None => Err(ErrorCode::NotLeaderOrFollower),
+                Ok(batch) => append_to_log(self.shard(), &source, batch).await,
+                Err(reason) => {
+                    return self
+                        .input(|downlink, now| downlink.handle_append_deferred(now, lane, reason));
+                }
             },
         };
         self.input(|downlink, now| downlink.handle_appended(now, lane, result));

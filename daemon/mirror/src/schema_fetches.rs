@@ -7,16 +7,16 @@
 //!                   it waits.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::backoff::Backoff;
-use mirror::StateRequest;
 use mirror::schema_aliases::alias;
 use mirror::schema_fetches::{Candidate, Missing, candidates};
 use mirror::schemas::{Ids, Part};
+use mirror::{Downlink, SourceKey, StateRequest};
 use node::limit_events::WARNING_INTERVAL;
 use node::losses::RecipientKind;
 use node::partition::{Leadership, Partition};
@@ -24,6 +24,7 @@ use runtime::task;
 use storage::disk::Clock;
 use tracing::warn;
 
+use super::MirrorService;
 use super::connection::Host;
 use super::limits::{
     MIRROR_FETCHED_IDS_MAX, MIRROR_SCHEMA_CHECK_INTERVAL, MIRROR_SCHEMA_PAUSE, MIRROR_STATE_RETRY,
@@ -39,6 +40,8 @@ use super::state::write_state;
 pub(super) struct Fetches {
     /// By subject and the centre's id: the id here, and until when that needs no request.
     settled: RefCell<BTreeMap<(String, i32), (i32, Duration)>>,
+    /// The partitions whose records wait. Each has a task that asks for their schema.
+    waiting: RefCell<BTreeSet<SourceKey>>,
     /// By the key of its state record. Each has a task, which removes it when it is empty.
     missing: RefCell<BTreeMap<Vec<u8>, Rc<RefCell<Missing>>>>,
 }
@@ -90,15 +93,14 @@ impl Runner {
     }
 
     /// Stores the schemas that a batch of the downlink names, before consumers can see its records.
-    /// It waits while the registry is unreachable. Returns the batch with the ids that its schemas
-    /// have here, or `None` if it must not be stored now.
+    /// Returns the batch with the ids that its schemas have here, or why its records must wait.
     pub(super) async fn fetch_schemas(
         self: &Rc<Self>,
-        source: &Source,
+        source: &Rc<Source>,
         batch: Bytes,
-    ) -> Option<Bytes> {
+    ) -> Result<Bytes, String> {
         let Some(key) = self.missing_key(&source.partition) else {
-            return Some(batch);
+            return Ok(batch);
         };
         self.registry
             .downlink_allowance
@@ -112,29 +114,23 @@ impl Runner {
                     .insert(id, source.partition.high_watermark());
             }
             let value = list.borrow().encode();
-            write_state(self.shard(), key, value).await.then_some(())?;
+            if !write_state(self.shard(), key, value).await {
+                return Err("failed to store the list of missing schemas".to_owned());
+            }
         }
         if aliases.is_empty() {
-            return Some(batch);
+            return Ok(batch);
         }
-        let applied = Box::pin(self.apply_aliases(&batch, &aliases)).await;
-        let (name, topic) = (&self.config().name, source.partition.topic());
-        let report = |reason: &String| {
-            HELD.reached(format_args!(
-                "downlink of mirror {name}, topic {topic}: {reason}"
-            ));
-        };
-        applied.inspect_err(report).ok()
+        Box::pin(self.apply_aliases(&batch, &aliases)).await
     }
 
-    /// The ids in a batch that have an alias here, and those whose schemas are missing. `None` if
-    /// this node no longer leads.
+    /// The ids in a batch that have an alias here, and those whose schemas are missing.
     async fn resolve_ids(
         self: &Rc<Self>,
-        source: &Source,
+        source: &Rc<Source>,
         missing_key: &[u8],
         batch: &[u8],
-    ) -> Option<(Ids, Vec<(Part, i32)>)> {
+    ) -> Result<(Ids, Vec<(Part, i32)>), String> {
         let (partition, fetches) = (&source.partition, &self.registry.fetches);
         let listed = fetches
             .missing
@@ -159,18 +155,15 @@ impl Runner {
                 lacking.extend((!may_be_binary).then_some(id));
                 continue;
             }
-            let result = self.fetch_patiently(source, candidate).await?;
+            let result = self.attempt_fetch(source, candidate).await;
+            if result.is_err() && fetches.waiting.borrow_mut().insert(source.key) {
+                task::spawn(Rc::clone(self).resume_when_fetched(Rc::clone(source), candidate));
+            }
+            let result = result?;
             *unknown_count +=
                 usize::from(matches!(result, Err(Absence::Unknown | Absence::Denied)));
             match result {
-                Ok(local_id) => {
-                    let until = match is_content_id(id.1) {
-                        true => Duration::MAX,
-                        false => now + MIRROR_SCHEMA_CHECK_INTERVAL,
-                    };
-                    self.settle(name, (local_id, until));
-                    aliases.extend((local_id != id.1).then_some((id, local_id)));
-                }
+                Ok(local_id) => aliases.extend((local_id != id.1).then_some((id, local_id))),
                 Err(Absence::Unknown | Absence::Denied) if may_be_binary => {
                     self.take_for_binary(name, now)
                 }
@@ -180,7 +173,7 @@ impl Runner {
                 }
             }
         }
-        Some((aliases, lacking))
+        Ok((aliases, lacking))
     }
 
     /// The local id for a subject and an id of the centre, unless it is to be checked now.
@@ -277,32 +270,58 @@ impl Runner {
             .retain(|_, other| !Rc::ptr_eq(other, &list));
     }
 
-    /// Repeats [`Self::fetch_for_records`] until they can be stored; `None` if this node no longer
-    /// leads.
-    async fn fetch_patiently(
+    /// Calls [`Self::fetch_for_records`] once the link may be used, and remembers or reports the
+    /// result.
+    async fn attempt_fetch(
         self: &Rc<Self>,
         source: &Source,
         candidate: Candidate,
-    ) -> Option<Result<i32, Absence>> {
-        let (clock, (first, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
-        let (mut due, mut backoff) = (Duration::ZERO, Backoff::default());
-        while source.is_active.get() {
-            if self.may_use_link() && clock.now() >= due {
-                match Box::pin(self.fetch_for_records(&source.partition, candidate)).await {
-                    Ok(result) => return Some(result),
-                    Err(reason) => {
-                        let (name, (part, id)) = (&self.config().name, candidate.id);
-                        let subject = subject(&source.partition, part);
-                        HELD.reached(format_args!(
-                            "downlink of mirror {name}, schema {id} for {subject}: {reason}"
-                        ));
-                    }
-                }
-                due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
+    ) -> Result<Result<i32, Absence>, String> {
+        while !self.may_use_link() {
+            if !source.is_active.get() {
+                return Err("this node no longer leads the partition".to_owned());
             }
             task::sleep(MIRROR_STATE_RETRY).await;
         }
-        None
+        let (part, id) = candidate.id;
+        let subject = subject(&source.partition, part);
+        let result = Box::pin(self.fetch_for_records(&source.partition, candidate)).await;
+        let result = result
+            .map_err(|reason| format!("schema {id} for {subject}: {reason}"))
+            .inspect_err(|reason| {
+                let name = &self.config().name;
+                HELD.reached(format_args!("downlink of mirror {name}, {reason}"));
+            })?;
+        if let Ok(local_id) = result {
+            let until = match is_content_id(id) {
+                true => Duration::MAX,
+                false => self.shard().clock().now() + MIRROR_SCHEMA_CHECK_INTERVAL,
+            };
+            self.settle((subject, id), (local_id, until));
+        }
+        Ok(result)
+    }
+
+    /// Asks for the schema that a partition waits for, and ends the downlink's pause once it is
+    /// there. That costs the link less than fetching the records for each attempt.
+    async fn resume_when_fetched(self: Rc<Self>, source: Rc<Source>, candidate: Candidate) {
+        let (clock, (first, longest)) = (self.shard().clock(), MIRROR_SCHEMA_PAUSE);
+        let (mut due, mut backoff) = (Duration::ZERO, Backoff::default());
+        while source.is_active.get() {
+            task::sleep(MIRROR_STATE_RETRY).await;
+            if clock.now() < due {
+                continue;
+            }
+            if self.attempt_fetch(&source, candidate).await.is_ok() {
+                if let Some(downlink) = self.shard().service::<MirrorService>().downlink(&self) {
+                    downlink.input(Downlink::retry_now);
+                }
+                break;
+            }
+            due = clock.now() + backoff.fail(&mut outbound::jitter(), first, longest);
+        }
+        let waiting = &self.registry.fetches.waiting;
+        waiting.borrow_mut().remove(&source.key);
     }
 
     /// As [`Self::fetch`], for records that are not stored yet. The outer error says why they must

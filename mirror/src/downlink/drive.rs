@@ -434,6 +434,17 @@ impl Downlink {
         }
     }
 
+    /// Ends an append that was not attempted, because its records must wait for `reason`. They are
+    /// fetched again after a pause, so that other partitions go on meanwhile.
+    pub fn handle_append_deferred(&mut self, now: &Now, key: SourceKey, reason: String) {
+        self.with_inlet(key, |downlink, inlet| {
+            if let Some(appending) = downlink.end_append(inlet) {
+                downlink.pause_unstored(now, inlet, &appending, reason);
+            }
+        });
+        self.drive(now);
+    }
+
     /// The local topic has not taken a batch.
     fn handle_refused(
         &mut self,
