@@ -85,6 +85,7 @@ def test_a_bad_file_changes_nothing_and_names_its_line(gateway, tmp_path):
     unknown_mirror = {"builtin": "keep", "var.FIELDS": "x", "on": "mirror", "mirror": "none"}
     no_module = {"file": tmp_path / "files/none.wasm", "on": "ingest"}
     no_password = {"username": "u", "password.file": str(tmp_path / "files/none")}
+    loop = {"builtin": "keep", "var.FIELDS": "x", "output.topics": "deployed"}
     mistakes = [
         ("[[mirror]\n", 1),
         (mirror("127.0.0.1:1", "a", lingr=1), 6),
@@ -92,11 +93,11 @@ def test_a_bad_file_changes_nothing_and_names_its_line(gateway, tmp_path):
         (bridge_table(free_port(), **no_password), 6),
         (table("transform", {"name": "t", "input.topic": "b"} | unknown_mirror), 2),
         (table("transform", {"name": "t", "input.topic": "b"} | no_module), 4),
-        (redaction("x", "second").replace('"a"', '"deployed"'), 2),
+        (table("transform", {"name": "t", "input.topic": "b"} | loop), 2),
     ]
     gateway.tables = redaction("x")
     with gateway:
-        deploy_builtin(gateway, "first", "redact", "--var FIELDS=x -i deployed --on ingest")
+        deploy_builtin(gateway, "first", "redact", "--var FIELDS=x -i deployed -o b")
         before = export(gateway)
         for text, line in mistakes:
             assert re.search(rf"line {line}\b", refusal(gateway, text)), text
