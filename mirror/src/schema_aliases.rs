@@ -1,7 +1,7 @@
 //! The local ids of a centre's schemas whose own ids name other schemas here.
 //!
 //! Two centres both count their ids from 1, and so does a registry that was emptied. The schema
-//! that comes second is stored under an *alias*, and the downlink writes the alias into its records.
+//! that comes second is stored under an *alias*, and the downlink writes that into its records.
 //!
 //! Invariants        1. an alias contains the centre's id, so a stored record can be compared with
 //!                      its original without a table.

@@ -115,8 +115,8 @@ impl Runner {
         Some(Vec::new())
     }
 
-    /// Whether a stored mapping may be used. It waits for the centre's registry if the id could name
-    /// another schema by now; `None` if the mirror stops meanwhile.
+    /// Whether a stored mapping may be used. It waits for the centre's registry if the id could
+    /// name another schema by now; `None` if the mirror stops meanwhile.
     async fn confirm_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
         let mappings = &self.registry.mappings;
         while !self.is_stopped() {

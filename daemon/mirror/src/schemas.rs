@@ -60,8 +60,8 @@ pub(super) static REPLACED: Limit = Limit::new(
     "the log names the topic and both ids; import the schema at the centre with its former id",
 );
 
-/// Whether a Sluice registry has derived the id from its schema. No other schema can get such an id,
-/// whereas a registry that counts gives its ids out again after it was emptied.
+/// Whether a Sluice registry has derived the id from its schema. No other schema can get such an
+/// id, whereas a registry that counts gives its ids out again after it was emptied.
 pub(super) fn is_content_id(id: i32) -> bool {
     (LOCAL_ID_MIN..ALIAS_MIN).contains(&id)
 }

@@ -164,7 +164,7 @@ fn judge(name: &str, address: &HostPort, targets: &Targets) -> Finding {
     )
 }
 
-/// Returns the address that responded, the state of the targets, and a connection to the controller.
+/// Returns the address that responded, the targets, and a connection to the controller.
 fn probe(
     mirror: &MirrorConfig,
     security: &Security,
