@@ -13,7 +13,7 @@ from support.kafka import Connection
 from support.registry import Registry, avro, batch_of, id_of, listen, serialised
 
 ARCHIVE = Path(__file__).parent / "schemas.tar.xz"
-# The mapping belongs to this address. Nothing listens there but while the archive is made.
+# The mapping belongs to this address.
 REGISTRY = "127.0.0.1:18081"
 MIRROR = """
 [[mirror]]
@@ -61,11 +61,16 @@ def record(directory):
 
 
 @pytest.mark.default
-def test_stored_schemas_are_served_and_translated_without_the_centres_registry(tmp_path):
+def test_stored_schemas_are_served_and_translated_without_a_new_registration(tmp_path):
     with tarfile.open(ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
-    with Broker(tmp_path / "central", stored.KEEP_FOREVER) as central:
+    with (
+        Broker(tmp_path / "central", stored.KEEP_FOREVER) as central,
+        Broker(tmp_path / "registry", {"schemas.listen": REGISTRY}),
+    ):
+        # Without the stored mapping, the mirror would register the subject `events-value`.
+        Registry(REGISTRY).adopt("imported", avro("a"), 41)
         gateway, registry = gateway_of(tmp_path, central)
         with gateway:
             assert registry.ask("GET", "/subjects/events-value/versions") == [1]
@@ -74,3 +79,4 @@ def test_stored_schemas_are_served_and_translated_without_the_centres_registry(t
             local_id = registry.register("events-value", avro("a"))
             assert registry.register("other", avro("a")) == local_id
             assert forwarded_id(gateway, central, local_id) == 41
+            assert Registry(REGISTRY).ask("GET", "/subjects") == ["imported"]
