@@ -14,7 +14,7 @@ use crate::{Definition, Place, StartOffset};
 /// Where a transform without a position starts, unless the request says otherwise.
 const END: StartOffset = StartOffset::BeforeEnd(0);
 
-/// The catalog, the state topic and the leaders of the input. Errors are sentences for the operator.
+/// The catalog, the state topic and the leaders of the input. Errors are for the operator.
 pub trait Host {
     /// A random number.
     fn random(&self) -> u64;
@@ -132,7 +132,7 @@ pub async fn prepare(
     Ok(start)
 }
 
-/// The orphan that a new deployment continues: that of its name, or of a transform that did its job.
+/// The orphan that a new deployment continues: one with its name, or one that did its job.
 fn orphan(registry: &Registry, own_id: u64, positions: &Positions) -> Option<u64> {
     let own = Some(own_id).filter(|id| !positions.topics_of(*id).is_empty());
     let candidates = own.into_iter().chain(positions.writers());
