@@ -26,6 +26,8 @@ struct Tolerated {
     destination: Destination,
     topic: String,
     redacted: Redacted,
+    /// The input of that redaction. The same field may reach the topic from another one later.
+    source: String,
 }
 
 /// The state against which the next settings are judged.
@@ -96,6 +98,7 @@ impl Baseline {
                         destination: uplink.destination.clone(),
                         topic,
                         redacted: protection.redacted.clone(),
+                        source: protection.source.clone(),
                     });
                 }
             }
@@ -139,7 +142,8 @@ impl Baseline {
         protection.redacted == Redacted::Unknown
             || self.tolerated.iter().any(|entry| {
                 (entry.destination == *destination || planted!(ToleratesAnyDestination))
-                    && entry.redacted == protection.redacted
+                    && (&entry.redacted, &entry.source)
+                        == (&protection.redacted, &protection.source)
                     && is_within(topic, &entry.topic)
             })
     }

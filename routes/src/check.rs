@@ -292,16 +292,26 @@ impl Routes {
     /// Judges a change to other settings or transforms.
     ///
     /// # Errors
-    /// The first way by which it would let something redacted leave.
+    /// The ways by which it would let something redacted leave.
     pub fn check(&self, site: Site) -> Result<Review, String> {
         let next = Self::new(&self.baseline, site);
         let (before, mut added) = (self.exposures(), next.exposures());
         added.retain(|exposure| !before.iter().any(|known| known.includes(exposure)));
-        if let Some(held) = added
+        let held = added
             .iter()
-            .find(|exposure| exposure.treatment == Treatment::Held)
-        {
-            return Err(next.refusal(held));
+            .filter(|exposure| exposure.treatment == Treatment::Held);
+        let direct_first = |exposure: &&Exposure<'_>| exposure.protection.origin != Origin::Input;
+        if let Some(first) = held.clone().min_by_key(direct_first) {
+            let place = |exposure: &Exposure<'_>| {
+                format!("topic {} to {}", exposure.topic, exposure.destination)
+            };
+            let mut others: BTreeSet<String> = held.map(place).collect_by_insert();
+            others.remove(&place(first));
+            let others = shortened(Vec::from_iter(others)).join(", ");
+            return Err(match others.is_empty() {
+                true => next.refusal(first),
+                false => format!("{}; further ways: {others}", next.refusal(first)),
+            });
         }
         let exposed = added
             .iter()

@@ -77,7 +77,7 @@ impl Route {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!("topic {}", self.topic)];
         lines.extend(self.steps().iter().map(|step| format!("  {step}")));
-        if self.destinations.is_empty() {
+        if self.destinations.is_empty() && self.outputs.is_empty() {
             lines.push("  stays on the site".to_owned());
         }
         lines

@@ -253,6 +253,22 @@ fn each_way_round_a_redaction_is_refused_by_name() {
 }
 
 #[test]
+fn a_refusal_begins_with_the_direct_way_and_lists_the_others() {
+    let copying = redacting("mirror hq").transform("hot", "filter", "gate", "topic alarms");
+    let refusal = Gateway::new(copying.clone(), "gate")
+        .apply(copying.without("private"))
+        .unwrap_err();
+    assert!(
+        refusal.starts_with("mirror hq would get the field ssn of topic gate"),
+        "{refusal}"
+    );
+    assert!(
+        refusal.ends_with("further ways: topic alarms to mirror hq"),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn changes_that_expose_nothing_are_accepted() {
     let (base, on_ingest) = (|| redacting("mirror hq"), || redacting("ingest"));
     let second = || base().uplink(mirror("new"), "gate", "");

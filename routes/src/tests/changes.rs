@@ -317,12 +317,13 @@ impl Model {
         ways
     }
 
+    /// The ways that are held back. Dead letters count as their source.
     fn held(&self) -> BTreeSet<(Destination, String)> {
         let ways = self.ways(&self.gateway.routes()).into_iter();
         let held = ways.filter(|(destination, _, leaves)| {
             !leaves && *destination != Destination::RetainedBackup
         });
-        held.map(|(destination, topic, _)| (destination, topic))
+        held.map(|(destination, topic, _)| (destination, topic.replace(".dead-letter", "")))
             .collect()
     }
 
