@@ -350,10 +350,10 @@ impl Runner {
             return Some(true);
         };
         let suspicion = match self.download_briefly(remote_id).await? {
-            Ok(remote) if remote.definition.text == local.bundle.definition.text => {
+            Ok(Ok(remote)) if remote.definition.text == local.bundle.definition.text => {
                 return Some(true);
             }
-            Ok(remote) => {
+            Ok(Ok(remote)) => {
                 let compared = schema_service::with_parser(self.shard(), move |parser| {
                     parser.is_same(&local.bundle, &remote)
                 });
@@ -362,8 +362,9 @@ impl Runner {
                     other => other.ok(),
                 }
             }
-            Err(Absence::Unknown | Absence::Unusable(_)) => Some(false),
-            Err(Absence::Denied) => None,
+            Ok(Err(Absence::Unknown | Absence::Unusable(_))) => Some(false),
+            // A gateway in front of the registry may pass only the requests of producers.
+            Ok(Err(Absence::Denied)) | Err(_) => None,
         };
         // A registry may rewrite a schema, or hide an id that it has given to another subject.
         let lookup = Rc::clone(self).is_registered_as(wanted.clone(), remote_id);

@@ -437,11 +437,10 @@ impl Runner {
     pub(super) async fn download_briefly(
         self: &Rc<Self>,
         id: i32,
-    ) -> Option<Result<Bundle, Absence>> {
+    ) -> Option<Result<Result<Bundle, Absence>, String>> {
         let runner = Rc::clone(self);
         self.while_responding(async move { runner.download(id).await })
-            .await?
-            .ok()
+            .await
     }
 
     /// Waits for a check until the registry falls silent. A fixed time would end each check on a
