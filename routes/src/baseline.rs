@@ -112,7 +112,11 @@ impl Baseline {
     /// that destinations may have read before.
     fn is_new(&self, site: &Site, protection: &Protection) -> bool {
         let is_known = |topic| self.protects(topic, &protection.redacted);
-        !is_known(&protection.source)
+        // The protection of the source may have ended before that of the topics it has spread to.
+        let lineage = (&protection.source, &protection.redacted);
+        let mut earlier = self.protections.iter();
+        !earlier.any(|earlier| (&earlier.source, &earlier.redacted) == lineage)
+            && !is_known(&protection.source)
             && !is_known(&protection.topic)
             && (protection.origin == Origin::Input || site.has_topic(&protection.topic))
     }

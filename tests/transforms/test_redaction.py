@@ -31,7 +31,8 @@ def assert_redacted(centre, topic):
 @pytest.mark.parametrize("kind", [pytest.param("builtin", marks=pytest.mark.default), "module"])
 def test_copies_inherit_the_transform_on_the_mirror_or_are_reported(tmp_path, kind):
     with Broker(tmp_path / "centre") as centre, LimitedBroker() as scada:
-        bridge = bridge_table(scada.port, unredacted=["mqtt"], **{"forward.message.max.bytes": 1000})
+        keys = {"unredacted": ["mqtt"], "forward.message.max.bytes": 1000}
+        bridge = bridge_table(scada.port, **keys)
         with Broker(tmp_path / "gateway", {}, mirror_table(centre) + bridge) as gateway:
             (deploy if kind == "module" else deploy_builtin)(gateway, "pii", "redact", ON_MIRROR)
             deploy_builtin(gateway, "thin", "downsample", "-i mqtt -o thin --var INTERVAL=1m")

@@ -1,4 +1,4 @@
-"""No change lets a redacted field leave the site, or takes readings from a destination unnoticed."""
+"""No change lets a redacted field leave the site, or leaves readings behind unnoticed."""
 
 import json
 

@@ -16,6 +16,8 @@ use crate::site::is_uploaded;
 const SEEDS: u64 = 60;
 /// The seeds within which a planted bug must be found.
 const PLANTED_SEEDS: u64 = 400;
+/// Seeds that have found a bug.
+const REGRESSION_SEEDS: [u64; 2] = [108, 652];
 const STEPS: usize = 25;
 
 const TOPICS: [&str; 5] = ["gate", "people", "copy", "d.1", "mqtt"];
@@ -367,7 +369,7 @@ impl Model {
 #[test]
 fn a_redacted_field_reaches_no_destination_that_was_not_allowed_it() {
     let (mut seeds, mut step_count, mut refused_count) = (0, 0, 0);
-    for seed in test_seeds::shifted(0..SEEDS) {
+    for seed in test_seeds::shifted(0..SEEDS).chain(REGRESSION_SEEDS) {
         seeds += 1;
         let mut model = Model::new(seed);
         let result = model.run();
