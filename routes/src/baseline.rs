@@ -85,7 +85,7 @@ impl Baseline {
 
     /// The baseline once `site` is in force.
     pub(crate) fn after(&self, site: &Site) -> Self {
-        // Leaving retained messages out stops no stream, so a new redaction applies to them at once.
+        // Leaving retained messages out stops no stream, so a new redaction covers them at once.
         let is_stream = |uplink: &Uplink| uplink.destination != Destination::RetainedBackup;
         let mut next = Self::outline(site, &site.settings.rules, is_stream);
         (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));

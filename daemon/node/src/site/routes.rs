@@ -1,5 +1,5 @@
-//! The [`Routes`] of a shard: the gates of the destinations, the check of changes, and the task that
-//! stores the baseline.
+//! The [`Routes`] of a shard: the gates of the destinations, the check of changes, and the task
+//! that stores the baseline.
 //!
 //! Each shard derives its routes from the stored baseline and its own settings. The gates therefore
 //! work from the first moment of a start, also without a majority.
