@@ -79,7 +79,7 @@ def wrong_clock(life, chance):
 
 @event("clock", "mirror")
 def saved_clock(life, chance):
-    """`fake-hwclock` restores the time of a shutdown, or after a power cut that of its last save."""
+    """`fake-hwclock` restores the time of a shutdown, or of its last save before a power cut."""
     for unsaved_seconds in (0, chance.uniform(0, HOUR)):
         boot_at_saved_time(life, unsaved_seconds, chance.choice([3 * HOUR, DAY]))
 
