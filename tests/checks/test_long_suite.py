@@ -10,16 +10,17 @@ from pathlib import Path
 import pytest
 
 from support import wait_until
+from tools.long_suite import commit_name
 
 TESTS = Path(__file__).resolve().parents[1]
 # A suite of commands. Each notes its start in the file `started`, and then runs its own script.
 DRIVER = """
 import sys
 from pathlib import Path
-from tools.long_suite import main
+from tools import long_suite
 from tools.steps import Case, Step
 
-here = Path(sys.argv.pop(1))
+here = long_suite.ROOT = Path(sys.argv.pop(1))
 
 def commands():
     return [
@@ -29,7 +30,7 @@ def commands():
     ]
 
 steps = {"commands": Step(commands, runs_broker=True), "folder": Step(here / "folder", True)}
-sys.exit(main(steps, here / "results"))
+sys.exit(long_suite.main(steps, here / "results"))
 """
 
 
@@ -85,6 +86,47 @@ def test_an_interrupted_run_continues_with_its_seed_and_repeats_no_passed_case(s
     assert len({seed for _, seed in suite.started()}) == 1
     assert suite.run("--report") == 1
     assert suite.outcomes() == dict.fromkeys("abc", "PASSED") | {"folder (all cases)": "NOT RUN"}
+
+
+def test_a_second_interruption_does_not_abandon_the_running_case(suite):
+    suite.write(a="true")
+    assert suite.run("commands") == 0
+    suite.write(a="trap 'touch stopping; sleep 2; touch stopped' INT; touch ready; sleep 600")
+    process = suite.start("commands")
+    for name in ("ready", "stopping"):
+        wait_until((suite.directory / name).exists, f"the file {name}")
+        process.send_signal(signal.SIGINT)
+    code = process.wait()
+    assert (suite.directory / "stopped").exists()
+    assert code == 1, "the earlier pass does not make an interrupted run succeed"
+
+
+def test_new_sources_make_another_commit_but_the_suites_output_does_not(tmp_path):
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    subprocess.run([*git, "commit", "-q", "--no-gpg-sign", "--allow-empty", "-mfirst"], check=True)
+    clean = commit_name(tmp_path)
+    (tmp_path / "tests").mkdir()
+    for name in ("nohup.out", "output.txt", "tests/nohup.out", "tests/long.log"):
+        (tmp_path / name).write_text("1 passed")
+    assert commit_name(tmp_path) == clean
+    (tmp_path / "tests/test_new.py").write_text("pass")
+    assert commit_name(tmp_path) != clean
+
+
+def test_a_missing_old_release_fails_only_its_cases(suite, monkeypatch):
+    monkeypatch.setenv("LAST_RELEASE_BINARY", str(suite.directory / "missing"))
+    (suite.directory / "folder").mkdir()
+    # In two words, or the long suite would build the release for this file.
+    function = "old" + "_binary"
+    (suite.directory / "folder/test_old.py").write_text(f"""
+from support import old_releases
+
+def test_upgrade(): old_releases.{function}()
+def test_other(): pass
+""")
+    assert suite.run("folder") == 1
+    assert suite.outcomes() == {"test_upgrade": "FAILED", "test_other": "PASSED"}
 
 
 def test_results_of_another_binary_do_not_count(suite):

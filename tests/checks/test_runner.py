@@ -25,7 +25,7 @@ def test_the_runner_removes_the_callers_settings():
 
 def test_one_case_runs_by_its_name_from_any_directory():
     case = "test_runner.py::test_no_setting_of_the_broker_is_inherited"
-    command = [ROOT / "tests/run", f"./{case}"]
+    command = [ROOT / "tests/run", case]
     options = {"cwd": ROOT / "tests/checks", "env": os.environ | {"SLUICE": "unused"}}
     result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     assert result.stdout.splitlines()[-1].startswith("1 passed in"), result.stdout + result.stderr

@@ -27,7 +27,7 @@ def test_every_key_has_a_variant(table):
     assert not set(keys) - {key for one in of_table for key in one.keys} - SECOND_NAMES
 
 
-@pytest.mark.timeout(0)
+@pytest.mark.timeout(2 * 3600)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_every_variant_accounts_for_every_record(tmp_path, layout):
     print(f"TEST_SEED={SEED}")

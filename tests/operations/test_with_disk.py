@@ -2,12 +2,14 @@
 
 import json
 import os
+import signal
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from support import binary
+from support.loop_disk import why_not
 
 pytestmark = pytest.mark.default
 
@@ -38,3 +40,19 @@ def test_a_disk_is_replaced_only_when_it_is_nearly_full(loop_disk):
     failed = shell(directory, 'printf %s "$TMPDIR"; exit 7', WITH_DISK)
     assert failed.returncode == 7
     assert not Path(failed.stdout).exists()
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_reaches_the_command_while_its_disk_still_exists(number):
+    if reason := why_not():
+        pytest.skip(reason)
+    script = """
+        trap 'sleep 0.2; touch "$TMPDIR/file" && exit 7' TERM
+        echo ready
+        for _ in $(seq 600); do sleep 0.1; done"""
+    variables = os.environ | {"TMPDIR": "/dev/shm"}
+    command = [WITH_DISK, "sh", "-c", script]
+    with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline() == b"ready\n"
+        process.send_signal(number)
+        assert process.wait() == 7

@@ -118,6 +118,6 @@ def report(verdicts: dict[str, list[Result]], path: Path) -> bool:
     passed = sum(counts[outcome] for outcome in COMPLETE)
     failed = counts[Outcome.FAILED] + counts[Outcome.FLAKY]
     if counts[Outcome.NOT_RUN]:
-        print(f"{counts[Outcome.NOT_RUN]} not run: continue with `./tests/run long --resume`")
+        print(f"{counts[Outcome.NOT_RUN]} not run: `--resume` runs them")
     print(f"{passed} passed, {failed} failed")
     return all(result.outcome in ACCEPTABLE for result in results)

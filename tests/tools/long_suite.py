@@ -22,6 +22,7 @@ from tools.steps import CASE_SECONDS, ROOT, Case, Step, all_steps, target_direct
 WORKERS = 3
 # Time for a case to unmount its disks and end its brokers.
 STOP_SECONDS = 30
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 PYTEST = [sys.executable, "-m", "pytest", "-q", "-p", "tools.ledger_plugin"]
 
 
@@ -54,14 +55,16 @@ def parse_arguments(steps: dict[str, Step]) -> argparse.Namespace:
     return arguments
 
 
-def commit_name() -> str:
+def commit_name(root: Path = ROOT) -> str:
     """The commit, and a checksum of what is not committed."""
 
     def git(*arguments: str) -> bytes:
-        return subprocess.check_output(["git", *arguments], cwd=ROOT)
+        return subprocess.check_output(["git", *arguments], cwd=root)
 
-    untracked = git("ls-files", "-z", "--others", "--exclude-standard").split(b"\0")
-    files = [ROOT / os.fsdecode(name) for name in untracked]
+    # The suite's own output, such as nohup.out, changes with every run.
+    sources = ["*/*", ":!*.log", ":!*.out"]
+    untracked = git("ls-files", "-z", "--others", "--exclude-standard", *sources).split(b"\0")
+    files = [root / os.fsdecode(name) for name in untracked]
     changes = git("diff", "--binary", "HEAD")
     changes += b"".join(path.read_bytes() for path in files if path.is_file())
     suffix = f"-{hashlib.sha256(changes).hexdigest()[:8]}" if changes else ""
@@ -72,9 +75,19 @@ def broker_checksum() -> str:
     """Builds the release binary, unless SLUICE names another."""
     if not os.environ.get("SLUICE"):
         build = ["cargo", "build", "--locked", "--release", "--bin", "sluice"]
-        subprocess.run(build, cwd=ROOT, check=True)
+        if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
+            sys.exit("tests/run: the broker does not build")
         os.environ["SLUICE"] = str(target_directory() / "release/sluice")
+    if not Path(os.environ["SLUICE"]).is_file():
+        sys.exit(f"tests/run: SLUICE names {os.environ['SLUICE']}, which is not a file")
     return hashlib.sha256(Path(os.environ["SLUICE"]).read_bytes()).hexdigest()[:12]
+
+
+def interrupt(*_: object) -> None:
+    """Interrupts only once: a second signal would abandon the cases that are being stopped."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    raise KeyboardInterrupt
 
 
 def end_group(process: subprocess.Popen) -> None:
@@ -203,7 +216,9 @@ class Run:
         due = [case for case in is_timed if self.is_due(case)]
         # A build beside a case would spend the case's time.
         for release in releases_named_in({ROOT / case.split("::")[0] for case in due}):
-            old_binary(release)
+            # The cases that need this release then fail with the same error, and the others run.
+            with contextlib.suppress(OSError, RuntimeError, subprocess.CalledProcessError):
+                old_binary(release)
         order = {"ledger": str(self.path), "logs": str(self.logs)}
         order |= {"seed": self.seed, "binary": self.binary}
         options = [f"--timeout={CASE_SECONDS}", "--max-worker-restart=100", "--tb=short"]
@@ -238,18 +253,27 @@ def main(steps: dict[str, Step], directory: Path) -> int:
         print(f"commit {directory.name}, binary {ledger.binary or 'none'}")
         verdicts = {name: ledger.verdicts(name) for name in names}
         return 0 if report(verdicts, directory / "report.txt") else 1
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in STOP_SIGNALS:
         # Under nohup, SIGHUP stays without effect, but only in this process.
         is_ignored = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN
-        signal.signal(number, (lambda *_: None) if is_ignored else signal.default_int_handler)
+        signal.signal(number, (lambda *_: None) if is_ignored else interrupt)
     runs_broker = any(steps[name].runs_broker for name in names)
     run = Run(directory, arguments, broker_checksum() if runs_broker else "")
     print(f"commit {directory.name}, binary {run.binary or 'none'}, TEST_SEED={run.seed}")
+    if arguments.resume and not run.before.attempts:
+        print("this commit and binary have no results to resume from: running every case")
+    is_finished = False
     with contextlib.suppress(KeyboardInterrupt):
         for name in names:
             print(f"{time.strftime('%H:%M:%S')} {name}", flush=True)
             run.run_step(name, steps[name])
-    return 0 if report(run.verdicts(names), directory / "report.txt") else 1
+        is_finished = True
+    if not is_finished:
+        words = [word for word in sys.argv[1:] if word != "--resume"]
+        command = " ".join([f"TEST_SEED={run.seed} ./tests/run long", *words, "--resume"])
+        with contextlib.suppress(OSError):  # The terminal may have been closed.
+            print(f"interrupted: continue with `{command}`", flush=True)
+    return 0 if report(run.verdicts(names), directory / "report.txt") and is_finished else 1
 
 
 if __name__ == "__main__":

@@ -28,6 +28,8 @@ def build_broker() -> None:
 
 def run_pytest(path: Path, name: str, arguments: list[str]) -> int:
     build_broker()
+    # The default suite's seed, so that its failures repeat.
+    os.environ.setdefault("TEST_SEED", "1")
     case = f"{path}::{name}" if name else str(path)
     if path.is_relative_to("tests/clients"):
         known = (CLIENT_ENVIRONMENTS.get(part) for part in path.parts)
@@ -48,7 +50,8 @@ def run_rust(path: Path, name: str, arguments: list[str]) -> int:
         selection = [*CARGO_OPTIONS, "--test", Path(inside[0]).stem]
     else:
         options = [word for word in CARGO_OPTIONS if word.startswith("--config")]
-        selection = ["--locked", "--profile=suite", *options, "--lib"]
+        target = "--lib" if (package / "src/lib.rs").exists() else "--bins"
+        selection = ["--locked", "--profile=suite", *options, target]
         selection += ["--manifest-path", str(package / "Cargo.toml")]
     build = ["cargo", "test", *selection, "--no-run", "--message-format=json-render-diagnostics"]
     artifacts = map(json.loads, subprocess.check_output(build).splitlines())

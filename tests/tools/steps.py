@@ -61,8 +61,8 @@ def rust_cases(artifact: dict) -> list[Case]:
     program, source = artifact["executable"], Path(artifact["target"]["src_path"])
     directory = Path(artifact["manifest_path"]).parent
     listing = subprocess.check_output([program, "--list", "--format", "terse"], text=True)
-    # Only the tests of the binary have bounds on time.
-    is_timed = directory == ROOT / "daemon"
+    # Only the crates that do I/O have bounds on time.
+    is_timed = directory.is_relative_to(ROOT / "daemon")
     return [
         Case(
             f"{source.relative_to(ROOT)}::{name}",
