@@ -321,6 +321,9 @@ def test_a_support_bundle_holds_no_secret_and_no_record(tmp_path):
             client = Client(broker.mqtt_port, "boiler", user="CANARY-user", password="CANARY-mqtt")
             client.publish("boiler", b"CANARY-payload", retain=True)
             client.ping()
+            login = {"user": "CANARY-user", "password": "CANARY-mqtt"}
+            Client(broker.mqtt_port, "pump", **login).close()
+            wait_until(lambda: broker.admin_json("/mqtt")["offline"]["clients"], "a departure")
             running = bundle(broker, tmp_path / "first", broker.log() + "denied: CANARY-sasl\n")
             client.close()
     assert {"doctor.json", "status.json", "config.json", "metrics.txt", "mqtt.json"} <= {*running}

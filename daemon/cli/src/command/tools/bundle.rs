@@ -142,6 +142,9 @@ fn without_clients(mut status: Value) -> Value {
     if let Some(fields) = status.as_object_mut() {
         fields.remove("clients");
     }
+    if let Some(offline) = status.get_mut("offline").and_then(Value::as_object_mut) {
+        offline.remove("clients");
+    }
     status
 }
 
