@@ -94,7 +94,7 @@ fn any_changed_byte_of_an_object_is_an_error() {
 #[test]
 fn of_two_racing_copies_at_most_one_claims_the_site() {
     let mut winners = 0;
-    for seed in 0..200 {
+    for seed in test_seeds::shifted(0..200) {
         let world = World::new(seed);
         let claim = |token| {
             let ownership = Ownership::new("site".to_owned());
