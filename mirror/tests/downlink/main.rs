@@ -426,7 +426,7 @@ fn storm(seed: u64, failing_appends: u64) -> World {
 }
 
 /// The seeds of one test: `fixed`, or five times as many new ones.
-fn seeds(fixed: std::ops::Range<u64>) -> std::ops::Range<u64> {
+fn seeds(fixed: Range<u64>) -> Range<u64> {
     let new_count = 5 * (fixed.end - fixed.start);
     test_seeds::choose("MIRROR_SEEDS", fixed, new_count)
 }
@@ -434,7 +434,7 @@ fn seeds(fixed: std::ops::Range<u64>) -> std::ops::Range<u64> {
 #[test]
 fn every_committed_record_comes_once_and_in_order_through_storms() {
     let (mut records, mut crashes) = (0, 0);
-    for seed in crate::seeds(0..300) {
+    for seed in seeds(0..300) {
         let mut world = storm(seed, 10);
         world.finish();
         world.judge();
@@ -449,7 +449,7 @@ fn every_committed_record_comes_once_and_in_order_through_storms() {
 
 #[test]
 fn a_topic_made_anew_is_brought_from_its_start() {
-    for seed in crate::seeds(0..50) {
+    for seed in seeds(0..50) {
         let mut world = storm(seed, 0);
         world.centre.recreate();
         for _ in 0..60 {
@@ -467,7 +467,7 @@ fn a_topic_made_anew_is_brought_from_its_start() {
 #[test]
 fn what_the_centre_removed_is_a_gap_and_the_rest_comes() {
     let mut gaps = 0;
-    for seed in crate::seeds(0..50) {
+    for seed in seeds(0..50) {
         let mut world = storm(seed, 0);
         world.centre.finish();
         world.centre.trim();

@@ -179,6 +179,7 @@ impl Random {
 #[test]
 fn generated_documents_survive_every_accepted_change_of_a_json_schema() {
     let seeds = test_seeds::choose("SCHEMA_SEEDS", 0..150, 1000);
+    let count = seeds.end - seeds.start;
     let (mut accepted, mut refused) = (0, 0);
     for seed in seeds {
         let mut random = Random(seed);
@@ -221,7 +222,7 @@ fn generated_documents_survive_every_accepted_change_of_a_json_schema() {
         }
     }
     assert!(
-        accepted > seeds >> 1 && refused > seeds >> 2,
+        accepted > count >> 1 && refused > count >> 2,
         "{accepted} {refused}"
     );
 }
