@@ -147,7 +147,7 @@ fn resume(seed: u64, prepare: impl Fn(&mut History)) -> [Vec<(String, usize)>; 2
 
 #[test]
 fn a_session_gets_exactly_its_backlog_in_order_across_any_changes() {
-    for seed in 0..150 {
+    for seed in test_seeds::shifted(0..150) {
         let [received, owed] = resume(seed, |_| {});
         assert_eq!(received, owed, "seed {seed}");
     }
@@ -160,7 +160,7 @@ fn a_session_gets_exactly_its_backlog_in_order_across_any_changes() {
 
 #[test]
 fn joined_spans_lose_no_message() {
-    for seed in 0..40 {
+    for seed in test_seeds::shifted(0..40) {
         let [received, owed] = resume(seed, |history| {
             history.compact(1000, |_| true);
             assert!(history.span_bytes() <= 1000);

@@ -157,7 +157,7 @@ impl World {
 #[test]
 fn the_retained_value_is_the_last_in_the_log_under_any_interleaving() {
     let (mut refused, mut reordered) = (0, 0);
-    for seed in 0..400 {
+    for seed in test_seeds::shifted(0..400) {
         let (mut random, mut world) = (Random(seed), World::new(3));
         for number in 0..300 {
             match random.one_in(5) {
@@ -188,7 +188,7 @@ fn the_retained_value_is_the_last_in_the_log_under_any_interleaving() {
 
 #[test]
 fn a_subscriber_ends_with_the_last_value_whenever_it_subscribes() {
-    for seed in 0..400 {
+    for seed in test_seeds::shifted(0..400) {
         let (mut random, mut world) = (Random(seed), World::new(4));
         let step = |world: &mut World, random: &mut Random, number| match random.one_in(5) {
             true => world.admit(random, number),
@@ -472,7 +472,7 @@ impl World {
 
 #[test]
 fn an_early_write_is_the_only_one_unless_it_has_to_be_corrected() {
-    for seed in 0..400 {
+    for seed in test_seeds::shifted(0..400) {
         let (mut random, mut world, has_faults) = (Random(seed), World::new(3), seed > 20);
         for number in 0..60 {
             let count = world.admitted.len();

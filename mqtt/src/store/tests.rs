@@ -189,7 +189,7 @@ impl Publishing {
 
 #[test]
 fn a_publish_with_qos_2_is_stored_once_over_crashes_and_unknown_outcomes() {
-    for seed in 0..300 {
+    for seed in test_seeds::shifted(0..300) {
         let (mut random, mut world) = (Random(seed), Publishing::default());
         world.broker.open(CLIENT, false, 60, 0);
         for step in 0..10_000 {
@@ -335,7 +335,7 @@ impl Subscribing {
 
 #[test]
 fn a_delivery_with_qos_2_arrives_once_and_in_order_over_crashes() {
-    for seed in 0..300 {
+    for seed in test_seeds::shifted(0..300) {
         let (mut random, mut world) = (Random(seed), Subscribing::default());
         world.connect();
         for step in 0..3_000 {
@@ -383,7 +383,7 @@ fn an_identifier_whose_message_has_left_the_log_is_released() {
 
 #[test]
 fn a_session_is_present_exactly_while_its_model_says_so() {
-    for seed in 0..200 {
+    for seed in test_seeds::shifted(0..200) {
         let (mut random, mut broker, mut now_ms) = (Random(seed), Broker::default(), 0);
         // Per client: the expiry in seconds, and when the connection ended.
         let mut model: BTreeMap<&str, (u32, Option<i64>)> = BTreeMap::new();
@@ -452,7 +452,7 @@ fn any_intent() -> Intent {
 
 #[test]
 fn of_connections_with_one_identifier_one_holds_it_and_the_last_stays() {
-    for seed in 0..200 {
+    for seed in test_seeds::shifted(0..200) {
         let (mut random, mut registry) = (Random(seed), Registry::default());
         let (mut holders, mut evicted, mut count) = (BTreeSet::new(), BTreeSet::new(), 0);
         while count < 20 || !evicted.is_empty() {
@@ -483,7 +483,7 @@ fn a_session_has_its_user_from_the_first_record_on() {
 
 #[test]
 fn a_subscription_matches_only_what_was_published_after_it() {
-    for seed in 0..200 {
+    for seed in test_seeds::shifted(0..200) {
         let (mut random, mut subscriptions) = (Random(seed), Subscriptions::default());
         // The model: the offset at which each filter was subscribed to.
         let (mut model, mut cursor, mut end) = (BTreeMap::new(), 0, 0);

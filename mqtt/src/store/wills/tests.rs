@@ -198,7 +198,7 @@ fn failing_wills_take_bounded_memory() {
 
 #[test]
 fn exactly_the_clients_that_are_gone_without_a_disconnect_end_with_a_will() {
-    for seed in 0..300 {
+    for seed in test_seeds::shifted(0..300) {
         let (mut random, mut broker) = (Random(seed), Broker::default());
         // By client: whether it is connected, and whether its will is still to be published.
         let mut model = BTreeMap::<&str, (bool, bool)>::new();

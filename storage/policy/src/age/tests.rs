@@ -240,7 +240,7 @@ impl Gateway {
 
 #[test]
 fn a_wrong_clock_expires_nothing_early_and_blocks_nothing() {
-    for seed in 0..200 {
+    for seed in test_seeds::shifted(0..200) {
         let mut gateway = Gateway::new(seed, 0);
         gateway.limit_ms = gateway.pick(&[HOUR, DAY, 4 * DAY]);
         gateway.operate();

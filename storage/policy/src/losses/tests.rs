@@ -45,7 +45,7 @@ fn ranges(ledger: &Ledger) -> Vec<(i64, i64)> {
 
 #[test]
 fn nodes_that_record_apart_agree_and_count_each_offset_once() {
-    for seed in 0..50_u64 {
+    for seed in test_seeds::shifted(0..50) {
         let mut state = seed;
         let mut below = |bound: u64| {
             state = state

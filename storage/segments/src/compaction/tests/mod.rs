@@ -22,7 +22,7 @@ fn keyed(key: &str, value: Option<&str>) -> TestRecord {
 
 #[test]
 fn random_logs_keep_the_state_of_a_map() {
-    for seed in 0..60 {
+    for seed in test_seeds::shifted(0..60) {
         let mut random = Random::new(seed);
         let mut log = Log::new();
         if seed % 3 == 0 {
