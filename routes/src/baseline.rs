@@ -28,6 +28,9 @@ struct Tolerated {
     redacted: Redacted,
     /// The input of that redaction. The same field may reach the topic from another one later.
     source: String,
+    /// It covers only the records from before a redaction on ingest, and causes no warning.
+    #[serde(default)]
+    is_for_earlier_records: bool,
 }
 
 /// The state against which the next settings are judged.
@@ -38,10 +41,16 @@ pub struct Baseline {
     subscriptions: Vec<Subscription>,
     /// Each destination with its [`Uplink::selection`].
     selections: Vec<(Destination, Vec<String>)>,
+    /// Each destination with its [`Uplink::addresses`].
+    #[serde(default)]
+    addresses: Vec<(Destination, Vec<String>)>,
     pub(crate) deliveries: Vec<Delivery>,
     pub(crate) protections: Vec<Protection>,
     tolerated: BTreeSet<Tolerated>,
     pub(crate) gaps: BTreeSet<Gap>,
+    /// It stands for a run of an older release with destinations, which had the same transforms.
+    #[serde(skip)]
+    pub(crate) is_assumed: bool,
 }
 
 impl Baseline {
@@ -62,6 +71,7 @@ impl Baseline {
         };
         let mut baseline = Self::outline(site, &site.history.rules().incoming, has_run);
         (baseline.deliveries).retain(|delivery| site.has_topic(&delivery.topic));
+        baseline.is_assumed = !baseline.selections.is_empty();
         baseline
     }
 
@@ -89,16 +99,28 @@ impl Baseline {
         let is_stream = |uplink: &Uplink| uplink.destination != Destination::RetainedBackup;
         let mut next = Self::outline(site, &site.settings.rules, is_stream);
         (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));
+        for uplink in &site.settings.uplinks {
+            (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
+        }
         for protection in &next.protections {
+            let (source, redacted) = (&protection.source, &protection.redacted);
             for (uplink, topic) in protection.exposures(site) {
-                if self.tolerates(&uplink.destination, &topic, protection)
-                    || self.is_new(site, protection) && self.had_selected(uplink, &topic)
-                {
+                let is_for_earlier_records =
+                    protection.is_about_earlier_records(&uplink.destination);
+                let is_new = match is_for_earlier_records {
+                    true => protection::of_input(&self.protections, source, redacted).is_none(),
+                    false => self.is_new(site, protection),
+                };
+                let is_older = self.tolerates(&uplink.destination, &topic, protection)
+                    || is_new && self.had_selected(uplink, &topic);
+                // Another centre gets the new records, and not those that were already sent.
+                if is_older && (is_for_earlier_records || !self.has_moved(uplink)) {
                     next.tolerated.insert(Tolerated {
                         destination: uplink.destination.clone(),
                         topic,
                         redacted: protection.redacted.clone(),
                         source: protection.source.clone(),
+                        is_for_earlier_records,
                     });
                 }
             }
@@ -114,11 +136,26 @@ impl Baseline {
         let is_known = |topic| self.protects(topic, &protection.redacted);
         // The protection of the source may have ended before that of the topics it has spread to.
         let lineage = (&protection.source, &protection.redacted);
-        let mut earlier = self.protections.iter();
+        let mut earlier = self.active_protections();
         !earlier.any(|earlier| (&earlier.source, &earlier.redacted) == lineage)
             && !is_known(&protection.source)
             && !is_known(&protection.topic)
             && (protection.origin == Origin::Input || site.has_topic(&protection.topic))
+    }
+
+    /// The protections, without those that only cover copies of records from before a redaction.
+    fn active_protections(&self) -> impl Iterator<Item = &Protection> {
+        let all = self.protections.iter();
+        all.filter(|protection| !protection.is_copy_of_earlier_records())
+    }
+
+    /// Whether a destination has none of its earlier addresses, so that it may be another party.
+    fn has_moved(&self, uplink: &Uplink) -> bool {
+        self.addresses.iter().any(|(destination, earlier)| {
+            *destination == uplink.destination
+                && !earlier.is_empty()
+                && !earlier.iter().any(|known| uplink.addresses.contains(known))
+        })
     }
 
     fn had_selected(&self, uplink: &Uplink, topic: &str) -> bool {
@@ -148,12 +185,16 @@ impl Baseline {
                 (entry.destination == *destination || planted!(ToleratesAnyDestination))
                     && (&entry.redacted, &entry.source)
                         == (&protection.redacted, &protection.source)
-                    && is_within(topic, &entry.topic)
+                    && (!entry.is_for_earlier_records
+                        || protection.is_about_earlier_records(destination))
+                    // Who has had the earlier records may also get later copies of them.
+                    && (is_within(topic, &entry.topic)
+                        || entry.is_for_earlier_records && entry.topic == entry.source)
             })
     }
 
     pub(crate) fn protects(&self, topic: &str, redacted: &Redacted) -> bool {
-        let mut all = self.protections.iter();
+        let mut all = self.active_protections();
         all.any(|protection| protection.topic == topic && protection.redacted == *redacted)
     }
 
@@ -224,10 +265,12 @@ impl Baseline {
 
     /// Whether [`Self::assumed`] could not stand in for it at the next start.
     #[must_use]
-    pub fn is_worth_storing(&self) -> bool {
+    pub fn is_worth_storing(&self, catalog: &CatalogSnapshot) -> bool {
         let mut destinations = self.selections.iter().map(|(destination, _)| destination);
         !self.protections.is_empty()
             || !self.gaps.is_empty()
+            // The next start may add a redaction and a destination together.
+            || !self.selections.is_empty() && catalog.user_topics_count() > 0
             || self.deliveries.iter().any(|delivery| !delivery.is_direct)
             || destinations.any(|destination| *destination == Destination::Bucket)
     }

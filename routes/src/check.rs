@@ -96,7 +96,19 @@ impl Exposure<'_> {
             Redacted::Field(_) | Redacted::AllExcept(_) => "has redacted so far",
         };
         let cause = match &self.protection.origin {
-            Origin::Input => String::new(),
+            _ if self.protection.is_about_earlier_records(destination) => {
+                format!("topic {source} had records before its redaction on ingest began, so ")
+            }
+            Origin::Input => {
+                let is_on_ingest = !site.transforms_on(Place::Ingest, source).is_empty();
+                let writer = self.protection.bypassing_writer(site);
+                writer
+                    .filter(|_| is_on_ingest)
+                    .map_or_else(String::new, |writer| {
+                        let name = &writer.name;
+                        format!("the output of transform {name} skips the ingest of {source}, so ")
+                    })
+            }
             Origin::Moved(filters) => {
                 let filters = Vec::from_iter(filters.iter().map(String::as_str)).join(", ");
                 format!("mqtt.rules moves {filters} from topic {source} to topic {topic}, so ")
@@ -164,6 +176,13 @@ impl Routes {
         &self.baseline
     }
 
+    /// The same routes, for the same site with what only the owner's view needs.
+    #[must_use]
+    pub fn with_site(&self, site: Site) -> Self {
+        let baseline = self.baseline.clone();
+        Self { site, baseline }
+    }
+
     /// The catalog that these routes are based on.
     #[must_use]
     pub fn catalog(&self) -> &CatalogSnapshot {
@@ -199,7 +218,9 @@ impl Routes {
         for protection in &self.baseline.protections {
             for (uplink, topic) in protection.exposures(&self.site) {
                 let exposure = self.exposure(uplink, topic, protection);
-                if !all.iter().any(|known| known.includes(&exposure)) {
+                let is_settled = exposure.treatment == Treatment::Tolerated
+                    && protection.is_about_earlier_records(&uplink.destination);
+                if !is_settled && !all.iter().any(|known| known.includes(&exposure)) {
                     all.push(exposure);
                 }
             }

@@ -152,7 +152,12 @@ impl Routes {
         let is_selected = |uplink: &&Uplink| {
             let is_bridge = matches!(uplink.destination, Destination::Bridge(_));
             let mut forwarded = uplink.selection.iter();
+            let is_left_out = site.left_out.iter().any(|(mirror, private)| {
+                matches!(&uplink.destination, Destination::Mirror(name) if name == mirror)
+                    && private == topic
+            });
             site.reads(uplink, topic)
+                && !is_left_out
                 && (!is_bridge
                     || filter.is_empty()
                     || forwarded.any(|forwarded| overlap(forwarded, filter)))
@@ -188,24 +193,33 @@ impl Routes {
         let exposed =
             protections.filter(|protection| protection.is_exposed(site, destination, topic));
         let exposed = exposed.filter(|protection| protection.redacted != Redacted::Unknown);
+        let (earlier, exposed): (Vec<_>, Vec<_>) =
+            exposed.partition(|protection| protection.is_about_earlier_records(destination));
         let permission = if uplink.allows(topic) {
             "allowed"
         } else {
             "not allowed"
         };
-        let with = exposed.map(|protection| format!("with {} ({permission})", protection.redacted));
+        let exposed = Vec::from_iter(exposed.iter().map(|protection| &protection.redacted));
+        let with = exposed
+            .iter()
+            .map(|redacted| format!("with {redacted} ({permission})"));
         let on_ingest = site.transforms_on(Place::Ingest, topic);
         let removed = on_ingest
             .iter()
             .chain(&chain)
             .flat_map(|transform| Redacted::by(transform));
-        let without = removed.filter(|removed| *removed != Redacted::Unknown);
+        let without =
+            removed.filter(|removed| *removed != Redacted::Unknown && !exposed.contains(&removed));
         let mut parts = Vec::from_iter(
             without
                 .map(|removed| format!("without {removed}"))
                 .chain(with),
         );
         parts.dedup();
+        if !earlier.is_empty() {
+            parts.push("records from before the redaction are unredacted".to_owned());
+        }
         let form = match stopped {
             Some(exposure) => format!("held back, because of {}", exposure.protection.redacted),
             None if !parts.is_empty() => parts.join(", "),

@@ -100,8 +100,11 @@ pub(crate) struct Protection {
     pub(crate) source: String,
     /// The mirror of the redaction; `None` on ingest.
     mirror: Option<String>,
-    /// False while every record of the topic has passed a redaction on ingest.
+    /// False while every record since the redaction began has passed it on ingest.
     pub(crate) has_originals: bool,
+    /// The topic had records when the redaction on ingest began, or is derived from such a topic.
+    #[serde(default)]
+    has_earlier_records: bool,
     /// Retained messages may be originals from before a rule moved them to this topic.
     has_retained_originals: bool,
 }
@@ -120,12 +123,28 @@ impl Protection {
         )
     }
 
+    /// Whether a destination could get originals only from before the redaction on ingest.
+    pub(crate) fn is_about_earlier_records(&self, destination: &Destination) -> bool {
+        self.has_earlier_records
+            && !self.has_originals
+            && *destination != Destination::RetainedBackup
+    }
+
+    /// Whether it exists only because its topic may have copies of such records.
+    pub(crate) const fn is_copy_of_earlier_records(&self) -> bool {
+        !self.has_originals && !matches!(self.origin, Origin::Input | Origin::Moved(_))
+    }
+
+    const fn has_stored_originals(&self) -> bool {
+        self.has_originals || self.has_earlier_records
+    }
+
     /// Whether a destination that read this topic would get what is redacted.
     pub(crate) fn is_exposed(&self, site: &Site, destination: &Destination, topic: &str) -> bool {
         let is_stored = match (destination, &self.origin) {
             (Destination::Mirror(_) | Destination::Bridge(_), Origin::DeadLetters(_)) => false,
             (Destination::RetainedBackup, _) => self.has_originals || self.has_retained_originals,
-            _ => self.has_originals,
+            _ => self.has_stored_originals(),
         };
         is_stored && is_within(topic, &self.topic) && {
             let chain = site.chain(destination, topic).unwrap_or_default();
@@ -136,7 +155,7 @@ impl Protection {
     /// The destinations that would get what is redacted without being allowed to, each with the
     /// topic that it reads. Dead letters are left out if their source is listed.
     pub(crate) fn exposures<'a>(&self, site: &'a Site) -> Vec<(&'a Uplink, String)> {
-        if !self.has_originals && !self.has_retained_originals {
+        if !self.has_stored_originals() && !self.has_retained_originals {
             return Vec::new();
         }
         let letters = format!("{}{DEAD_LETTER_SUFFIX}", self.topic);
@@ -231,7 +250,18 @@ impl Protection {
 
     fn is_removed_on_ingest(&self, site: &Site) -> bool {
         let on_ingest = site.transforms_on(Place::Ingest, &self.topic);
-        self.redacted.is_removed_by(&on_ingest)
+        self.redacted.is_removed_by(&on_ingest) && self.bypassing_writer(site).is_none()
+    }
+
+    /// A transform that may write what is redacted to this topic. Its output does not pass the
+    /// topic's transforms on ingest.
+    pub(crate) fn bypassing_writer<'a>(&self, site: &'a Site) -> Option<&'a Definition> {
+        site.transforms.definitions.iter().find(|writer| {
+            let passed = || site.transforms_on(Place::Ingest, &writer.input_topic);
+            writer.output_topics.contains(&self.topic)
+                && !self.redacted.is_removed_by(&[*writer])
+                && !self.redacted.is_removed_by(&passed())
+        })
     }
 
     /// The protection of the topic to which a change moves some of this topic's messages.
@@ -239,6 +269,7 @@ impl Protection {
         let mut moved = Self {
             topic: diversion.topic,
             origin: Origin::Moved([diversion.filter].into_iter().collect_by_insert()),
+            has_earlier_records: false,
             has_retained_originals: self.has_originals || self.has_retained_originals,
             ..self.clone()
         };
@@ -278,6 +309,16 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> Vec<Protection> {
     all.into_values().collect()
 }
 
+/// The protection that a redaction gives its own input topic.
+pub(crate) fn of_input<'a>(
+    all: &'a [Protection],
+    topic: &str,
+    redacted: &Redacted,
+) -> Option<&'a Protection> {
+    all.iter()
+        .find(|known| known.topic == topic && known.source == topic && known.redacted == *redacted)
+}
+
 /// The protections of the input topics of the site's redactions.
 fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
     let mut all = Vec::new();
@@ -286,10 +327,12 @@ fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
         let topic = &transform.input_topic;
         let exists = site.has_topic(topic);
         for redacted in Redacted::by(transform) {
-            let mut earlier = previous.protections.iter();
-            let earlier = earlier.find(|earlier| {
-                (&earlier.topic, &earlier.redacted, &earlier.source) == (topic, &redacted, topic)
-            });
+            let earlier = of_input(&previous.protections, topic, &redacted);
+            let known = earlier.or_else(|| of_input(&site.recent_protections, topic, &redacted));
+            let had_records = known.map_or_else(
+                || !previous.is_assumed && site.written_topics.contains(topic),
+                |known| known.has_earlier_records,
+            );
             let had_originals = earlier.map_or(transform.on == Place::Mirror, |earlier| {
                 earlier.has_originals && !planted!(ForgetsStoredOriginals)
             });
@@ -301,6 +344,7 @@ fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
                 source: topic.clone(),
                 mirror: transform.mirror.clone(),
                 has_originals: had_originals && exists,
+                has_earlier_records: had_records && exists,
                 has_retained_originals: earlier
                     .is_some_and(|earlier| earlier.has_retained_originals),
             };
@@ -317,7 +361,9 @@ fn merge(all: &mut Protections, added: Protection) -> bool {
         all.insert(added.key(), added);
         return true;
     };
-    let adds_originals = added.has_originals && !known.has_originals;
+    let adds_originals = added.has_originals && !known.has_originals
+        || added.has_earlier_records && !known.has_earlier_records;
+    known.has_earlier_records |= added.has_earlier_records;
     known.has_originals |= added.has_originals;
     known.has_retained_originals |= added.has_retained_originals;
     if let (Origin::Moved(filters), Origin::Moved(more)) = (&mut known.origin, added.origin) {
@@ -328,7 +374,8 @@ fn merge(all: &mut Protections, added: Protection) -> bool {
 
 /// Adds the topics to which transforms copy originals, and those derived from them.
 fn add_derived(all: &mut Protections, site: &Site) {
-    let mut pending = Vec::from_iter(all.values().filter(|input| input.has_originals).cloned());
+    let inputs = all.values().filter(|input| input.has_stored_originals());
+    let mut pending = Vec::from_iter(inputs.cloned());
     while let Some(input) = pending.pop() {
         for (topic, origin) in copies_of(&input, site) {
             let copy = Protection {

@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use transform::redaction::{DEAD_LETTER_SUFFIX, Lineage};
 use transform::{Definition, Place};
 
+use crate::baseline::Baseline;
+use crate::protection::Protection;
+
 /// A bridge shortens a longer topic name before it adds the suffix of dead letters.
 const SOURCE_BYTES_MAX: usize = 249 - DEAD_LETTER_SUFFIX.len();
 
@@ -47,6 +50,8 @@ impl fmt::Display for Destination {
 pub struct Uplink {
     /// Which destination it is.
     pub destination: Destination,
+    /// The `bootstrap` of a mirror, the `address` of a bridge, or the name of the bucket.
+    pub addresses: Vec<String>,
     /// The `topics` of a mirror, or the `forward` filters of a bridge.
     pub selection: Vec<String>,
     /// The key `unredacted`: patterns of the topics that it may get with redacted fields.
@@ -106,6 +111,13 @@ pub struct Site {
     pub(crate) catalog: Arc<CatalogSnapshot>,
     /// The rules under which stored messages were written.
     pub(crate) history: History,
+    /// The inputs of transforms on ingest that hold records, or may do so.
+    pub(crate) written_topics: Vec<String>,
+    /// The protections of the node's last routes, which may not be stored yet.
+    pub(crate) recent_protections: Vec<Protection>,
+    /// Each mirror with a private topic that its wildcard leaves out. They are only shown: the
+    /// checks assume that it is sent, because a node of release 0.3.0 may still select it.
+    pub(crate) left_out: Vec<(String, String)>,
 }
 
 impl Site {
@@ -125,7 +137,36 @@ impl Site {
             settings,
             transforms,
             catalog,
+            written_topics: Vec::new(),
+            recent_protections: Vec::new(),
+            left_out: Vec::new(),
         }
+    }
+
+    /// Adds which topics hold records, so that a new redaction on ingest protects those too.
+    /// `recent` is the node's last baseline: records that came after it have passed its redactions.
+    #[must_use]
+    pub fn with_records(
+        mut self,
+        has_records: impl Fn(&Topic) -> bool,
+        recent: Option<&Baseline>,
+    ) -> Self {
+        for transform in &self.transforms.definitions {
+            let topic = self.catalog.topic(&transform.input_topic);
+            if transform.on == Place::Ingest && topic.is_some_and(|topic| has_records(topic)) {
+                self.written_topics.push(transform.input_topic.clone());
+            }
+        }
+        if let Some(recent) = recent {
+            self.recent_protections.clone_from(&recent.protections);
+        }
+        self
+    }
+
+    /// Adds each mirror with a private topic that its wildcard leaves out.
+    #[must_use]
+    pub fn with_left_out(self, left_out: Vec<(String, String)>) -> Self {
+        Self { left_out, ..self }
     }
 
     pub(crate) fn uplink(&self, destination: &Destination) -> Option<&Uplink> {

@@ -122,6 +122,7 @@ impl Gateway {
         let uplinks = wanted.uplinks.clone().into_iter();
         let uplinks = uplinks.map(|(destination, (selection, unredacted))| Uplink {
             destination,
+            addresses: Vec::new(),
             selection,
             unredacted,
         });

@@ -115,6 +115,19 @@ impl Service for MirrorService {
         )))
     }
 
+    fn left_out_topics(&self, shard: &Shard, settings: &Config) -> Vec<(String, String)> {
+        let (catalog, mut left_out) = (shard.catalog(), Vec::new());
+        for config in &settings.mirrors {
+            for topic in catalog.topics() {
+                let selected = selection::select(shard, config, &topic.name);
+                if matches!(selected, selection::TopicSelection::LeftOut(_)) {
+                    left_out.push((config.name.clone(), String::from(&*topic.name)));
+                }
+            }
+        }
+        left_out
+    }
+
     fn handle_settings_changed(&self, shard: &Rc<Shard>, previous: &Config) {
         self.follow_settings(shard, previous);
     }

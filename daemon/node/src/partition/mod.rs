@@ -76,6 +76,8 @@ pub struct Partition {
     pub(crate) lost_end: Cell<(u64, i64)>,
     /// It has had a leader since it was opened.
     pub(crate) had_leader: Cell<bool>,
+    /// The routes know it as a partition that has never had a record.
+    is_empty: Cell<bool>,
     /// A task serves the queue.
     is_draining: Cell<bool>,
     /// Since when the disk was full when messages had waited in vain: the next ones do not wait for
@@ -129,6 +131,9 @@ impl Observer for Partition {
     }
 
     fn handle_event(&self, event: Event) {
+        if self.is_empty.get() && self.log().log_end_offset() > 0 {
+            self.set_empty(false);
+        }
         if !self.had_leader.get() {
             self.had_leader.set(self.replica.leader().is_some());
         }
@@ -189,6 +194,7 @@ impl Partition {
             last_append_ms: Cell::new(0),
             lost_end: Cell::default(),
             had_leader: Cell::new(false),
+            is_empty: Cell::new(false),
             is_draining: Cell::new(false),
             stays_full: Cell::new(None),
             newest_writer: Cell::new((0, 0)),
@@ -199,13 +205,23 @@ impl Partition {
         });
         let observer: Weak<Self> = Rc::downgrade(&partition);
         partition.replica.set_observer(observer);
+        partition.set_empty(partition.log().log_end_offset() == 0);
         partition.announce();
         repair::handle_failed(shard, &partition);
         partition
     }
 
+    fn set_empty(&self, is_empty: bool) {
+        if self.is_empty.replace(is_empty) != is_empty
+            && let Some(shard) = self.shard.upgrade()
+        {
+            crate::site::routes::note_partition(&shard, self.log().key(), is_empty);
+        }
+    }
+
     /// The topic is gone: nobody waits for it any longer.
     fn handle_closed(&self) {
+        self.set_empty(false);
         if let Some(shard) = self.shard.upgrade() {
             repair::forget(&shard, self);
         }

@@ -139,6 +139,11 @@ pub trait Service: 'static {
         None
     }
 
+    /// Each mirror of `settings` with a private topic that its wildcard leaves out.
+    fn left_out_topics(&self, _shard: &Shard, _settings: &Config) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
     /// The link of the mirror of this name, if this service runs it.
     fn shared_link(&self, _mirror: &str) -> Option<Rc<dyn SharedLink>> {
         None

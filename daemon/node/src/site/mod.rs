@@ -9,6 +9,7 @@ pub mod requests;
 pub mod routes;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -59,6 +60,8 @@ pub struct SiteState {
     pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
     /// Stands in for the stored baseline of the routes while there is none.
     assumed_routes: OnceLock<::routes::Baseline>,
+    /// The topic id and index of each open partition that has never had a record.
+    empty_partitions: Mutex<BTreeSet<([u8; 16], i32)>>,
 }
 
 /// What each shard keeps.

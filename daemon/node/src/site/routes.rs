@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use config::Config;
 use health::Finding;
-use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE};
+use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic};
 use kafka_lite::error_code::ErrorCode;
 use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink};
 pub use routes::{Destination, Review, Route, Routes, TransformList};
+use runtime::lock::lock;
 use runtime::notify::Notify;
 use runtime::task;
+use storage::LogKey;
 use tracing::{debug, error, warn};
 
 use super::apply::{Refusal, members};
@@ -40,21 +42,29 @@ pub(super) struct ShardRoutes {
 }
 
 fn settings_of(config: &Arc<Config>) -> Settings {
-    let uplink = |destination, selection: &[String], unredacted: &[String]| Uplink {
+    let uplink = |destination, addresses, selection: &[String], unredacted: &[String]| Uplink {
         destination,
+        addresses,
         selection: selection.to_vec(),
         unredacted: unredacted.to_vec(),
     };
     let (mut uplinks, mut subscriptions) = (Vec::new(), Vec::new());
     for mirror in &config.mirrors {
         let destination = Destination::Mirror(mirror.name.clone());
-        uplinks.push(uplink(destination, &mirror.topics, &mirror.unredacted));
+        let addresses = Vec::from_iter(mirror.bootstrap.iter().map(ToString::to_string));
+        uplinks.push(uplink(
+            destination,
+            addresses,
+            &mirror.topics,
+            &mirror.unredacted,
+        ));
     }
     for bridge in &config.mqtt_bridges {
         if bridge.forward.is_enabled() {
             let destination = Destination::Bridge(bridge.name.clone());
             let filters = &bridge.forward.selection.filters;
-            uplinks.push(uplink(destination, filters, &bridge.unredacted));
+            let addresses = vec![bridge.address.to_string()];
+            uplinks.push(uplink(destination, addresses, filters, &bridge.unredacted));
         }
         subscriptions.push(Subscription {
             bridge: bridge.name.clone(),
@@ -64,8 +74,10 @@ fn settings_of(config: &Arc<Config>) -> Settings {
         });
     }
     if config.tier.is_configured() {
-        let uses = [Destination::Bucket, Destination::RetainedBackup];
-        uplinks.extend(uses.map(|destination| uplink(destination, &[], &config.tier.unredacted)));
+        for destination in [Destination::Bucket, Destination::RetainedBackup] {
+            let names = Vec::from_iter(config.tier.bucket.clone());
+            uplinks.push(uplink(destination, names, &[], &config.tier.unredacted));
+        }
     }
     let shared = Arc::clone(config);
     Settings {
@@ -82,11 +94,45 @@ fn settings_of(config: &Arc<Config>) -> Settings {
 
 fn site_of(shard: &Shard, settings: &Arc<Config>, catalog: Arc<CatalogSnapshot>) -> Site {
     let transforms = (shard.transforms()).map(|all| all.transform_list(settings, &catalog));
-    Site::new(
-        settings_of(settings),
-        transforms.unwrap_or_default(),
-        catalog,
-    )
+    site_with(shard, settings, transforms.unwrap_or_default(), catalog)
+}
+
+fn site_with(
+    shard: &Shard,
+    settings: &Arc<Config>,
+    transforms: TransformList,
+    catalog: Arc<CatalogSnapshot>,
+) -> Site {
+    // A partition that this node has not opened may have records.
+    let has_records = |topic: &Topic| {
+        let empty = lock(&shard.process().site.empty_partitions);
+        let mut indexes = (0..).take(topic.partitions.len());
+        indexes.any(|index| !empty.contains(&(topic.topic_id, index)))
+    };
+    let cached = shard.site.routes.cached.borrow().clone();
+    let recent = cached.as_ref().map(|(_, routes)| routes.baseline());
+    Site::new(settings_of(settings), transforms, catalog).with_records(has_records, recent)
+}
+
+/// The site as the owner sees it, in which a mirror does not get the topics that it leaves out.
+fn shown_site(shard: &Shard, settings: &Arc<Config>) -> Site {
+    let services = shard.services();
+    let left_out = services.flat_map(|service| service.left_out_topics(shard, settings));
+    site_of(shard, settings, shard.catalog()).with_left_out(left_out.collect())
+}
+
+fn shown_routes(shard: &Shard) -> Routes {
+    current(shard).with_site(shown_site(shard, &shard.settings()))
+}
+
+/// Notes for all shards whether a partition is open and has never had a record.
+pub(crate) fn note_partition(shard: &Shard, key: LogKey, is_empty: bool) {
+    let mut empty = lock(&shard.process().site.empty_partitions);
+    if is_empty {
+        empty.insert((key.topic_id, key.partition));
+    } else {
+        empty.remove(&(key.topic_id, key.partition));
+    }
 }
 
 /// Notes what the last run is taken to have sent, before this run creates any topic.
@@ -126,7 +172,7 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
 /// # Errors
 /// The way by which it would let a redacted field leave.
 pub fn check_settings(shard: &Shard, next: &Arc<Config>) -> Result<Review, String> {
-    current(shard).check(site_of(shard, next, shard.catalog()))
+    shown_routes(shard).check(shown_site(shard, next))
 }
 
 /// Judges a change of the deployed transforms, after which there are `transforms`.
@@ -134,7 +180,7 @@ pub fn check_settings(shard: &Shard, next: &Arc<Config>) -> Result<Review, Strin
 /// # Errors
 /// The way by which it would let a redacted field leave.
 pub fn check_transforms(shard: &Shard, transforms: TransformList) -> Result<Review, String> {
-    let site = Site::new(settings_of(&shard.settings()), transforms, shard.catalog());
+    let site = site_with(shard, &shard.settings(), transforms, shard.catalog());
     current(shard).check(site)
 }
 
@@ -203,7 +249,7 @@ async fn update(shard: &Rc<Shard>) -> bool {
     let routes = current(shard);
     let is_due = match Baseline::stored(routes.catalog()) {
         Ok(Some(stored)) => stored != *routes.baseline(),
-        Ok(None) => routes.baseline().is_worth_storing(),
+        Ok(None) => routes.baseline().is_worth_storing(routes.catalog()),
         Err(_) => false,
     };
     if !is_due || lacks_destinations(shard) {
@@ -268,7 +314,7 @@ pub fn for_owner(shard: &Shard) -> Result<Arc<Routes>, Refusal> {
     let reason = "this node runs no mirror or bridge; ask a data node of the running site";
     match lacks_destinations(shard) {
         true => Err(Refusal::Invalid(reason.to_owned())),
-        false => Ok(current(shard)),
+        false => Ok(Arc::new(shown_routes(shard))),
     }
 }
 

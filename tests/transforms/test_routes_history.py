@@ -1,0 +1,138 @@
+"""What a site stored or sent before a redaction opens no new way for the redacted field."""
+
+import pytest
+
+from support import Broker, wait_until
+from support.forwarding import LimitedBroker, bridge_table
+from support.old_releases import old_binary
+from support.producers import publish
+from support.rules import findings
+from support.secure import table
+from support.site_settings import apply, refusal
+from support.transforms import deploy_builtin, read, read_until, texts
+
+ORIGINAL, REDACTED = '{"ssn":"078-05-1120"}', '{"ssn":null}'
+MESSAGE = ("plant/gate", ORIGINAL.encode())
+ON_INGEST = "-i mqtt --on ingest --var FIELDS=ssn"
+
+
+def mirror(centre, name="hq", **keys):
+    own = {"name": name, "bootstrap": centre.bootstrap, "target": f"{name}.{{topic}}"}
+    return table("mirror", own | {"linger.ms": 10} | keys)
+
+
+def redaction(place):
+    """A declared redaction of the topic mqtt, on ingest or on the mirror of this name."""
+    keys = {"name": place, "builtin": "redact", "var.FIELDS": "ssn", "input.topic": "mqtt"}
+    on = {"on": "ingest"} if place == "ingest" else {"on": "mirror", "mirror": place}
+    return table("transform", keys | on)
+
+
+def restart(broker, tables):
+    broker.stop()
+    broker.tables = tables
+    broker.start()
+
+
+def wait_until_held(gateway):
+    wait_until(lambda: "is held back" in gateway.admin("GET", "/mirrors")[1], "the refused read")
+
+
+@pytest.fixture
+def centre(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        yield centre
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_records_from_before_a_redaction_on_ingest_reach_no_new_mirror(tmp_path, centre, shards):
+    with Broker(tmp_path / "gateway", {"shards": shards}, mirror(centre)) as gateway:
+        publish(gateway.mqtt_port, [MESSAGE])
+        second, cause = mirror(centre) + mirror(centre, "new"), "had records before its redaction"
+        assert cause in refusal(gateway, second + redaction("ingest"))
+        deploy_builtin(gateway, "pii", "redact", ON_INGEST)
+        deploy_builtin(gateway, "thin", "deadband", "-i mqtt -o thin --var DEADBAND=0")
+        publish(gateway.mqtt_port, [MESSAGE])
+        assert read_until(centre, "hq.mqtt", REDACTED) == [ORIGINAL, REDACTED]
+        assert read_until(centre, "hq.thin", REDACTED) == [REDACTED]
+        assert not findings(gateway, "transform pii")
+        assert "from before the redaction" in gateway.cli("site", "routes", "mqtt").stdout
+        assert cause in refusal(gateway, second)
+        assert cause in refusal(gateway, mirror(centre) + mirror(centre, "new", topics=["thin"]))
+        assert gateway.cli("transform", "delete", "pii", check=False).returncode == 1
+
+        restart(gateway, second)
+        wait_until_held(gateway)
+        assert not read(centre, "new.mqtt")
+        apply(gateway, second + redaction("new"))
+        wait_until(lambda: texts(read(centre, "new.mqtt")) == [REDACTED] * 2, "the held records")
+
+
+@pytest.mark.parametrize("how", ["deploy", "restart", "upgrade"])
+def test_a_topic_that_was_always_redacted_may_go_anywhere(tmp_path, centre, how):
+    declared = "" if how == "deploy" else redaction("ingest")
+    gateway = Broker(tmp_path / "gateway", {"shards": 2 if how == "deploy" else 1}, mirror(centre))
+    program = gateway.program
+    if how == "upgrade":
+        gateway.program, gateway.tables = old_binary(), mirror(centre) + declared
+    with gateway:
+        gateway.cli("topic", "create", "mqtt", "-p", 2 if how == "deploy" else 1)
+        if how == "deploy":
+            deploy_builtin(gateway, "pii", "redact", ON_INGEST)
+        elif how == "restart":
+            restart(gateway, mirror(centre) + declared)
+        publish(gateway.mqtt_port, [MESSAGE])
+        gateway.program = program
+        restart(gateway, gateway.tables)
+        outcome = apply(gateway, mirror(centre) + mirror(centre, "new") + declared)
+        assert outcome["routes"] == ["+ topic mqtt to mirror new: without the field ssn"]
+
+
+def test_a_transform_cannot_write_past_a_redaction_on_ingest(tmp_path, centre):
+    with Broker(tmp_path / "gateway", {}, mirror(centre) + redaction("ingest")) as gateway:
+        gateway.cli("topic", "create", "raw")
+        flags = "-i raw -o mqtt --var"
+        refused = deploy_builtin(gateway, "copy", "deadband", f"{flags} DEADBAND=0", check=False)
+        assert "the output of transform copy skips the ingest of mqtt" in refused.stderr
+        deploy_builtin(gateway, "copy", "redact", f"{flags} FIELDS=ssn")
+
+
+def test_a_start_with_the_first_redaction_holds_back_a_new_mirror(tmp_path, centre):
+    both = mirror(centre) + mirror(centre, "old")
+    with Broker(tmp_path / "gateway", {}, both) as gateway:
+        publish(gateway.mqtt_port, [MESSAGE])
+        read_until(centre, "old.mqtt", ORIGINAL)
+        restart(gateway, both + mirror(centre, "new") + redaction("hq"))
+        old, new = findings(gateway, "transform hq")
+        assert "mirror old gets" in old and "is held back: mirror new" in new
+        wait_until_held(gateway)
+        assert not read(centre, "new.mqtt")
+
+
+def test_an_older_destination_takes_no_originals_to_another_address(tmp_path, centre):
+    with Broker(tmp_path / "other") as other, LimitedBroker() as hub, LimitedBroker() as other_hub:
+        usual, old, bridge = mirror(centre), mirror(centre, "old"), bridge_table(hub.port)
+        with Broker(tmp_path / "gateway", {}, usual + old + bridge) as gateway:
+            publish(gateway.mqtt_port, [MESSAGE])
+            flags = "-i mqtt --on mirror --mirror hq --var FIELDS=ssn"
+            deploy_builtin(gateway, "pii", "redact", flags)
+            moved = usual + mirror(other, "old") + bridge
+            assert "mirror old would get" in refusal(gateway, moved)
+            moved_bridge = usual + old + bridge_table(other_hub.port)
+            assert "bridge cloud would get" in refusal(gateway, moved_bridge)
+            more = [centre.bootstrap, f"localhost:{centre.kafka_port}"]
+            apply(gateway, usual + mirror(centre, "old", bootstrap=more) + bridge, "--dry-run")
+            restart(gateway, moved)
+            publish(gateway.mqtt_port, [MESSAGE])
+            wait_until_held(gateway)
+            assert not read(other, "old.mqtt")
+
+
+def test_a_private_topic_that_a_wildcard_leaves_out_is_not_shown_as_sent(tmp_path, centre):
+    name = "app-counts-changelog"
+    with Broker(tmp_path / "gateway", {}, mirror(centre)) as gateway:
+        configs = ("-c", "cleanup.policy=compact", "-c", "message.timestamp.type=CreateTime")
+        gateway.cli("topic", "create", name, *configs)
+        assert "mirror hq" not in gateway.cli("site", "routes", name).stdout.split("topic mqtt")[0]
+        outcome = apply(gateway, mirror(centre, topics=["*", name]))
+        assert outcome["routes"] == [f"+ topic {name} to mirror hq: as stored"]
