@@ -28,6 +28,8 @@ pub struct Forwarding {
     pub dead_letters: Vec<DeadLetters>,
     /// Mirrors without `schemas.url`, each with a subject whose ids only the local registry knows.
     pub untranslated: Vec<(String, String)>,
+    /// Mirrors, each with a topic whose records it sends without timestamps.
+    pub untimed: Vec<(String, String)>,
     /// Seconds for which a record has waited for each reader.
     pub waits: Vec<(Reader, u64)>,
     /// How long the windows of each mirror may keep it from sending.
@@ -118,6 +120,15 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
         );
         let advice = "set schemas.url to the centre's registry and restart, or import its ids here";
         findings.push(Finding::warning(&format!("schemas {mirror}"), detail).advise(advice));
+    }
+    if let Some((mirror, topic)) = shards(facts).flat_map(|one| &one.untimed).next() {
+        let detail = format!(
+            "the centre refuses the timestamps of topic {topic}, so mirror {mirror} sends its \
+             records without any"
+        );
+        let advice = "check this machine's clock (`timedatectl`), and the topic's limits \
+                      message.timestamp.*.max.ms at the centre";
+        findings.push(Finding::warning("clock", detail).advise(advice));
     }
     findings.extend(dead_letters(facts));
     findings.extend(

@@ -150,8 +150,10 @@ pub(crate) fn clock(facts: &Facts) -> Option<Finding> {
 
 fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
     let ahead_ms = shard.ahead_of_centre_ms?;
-    // Half a percent more, so that the delay of a response does not turn 3 h into 2 h.
-    let span = duration((ahead_ms.unsigned_abs()).div_euclid(995));
+    // A margin keeps the delay of a response from turning 3 h into 2 h.
+    let span_ms = ahead_ms.unsigned_abs();
+    let margin_ms = span_ms.div_euclid(200).min(60_000);
+    let span = duration(span_ms.saturating_add(margin_ms).div_euclid(1000));
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let (effect, advice) = match shard.is_clock_corrected {
         true => (

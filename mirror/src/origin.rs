@@ -19,7 +19,7 @@ pub const ORIGIN_HEADER: &[u8] = b"_o";
 /// Key of the header with the timestamp that was changed on the way: 8 bytes, ms since 1970.
 pub const TIMESTAMP_HEADER: &[u8] = b"_ots";
 
-/// The key and the value of the header on a record whose time is probably wrong.
+/// The key and the value of the header on a record whose time may be wrong.
 pub const UNVERIFIED_HEADER: (&[u8], &[u8]) = (b"_clock", b"unverified");
 
 /// Key of the gap marker: first missing offset and the end (exclusive), 8 bytes each. The record

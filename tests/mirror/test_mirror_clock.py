@@ -54,7 +54,7 @@ def test_a_clock_at_1970_that_is_set_and_runs_ahead_loses_nothing(mirrored, kind
     assert any(0 < stamp < DAY * 1000 for stamp in stamps), "nothing was sent at 1970"
     if kind == "kafka":
         assert max(stamps) < (time.time() + 3600) * 1000, "Kafka took a future that it refuses"
-        assert -1 in stamps, "no timestamp was left out: the clock ahead was not tried"
+        assert "INVALID_TIMESTAMP" in gateway.log(), "the clock ahead was not tried"
     assert status(gateway)["lag_records"] == 0
 
 

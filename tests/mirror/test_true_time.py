@@ -18,6 +18,7 @@ from support.true_time import DAY, HOUR, YEAR, Uplink, clocked_gateway, is_marke
 from support.wall_clock import WallClock
 
 PROMPT_RETENTION = {"log.retention.check.interval.ms": 500}
+KAFKA_4_LIMIT = "message.timestamp.after.max.ms=3600000"
 
 
 @pytest.fixture
@@ -204,6 +205,64 @@ def test_without_a_time_server_the_clock_of_the_centre_counts(stack, tmp_path, s
         assert "timedatectl set-time" in text
     clock.set(0)
     assert not [one for one in findings(gateway, "clock") if "centre" in one]
+
+
+@pytest.mark.parametrize("fault", ["create time", "denied"])
+def test_a_mirror_asks_for_the_time_that_its_status_does_not_reveal(stack, tmp_path, fault):
+    uplink = Uplink(stack, tmp_path, True, keys={"status.interval": "5m"})
+    uplink.centre.cli("topic", "create", "sluice-fleet")
+    if fault == "denied":
+        uplink.centre.cli("acl", "create", "--user=plant", "--deny=write", "--topic=sluice-fleet")
+    gateway, _ = clocked_gateway(tmp_path, uplink, -2 * YEAR, {"shards": 2})
+    uplink.link.mend()
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"reading")
+    assert uplink.errors(uplink.received(1)) == [(b"reading", 0, -2 * YEAR // HOUR)]
+    assert "730 days behind" in findings(gateway, "clock")[0]
+
+
+def test_an_unchecked_boot_is_marked_if_the_next_one_is_corrected_before_the_start(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path, True)
+    gateway, clock = clocked_gateway(tmp_path, uplink, -HOUR)
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"unchecked")
+    gateway.kill()
+    clock.boot(0)
+    gateway.start()
+    uplink.publish(gateway, b"right")
+    uplink.mend(gateway)
+    records = uplink.received(2)
+    assert uplink.errors(records) == [(b"unchecked", -1, None), (b"right", 0, None)]
+    assert [is_marked(record) for record in records] == [True, False]
+
+
+@pytest.mark.parametrize("hours", [3, -48])
+def test_a_replaced_timestamp_is_the_true_time_and_spoils_no_other(stack, tmp_path, hours):
+    uplink = Uplink(stack, tmp_path, True)
+    gateway, clock = clocked_gateway(tmp_path, uplink, hours * HOUR)
+    stack.enter_context(gateway)
+    uplink.centre.cli("topic", "create", "mqtt", "-c", KAFKA_4_LIMIT)
+    uplink.publish(gateway, b"before")
+    uplink.written_at[b"own"] = time.time()
+    produce(gateway, "mqtt", b"own", clock.now_ms() if hours > 0 else 5000)
+    uplink.publish(gateway, b"after")
+    uplink.mend(gateway)
+    assert [error[1] for error in uplink.errors(uplink.received(3))] == [0, 0, 0]
+
+
+def test_omitted_timestamps_are_reported_and_end_with_the_correction(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, 3 * HOUR)
+    stack.enter_context(gateway)
+    uplink.centre.cli("topic", "create", "mqtt", "-c", KAFKA_4_LIMIT)
+    uplink.mend(gateway)
+    uplink.publish(gateway, b"refused")
+    assert uplink.received(1)[0].timestamp == -1
+    assert "refuses the timestamps of topic mqtt" in " ".join(findings(gateway, "clock"))
+    clock.set(0)
+    uplink.publish(gateway, b"right")
+    assert uplink.errors(uplink.received(2))[1] == (b"right", 0, None)
+    assert "refuses" not in " ".join(findings(gateway, "clock"))
 
 
 def test_what_the_centre_expires_on_arrival_is_listed_and_can_be_replayed(stack, tmp_path):

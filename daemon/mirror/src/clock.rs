@@ -1,14 +1,15 @@
 //! Connects a mirror to the node's clock: corrections go in, the centre's time comes out.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use node::losses::{self, Cause, Certainty, Recipient, RecipientKind};
 use runtime::task;
 use storage::disk::Clock;
 
 use super::connection::Host;
-use super::limits::{CENTRE_TIME_POLL_INTERVAL, CENTRE_TIME_WAIT};
-use super::runner::Runner;
+use super::limits::{CENTRE_TIME_POLL_INTERVAL, CENTRE_TIME_WAIT, UNTIMED_WARNING_TIME};
+use super::runner::{Runner, now};
 
 /// What a runner remembers about the clock.
 #[derive(Default)]
@@ -16,6 +17,15 @@ pub(super) struct ClockState {
     /// The generation of the status that the mirror has.
     generation: Cell<u64>,
     has_waited: Cell<bool>,
+    untimed: RefCell<Option<Untimed>>,
+}
+
+/// The last topic whose records were sent without timestamps, because the centre refused them.
+struct Untimed {
+    topic: String,
+    /// The generation of the clock's status at the refusal.
+    generation: u64,
+    until: Duration,
 }
 
 impl Runner {
@@ -33,6 +43,13 @@ impl Runner {
         if let Some(centre_ms) = mirror.poll_centre_time() {
             self.shard().handle_centre_time(centre_ms);
         }
+        if let Some(topic) = mirror.poll_untimed_topic() {
+            self.clock.untimed.replace(Some(Untimed {
+                topic,
+                generation: self.clock.generation.get(),
+                until: now(self.shard()).monotonic + UNTIMED_WARNING_TIME,
+            }));
+        }
         for expired in mirror.poll_expired() {
             let Some(source) = self.sources.active(expired.source) else {
                 continue;
@@ -45,6 +62,15 @@ impl Runner {
             };
             losses::record(self.shard(), loss.with_certainty(certainty));
         }
+    }
+
+    /// The topic that has recently been sent without timestamps, unless the clock has changed.
+    pub(super) fn untimed_topic(&self) -> Option<String> {
+        let (shard, untimed) = (self.shard(), self.clock.untimed.borrow());
+        let untimed = untimed.as_ref()?;
+        let is_current =
+            now(shard).monotonic < untimed.until && shard.clock_generation() == untimed.generation;
+        is_current.then(|| untimed.topic.clone())
     }
 
     /// Delays the first batches until the response to a status record has shown the centre's clock.

@@ -20,6 +20,10 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
         if service.runner(&config.name).is_none() {
             facts.not_started.push(config.name.clone());
         }
+        let runner = service.runner(&config.name);
+        if let Some(topic) = runner.and_then(|runner| runner.untimed_topic()) {
+            facts.untimed.push((config.name.clone(), topic));
+        }
         if shard.id() == 0 {
             facts.selections.push(selection(shard, config));
             add_harmful_topics(shard, config, facts);

@@ -121,5 +121,10 @@ pub(crate) const MIRROR_FETCHED_IDS_MAX: usize = 1_000;
 /// the own one is in doubt. After it they are sent with the times as they are known.
 pub(crate) const CENTRE_TIME_WAIT: Duration = Duration::from_secs(5);
 
-/// How often they look whether the centre's clock is known. Another shard sends the status record.
+/// How long the verdict warns after records were sent without timestamps. Each further refusal of
+/// the centre renews it, and a change of the clock ends it.
+pub(crate) const UNTIMED_WARNING_TIME: Duration = Duration::from_secs(3600);
+
+/// How often waiting batches check whether the centre's clock is known. Another shard sends the
+/// status record.
 pub(crate) const CENTRE_TIME_POLL_INTERVAL: Duration = Duration::from_millis(50);

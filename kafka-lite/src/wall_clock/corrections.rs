@@ -37,7 +37,7 @@ pub enum Correction {
     None,
     /// The true time is this many milliseconds later; negative if the clock was ahead.
     Shift(i64),
-    /// The clock was probably wrong, and its error is unknown.
+    /// The clock may have been wrong, and its error is unknown.
     Unverified,
 }
 
@@ -153,8 +153,8 @@ impl Corrections {
                      uncorrected time at the centre",
                 ),
                 Correction::Unverified => Some(
-                    "the gateway's clock was probably wrong when it stamped some of these records, \
-                     and their true time is unknown",
+                    "the gateway's clock may have been wrong when it stamped some of these \
+                     records, and their true time is unknown",
                 ),
             }
         })

@@ -297,9 +297,11 @@ impl Timeline {
             (State::Settled(correction), _) => return correction,
             (State::ThisBoot(_), None) => return Correction::Unverified,
             (State::ThisBoot(origin_ms), Some(true_ms)) => (origin_ms, true_ms),
-            // This boot began with a wrong clock, which it probably had from the earlier ones.
+            // A right clock in this boot says nothing about the earlier ones, because a time
+            // service may have corrected it before the process started.
             (State::Unchecked, Some(true_ms))
-                if true_ms.abs_diff(self.first_origin_ms) > CLOCK_TOLERANCE_MS =>
+                if self.is_checked
+                    || true_ms.abs_diff(self.first_origin_ms) > CLOCK_TOLERANCE_MS =>
             {
                 return Correction::Unverified;
             }

@@ -65,6 +65,11 @@ impl Adaptations {
         }
     }
 
+    /// The clock was corrected, so the centre may accept timestamps again.
+    pub(crate) const fn restore_timestamps(&mut self) {
+        (self.timestamps_clamped_until, self.timestamps_omitted_until) = (None, None);
+    }
+
     /// What becomes of the timestamps of a new batch.
     pub(super) fn timestamps(&self, now: &Now) -> Timestamps {
         let applies = |until: Option<Duration>| until.is_some_and(|until| until > now.monotonic);

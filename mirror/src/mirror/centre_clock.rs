@@ -1,7 +1,8 @@
 //! Reads the centre's clock, and applies what the node knows about its own to waiting batches.
 //!
 //! The centre's clock is in the response to a status record. While the own clock is in doubt, a
-//! mirror that sends no status reads it from DescribeQuorum, before it builds a batch.
+//! mirror that sends no status reads it from DescribeQuorum, before it builds a batch. So does one
+//! whose status records fail, or whose status topic lacks `LogAppendTime`.
 //!
 //! Invariants        1. a centre that does not respond to that request delays records only for a
 //!                      few attempts.
@@ -23,6 +24,7 @@ use crate::lane::{BatchState, Lane};
 use crate::link::{Purpose, SendFault};
 use crate::output::ConnectionId;
 use crate::progress::LaneKey;
+use crate::schedule::Gate;
 use crate::time::Now;
 
 /// Time between two readings of the centre's clock. A free-running clock drifts by seconds in it.
@@ -39,6 +41,10 @@ const LOST_REQUESTS_MAX: u32 = 3;
 pub(super) struct Clocks {
     pub(super) own: Arc<ClockStatus>,
     sends_status: bool,
+    /// The last status record has failed, or its response had no time.
+    pub(super) is_status_untimed: bool,
+    /// A topic whose timestamps the centre has refused, until the caller takes it.
+    pub(super) untimed_topic: Option<String>,
     next_read_at: Duration,
     /// When the request was sent whose response is outstanding.
     sent_at: Option<Duration>,
@@ -50,6 +56,20 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
+    /// `now` with the known error of the wall clock removed.
+    pub(super) fn corrected(&self, now: &Now) -> Now {
+        Now {
+            wall_ms: now.wall_ms.saturating_add(self.own.shift_ms),
+            is_disputed: now.is_disputed && self.own.ahead_of_centre_ms.is_none(),
+            ..*now
+        }
+    }
+
+    fn is_read_due(&self, now: &Now) -> bool {
+        let is_wanted = self.own.is_in_doubt || self.own.disagreement_ms().is_some();
+        is_wanted && self.sent_at.is_none() && now.monotonic >= self.next_read_at
+    }
+
     pub(super) fn handle_lost(&mut self, now: &Now) {
         self.sent_at = None;
         self.lost_count += 1;
@@ -87,6 +107,9 @@ impl Mirror {
                 self.clocks.outdated.insert(lane.key);
                 self.due.insert(lane.key);
             }
+            for lane in self.lanes.values_mut() {
+                lane.adaptations.restore_timestamps();
+            }
         }
         self.clocks.own = status;
     }
@@ -94,6 +117,11 @@ impl Mirror {
     /// The time that the centre's clock showed at the last input, if that input revealed it.
     pub fn poll_centre_time(&mut self) -> Option<i64> {
         self.clocks.centre_ms.take()
+    }
+
+    /// The topic whose records are sent without timestamps since the last input, if there is one.
+    pub fn poll_untimed_topic(&mut self) -> Option<String> {
+        self.clocks.untimed_topic.take()
     }
 
     /// Discards batches with outdated timestamps, so that they are rebuilt from their intents.
@@ -108,29 +136,42 @@ impl Mirror {
 
     /// Requests the centre's clock if that is due; returns whether the lane must wait for it.
     pub(super) fn awaits_centre_time(&mut self, now: &Now, key: LaneKey, id: ConnectionId) -> bool {
-        let own = &self.clocks.own;
-        let is_wanted =
-            (own.is_in_doubt || own.disagreement_ms().is_some()) && !self.clocks.sends_status;
-        if self.clocks.sent_at.is_some() || !is_wanted || now.monotonic < self.clocks.next_read_at {
-            return self.clocks.sent_at.is_some();
+        if !self.clocks.sends_status && self.clocks.is_read_due(now) {
+            let is_busy = self.request_centre_time(now, id) == Err(SendFault::Busy);
+            if is_busy {
+                self.blocked.push(Some(id), key);
+                return true;
+            }
         }
+        self.clocks.sent_at.is_some()
+    }
+
+    /// Requests the centre's clock if that is due and the status records do not reveal it.
+    pub(super) fn pump_clock_request(&mut self, now: &Now) {
+        if self.clocks.is_status_untimed
+            && self.clocks.is_read_due(now)
+            && self.gate(now) == Gate::Open
+            && let Some(id) = self.link.any_ready()
+        {
+            // After a failure, the request stays due or has been postponed.
+            self.request_centre_time(now, id).ok();
+        }
+    }
+
+    fn request_centre_time(&mut self, now: &Now, id: ConnectionId) -> Result<(), SendFault> {
         let request = DescribeQuorumRequest {
             topics: vec![QuorumTopic {
                 topic_name: METADATA_TOPIC.into(),
                 partitions: vec![QuorumPartition { partition_index: 0 }],
             }],
         };
-        match self.link.send(now, id, &request, Purpose::Clock) {
+        let sent = self.link.send(now, id, &request, Purpose::Clock);
+        match sent {
             Ok(()) => self.clocks.sent_at = Some(now.monotonic),
-            Err(SendFault::Busy) => {
-                self.blocked.push(Some(id), key);
-            }
-            Err(SendFault::Unsupported) => {
-                self.clocks.next_read_at = now.monotonic + READ_INTERVAL;
-                return false;
-            }
+            Err(SendFault::Busy) => {}
+            Err(SendFault::Unsupported) => self.clocks.next_read_at = now.monotonic + READ_INTERVAL,
         }
-        true
+        sent
     }
 
     /// The controller's leader reports itself as caught up at the present time (KIP-836).

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::waking::is_resting;
 use super::{Mirror, SourceStart};
-use crate::batching::{self, BuildFault, Built};
+use crate::batching::{self, BuildFault, Built, Timestamps};
 use crate::dead_letter::dead_letter;
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
 use crate::limits::{KEY_LANES_MAX, READ_BYTES_MAX, READS_MAX};
@@ -58,6 +58,7 @@ impl Mirror {
         self.pump_verification(now);
         self.end_idle_checks();
         self.pump_status(now);
+        self.pump_clock_request(now);
         self.pump_expiry_checks(now);
         self.pump(now);
         self.settle_usage(now);
@@ -255,7 +256,10 @@ impl Mirror {
             // copy of the one that it refuses now.
             Verdict::Untimely | Verdict::Narrow if lane.is_in_doubt() => lane.recut_after_check(),
             Verdict::Untimely => {
-                lane.handle_invalid_timestamp(now);
+                lane.handle_invalid_timestamp(&self.clocks.corrected(now));
+                if lane.timestamps(now) == Timestamps::Omit {
+                    self.clocks.untimed_topic = Some(lane.topic.clone());
+                }
                 self.counters.retries += 1;
                 lane.recut(now);
             }

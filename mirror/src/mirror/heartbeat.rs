@@ -138,7 +138,9 @@ impl Mirror {
         let topics = response.responses.iter();
         let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
         let partition = partitions.next();
-        if let Some(centre_ms) = partition.and_then(|partition| partition.log_append_time_ms) {
+        let centre_ms = partition.and_then(|partition| partition.log_append_time_ms);
+        self.clocks.is_status_untimed = centre_ms.is_none();
+        if let Some(centre_ms) = centre_ms {
             (self.clocks).handle_centre_time(now, self.heartbeat.sent_at, centre_ms);
         }
         let reason = match partition.map(|partition| partition.error_code) {
@@ -159,6 +161,7 @@ impl Mirror {
     fn fail_status(&mut self, now: &Now, topic: &str, reason: &str) {
         let text = format!("failed to send the status record to topic {topic}: {reason}");
         self.link.warnings.warn(now, Kind::Status, &text);
+        self.clocks.is_status_untimed = true;
         let (first, longest) = STATUS_RETRY_PAUSE;
         let pause = self.heartbeat.retry.fail(&mut self.random, first, longest);
         self.heartbeat.retry_at = Some(now.monotonic + pause);

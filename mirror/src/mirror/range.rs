@@ -48,7 +48,7 @@ impl Mirror {
             bytes_max: Some(self.batch_bytes(lane)),
             records_max: lane.adaptations.records_max().unwrap_or(usize::MAX),
             lane: own,
-            timestamps: lane.timestamps(now),
+            timestamps: lane.timestamps(&self.clocks.corrected(now)),
             corrections,
             shift_ms: if is_own {
                 corrections.unset_shift_ms
