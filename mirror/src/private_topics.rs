@@ -104,6 +104,10 @@ impl PrivateTopic {
                 .ends_with("-changelog")
                 .then_some(Self::StreamsChangelog);
         }
+        // The stores of a join of two streams keep every record of a key, so they only expire.
+        if name.ends_with("-store-changelog") && topic.has("cleanup.policy", "delete") {
+            return Some(Self::StreamsChangelog);
+        }
         let has_suffix = REPARTITION_SUFFIXES
             .iter()
             .any(|suffix| name.ends_with(suffix) && (is_generated || *suffix != "-topic"));
@@ -136,7 +140,15 @@ impl PrivateTopic {
                 .filter_map(|word| find(&format!("{before}{word}{after}")))
                 .find(TopicFacts::is_only_compacted)
         };
-        let names_connect = words().any(|word| is_among(word, &["connect", "debezium"]));
+        let has_program = |text: &str| {
+            text.split(['-', '_', '.'])
+                .any(|word| is_among(word, &["connect", "debezium"]))
+        };
+        // Debezium names the topic of a table PREFIX.SCHEMA.TABLE, and the prefix is often
+        // `debezium`. So a word two dots before the role counts only if all three topics exist.
+        let names_connect = has_program(after)
+            || before.rsplit('.').take(2).any(has_program)
+            || has_program(before) && roles.iter().all(|list| sibling(list).is_some());
         let is_offsets =
             |facts: TopicFacts<'_>| names_connect || facts.partitions == CONNECT_OFFSET_PARTITIONS;
         // A worker creates this one of the three first.

@@ -11,6 +11,7 @@ use mirror::private_topics::{PrivateTopic, TopicFacts};
 const COMPACT: &str = "cleanup.policy=compact";
 const CHANGELOG: &str = "cleanup.policy=compact message.timestamp.type=CreateTime";
 const WINDOWED: &str = "cleanup.policy=compact,delete message.timestamp.type=CreateTime";
+const JOIN: &str = "cleanup.policy=delete message.timestamp.type=CreateTime";
 const REPARTITION: &str = "cleanup.policy=delete retention.ms=-1 segment.bytes=52428800 \
                            message.timestamp.type=CreateTime";
 
@@ -47,6 +48,10 @@ fn connect_is_recognised_under_the_names_that_its_operators_choose() {
         ("CDC_STATUS", 5, COMPACT, Some(ConnectStatus)),
         ("mm2-offsets.a.internal", 25, COMPACT, Some(ConnectOffsets)),
         ("mm2-configs.a.internal", 1, COMPACT, Some(ConnectConfigs)),
+        ("kafka.connect.configs", 1, COMPACT, Some(ConnectConfigs)),
+        ("connect.prod.offsets", 1, COMPACT, Some(ConnectOffsets)),
+        ("connect.prod.status", 1, COMPACT, Some(ConnectStatus)),
+        ("connect.prod.configs", 1, COMPACT, Some(ConnectConfigs)),
     ]);
 }
 
@@ -56,6 +61,7 @@ fn streams_is_recognised_with_generated_and_chosen_names() {
     check(&[
         ("a-counts-changelog", 4, CHANGELOG, Some(StreamsChangelog)),
         ("a-hourly-changelog", 4, WINDOWED, Some(StreamsChangelog)),
+        ("a-join-store-changelog", 4, JOIN, Some(StreamsChangelog)),
         (
             "a-counts-repartition",
             4,
@@ -90,6 +96,9 @@ fn a_name_or_settings_alone_make_no_topic_private() {
             "message.timestamp.type=CreateTime",
             None,
         ),
+        ("app-store-changelog", 1, "cleanup.policy=delete", None),
+        ("debezium.public.machine_config", 1, COMPACT, None),
+        ("debezium.public.tool_offsets", 1, COMPACT, None),
         ("disk-repartition", 1, "retention.ms=-1", None),
         ("devices", 4, CHANGELOG, None),
         ("archive-topic", 4, REPARTITION, None),

@@ -112,6 +112,32 @@ def test_a_cluster_lists_each_private_topic_once(tmp_path):
             assert not any(count(centre, topic) for topic in PRIVATE)
 
 
+def test_the_stores_of_a_join_of_two_streams_are_left_out(tmp_path):
+    stores = ["app-KSTREAM-JOINTHIS-0000000004-store-changelog", "app-p-this-join-store-changelog"]
+    expiring = {"cleanup.policy": "delete", "retention.ms": "86520000"}
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path / "gateway", tables=mirror(centre, "*")) as gateway,
+    ):
+        fill(gateway, dict.fromkeys(stores, STREAMS | expiring))
+        fill(gateway, {"cold-store-changelog": expiring})
+        assert left_out(gateway) == stores
+
+
+def test_captured_tables_are_not_taken_for_the_topics_of_connect(tmp_path):
+    tables = ["debezium.public.machine_config", "debezium.public.tool_offsets"]
+    workers = ["connect.prod.offsets", "connect.prod.status", "connect.prod.configs"]
+    with (
+        Broker(tmp_path / "centre") as centre,
+        Broker(tmp_path / "gateway", tables=mirror(centre, "*")) as gateway,
+    ):
+        fill(gateway, dict.fromkeys(workers + tables, COMPACT))
+        assert "connect.prod.configs" in left_out(gateway)
+        assert not set(tables) & set(left_out(gateway))
+        wait_until(lambda: all(count(centre, topic) for topic in tables), "the tables")
+        assert not count(centre, "connect.prod.configs")
+
+
 def test_the_largest_retention_counts_as_unlimited(tmp_path):
     with (
         Broker(tmp_path / "centre") as centre,
