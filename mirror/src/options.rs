@@ -180,6 +180,12 @@ impl TargetName {
         (!topic.is_empty()).then_some(topic)
     }
 
+    /// The pattern as it was configured.
+    #[must_use]
+    pub fn pattern(&self) -> &str {
+        &self.pattern
+    }
+
     /// Whether a target topic tells its source topic.
     #[must_use]
     pub fn is_reversible(&self) -> bool {

@@ -92,10 +92,11 @@ def test_partitions_of_0_3_0_stay_and_the_advice_of_the_doctor_makes_them_joinab
             warning = join_warning(gateway)
             assert "devices, readings" in warning["detail"]
             target = warning["advice"].split('"')[1]
+            assert target == "{site}.{topic}.v2"
             gateway.stop()
             gateway.tables = gateway.tables.replace("{site}.{topic}", target)
             gateway.start()
             for topic in TOPICS:
-                moved = places(centre, target.format(topic=topic), 4, 8)
+                moved = places(centre, target.format(site="plant-1", topic=topic), 4, 8)
                 assert moved == {(n, n) for n in range(4)}
             assert join_warning(gateway) is None

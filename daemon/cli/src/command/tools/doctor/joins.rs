@@ -66,7 +66,7 @@ pub(super) fn examine(
         "a join by key at the centre misses records of {names}: their partitions have other \
          numbers there"
     );
-    let target = mirror.target.of(&mirror.site_name(), "{topic}");
+    let target = mirror.target.pattern();
     let advice = format!(
         "if you join them, set the mirror's target = \"{target}.v2\"; it then sends all stored \
          records to new topics with matching partitions"
