@@ -9,9 +9,11 @@ import time
 import pytest
 
 from support import Broker, wait_until
+from support.cluster import Cluster
 from support.hosted_centre import HostedCentre
 from support.kafka import Connection, Record, batch
 from support.losses import wait_for_entries
+from support.old_releases import old_binary
 from support.readers import wait_for_readers
 from support.verification import advised_commands, follow_advice, verify
 
@@ -327,3 +329,17 @@ def test_a_centre_that_returns_with_fewer_partitions_gets_all_records(tmp_path):
         assert verify(gateway) == {"present": 12, "missing": 20}
         follow_advice(gateway)
         assert verify(gateway)["present"] == 32
+
+
+def test_each_node_verifies_while_one_runs_the_last_release(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        cluster = Cluster(tmp_path)
+        cluster.nodes[0].program = old_binary("809d1856")
+        for node in cluster.nodes:
+            node.tables += f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\n'
+        with cluster:
+            cluster.create_topic("events", 3)
+            for partition in range(3):
+                produce(cluster.leader("events", partition), 5, partition)
+            wait_until(lambda: verify(cluster.nodes[1]) == {"present": 15}, "the mirror")
+            assert verify(cluster.nodes[0]) == {"present": 15}

@@ -59,6 +59,21 @@ impl AdminOptions {
         send(&self.admin, method, path, body)
     }
 
+    /// As [`Self::ask_with`]; `None` for HTTP 400, as from a release that lacks the request.
+    pub(super) fn ask_if_supported(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<Option<String>, CommandError> {
+        let response = response_to(&self.admin, method, path, body)?;
+        if matches!(&response, Ok(response) if response.status == 400) {
+            return Ok(None);
+        }
+        let body = body_of(&self.admin, response).map_err(ClientError::Other)?;
+        Ok(Some(body))
+    }
+
     /// A POST request with a body; returns the body of a good response.
     pub(super) fn upload(&self, path: &str, body: &[u8]) -> Result<String, CommandError> {
         send(&self.admin, "POST", path, body)
@@ -97,6 +112,17 @@ pub(super) fn ask_admin(address: &str, method: &str, path: &str) -> Result<Strin
 }
 
 fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, CommandError> {
+    let response = response_to(address, method, path, body)?;
+    Ok(body_of(address, response).map_err(ClientError::Other)?)
+}
+
+/// The outer error says that the request may not be sent.
+fn response_to(
+    address: &str,
+    method: &str,
+    path: &str,
+    body: &[u8],
+) -> Result<Result<Response, HttpError>, CommandError> {
     let login = Login::current().authorization.iter();
     let login: Vec<_> = login.map(|one| ("Authorization", one.as_str())).collect();
     let remote = remote_address(address, ADMIN).map_err(CommandError::Usage)?;
@@ -111,8 +137,8 @@ fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, 
         headers: &login,
         body,
     };
-    let response = exchange(&request, Login::current().admin_tls.clone(), &remote.host);
-    Ok(body_of(address, response).map_err(ClientError::Other)?)
+    let tls = Login::current().admin_tls.clone();
+    Ok(exchange(&request, tls, &remote.host))
 }
 
 pub(super) fn exchange(

@@ -145,11 +145,18 @@ impl<'a> Session<'a> {
         let path = format!("/mirrors/{}/verify/{topic}/{partition}", self.mirror);
         let method = if request.is_change() { "POST" } else { "GET" };
         let body = serde_json::to_vec(request).unwrap_or_default();
+        // The leader, or the node that passes the request on to it, may run release 0.3.0.
+        let may_be_unknown = matches!(request, Request::Fingerprints(..));
         let (began, mut unavailable_since) = (Instant::now(), None);
         let reason = loop {
-            let response = self.admin.ask_with(method, &path, &body)?;
+            let response = match may_be_unknown {
+                true => self.admin.ask_if_supported(method, &path, &body)?,
+                false => Some(self.admin.ask_with(method, &path, &body)?),
+            };
+            let Some(response) = response else {
+                return Ok(Response::Refused("unknown request".to_owned()));
+            };
             let response = serde_json::from_str(&response).map_err(|_| unexpected())?;
-            let may_be_unknown = matches!(request, Request::Fingerprints(..));
             if may_be_unknown && matches!(response, Response::Refused(_)) {
                 return Ok(response);
             } else if let Response::Refused(reason) = response {
