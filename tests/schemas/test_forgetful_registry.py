@@ -223,6 +223,25 @@ def test_commands_keep_their_schemas_when_the_centre_gives_their_id_to_others(
         assert not lost_topics(gateway)
 
 
+@pytest.mark.parametrize("has_unchecked", [False, True])
+def test_commands_that_passed_unchecked_before_their_id_changed_are_listed(
+    centre, remote, tmp_path, has_unchecked
+):
+    remote.fields, timeline = ["open"], Timeline(tmp_path)
+    centre.cli("topic", "create", "valve")
+    keys = 'month.bytes.max = "1G"\n' + DOWNLINK.format("valve")
+    with gateway_of(centre, remote, tmp_path, keys) as gateway:
+        gateway.stop()
+        gateway.start(variables=timeline.environment())
+        assert command(centre, gateway, "valve") == "open"
+        remote.fields = ["close"]
+        if has_unchecked:
+            command(centre, gateway, "valve")
+        timeline.skip(HOUR)
+        assert command(centre, gateway, "valve") == "close"
+        assert lost_topics(gateway) == (["valve"] if has_unchecked else [])
+
+
 def test_a_numeric_key_whose_id_is_denied_holds_no_command(centre, remote, tmp_path):
     remote.fields, remote.hides = ["open"], True
     centre.cli("topic", "create", "valve")

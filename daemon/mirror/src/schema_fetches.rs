@@ -3,8 +3,8 @@
 //! Invariants        1. before a record is stored, its schema is stored or listed as missing,
 //!                   unless its key is taken for a number. 2. a missing schema is reported and
 //!                   asked for again while its records exist, also after a restart. 3. a record is
-//!                   never stored with an id that names another schema here: it gets an alias, or
-//!                   it waits.
+//!                   never stored with an id that is known to name another schema here: it gets an
+//!                   alias, or it waits.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,8 @@ use super::state::write_state;
 pub(super) struct Fetches {
     /// By subject and the centre's id: the id here, and until when that needs no request.
     settled: RefCell<BTreeMap<(String, i32), (i32, Duration)>>,
+    /// By the same key: the id here that records were stored with since the last check.
+    unchecked: RefCell<BTreeMap<(String, i32), i32>>,
     /// The partitions whose records wait. Each has a task that asks for their schema.
     waiting: RefCell<BTreeSet<SourceKey>>,
     /// By the key of its state record. Each has a task, which removes it when it is empty.
@@ -181,12 +183,17 @@ impl Runner {
         let (registry, id) = (&self.registry, name.1);
         let mut settled = registry.fetches.settled.borrow_mut();
         let (local_id, _) = *settled.get(name).filter(|(_, until)| now < *until)?;
-        let is_due = !is_content_id(id)
-            && !may_be_binary
+        let may_change = !is_content_id(id) && !may_be_binary;
+        let is_due = may_change
             && (registry.downlink_allowance.borrow_mut()).take(now, id, registry.last_cost.get());
         if is_due {
             // Other partitions must not use the id while it is being checked.
             settled.retain(|(_, other), _| *other != id);
+        } else if may_change {
+            let mut unchecked = registry.fetches.unchecked.borrow_mut();
+            if unchecked.len() < MIRROR_FETCHED_IDS_MAX {
+                unchecked.insert(name.clone(), local_id);
+            }
         }
         (!is_due).then_some(local_id)
     }
@@ -297,7 +304,14 @@ impl Runner {
                 true => Duration::MAX,
                 false => self.shard().clock().now() + MIRROR_SCHEMA_CHECK_INTERVAL,
             };
-            self.settle((subject, id), (local_id, until));
+            let name = (subject, id);
+            let earlier = self.registry.fetches.unchecked.borrow_mut().remove(&name);
+            self.settle(name, (local_id, until));
+            if earlier.is_some_and(|earlier| earlier != local_id) {
+                // The id may have changed before some of the records that were not checked.
+                let topic = source.partition.topic();
+                Box::pin(self.record_lost_schema(RecipientKind::Downlink, topic)).await;
+            }
         }
         Ok(result)
     }
