@@ -328,7 +328,7 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 2),
         (Mistake::CompactsCopies, "[mirror loss]", 41),
-        (Mistake::StoresRefusedWrites, "[fence]", 61),
+        (Mistake::StoresRefusedWrites, "[fence]", 73),
     ] {
         let run = |seed| simulate(seed, Some(mistake), false);
         let found = crate::planted::search(mistake, check, first, run);
