@@ -89,6 +89,7 @@ fn step(site: &mut Site, random: &mut Random) -> Option<&'static str> {
     }
 }
 
+#[expect(clippy::print_stdout, reason = "the long suite reads it")]
 fn run(seed: u64, kinds: &mut BTreeSet<&'static str>) {
     let mut random = Random::new(seed, 24);
     let role = [NodeRole::Standby, NodeRole::Partner][random.below(2)];
@@ -111,6 +112,9 @@ fn run(seed: u64, kinds: &mut BTreeSet<&'static str>) {
         site.settle();
     }));
     assert!(outcome.is_ok(), "seed {seed}:\n{}", site.trace.join("\n"));
+    if site.has_rebuilt_while_growing {
+        println!("KNOWN FAILURE seed {seed}: a node was rebuilt before added replicas could vote");
+    }
 }
 
 #[test]

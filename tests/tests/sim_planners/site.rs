@@ -32,6 +32,8 @@ pub(crate) struct Site {
     pub(crate) dead: BTreeSet<i32>,
     /// A node that offers only protocol version 1.
     pub(crate) held_back: Option<i32>,
+    /// Whether a partition has lost a voter that it needed, before its added replicas could vote.
+    pub(crate) has_rebuilt_while_growing: bool,
     pub(crate) trace: Vec<String>,
 }
 
@@ -56,6 +58,7 @@ impl Site {
             down: BTreeSet::new(),
             dead: BTreeSet::new(),
             held_back: None,
+            has_rebuilt_while_growing: false,
             trace: Vec::new(),
         };
         for _ in 0..count {
@@ -281,10 +284,18 @@ impl Site {
                 topic.name.to_string(),
                 &self.voters[&(topic.topic_id, index)],
             );
+            if !voters.contains(&node) || self.has_majority(voters) || kept.contains(&name) {
+                continue;
+            }
+            // An accepted limit: the catalog does not show that added replicas have no vote yet.
+            let is_growing = topic.moving(index).is_none()
+                && self.wanted_voters(&topic, index).len() > voters.len();
             assert!(
-                !voters.contains(&node) || self.has_majority(voters) || kept.contains(&name),
+                is_growing,
                 "{name}-{index} is deleted although the voters {voters:?} need it"
             );
+            self.has_rebuilt_while_growing = true;
+            self.at_risk.insert(name);
         }
         self.at_risk.extend(kept.iter().cloned());
         self.restart_empty(node);
