@@ -126,7 +126,7 @@ def test_a_dead_letter_is_a_warning_and_a_missing_topic_is_no_healthy_fleet(tmp_
         with Broker(tmp_path / "gateway", tables=tables) as gateway:
             gateway.cli("topic", "create", "raw")
             produce(gateway, "raw", ["x" * 1000])
-            row = wait_for(centre, "a", lambda one: "TOO_LARGE" in (one["problem"] or ""))
+            row = wait_for(centre, "a", lambda one: "raw.dead-letter" in (one["problem"] or ""))
             assert row["state"] == "warning"
             wait_until(lambda: count(scrape(), "warning") == 1, "the exporter to show it")
 
