@@ -187,7 +187,7 @@ fn a_centre_that_returns_with_fewer_partitions_gets_every_record() {
         let mut world = World::new(seed, 3, weather, |options| options.mapping = mapping);
         world.append_records_max = 8;
         world.start_appends(60);
-        world.run_until(20 + 300 * seed);
+        world.run_until(20 + 300 * (seed % 12));
         if !world.centre.has_topic(TOPIC) {
             world.centre.create_topic(TOPIC);
         }
