@@ -29,8 +29,8 @@ fn before_a_long_scan(seed: u64) -> World {
 
 #[test]
 fn a_long_scan_ends_whatever_the_watchdog_and_the_link_do() {
-    let mut landed = 0;
-    for seed in crate::seeds(0..8) {
+    let (mut landed, seeds) = (0, crate::seeds(0..8));
+    for seed in seeds.clone() {
         for cut_every_ms in [0, 60_000] {
             println!("seed {seed}, a cut every {cut_every_ms} ms");
             let mut world = before_a_long_scan(seed);
@@ -44,5 +44,5 @@ fn a_long_scan_ends_whatever_the_watchdog_and_the_link_do() {
             assert_eq!(world.mirror.status().counters.watchdog_resets, 0);
         }
     }
-    assert!((1..320).contains(&landed), "{landed}");
+    assert!((1..40 * seeds.count()).contains(&landed), "{landed}");
 }
