@@ -7,11 +7,15 @@
 //!                      dead letter is durable. 2. retention keeps all from the stored cursor on.
 //!                   3. memory is bounded by the partitions, [`BRIDGE_QUEUE_BYTES`] and one read.
 //! Reading order     here, then `cursors`, `window`, `refusal`, `denials`, `deferred`.
+//!                   The other direction is [`inbound`].
 #![forbid(unsafe_code)]
 
 mod cursors;
 mod deferred;
 mod denials;
+pub mod echo;
+pub mod history;
+pub mod inbound;
 mod invariants;
 pub mod limits;
 mod refusal;

@@ -60,3 +60,73 @@ pub const BRIDGE_DENIED_TOPICS_MAX: usize = 512;
 
 /// How far a bridge may catch up with its rate after a timer was late.
 pub const BRIDGE_RATE_SLACK: Duration = Duration::from_millis(10);
+
+/// Messages that a bridge holds unacknowledged, whatever the broker sends at once. Beyond it the
+/// socket is not read.
+pub const BRIDGE_HELD_MAX: usize = 256;
+
+/// Bytes of messages that a bridge holds unacknowledged. Beyond it the socket is not read; what is
+/// being read comes on top.
+pub const BRIDGE_HELD_BYTES_MAX: usize = 256 * 1024;
+
+/// Bytes of messages that a bridge gives to the log at once. A larger message goes alone.
+pub const BRIDGE_BATCH_BYTES_MAX: usize = 128 * 1024;
+
+/// Time in ms for which a bridge expects a forwarded message back through its own subscriptions.
+/// A later echo is stored as a message of the broker.
+pub const BRIDGE_ECHO_MS: u64 = 60_000;
+
+/// Echoes that a bridge expects, about 60 bytes each. At the bound the oldest is given up.
+pub const BRIDGE_ECHOES_MAX: usize = 8_192;
+
+/// Expected echoes that are stored with the cursors. Older ones do not survive a restart.
+pub const BRIDGE_STORED_ECHOES_MAX: usize = 1_024;
+
+/// Earlier pairs of address and client identifier that a bridge remembers.
+pub const BRIDGE_FORMER_CLIENTS_MAX: usize = 8;
+
+/// Earlier destinations or sets of filters that a bridge remembers. An older one counts as new.
+pub const BRIDGE_FORMER_ROUTES_MAX: usize = 8;
+
+/// Connections lost in a row during a subscription that count as its refusal.
+pub const BRIDGE_REQUEST_LOSSES: u32 = 3;
+
+/// First and longest pause in ms before a refused subscription is tried again.
+pub const BRIDGE_REFUSED_REQUEST_PAUSE_MS: (u64, u64) = (2_000, 300_000);
+
+/// The same, for each subscription that the broker refuses by closing the connection.
+pub const BRIDGE_CLOSING_REQUEST_PAUSE_MS: (u64, u64) = (10_000, 1_200_000);
+
+/// Bytes of messages that one read of a forwarding bridge is made into, beside the last one. The
+/// rest of a batch is read again.
+pub const BRIDGE_CHUNK_BYTES: usize = 1 << 20;
+
+/// Filters in one SUBSCRIBE of a bridge; AWS IoT Core disconnects a client that sends more. The
+/// others follow in further packets.
+pub const BRIDGE_FILTERS_PER_PACKET_MAX: usize = 8;
+
+/// Filters of one bridge. More are refused at start.
+pub const BRIDGE_FILTERS_MAX: usize = 64;
+
+/// Bytes that a bridge puts in front of the topics of its messages. A longer prefix is refused at
+/// start.
+pub const BRIDGE_PREFIX_BYTES_MAX: usize = 128;
+
+/// Bridges of one gateway; each holds memory of its own. More are refused at start.
+pub const BRIDGES_MAX: usize = 8;
+
+/// First pause in ms before a broker that was lost is dialled again, on average three quarters of
+/// it; doubles with each failure.
+pub const BRIDGE_PAUSE_MS_MIN: u64 = 500;
+
+/// Longest pause in ms between two tries.
+pub const BRIDGE_PAUSE_MS_MAX: u64 = 60_000;
+
+/// A connection that lasted so long in ms starts the pauses anew.
+pub const BRIDGE_STEADY_MS: u64 = 30_000;
+
+/// Pause in ms before the log is tried again with what it refused: a full disk, a topic that cannot
+/// be made.
+pub const BRIDGE_RETRY_MS: u64 = 1_000;
+
+const _: () = assert!(BRIDGE_BATCH_BYTES_MAX <= BRIDGE_HELD_BYTES_MAX);

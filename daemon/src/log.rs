@@ -30,7 +30,7 @@ const MOVED_TARGETS: [(&str, &str); 23] = [
     ("daemon::io", "daemon_runtime::io"),
     ("daemon::kafka_server", "daemon_kafka"),
     ("daemon::mirror_service", "daemon_mirror"),
-    ("daemon::mqtt_bridge", "daemon_mqtt::bridge"),
+    ("daemon::mqtt_bridge", "daemon_bridge"),
     ("daemon::mqtt_server", "daemon_mqtt"),
     ("daemon::partition", "daemon_node::partition"),
     ("daemon::process_info", "daemon_admin::process_info"),
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(
             with_moved_targets("daemon::mqtt_bridge=debug,daemon::shard_state=off"),
             "daemon::mqtt_bridge=debug,daemon::shard_state=off,\
-             daemon_mqtt::bridge=debug,daemon_node::shard_state=off"
+             daemon_bridge=debug,daemon_node::shard_state=off"
         );
     }
 }

@@ -16,6 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use access::{AccessService, audit};
+use bridge_service::BridgeService;
 use config::limits::SMALL_MEMORY_BYTES;
 use config::plan::ShardPlan;
 use http_server::HttpService;
@@ -191,12 +192,17 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
 
 /// The features of the broker, in the order in which their hooks are called.
 fn services(shard: &Shard) -> Services {
+    let bridges = Rc::new(BridgeService::default());
     Services::default()
         .with(AccessService::new(shard))
         .with(KafkaService::new(shard))
         .with(Rc::new(GroupService::default()))
         .with(Rc::new(TransactionService::default()))
-        .with(MqttService::new(shard))
+        .with(MqttService::new(
+            shard,
+            Rc::<BridgeService>::clone(&bridges),
+        ))
+        .with(bridges)
         .with(HttpService::new(shard))
         .with(Rc::new(MirrorService::default()))
         .with(TierService::new(shard))

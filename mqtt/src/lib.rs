@@ -32,7 +32,6 @@ macro_rules! planted {
 }
 
 pub mod activity;
-pub mod bridge;
 pub mod connection;
 pub mod encode;
 pub mod filter;
@@ -52,6 +51,7 @@ pub mod password;
 pub mod planted;
 pub mod reason;
 pub mod record;
+pub mod renaming;
 pub mod retained;
 pub mod routing;
 pub mod session;

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use kafka_lite::catalog::{CatalogSnapshot, MIRROR_TOPIC, TIER_SPACE};
-use mqtt::bridge::renaming::Renaming;
 use mqtt::filter::covers;
 use mqtt::mapping::{Diversion, Mapping, matches_pattern};
+use mqtt::renaming::Renaming;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::gap::{self, Delivery, Gap};

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 35] = [
+const ARROWS: [(&str, &[&str]); 36] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -35,7 +35,7 @@ const ARROWS: [(&str, &[&str]); 35] = [
         &["kafka-coordinator", "kafka-lite", "replication", "storage"],
     ),
     ("mirror", &["kafka-lite"]),
-    ("bridge", &["kafka-lite", "mirror"]),
+    ("bridge", &["kafka-lite", "mirror", "mqtt"]),
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite", "sparkplug"]),
     ("routes", &["kafka-lite", "mqtt", "transform"]),
@@ -135,18 +135,30 @@ const ARROWS: [(&str, &[&str]); 35] = [
     (
         "daemon-mqtt",
         &[
-            "bridge",
             "cluster",
             "daemon-access",
             "daemon-config",
             "daemon-node",
-            "daemon-outbound",
             "daemon-runtime",
             "health",
             "kafka-lite",
-            "mirror",
             "mqtt",
             "security",
+            "storage",
+        ],
+    ),
+    (
+        "daemon-bridge",
+        &[
+            "bridge",
+            "daemon-config",
+            "daemon-mqtt",
+            "daemon-node",
+            "daemon-outbound",
+            "daemon-runtime",
+            "kafka-lite",
+            "mirror",
+            "mqtt",
             "storage",
         ],
     ),
@@ -232,6 +244,7 @@ const ARROWS: [(&str, &[&str]); 35] = [
         &[
             "cluster",
             "daemon-access",
+            "daemon-bridge",
             "daemon-config",
             "daemon-http",
             "daemon-kafka",
@@ -259,6 +272,7 @@ const ARROWS: [(&str, &[&str]); 35] = [
             "cluster",
             "daemon-access",
             "daemon-admin",
+            "daemon-bridge",
             "daemon-cli",
             "daemon-config",
             "daemon-http",
@@ -626,8 +640,7 @@ fn mutexes_that_shards_share_are_counted() {
     let crates = "access http kafka mirror mqtt node schema tier transform";
     let is_of_shards = |path: &String| {
         let is_in = |name| path.starts_with(&format!("daemon/{name}/src/"));
-        // A bridge runs on the control thread.
-        crates.split(' ').any(is_in) && !path.starts_with("daemon/mqtt/src/bridge/")
+        crates.split(' ').any(is_in)
     };
     let locks = |line: &str| {
         let code = code_of(line);

@@ -9,8 +9,8 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
+use bridge_service::{Resend, ResendError, Start};
 use mirror_service::replay::ReplayStart;
-use mqtt_server::bridge::{Resend, ResendError, Start};
 use serde_json::json;
 
 use super::Admin;

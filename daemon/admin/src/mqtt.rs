@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use bridge_service::{BridgeStatus, BridgeTask};
 use bytes::Bytes;
-use mqtt_server::bridge::{BridgeStatus, BridgeTask};
 use mqtt_server::limits::MQTT_STATUS_TIMEOUT;
 use mqtt_server::metrics::Totals;
 use mqtt_server::shares::ShareStatus;

@@ -1,4 +1,4 @@
-//! What a change of a bridge's keys does to its messages. `mqtt::bridge::history` carries it out.
+//! What a change of a bridge's keys does to its messages. `bridge::history` carries it out.
 
 use crate::mqtt_bridge::BridgeConfig;
 

@@ -57,7 +57,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::mqtt::limits::BRIDGE_HELD_BYTES_MAX;
+use bridge::limits::BRIDGE_HELD_BYTES_MAX;
 use kafka_lite::topic_config::ConfigMap;
 
 /// A host name or address, and a port.

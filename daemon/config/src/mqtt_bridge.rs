@@ -8,11 +8,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mqtt::bridge::BridgeFilter;
-use mqtt::bridge::renaming::Renaming;
+use bridge::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX, BRIDGES_MAX};
 use mqtt::filter::{is_topic_filter, is_topic_name};
-use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX, BRIDGES_MAX, CLIENT_ID_BYTES_MAX};
+use mqtt::limits::CLIENT_ID_BYTES_MAX;
 use mqtt::message::Qos;
+use mqtt::renaming::{BridgeFilter, Renaming};
 
 use super::keys::uplink::{proxy_keys, tls_keys};
 use super::keys::{Change, KeyOf, REQUIRED, UNSET, set, set_some};

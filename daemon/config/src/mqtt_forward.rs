@@ -1,9 +1,9 @@
 //! The keys `forward` and `forward.*` of a `[[mqtt.bridge]]`.
 
 use bridge::ForwardOptions;
+use bridge::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};
 use mqtt::filter::{is_topic_filter, is_topic_name};
 use mqtt::forward::Selection;
-use mqtt::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};
 
 use super::keys::{UNSET, set};
 use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};

@@ -52,12 +52,12 @@ pub(super) fn role(shard: &Shard) -> Role {
 }
 
 /// The term in which this node is the home; `None` on a single node too.
-pub(super) fn term(shard: &Shard) -> Option<u32> {
+pub fn term(shard: &Shard) -> Option<u32> {
     role(shard).term()
 }
 
 /// Whether this shard's sessions and retained messages are the current ones.
-pub(super) fn is_loaded(shard: &Shard) -> bool {
+pub fn is_loaded(shard: &Shard) -> bool {
     role(shard).is_loaded()
 }
 
@@ -76,7 +76,7 @@ pub fn node(shard: &Shard) -> Option<i32> {
 }
 
 /// Gives a cluster a home when its first client or bridge needs one.
-pub(crate) async fn establish(shard: &Rc<Shard>) {
+pub async fn establish(shard: &Rc<Shard>) {
     if let Err(code) = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await {
         let cause = code.name();
         refusals::NO_HOME.reached(format_args!("creating {MQTT_SESSIONS_TOPIC}: {cause}"));
@@ -101,7 +101,7 @@ pub(super) fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<Locatio
 }
 
 /// Appends clients' messages, on whichever node leads the partition; `then` gets the result.
-pub(super) fn append(
+pub fn append(
     shard: &Rc<Shard>,
     place: Location,
     sequence: &Sequence,

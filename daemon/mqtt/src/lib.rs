@@ -10,15 +10,14 @@
 //!                      the one before is closed.
 //! Source            docs/internals/decisions/mqtt.md, docs/reference/mqtt.md.
 //! Reading order     [`reader`], [`connection`], [`publish`], [`registry`], [`sessions`],
-//!                   [`wills`], [`subscribe`], [`router`], [`deliver`], [`shares`], [`bridged`];
+//!                   [`wills`], [`subscribe`], [`router`], [`deliver`], [`shares`];
 //!                   for a cluster [`home`], [`relay`], [`leader_reads`].
 
 mod access;
 pub mod activity;
 mod appender;
 mod batcher;
-pub mod bridge;
-pub(crate) mod bridged;
+pub mod bridging;
 mod connection;
 mod deliver;
 mod exact;
@@ -35,7 +34,7 @@ mod open;
 mod owed;
 mod publish;
 mod reader;
-pub(crate) mod refusals;
+pub mod refusals;
 mod registry;
 pub mod relay;
 mod retained;
@@ -67,7 +66,6 @@ use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Registry;
 use node::partition::{Leadership, Partition};
-use node::readers::PositionStore;
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
 use node::state::{self, Acks};
@@ -127,11 +125,9 @@ pub struct MqttService {
     shares: Shares,
     router: Rc<Router>,
     unsaved: Unsaved,
-    /// Of the messages that bridges bring.
-    bridged: node::cadence::PumpCadence,
     reads: SharedReads,
     wills: WillService,
-    forwarding: bridge::Forwarding,
+    bridge_cursors: Rc<dyn bridging::CursorStore>,
     home: Home,
     watches: Watches,
     /// Counts connections that look for the home node, not bytes.
@@ -145,7 +141,7 @@ pub struct MqttService {
 
 impl MqttService {
     /// A service without clients.
-    pub fn new(shard: &Shard) -> Rc<Self> {
+    pub fn new(shard: &Shard, bridge_cursors: Rc<dyn bridging::CursorStore>) -> Rc<Self> {
         let config = shard.config();
         let packet_bytes_max = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
         let metrics = MqttMetrics::default();
@@ -178,10 +174,9 @@ impl MqttService {
             shares: Shares::default(),
             router: Rc::default(),
             unsaved: Unsaved::default(),
-            bridged: node::cadence::PumpCadence::default(),
             reads: SharedReads::default(),
             wills: WillService::default(),
-            forwarding: bridge::Forwarding::default(),
+            bridge_cursors,
             home: Home::default(),
             watches: Watches::default(),
             relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
@@ -206,6 +201,11 @@ impl MqttService {
         self.login.reload();
     }
 
+    /// Counts a message that a bridge has stored by this rule.
+    pub fn count_bridged(&self, qos: Qos, rule: Option<usize>) {
+        self.metrics.count_publish(qos, rule);
+    }
+
     /// Ends all connections.
     pub fn close_all(&self, shard: &Rc<Shard>) {
         for connection in self.connections() {
@@ -219,7 +219,7 @@ impl MqttService {
     }
 
     /// Whether a client of this name was accepted no longer ago than `within`.
-    pub(crate) fn has_accepted(&self, shard: &Shard, client_id: &str, within: Duration) -> bool {
+    pub fn has_accepted(&self, shard: &Shard, client_id: &str, within: Duration) -> bool {
         // Both times are whole ms.
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let first_ms = now_ms(shard).saturating_sub(within_ms.saturating_add(1));
@@ -285,7 +285,6 @@ impl Service for MqttService {
             leader_reads::register(shard);
             relay::register(shard);
             activity::register(shard);
-            bridge::register(shard);
         } else if !shard.settings().serves_mqtt() {
             return self.is_dormant.set(true);
         }
@@ -339,10 +338,6 @@ impl Service for MqttService {
         }
     }
 
-    fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
-        bridge::may_return(shard, partition, node)
-    }
-
     fn handle_catalog_changed(&self) {
         self.batch_limits.take();
         self.rules.changed.notify();
@@ -361,14 +356,6 @@ impl Service for MqttService {
 
     fn subscribed_topic<'a>(&self, shard: &Shard, topic: &'a str) -> Option<SubscribedTopic<'a>> {
         rules::subscribed_topic(shard, topic)
-    }
-
-    fn retried_end(&self, partition: &Partition) -> Option<i64> {
-        self.forwarding.retried_end(partition)
-    }
-
-    fn position_store(&self) -> Option<&dyn PositionStore> {
-        Some(&self.forwarding)
     }
 
     fn handle_rights_changed(&self, shard: &Rc<Shard>) {

@@ -12,7 +12,7 @@ pub(crate) const MQTT_READ_BUFFER_IDLE_BYTES: usize = 256;
 /// Read buffer of a busy MQTT connection in bytes, and how much is read ahead of what can be taken:
 /// a client that waits for acknowledgements sends PINGREQ, which must be seen. Beyond it the socket
 /// is not read; a larger packet waits for memory first.
-pub(crate) const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
+pub const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
 
 /// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
 pub(crate) const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
@@ -32,7 +32,7 @@ pub(crate) const MQTT_SPARE_BATCHES: usize = 256;
 pub(crate) const MQTT_ORDINARY_PAYLOAD_BYTES: usize = 256 * 1024;
 
 /// Memory counted per MQTT message in flight beside topic and payload, in bytes.
-pub(crate) const MQTT_MESSAGE_OVERHEAD_BYTES: u64 = 512;
+pub const MQTT_MESSAGE_OVERHEAD_BYTES: u64 = 512;
 
 /// Pause before a partition that could not be read is tried again for an MQTT subscriber: an error
 /// of the disk may pass.
@@ -43,7 +43,7 @@ pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
 
 /// Time from a change of a session's cursors until they are stored. A crash in between sends what
 /// was acknowledged meanwhile again.
-pub(crate) const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+pub const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes of messages that a shard has read for others, and they have not routed yet. Beyond it the
 /// next read waits.
@@ -169,10 +169,6 @@ pub(crate) const MQTT_DECODED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// More are refused in SUBACK.
 pub(crate) const MQTT_GROUPS_MAX: usize = 1_000;
 
-/// Time in seconds for a bridged MQTT broker to accept a connection, TLS and CONNACK included, and
-/// to take what is sent. Then the bridge dials again later.
-pub(crate) const MQTT_BRIDGE_CONNECT_SECONDS: u64 = 15;
-
 /// How long a new MQTT connection waits for the cluster to have a home node: one failover after a
 /// silent node, and the loading. Then it is closed, and the client tries again.
 pub(crate) const MQTT_HOME_WAIT: Duration = Duration::from_secs(5);
@@ -195,10 +191,10 @@ pub(crate) const MQTT_RELAY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const MQTT_LEADER_WAIT: Duration = Duration::from_secs(5);
 
 /// Time between checks for a leader or a home node; short beside a failover.
-pub(crate) const MQTT_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+pub const MQTT_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Longest time that a leader holds a wait for new records, so that unused waits end.
-pub(crate) const MQTT_WATCH_WAIT: Duration = Duration::from_secs(20);
+pub const MQTT_WATCH_WAIT: Duration = Duration::from_secs(20);
 
 /// New records that a leader sends with the response to such a wait. More need a further call.
 pub(crate) const MQTT_WATCH_RECORDS_MAX: i64 = 32;
@@ -207,34 +203,10 @@ pub(crate) const MQTT_WATCH_RECORDS_MAX: i64 = 32;
 pub(crate) const MQTT_WATCH_BYTES_MAX: usize = 4096;
 
 /// Time for another node to respond to a read; above [`MQTT_WATCH_WAIT`].
-pub(crate) const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time for the home node to send its status; below the admin API's own timeout.
 pub const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time in which a bridged broker must respond to a subscription.
-pub(crate) const MQTT_BRIDGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Time that a bridge which stops waits for acknowledgements. Later ones cause duplicates.
-pub(crate) const MQTT_BRIDGE_DRAIN_WAIT: Duration = Duration::from_millis(500);
-
-/// Time after a fallback to MQTT 3.1.1 in which a bridge reconnects without trying MQTT 5.
-pub(crate) const MQTT_BRIDGE_FALLBACK_TIME: Duration = Duration::from_secs(3600);
-
-/// Time after a subscription in which a message may be older than the subscription.
-pub(crate) const MQTT_BRIDGE_SNAPSHOT_TIME: Duration = Duration::from_secs(10);
-
-/// Bytes that DNS, IP and TCP add to a short connection.
-pub(crate) const MQTT_BRIDGE_HANDSHAKE_BYTES: u64 = 800;
-
-/// Bytes of MQTT in one WebSocket frame of a bridge. Cloud services limit the size of frames.
-pub(crate) const MQTT_BRIDGE_FRAME_BYTES: usize = 32 * 1024;
-
-/// Messages that an MQTT 5 broker may send to a bridge without their acknowledgements.
-pub(crate) const MQTT_BRIDGE_RECEIVE_MAX: u16 = 128;
-
-/// Time between a bridge's checks whether its node is the home. It delays a move by that much.
-pub(crate) const MQTT_BRIDGE_HOME_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Wills that one shard publishes or deletes at once, some 8 KiB each. The others wait their turn.
 pub(crate) const MQTT_WILLS_AT_ONCE: usize = 512;
@@ -245,38 +217,6 @@ pub(crate) const MQTT_WILL_SEARCHES_MAX: u64 = 16;
 /// Time before a takeover in a cluster. A relay passes on the end of a connection only after its
 /// CONNECT, and a client that has left must not evict anybody.
 pub(crate) const MQTT_TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
-
-/// Bytes of a partition that a forwarding bridge reads at once. The first batch comes whole.
-pub(crate) const MQTT_FORWARD_READ_BYTES: usize = 128 * 1024;
-
-/// How long a bridge's read waits for a leader. Short, since the other partitions wait meanwhile.
-pub(crate) const MQTT_FORWARD_LEADER_WAIT: Duration = Duration::from_millis(250);
-
-/// Pause of a bridge between two checks of a growing partition: one check covers many commits.
-pub(crate) const MQTT_FORWARD_WATCH_PAUSE: Duration = Duration::from_millis(10);
-
-/// Pause before a bridge repeats a read or a write of the gateway's own logs that has failed.
-pub(crate) const MQTT_FORWARD_RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// Time between announcements of all holds of a bridge, for nodes that have restarted. Changed
-/// ones are announced with each save. A node that misses one only keeps records longer.
-pub(crate) const MQTT_FORWARD_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Bytes of a bridge's state in one batch, beside the last record.
-pub(crate) const MQTT_FORWARD_STATE_BYTES: usize = 256 * 1024;
-
-/// Cursors of a bridge in one announcement.
-pub(crate) const MQTT_FORWARD_CURSORS_AT_ONCE: usize = 1_000;
-
-/// Time in which a forwarding bridge's broker must acknowledge bytes, in TCP's sense. It finds a
-/// dead link while a large message keeps the pings from passing.
-pub(crate) const MQTT_FORWARD_SEGMENT_TIMEOUT: Duration = Duration::from_secs(45);
-
-/// Time that a stop waits for the cursors of the bridges; then their last second is sent again.
-pub(crate) const MQTT_FORWARD_STOP_WAIT: Duration = Duration::from_secs(2);
-
-/// Time between two checks whether a forwarding bridge of the home has its uplink.
-pub(crate) const MQTT_FORWARD_UPLINK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Largest retained message that shares the flush of its publish. A larger one fills its pages.
 pub(crate) const MQTT_RETAINED_AHEAD_BYTES_MAX: usize = 32 * 1024;

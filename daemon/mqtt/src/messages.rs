@@ -41,19 +41,20 @@ use crate::limits::{
 
 /// A message as it is held for subscribers.
 #[derive(Clone)]
-pub(super) struct Deliverable {
+pub struct Deliverable {
     /// With a tail its payload is empty.
-    pub(super) stored: StoredMessage,
-    pub(super) tail: Option<Tail>,
+    pub stored: StoredMessage,
+    /// The part of a large payload that stays in the log.
+    pub tail: Option<Tail>,
 }
 
 /// A large payload that is streamed from the log.
 #[derive(Clone, Copy)]
-pub(super) struct Tail {
+pub struct Tail {
     place: Location,
     offset: i64,
     /// Bytes that are still to be sent.
-    pub(super) bytes: usize,
+    pub bytes: usize,
 }
 
 /// A message and its offset.

@@ -374,8 +374,9 @@ fn route(
 /// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
 /// The caller holds the result of [`rules::enter`].
 ///
-/// Errors: why not even the catch-all can be made.
-pub(super) async fn place_of(
+/// # Errors
+/// Why not even the catch-all can be made.
+pub async fn place_of(
     shard: &Rc<Shard>,
     publisher: Publisher<'_>,
     message: &Message,
@@ -408,7 +409,7 @@ pub(super) async fn place_of(
 }
 
 /// What is kept of an admitted message until its batch is committed.
-pub(super) fn retaining(
+pub fn retaining(
     shard: &Shard,
     admission: Admission,
     message: &Message,
@@ -445,7 +446,7 @@ fn is_uncommitted(fault: &AppendFault) -> bool {
 }
 
 /// Whether a schema or a transform on ingest has refused a message that it would refuse again.
-pub(super) fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool {
+pub fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool {
     fault.error == ErrorCode::InvalidRecord
         || (fault.error == ErrorCode::MessageTooLarge && is_name_transformed(shard, topic))
 }
@@ -509,7 +510,7 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
 }
 
 /// A message in the form of a record.
-pub(super) struct OwnRecord {
+pub struct OwnRecord {
     message: Message,
     target: Target,
     client_id: String,
@@ -518,7 +519,8 @@ pub(super) struct OwnRecord {
 }
 
 impl OwnRecord {
-    pub(super) fn new(
+    /// The record of a message that goes to this partition.
+    pub fn new(
         shard: &Rc<Shard>,
         place: Location,
         message: &Message,
@@ -541,11 +543,11 @@ impl OwnRecord {
         }
     }
 
-    pub(super) fn append_to(
-        &self,
-        builder: &mut BatchBuilder,
-        now_ms: i64,
-    ) -> Result<(), BuildError> {
+    /// Adds the record to a batch.
+    ///
+    /// # Errors
+    /// The batch cannot take it.
+    pub fn append_to(&self, builder: &mut BatchBuilder, now_ms: i64) -> Result<(), BuildError> {
         let parts = RecordParts {
             message: self.message.view(),
             client_id: &self.client_id,

@@ -9,7 +9,10 @@ use node::limit_events::Limit;
 
 macro_rules! limits {
     ($($constant:ident = $name:literal, $effect:literal, $remedy:literal;)*) => {
-        $(pub(crate) static $constant: Limit = Limit::new($name, $effect, $remedy);)*
+        $(
+            #[doc = $effect]
+            pub static $constant: Limit = Limit::new($name, $effect, $remedy);
+        )*
 
         /// Exports all counters, so that they start at 0.
         pub(super) fn register() {

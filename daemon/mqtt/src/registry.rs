@@ -99,7 +99,7 @@ pub(super) fn count_takeover(shard: &Rc<Shard>, client_id: Arc<str>, address: Ip
 }
 
 /// The shard that owns a client identifier.
-pub(super) fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
+pub fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
     let hash = crc32c::crc32c(client_id.as_bytes());
     let count = u32::from(shard.shard_count()).max(1);
     ShardId::try_from(hash.rem_euclid(count)).unwrap_or(0)

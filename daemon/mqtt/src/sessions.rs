@@ -37,7 +37,7 @@ use super::host::ShardHost;
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
 use super::router::offline;
-use super::{MqttService, bridge, home, refusals, shares, wills};
+use super::{MqttService, home, refusals, shares, wills};
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (SessionKey, Option<Vec<u8>>);
@@ -160,10 +160,11 @@ pub(super) fn unload(shard: &Shard) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
     wills::unload(shard);
-    bridge::unload_cursors(shard);
+    shard.service::<MqttService>().bridge_cursors.unload();
 }
 
-pub(super) fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
+/// Takes records that were loaded or committed, on the shard that owns their names.
+pub fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
     for (key, value) in pairs {
         let value = value.as_deref();
         let loaded = match key {
@@ -172,7 +173,8 @@ pub(super) fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
                 continue;
             }
             SessionKey::Forward(name, partition) => {
-                bridge::load_cursor(shard, (name, *partition), value);
+                let cursors = &shard.service::<MqttService>().bridge_cursors;
+                cursors.receive(name, *partition, value);
                 continue;
             }
             SessionKey::Will(client_id) => wills::load(shard, client_id, value),
@@ -204,14 +206,14 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
 }
 
 /// Returns when this shard knows the stored sessions and groups.
-pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) {
+pub async fn wait_until_loaded(shard: &Rc<Shard>) {
     if exist(shard) {
         sessions(shard).loaded.taken().await;
     }
 }
 
 /// Whether the only replica of the stored state is corrupt.
-pub(super) fn is_corrupt(shard: &Shard) -> bool {
+pub fn is_corrupt(shard: &Shard) -> bool {
     sessions(shard).is_corrupt.get()
 }
 
@@ -359,7 +361,7 @@ pub(super) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), Err
 }
 
 /// As [`write()`], for records that may wait for other appends on flash.
-pub(super) fn write_with(
+pub fn write_with(
     shard: &Rc<Shard>,
     pairs: &[Pair],
     urgency: Urgency,

@@ -27,7 +27,7 @@ const SIZE_LIMIT: &str = "max.message.bytes";
 
 /// What is known of the topic of a message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub enum Found {
     /// It is there.
     Place(Location),
     /// It can be made, or is being made.
@@ -37,7 +37,7 @@ pub(super) enum Found {
 }
 
 /// Finds the partition of a message.
-pub(super) fn find(shard: &Rc<Shard>, target: &Target) -> Found {
+pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
     let (catalog, name) = (shard.catalog(), target.topic.as_str());
     let Some(topic) = catalog.topic(name) else {
         let may_make = name == CATCH_ALL_TOPIC || !is_internal(name) && has_room(shard);
@@ -94,7 +94,10 @@ fn has_room(shard: &Rc<Shard>) -> bool {
 
 /// Makes a topic with the broker's defaults, unless somebody else was faster; returns when it takes
 /// records: the controller makes one change at a time, and ends each on every shard.
-pub(super) async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
+///
+/// # Errors
+/// Why the controller has refused.
+pub async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
     create(shard, name.clone()).await?;
     if let Some(topic) = shard.catalog().topic(&name) {
         let mut ready = shard.service::<MqttService>().ready_topics.borrow_mut();
@@ -169,7 +172,7 @@ pub(super) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
 }
 
 /// Whether a message may be too large for a topic whose limit nobody has chosen.
-pub(super) fn is_limit_too_low(shard: &Shard, place: Location, payload: &[u8]) -> bool {
+pub fn is_limit_too_low(shard: &Shard, place: Location, payload: &[u8]) -> bool {
     if payload.len() <= MQTT_ORDINARY_PAYLOAD_BYTES {
         return false;
     }
@@ -190,7 +193,7 @@ pub(super) fn may_raise_limit(shard: &Shard, topic: &Topic) -> bool {
 
 /// Lets an existing topic take the largest packet. It is a config of the topic, and no exception
 /// for MQTT, so that operators and mirrors see how large its records are.
-pub(super) async fn raise_limit(shard: &Rc<Shard>, place: Location) {
+pub async fn raise_limit(shard: &Rc<Shard>, place: Location) {
     let catalog = shard.catalog();
     let name = catalog
         .topic_by_id(&place.topic_id.0)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use access::Listener;
 use admin::process_info;
+use bridge_service::Bridges;
 use config::load::{self, Flags, Setting};
 use config::mirror::MirrorConfig;
 use config::security::Security;
@@ -15,7 +16,6 @@ use config::uplink::Uplink;
 use config::{Config, environment, passwords};
 use mirror_service::MirrorService;
 use mqtt_server::MqttService;
-use mqtt_server::bridge::Bridges;
 use node::shard::Shard;
 use node::shard::control::Control;
 use runtime::sys::process::StopSignals;

@@ -31,9 +31,8 @@ use node::state::StateLog;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 
-pub(super) use self::publisher::{
-    Admitted, Retaining, retain, retain_member, write_accepted, write_ahead,
-};
+pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
+pub(super) use self::publisher::{retain_member, write_accepted};
 use self::writer::Report;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use super::limits::MQTT_RETAINED_LOAD_WAIT;
@@ -59,7 +58,8 @@ pub(super) struct RetainedIndex {
 }
 
 /// The answer to a retained publish.
-pub(super) enum Admission {
+pub enum Admission {
+    /// The index has a place for it.
     Admitted(Admitted),
     /// It clears a topic, and nothing was ever retained.
     Unneeded,
@@ -201,7 +201,7 @@ fn apply(shard: &Shard, record: &Record<'_>) {
 }
 
 /// Waits until the index, if there is one, is loaded; false if that takes too long.
-pub(super) async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
+pub async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
     let tickets = &index(shard).tickets;
     let Some(place) = place(shard).filter(|_| tickets.get().is_none()) else {
         return true;
@@ -271,7 +271,7 @@ fn decide(shard: &Shard, ticket: Ticket, topic: &Bytes, clears: bool) -> bool {
 }
 
 /// Admits a retained publish, after creating `__mqtt_retained` or waiting for its index.
-pub(super) async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
+pub async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
     let mut created = Ok(());
     let mut admission = try_admit(shard, &message.view());
     if admission.is_none() && index(shard).tickets.get().is_none() {
@@ -400,7 +400,7 @@ pub async fn list_retained(
 }
 
 /// The message of an entry; `None` if compaction has replaced it meanwhile or it cannot be read.
-pub(super) async fn read(shard: &Rc<Shard>, located: Located) -> Option<Arc<Deliverable>> {
+pub async fn read(shard: &Rc<Shard>, located: Located) -> Option<Arc<Deliverable>> {
     if let Some(stored) = located.cached {
         return Some(Arc::new(Deliverable { stored, tail: None }));
     }

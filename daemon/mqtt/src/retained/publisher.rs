@@ -66,7 +66,7 @@ enum Waiter {
 }
 
 /// A ticket of the index. Dropping it abandons the publish.
-pub(crate) struct Admitted {
+pub struct Admitted {
     /// Until its commit is reported.
     shard: Option<Rc<Shard>>,
     pub(super) ticket: Ticket,
@@ -75,7 +75,7 @@ pub(crate) struct Admitted {
 }
 
 /// An admitted message on its way into the partition of its topic.
-pub(crate) struct Retaining {
+pub struct Retaining {
     admitted: Admitted,
     /// In that partition, once it is committed.
     pub(crate) offset: i64,
@@ -164,7 +164,7 @@ pub(super) fn send_reports(shard: &Rc<Shard>) {
 
 /// To be called right before the batch with these messages is appended to `partition`. On flash
 /// they are written beside it, so that both share a flush.
-pub(crate) fn write_ahead<'a>(
+pub fn write_ahead<'a>(
     shard: &Rc<Shard>,
     partition: Location,
     urgency: Urgency,
@@ -240,8 +240,9 @@ pub(crate) fn retain_member(
 
 /// Retains messages that are committed at these offsets of a partition.
 ///
-/// Errors: why `__mqtt_retained` did not take them.
-pub(crate) async fn retain(
+/// # Errors
+/// Why `__mqtt_retained` did not take them.
+pub async fn retain(
     shard: &Rc<Shard>,
     partition: Location,
     messages: Vec<(i64, Retaining)>,

@@ -6,9 +6,9 @@
 use std::rc::Rc;
 
 use config::Config;
-use mqtt::bridge::renaming::Renaming;
 use mqtt::history::{Bypassed, History};
 use mqtt::mapping::{CATCH_ALL_TOPIC, Diversion, Mapping};
+use mqtt::renaming::Renaming;
 use node::ingest::{TopicTransform, is_name_transformed, topic_transforms};
 use node::shard::Shard;
 use node::site::routes;
@@ -34,7 +34,7 @@ pub fn bypasses(shard: &Rc<Shard>, settings: &Config) -> Vec<String> {
 }
 
 /// Whether a message for this topic may go to the catch-all instead, without missing a transform.
-pub(crate) fn may_fall_back(shard: &Rc<Shard>, topic: &str) -> bool {
+pub fn may_fall_back(shard: &Rc<Shard>, topic: &str) -> bool {
     let settings = shard.settings();
     let is_on_mirror = settings.mirrors.iter().any(|mirror| {
         mirror.priority_of(CATCH_ALL_TOPIC).is_some()

@@ -30,7 +30,8 @@ use runtime::task;
 use security::kafka::publish::SubscribedTopic;
 
 pub use self::bypass::bypasses;
-pub(crate) use self::bypass::may_fall_back;
+pub use self::bypass::may_fall_back;
+pub use self::order::{check_cut, is_fed};
 use crate::limits::MQTT_COMMIT_WAIT;
 use crate::turn::UnderWay;
 use crate::{MqttService, deliver, home, shares};
@@ -62,7 +63,7 @@ pub(crate) struct RuleState {
 }
 
 /// A change of rules waits until this is dropped.
-pub(crate) struct Appending(Rc<UnderWay>);
+pub struct Appending(Rc<UnderWay>);
 
 impl Appending {
     pub(crate) fn new(shard: &Shard) -> Self {
@@ -90,7 +91,7 @@ fn wanted(settings: &Config) -> Rules {
 }
 
 /// The rules in force, and their predecessors.
-pub(crate) fn history(shard: &Shard) -> Arc<History> {
+pub fn history(shard: &Shard) -> Arc<History> {
     Arc::clone(&refreshed(shard).history.borrow())
 }
 
@@ -138,6 +139,12 @@ pub async fn settled(shard: &Rc<Shard>) {
     state(shard).changed.until(|| !is_changing(shard)).await;
 }
 
+/// Waits until the rules are settled and the catalog's version is not `known`.
+pub async fn catalog_changed(shard: &Rc<Shard>, known: Option<u64>) {
+    let is_new = || Some(shard.catalog().version()) != known && !is_changing(shard);
+    state(shard).changed.until(is_new).await;
+}
+
 /// Why the home has not put the rules of the settings in force, if so.
 pub fn postponement(shard: &Shard) -> Option<String> {
     state(shard)
@@ -148,7 +155,7 @@ pub fn postponement(shard: &Shard) -> Option<String> {
 }
 
 /// Waits until a partition may be chosen for a message.
-pub(crate) async fn enter(shard: &Rc<Shard>) -> Appending {
+pub async fn enter(shard: &Rc<Shard>) -> Appending {
     settled(shard).await;
     Appending::new(shard)
 }

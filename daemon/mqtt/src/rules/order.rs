@@ -83,7 +83,7 @@ pub(crate) fn gained(
 }
 
 /// Whether new records of a topic may match one of the filters.
-pub(crate) fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
+pub fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
     filters
         .iter()
         .any(|one| history.rules().may_feed(&topic.name, one))
@@ -151,7 +151,7 @@ impl Gate {
 }
 
 /// Lowers the cuts of a partition that has lost its end, because no cursor could reach them.
-pub(crate) fn check_cut(shard: &Rc<Shard>, name: PartitionName) {
+pub fn check_cut(shard: &Rc<Shard>, name: PartitionName) {
     if !state(shard).checked.borrow_mut().insert(name) {
         return;
     }

@@ -40,7 +40,7 @@ async fn lowest_cursors(shard: Rc<Shard>) -> BTreeMap<PartitionName, i64> {
     let service = shard.service::<MqttService>();
     let (store, mut lowest) = (service.sessions.store.borrow(), BTreeMap::new());
     let of_sessions = store.sessions().flat_map(|(_, one)| &one.cursors).copied();
-    let others = [service.shares.cursors(), service.forwarding.cursors()].concat();
+    let others = [service.shares.cursors(), service.bridge_cursors.cursors()].concat();
     for Cursor { name, offset } in of_sessions.chain(others) {
         let known = lowest.entry(name).or_insert(offset);
         *known = offset.min(*known);

@@ -13,11 +13,9 @@ use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
 use mqtt::history::{History, Order};
 use mqtt::session::PartitionName;
+use mqtt_server::rules;
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
-
-use crate::MqttService;
-use crate::rules::{self, order};
 
 /// The end of what is read of a partition that is not retired.
 pub(super) const NO_END: i64 = i64::MAX;
@@ -29,7 +27,7 @@ pub(super) fn name_of(key: SourceKey) -> PartitionName {
     }
 }
 
-fn key_of(name: PartitionName) -> SourceKey {
+pub(super) fn key_of(name: PartitionName) -> SourceKey {
     SourceKey {
         topic_id: Uuid(name.topic_id),
         partition: name.partition,
@@ -52,13 +50,7 @@ impl Sources {
 
     /// Waits until the catalog's version is not `known`.
     pub(super) async fn after(shard: &Rc<Shard>, known: Option<u64>) -> Self {
-        let is_new = || Some(shard.catalog().version()) != known && !rules::is_changing(shard);
-        shard
-            .service::<MqttService>()
-            .rules
-            .changed
-            .until(is_new)
-            .await;
+        rules::catalog_changed(shard, known).await;
         Self::new(shard)
     }
 
@@ -68,7 +60,7 @@ impl Sources {
         let (history, topic_id) = (&self.history, topic.topic_id);
         if topic.is_internal() {
             0
-        } else if order::is_fed(history, topic, &filters)
+        } else if rules::is_fed(history, topic, &filters)
             || history.had_publishers(&topic_id, &filters)
         {
             NO_END
@@ -164,7 +156,7 @@ impl Followed {
         match Order::default().sendable_end(&sources.history, position, cursor) {
             Ok(end) => end.min(sources.end(filters, topic, key.partition)),
             Err(first) => {
-                order::check_cut(shard, first);
+                rules::check_cut(shard, first);
                 offset
             }
         }

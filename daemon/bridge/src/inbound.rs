@@ -9,21 +9,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bridge::echo::origin;
+use bridge::limits::BRIDGE_ECHOES_MAX;
 use config::mqtt_bridge::Protocol;
 use crc32c::crc32c;
-use mqtt::bridge::echo::origin;
 use mqtt::filter::matches;
-use mqtt::limits::BRIDGE_ECHOES_MAX;
 use mqtt::message::Message;
+use mqtt_server::bridging::{Deliverable, retained};
 use node::shard::Shard;
 
 use super::BridgeTask;
 use super::client::Terms;
 use super::codec::Inbound;
-use crate::bridged::{self, Outcomes};
+use crate::append::{self, Outcomes};
 use crate::limits::MQTT_BRIDGE_SNAPSHOT_TIME;
-use crate::messages::Deliverable;
-use crate::retained;
 
 /// What one connection knows of the messages that the site has forwarded.
 pub(super) struct OwnMessages<'a> {
@@ -240,7 +239,7 @@ pub(super) async fn store(
         are_old.push(is_old);
         news.extend((!is_old).then_some(message));
     }
-    let mut outcomes = bridged::append_all(shard, client_id, &mut news)
+    let mut outcomes = append::append_all(shard, client_id, &mut news)
         .await
         .into_iter();
     are_old

@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bridge::inbound::BridgeState;
 use bytes::Bytes;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mirror::handover::{Handover, Step, Uplink};
 use mirror::limits::{LINK_CHECK_TIME, LINK_PROOF_TIME};
 use mirror::refusal::Streak;
-use mqtt::bridge::BridgeState;
 use node::append::Location;
 use node::partition::Partition;
 use node::peers::{self, Call, CallError};

@@ -15,6 +15,9 @@ use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
 use mqtt::session::{Cursor, PartitionName, SessionKey};
+use mqtt_server::bridging::{CursorStore, owner_of, sessions};
+use mqtt_server::home;
+use node::cadence::PumpCadence;
 use node::controller;
 use node::partition::Partition;
 use node::peers::{self, Call};
@@ -22,6 +25,7 @@ use node::readers::{
     LocalHold, Position, PositionStore, Reader, ReaderKind, Selection, StoreTask, StoredPosition,
 };
 use node::shard::Shard;
+use node::shard::service::Service;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
@@ -30,8 +34,6 @@ use storage::room::Unmirrored;
 
 use super::BridgeTask;
 use crate::limits::{MQTT_FORWARD_STATE_BYTES, MQTT_STATUS_TIMEOUT};
-use crate::registry::owner_of;
-use crate::{MqttService, home, sessions};
 
 /// The first protocol version whose nodes all serve a bridge's reads and respect its holds.
 const PROTOCOL_VERSION: u16 = 3;
@@ -39,9 +41,11 @@ const PROTOCOL_VERSION: u16 = 3;
 /// The stored values of one bridge.
 pub(super) type Stored = BTreeMap<SourceKey, Vec<u8>>;
 
-/// One shard's part.
+/// What the bridges keep on one shard.
 #[derive(Default)]
-pub(crate) struct Forwarding {
+pub struct BridgeService {
+    /// Of the messages that bridges bring.
+    pub(super) cadence: PumpCadence,
     /// On the shard that owns the bridge's name.
     pub(super) stored: RefCell<BTreeMap<String, Stored>>,
     /// By dead-letter topic and bridge: the offsets that a retry has yet to send.
@@ -62,8 +66,8 @@ impl Call for Holds {
     type Response = ();
 }
 
-pub(super) fn forwarding(shard: &Shard) -> &Forwarding {
-    &shard.service::<MqttService>().forwarding
+pub(super) fn forwarding(shard: &Shard) -> &BridgeService {
+    shard.service::<BridgeService>()
 }
 
 pub(super) fn log_key(key: SourceKey) -> LogKey {
@@ -88,9 +92,22 @@ fn when_full(bridge: &BridgeConfig) -> Unmirrored {
     }
 }
 
-impl Forwarding {
-    /// The offset below which the dead letters of a partition were sent again.
-    pub(crate) fn retried_end(&self, partition: &Partition) -> Option<i64> {
+impl Service for BridgeService {
+    fn start(&self, shard: &Rc<Shard>) {
+        if shard.is_clustered() {
+            super::register(shard);
+        }
+    }
+
+    fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
+        super::uplink::may_return(shard, partition, node)
+    }
+
+    fn position_store(&self) -> Option<&dyn PositionStore> {
+        Some(self)
+    }
+
+    fn retried_end(&self, partition: &Partition) -> Option<i64> {
         let retries = self.retries.borrow();
         retries
             .get(&partition.topic_id())?
@@ -98,9 +115,24 @@ impl Forwarding {
             .map(|offsets| offsets.start)
             .max()
     }
+}
 
-    /// The stored cursors of the bridges whose names this shard owns.
-    pub(crate) fn cursors(&self) -> Vec<Cursor> {
+impl CursorStore for BridgeService {
+    fn receive(&self, bridge: &str, name: PartitionName, value: Option<&[u8]>) {
+        let key = super::sources::key_of(name);
+        let mut all = self.stored.borrow_mut();
+        let stored = all.entry(bridge.to_owned()).or_default();
+        match value {
+            Some(value) => stored.insert(key, value.to_vec()),
+            None => stored.remove(&key),
+        };
+    }
+
+    fn unload(&self) {
+        self.stored.take();
+    }
+
+    fn cursors(&self) -> Vec<Cursor> {
         let cursor = |(key, value): (&SourceKey, &Vec<u8>)| {
             let (name, offset) = (
                 super::sources::name_of(*key),
@@ -118,7 +150,7 @@ impl Forwarding {
     }
 }
 
-impl PositionStore for Forwarding {
+impl PositionStore for BridgeService {
     fn kind(&self) -> ReaderKind {
         ReaderKind::Bridge
     }
@@ -203,29 +235,6 @@ async fn positions_in(shard: Rc<Shard>, keys: Vec<LogKey>) -> Result<Vec<StoredP
         positions.extend(node::readers::positions_in(&keys, all));
     }
     Ok(positions)
-}
-
-/// Takes a record of `__mqtt_sessions` that was loaded or committed.
-pub(crate) fn load_cursor(
-    shard: &Shard,
-    (bridge, name): (&str, PartitionName),
-    value: Option<&[u8]>,
-) {
-    let key = SourceKey {
-        topic_id: Uuid(name.topic_id),
-        partition: name.partition,
-    };
-    let mut all = forwarding(shard).stored.borrow_mut();
-    let stored = all.entry(bridge.to_owned()).or_default();
-    match value {
-        Some(value) => stored.insert(key, value.to_vec()),
-        None => stored.remove(&key),
-    };
-}
-
-/// Forgets the loaded cursors.
-pub(crate) fn unload_cursors(shard: &Shard) {
-    forwarding(shard).stored.take();
 }
 
 /// The cursors of a bridge as this home has loaded them.

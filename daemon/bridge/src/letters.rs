@@ -3,15 +3,16 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, DeadLetters, Message};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
 use mirror::limits::TOPIC_BYTES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
 use mqtt::filter::{is_topic_name, matches};
-use mqtt::limits::BRIDGE_CHUNK_BYTES;
 use mqtt::mapping::CATCH_ALL_TOPIC;
 use mqtt::record::RETAIN;
+use mqtt_server::refusals;
 use node::dead_letter;
 use node::shard::Shard;
 use node::shard::control::Control;
@@ -20,7 +21,6 @@ use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
 use super::reads::{self, Query};
 use crate::limits::MQTT_FORWARD_READ_BYTES;
-use crate::refusals;
 
 /// `BRIDGE/PARTITION/OFFSET` of its record, or only `BRIDGE` for a message of the other broker.
 const BRIDGE_HEADER: &[u8] = b"_bridge";

@@ -4,11 +4,12 @@
 //! on a late PINGRESP while a large message arrives. Reason codes are read here, because it rejects
 //! a packet with one that the standard does not list, as Mosquitto's PUBACK for a large message.
 
+use bridge::echo::ORIGIN;
+use bridge::inbound::{Request, RequestKind};
 use bytes::{Bytes, BytesMut};
 use config::mqtt_bridge::{BridgeConfig, Protocol};
-use mqtt::bridge::echo::ORIGIN;
-use mqtt::bridge::{BridgeFilter, Request, RequestKind};
 use mqtt::message::{Message, MessageProperties, Qos};
+use mqtt::renaming::BridgeFilter;
 use rumqttc::QoS as Qos3;
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::{QoS as Qos5, v5};

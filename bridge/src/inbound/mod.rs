@@ -11,9 +11,6 @@
 //!                      in the next one: messages keep their order.
 //! Source            docs/internals/decisions/mqtt.md#the-bridge.
 
-pub mod echo;
-pub mod history;
-pub mod renaming;
 mod setup;
 
 use std::collections::VecDeque;
@@ -21,22 +18,13 @@ use std::time::Duration;
 
 use kafka_lite::backoff::Backoff;
 use kafka_lite::random::Random;
+use mqtt::message::Message;
 
 pub use self::setup::{Request, RequestKind, Setup};
 use crate::limits::{
     BRIDGE_BATCH_BYTES_MAX, BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX,
     BRIDGE_PAUSE_MS_MIN, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS,
 };
-use crate::message::{Message, Qos};
-
-/// One filter that the bridge subscribes to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BridgeFilter {
-    /// Topic filter.
-    pub filter: String,
-    /// At most [`Qos::AtLeastOnce`].
-    pub qos: Qos,
-}
 
 /// Messages for the log, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -460,5 +448,4 @@ fn size_bytes(message: &Message) -> usize {
 }
 
 #[cfg(test)]
-#[path = "bridge_tests.rs"]
 mod tests;

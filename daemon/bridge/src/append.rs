@@ -2,7 +2,7 @@
 //!
 //! What it is        the shard's part of a bridge: the mapping of the listener, one batch per
 //!                   partition, an answer when all are committed or refused.
-//! What it is not    the connection to the broker: that is `mqtt_bridge`.
+//! What it is not    the connection to the broker: that is `link`.
 //! Invariants        1. memory is reserved from the requests budget before a batch is built.
 //!                   2. a message is not appended when one before it found no place: order.
 
@@ -17,6 +17,10 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::filter::is_topic_name;
 use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
+use mqtt_server::bridging::retained::{self, Retaining};
+use mqtt_server::bridging::topics::{self, Found};
+use mqtt_server::bridging::{OwnRecord, is_rejected, place_of, retaining};
+use mqtt_server::{MqttService, home, refusals, rules};
 use node::append::Location;
 use node::health;
 use node::ingest::judges_records;
@@ -26,11 +30,6 @@ use node::shard::Shard;
 use runtime::promise::promise;
 use storage::Urgency;
 
-use super::publish::{OwnRecord, is_rejected, place_of, retaining};
-use super::retained::{self, Retaining};
-use super::topics::{self, Found};
-use super::{home, refusals};
-use crate::MqttService;
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 
 /// Of each message whether it is committed, or why not.
@@ -60,8 +59,8 @@ pub(crate) async fn append_all(
     let overhead = count.saturating_mul(MQTT_MESSAGE_OVERHEAD_BYTES);
     let requests = Rc::clone(&shard.budgets().requests);
     let _memory = requests.reserve(bytes.saturating_add(overhead)).await;
-    let _appending = crate::rules::enter(shard).await;
-    let history = crate::rules::history(shard);
+    let _appending = rules::enter(shard).await;
+    let history = rules::history(shard);
     for message in &mut *messages {
         history.rules().incoming.remove_forged_properties(message);
     }
@@ -169,7 +168,7 @@ fn start_all(
     retained: &mut BTreeMap<usize, Retaining>,
 ) -> Vec<impl Future<Output = Result<AppendResult, String>> + use<>> {
     let count = groups.iter().map(|group| group.members.len()).sum();
-    let urgency = shard.service::<MqttService>().bridged.next(shard, count);
+    let urgency = crate::state::forwarding(shard).cadence.next(shard, count);
     let sequence = Sequence::default();
     Vec::from_iter(groups.iter().map(|group| {
         for (number, ..) in &group.members {
@@ -236,8 +235,9 @@ async fn finish(
         };
         let is_stored = outcome.is_ok();
         if let (true, Some(message)) = (is_stored, messages.get(*number)) {
-            let metrics = &shard.service::<MqttService>().metrics;
-            metrics.count_publish(message.qos, target.rule);
+            shard
+                .service::<MqttService>()
+                .count_bridged(message.qos, target.rule);
         }
         if let Some(known) = outcomes.get_mut(*number) {
             *known = outcome;
@@ -270,7 +270,7 @@ async fn append_one(
     let Some(message) = messages.get(*number).filter(|_| is_too_large) else {
         return told(shard, &target.topic, (place, 0), &result);
     };
-    if !crate::rules::may_fall_back(shard, &target.topic) {
+    if !rules::may_fall_back(shard, &target.topic) {
         // In the catch-all it would be stored untransformed. The partition has counted it.
         return Ok(None);
     }
@@ -301,7 +301,7 @@ async fn append_one(
     {
         // The remote broker would send it for ever, ahead of all others.
         let reason = format!("it exceeds max.message.bytes of topic {}", member.1.topic);
-        crate::bridge::report_too_large(shard, client_id, &message.topic, &reason).await;
+        crate::letters::report_too_large(shard, client_id, &message.topic, &reason).await;
         return Ok(None);
     }
     told(shard, &member.1.topic, (place, 0), &result)

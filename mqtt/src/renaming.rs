@@ -1,7 +1,16 @@
 //! The local name of a topic that a bridge receives.
 
-use super::BridgeFilter;
 use crate::filter::matches;
+use crate::message::Qos;
+
+/// One filter that the bridge subscribes to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BridgeFilter {
+    /// Topic filter.
+    pub filter: String,
+    /// At most [`Qos::AtLeastOnce`].
+    pub qos: Qos,
+}
 
 /// The keys of a bridge that decide it.
 #[derive(Clone, Copy, Debug)]

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use kafka_lite::backoff::Backoff;
+use mqtt::message::Qos;
+use mqtt::renaming::BridgeFilter;
 
-use super::BridgeFilter;
 use crate::limits::{
     BRIDGE_CLOSING_REQUEST_PAUSE_MS, BRIDGE_FILTERS_PER_PACKET_MAX,
     BRIDGE_REFUSED_REQUEST_PAUSE_MS, BRIDGE_REQUEST_LOSSES,
 };
-use crate::message::Qos;
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

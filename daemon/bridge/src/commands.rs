@@ -6,13 +6,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bridge::history::{Routes, encode};
 use bridge::{RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use mirror::{DEAD_LETTER_SUFFIX, Now, SourceKey};
-use mqtt::bridge::history::{Routes, encode};
+use mqtt_server::home;
 use node::leader_call::{Answered, LeaderCall, serve_leader};
 use node::partition::{Isolation, Partition};
 use node::peers::{self, Call};
@@ -25,7 +26,6 @@ use super::Mode;
 use super::history::{self, LETTERS, LetterCounts, ROUTES, partition_key};
 use super::reads::{self, Query};
 use super::state::{self, Stored, forwarding, log_key};
-use crate::home;
 use crate::limits::{MQTT_CALL_TIMEOUT, MQTT_FORWARD_RETRY_PAUSE, MQTT_FORWARD_WATCH_PAUSE};
 
 /// Where a replay starts in each partition.

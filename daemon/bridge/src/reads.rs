@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, LogBounds, Message};
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
@@ -16,8 +17,8 @@ use kafka_lite::wall_clock::ExpiryClock;
 use mirror::SourceKey;
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
-use mqtt::limits::BRIDGE_CHUNK_BYTES;
 use mqtt::record::StoredMessage;
+use mqtt_server::{refusals, rules};
 use node::housekeeping;
 use node::leader_call::Answered;
 use node::leader_read::{ReadQuery, read_at_leader, serve_reads};
@@ -32,7 +33,6 @@ use super::state::log_key;
 use crate::limits::{
     MQTT_CALL_TIMEOUT, MQTT_FORWARD_LEADER_WAIT, MQTT_FORWARD_READ_BYTES, MQTT_WATCH_WAIT,
 };
-use crate::{refusals, rules};
 
 /// What a leader is asked for, beside the bounds of its log.
 #[derive(Clone, Copy, Serialize, Deserialize)]

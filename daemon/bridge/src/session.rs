@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mqtt::bridge::{BridgeState, KeepAlive, RequestKind};
+use bridge::inbound::{BridgeState, KeepAlive, RequestKind};
 use mqtt::message::Qos;
 use node::shard::control::Control;
 use rumqttc::mqttbytes::v4;

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use mqtt::filter::{covers, matches};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::filter::{covers, matches};
 use crate::limits::{BRIDGE_FORMER_CLIENTS_MAX, BRIDGE_FORMER_ROUTES_MAX};
 
 const VERSION: u8 = 1;

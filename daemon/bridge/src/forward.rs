@@ -6,12 +6,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use bridge::echo::Echoes;
+use bridge::history::{Routes, encode};
 use bridge::{ForwardStatus, Forwarder, LogBounds, RETRY_PARTITION, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::{Now, SourceKey};
-use mqtt::bridge::echo::Echoes;
-use mqtt::bridge::history::{Routes, encode};
 use node::partition::DownloadPause;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};

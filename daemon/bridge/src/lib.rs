@@ -2,14 +2,15 @@
 //! forwarded to them.
 //!
 //! What it is        one task per bridge on the control thread: [`client`] speaks to the broker, a
-//!                   shard appends, the core `mqtt::bridge` decides.
-//! What it is not    the mapping: that is the listener's (`mqtt_server::bridged`).
+//!                   shard appends, the core `bridge::inbound` decides.
+//! What it is not    the mapping: that is the listener's (`mqtt_server::bridging`).
 //! Invariants        1. every connection has a client of its own: an acknowledgement cannot reach
 //!                      another connection than the one on which its message came.
 //!                   2. in a cluster only the MQTT home keeps a connection.
 //! Source            docs/internals/decisions/mqtt.md#the-bridge.
 //! Reading order     [`Bridges`], [`BridgeTask::run`], [`link`], [`session`], [`forward`].
 
+mod append;
 mod client;
 mod codec;
 mod commands;
@@ -17,6 +18,7 @@ mod forward;
 mod history;
 mod inbound;
 mod letters;
+mod limits;
 mod link;
 mod losses;
 mod metrics;
@@ -35,10 +37,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bridge::ForwardStatus;
+use bridge::inbound::{Bridge, BridgeBatch, BridgeCounts, BridgeState};
+use bridge::limits::BRIDGE_RETRY_MS;
 use config::Config;
 use config::mqtt_bridge::{BridgeConfig, Protocol};
-use mqtt::bridge::{Bridge, BridgeBatch, BridgeCounts, BridgeFilter, BridgeState};
-use mqtt::limits::BRIDGE_RETRY_MS;
+use mqtt::renaming::BridgeFilter;
+use mqtt_server::home;
 use node::health::trouble;
 use node::shard::control::Control;
 use node::shard::{Shard, ShardId};
@@ -51,14 +55,11 @@ use tracing::warn;
 pub use self::commands::{Queued, Resend, ResendError, Start};
 use self::forward::Forward;
 use self::inbound::Check;
-pub(crate) use self::letters::report_too_large;
 use self::link::Link;
 pub use self::set::Bridges;
-pub(crate) use self::state::{Forwarding, load_cursor, unload_cursors};
+pub use self::state::BridgeService;
 use self::uplink::Uplinks;
-pub(crate) use self::uplink::may_return;
 use crate::limits::{MQTT_BRIDGE_HOME_INTERVAL, MQTT_FORWARD_STOP_WAIT};
-use crate::{bridged, home};
 
 /// Whoever has stopped a bridge may let it run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +142,7 @@ pub struct BridgeStatus {
 }
 
 /// Serves the bridges of other nodes.
-pub(crate) fn register(shard: &Shard) {
+fn register(shard: &Shard) {
     commands::register(shard);
     reads::register(shard);
     state::register(shard);
@@ -312,7 +313,7 @@ impl BridgeTask {
             task::spawn(async move {
                 let outcomes = inbound::store(&shard, &client_id, messages, checks).await;
                 // The bridge may have ended with the process.
-                let _gone: Result<(), bridged::Outcomes> = answer.send(outcomes);
+                let _gone: Result<(), append::Outcomes> = answer.send(outcomes);
             });
         });
         let mut answered = pin!(answered);

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bridge::history::{RemoteSession, encode};
+use bridge::inbound::Setup;
 use config::mqtt_bridge::Protocol;
 use config::security::BridgeSecurity;
 use kafka_lite::order::StableSort;
 use mirror::refusal::Streak;
-use mqtt::bridge::Setup;
-use mqtt::bridge::history::{RemoteSession, encode};
+use mqtt_server::MqttService;
 use node::shard::control::Control;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
@@ -18,7 +19,6 @@ use super::client::{Client, Dialler};
 use super::history::{self, SESSIONS};
 use super::session::Session;
 use super::{BridgeTask, Mode, state};
-use crate::MqttService;
 use crate::limits::{
     MQTT_BRIDGE_FALLBACK_TIME, MQTT_BRIDGE_HANDSHAKE_BYTES, MQTT_FORWARD_RETRY_PAUSE,
     MQTT_FORWARD_WATCH_PAUSE,

@@ -1,13 +1,14 @@
-//! Loads and stores what a bridge remembers of its settings. The rules are `mqtt::bridge::history`.
+//! Loads and stores what a bridge remembers of its settings. The rules are `bridge::history`.
 
 use std::rc::Rc;
 
 use bridge::StoredCursor;
+use bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use mirror::{Now, SourceKey};
-use mqtt::bridge::history::{self, Change, Destination, PartitionKey, RemoteSession, Routes};
+use mqtt_server::bridging::sessions;
 use node::shard::Shard;
 use serde::de::DeserializeOwned;
 
@@ -56,7 +57,7 @@ pub(super) async fn former_clients(shard: &Rc<Shard>, config: &BridgeConfig) -> 
     for owner in 0..shard.shard_count() {
         let (name, address) = (config.name.clone(), config.address.to_string());
         let found = shard.call_async(owner, |there| async move {
-            crate::sessions::wait_until_loaded(&there).await;
+            sessions::wait_until_loaded(&there).await;
             let mut found = Vec::new();
             for (bridge, stored) in forwarding(&there).stored.borrow().iter() {
                 let sessions = read::<Vec<RemoteSession>>(stored, SESSIONS).into_iter();

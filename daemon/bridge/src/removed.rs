@@ -6,9 +6,9 @@
 use std::rc::Rc;
 
 use bridge::Hold;
+use bridge::history::{Routes, encode};
 use config::mqtt_bridge::BridgeConfig;
 use mirror::Now;
-use mqtt::bridge::history::{Routes, encode};
 use node::shard::Shard;
 
 use super::history::{REMOVED, cursors, read};

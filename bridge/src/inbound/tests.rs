@@ -1,8 +1,10 @@
 //! The bridge's rules, without a broker and without a log.
 
-use super::{Bridge, BridgeFilter, BridgeState, KeepAlive, RequestKind, Setup};
+use mqtt::message::{Message, Qos};
+use mqtt::renaming::BridgeFilter;
+
+use super::{Bridge, BridgeState, KeepAlive, RequestKind, Setup};
 use crate::limits::{BRIDGE_HELD_MAX, BRIDGE_PAUSE_MS_MAX, BRIDGE_RETRY_MS, BRIDGE_STEADY_MS};
-use crate::message::{Message, Qos};
 
 fn filters(count: usize) -> Vec<BridgeFilter> {
     let filter = |number| BridgeFilter {

@@ -1,0 +1,38 @@
+//! What the bridges (`daemon/bridge`) share with the listener: they store messages by its rules,
+//! and their cursors beside its sessions.
+
+use mqtt::session::{Cursor, PartitionName};
+
+pub use crate::messages::{Deliverable, Tail};
+pub use crate::publish::{OwnRecord, is_rejected, place_of, retaining};
+pub use crate::registry::owner_of;
+
+/// The index of retained messages.
+pub mod retained {
+    pub use crate::retained::{
+        Admission, Admitted, Retaining, admit, list_retained, read, retain, wait_until_loaded,
+        write_ahead,
+    };
+}
+
+/// The topic `__mqtt_sessions`.
+pub mod sessions {
+    pub use crate::sessions::{is_corrupt, receive, wait_until_loaded, write_with};
+}
+
+/// The topics that messages are stored in.
+pub mod topics {
+    pub use crate::topics::{Found, find, is_limit_too_low, make, raise_limit};
+}
+
+/// Holds the bridges' records of `__mqtt_sessions` on one shard.
+pub trait CursorStore {
+    /// Takes a record that was loaded or committed; `None` is a tombstone.
+    fn receive(&self, bridge: &str, name: PartitionName, value: Option<&[u8]>);
+
+    /// Forgets the loaded records.
+    fn unload(&self);
+
+    /// The stored cursors of the bridges whose names this shard owns.
+    fn cursors(&self) -> Vec<Cursor>;
+}
