@@ -54,6 +54,10 @@ pub(crate) const TIER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// An upload over a link of this speed does not time out.
 pub(crate) const TIER_SLOWEST_BYTES_PER_SECOND: u64 = 16 * 1024;
 
+/// An idle connection to a schema registry is not used after this time. Common load balancers
+/// close it after 60 s.
+pub(crate) const REGISTRY_IDLE_TIMEOUT: Duration = Duration::from_secs(55);
+
 /// An idle connection to the bucket is not used after this time; S3 closes it after 20 s.
 pub(crate) const TIER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -73,7 +73,8 @@ fn list_brokers(
 
 fn probe_registry(mirror: &MirrorConfig) -> Result<(), String> {
     // A user who may register schemas need not have the right to read the global settings.
-    match registry::send(mirror, "GET", "/config", "", &Meter::default())?.status {
+    let idle = &mut registry::IdleConnection::default();
+    match registry::send(mirror, idle, "GET", "/config", "", &Meter::default())?.status {
         200 | 403 => Ok(()),
         401 => Err(
             "schema registry: HTTP 401; check schemas.username and schemas.password.file"
