@@ -27,10 +27,15 @@ pub fn alias(id: i32, number: i32) -> Option<i32> {
     fits.then_some(ALIAS_MIN | (number << ID_BITS) | id)
 }
 
+/// The centre's id in an alias; `None` if `id` is no alias.
+#[must_use]
+pub fn original_id(id: i32) -> Option<i32> {
+    (id >= ALIAS_MIN).then_some(id & ((1 << ID_BITS) - 1))
+}
+
 /// Passes a record to `read` with the centre's ids in place of aliases.
 pub(crate) fn without_aliases<T>(record: &Record<'_>, read: impl FnOnce(&Record<'_>) -> T) -> T {
-    let original = |(_, id)| (id >= ALIAS_MIN).then_some(id & ((1 << ID_BITS) - 1));
-    let [key_id, value_id] = ids_of(record).map(|id| id.and_then(original));
+    let [key_id, value_id] = ids_of(record).map(|id| original_id(id?.1));
     let (mut key, mut value) = (Vec::new(), Vec::new());
     read(&Record {
         key: with_id(record.key, key_id, &mut key),

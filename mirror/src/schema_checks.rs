@@ -1,94 +1,139 @@
-//! How often a schema id is checked at the centre's registry, beyond the checks at intervals.
+//! When the ids of forwarded records are checked at the centre's registry.
 //!
-//! A registry can be emptied at any moment, so it is safest to check the ids of each batch. That
-//! costs a request, so the checks spend an allowance of bytes, which the records replenish.
+//! A registry can be emptied at any moment, so no record leaves before a check of its id. Each
+//! check costs a request. To bound that cost, a partition with few records waits, so that more
+//! records share the next check.
+//!
+//! Invariants        1. a check covers only records that were committed before it began.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The allowance of a link without a monthly cap at the start, and the most that any link saves up.
-const ALLOWANCE_BYTES_MAX: u64 = 256 << 10;
+/// The most bytes that a link saves up for checks.
+const ALLOWANCE_BYTES_MAX: i64 = 256 << 10;
 
-/// Bytes of records that earn one byte of allowance.
-const RECORD_BYTES_PER_BYTE: u64 = 32;
+/// Bytes of records, or of the monthly cap, that earn one byte of allowance.
+const BYTES_PER_ALLOWANCE_BYTE: u64 = 32;
 
-/// An id is checked at most once in this many times the registry's latency, so that the checks
-/// slow a backlog down only a little.
-const LATENCIES_PER_CHECK: u32 = 8;
+/// Time that earns one byte of allowance on a link without a monthly cap: 160 MB a month.
+const UNCAPPED_TIME_PER_BYTE: Duration = Duration::from_millis(16);
 
-/// The cost of the last request to the registry.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RequestCost {
-    /// Bytes in both directions.
-    pub bytes: u64,
-    /// The time until the response.
-    pub latency: Duration,
-}
+const MONTH: Duration = Duration::from_secs(31 * 86_400);
 
-/// The allowance of one direction of a mirror.
+/// The longest pause between checks without a monthly cap, and with one.
+const PAUSE_MAX: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
+
+/// A check that began longer ago than this covers no records.
+const CHECK_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// A read of this size is part of a backlog, so the next read does not wait.
+pub const BACKLOG_READ_BYTES: usize = 32 << 10;
+
+/// The checks of one mirror on one shard.
 #[derive(Debug)]
-pub struct CheckAllowance {
-    /// In bytes of records.
-    earned: u64,
-    /// The ids that were checked a moment ago, each with the time of its next check.
-    recent: BTreeMap<i32, Duration>,
+pub struct Checks {
+    /// Bytes that checks may spend. Below zero, partitions wait.
+    allowance: i64,
+    /// The time up to which the allowance has been earned.
+    earned_until: Option<Duration>,
+    time_per_byte: Duration,
+    pause_max: Duration,
+    /// When the last successful check began.
+    last_start: Duration,
+    /// The same for each pair of a local id and the centre's, for [`CHECK_AGE_MAX`].
+    starts: BTreeMap<(i32, i32), Duration>,
 }
 
-impl CheckAllowance {
-    /// A link with a monthly cap starts without an allowance.
+impl Checks {
+    /// A link with a monthly cap starts without an allowance, so that restarts earn nothing.
     #[must_use]
-    pub const fn new(has_monthly_cap: bool) -> Self {
+    pub fn new(month_bytes_max: Option<u64>) -> Self {
+        let (allowance, time_per_byte, pause_max) = match month_bytes_max {
+            None => (ALLOWANCE_BYTES_MAX, UNCAPPED_TIME_PER_BYTE, PAUSE_MAX.0),
+            Some(cap) => {
+                let bytes = cap.div_euclid(BYTES_PER_ALLOWANCE_BYTE).max(1);
+                (0, MONTH / bytes.try_into().unwrap_or(u32::MAX), PAUSE_MAX.1)
+            }
+        };
         Self {
-            earned: match has_monthly_cap {
-                true => 0,
-                false => ALLOWANCE_BYTES_MAX * RECORD_BYTES_PER_BYTE,
-            },
-            recent: BTreeMap::new(),
+            allowance,
+            earned_until: None,
+            time_per_byte,
+            pause_max,
+            last_start: Duration::ZERO,
+            starts: BTreeMap::new(),
         }
     }
 
     /// Counts bytes of records that cross the link.
     pub fn earn(&mut self, record_bytes: usize) {
-        let earned = self.earned.saturating_add(record_bytes as u64);
-        self.earned = earned.min(ALLOWANCE_BYTES_MAX * RECORD_BYTES_PER_BYTE);
+        self.add((record_bytes as u64).div_euclid(BYTES_PER_ALLOWANCE_BYTE));
     }
 
-    /// Whether the allowance covers a request.
+    fn add(&mut self, bytes: u64) {
+        self.allowance = (self.allowance.saturating_add_unsigned(bytes)).min(ALLOWANCE_BYTES_MAX);
+    }
+
+    /// Records a successful check of a mapping, which began at `start` and cost `bytes`.
+    pub fn confirm(&mut self, start: Duration, ids: (i32, i32), bytes: u64) {
+        let elapsed = start.saturating_sub(self.earned_until.unwrap_or(start));
+        let earned = elapsed.as_nanos().div_euclid(self.time_per_byte.as_nanos());
+        self.add(earned.try_into().unwrap_or(u64::MAX));
+        // The debt is bounded, so that a burst does not delay records long after its end.
+        self.allowance = (self.allowance.saturating_sub_unsigned(bytes)).max(-ALLOWANCE_BYTES_MAX);
+        (self.earned_until, self.last_start) = (Some(start), start);
+        (self.starts).retain(|_, earlier| start < *earlier + CHECK_AGE_MAX);
+        self.starts.insert(ids, start);
+    }
+
+    /// Whether a check of a mapping covers the records that were committed before `committed_by`.
     #[must_use]
-    pub const fn covers(&self, cost: RequestCost) -> bool {
-        self.earned >= cost.bytes.saturating_mul(RECORD_BYTES_PER_BYTE)
+    pub fn covers(&self, now: Duration, ids: (i32, i32), committed_by: Duration) -> bool {
+        (self.starts.get(&ids))
+            .is_some_and(|start| *start > committed_by && now < *start + CHECK_AGE_MAX)
     }
 
-    /// Whether the centre's `id` is to be checked now. If so, the request is paid for.
-    pub fn take(&mut self, now: Duration, id: i32, cost: RequestCost) -> bool {
-        self.recent.retain(|_, next_check| now < *next_check);
-        if self.recent.contains_key(&id) || !self.covers(cost) {
-            return false;
-        }
-        self.earned -= cost.bytes * RECORD_BYTES_PER_BYTE;
-        (self.recent).insert(id, now + cost.latency * LATENCIES_PER_CHECK);
-        true
+    /// The time until which a partition with few records waits for its next check.
+    #[must_use]
+    pub fn paused_until(&self) -> Duration {
+        let debt = u32::try_from(-self.allowance).unwrap_or(0);
+        self.last_start + self.time_per_byte.saturating_mul(debt).min(self.pause_max)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{CheckAllowance, Duration, RequestCost};
+    use super::{Checks, Duration};
+
+    const fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
 
     #[test]
-    fn checks_spend_the_allowance_and_then_a_share_of_the_records() {
-        let (bytes, latency) = (4096, Duration::from_millis(100));
-        let cost = RequestCost { bytes, latency };
-        let checks = |has_monthly_cap, interval: Duration| {
-            let mut allowance = CheckAllowance::new(has_monthly_cap);
-            let is_checked = |batch: &u32| {
-                allowance.earn(1024);
-                allowance.take(interval * *batch, 1, cost)
+    fn a_check_covers_earlier_records_of_its_mapping_for_a_short_time() {
+        let mut checks = Checks::new(None);
+        checks.confirm(seconds(10), (7, 1), 600);
+        assert!(checks.covers(seconds(11), (7, 1), seconds(9)));
+        assert!(!checks.covers(seconds(11), (7, 1), seconds(10)));
+        assert!(!checks.covers(seconds(11), (8, 1), seconds(9)));
+        assert!(!checks.covers(seconds(60), (7, 1), seconds(9)));
+    }
+
+    #[test]
+    fn steady_readings_spend_a_share_of_the_cap_or_wait_five_seconds_at_most() {
+        let checks_in_a_day = |cap| {
+            let mut checks = Checks::new(cap);
+            let is_checked = |second: &u64| {
+                let is_due = seconds(*second) >= checks.paused_until();
+                if is_due {
+                    checks.confirm(seconds(*second), (7, 1), 1000);
+                }
+                is_due
             };
-            (0..1280).filter(is_checked).count()
+            (0..86_400).filter(is_checked).count()
         };
-        assert_eq!(checks(true, Duration::from_secs(1)), 10);
-        assert_eq!(checks(false, Duration::from_secs(1)), 64 + 9);
-        assert_eq!(checks(false, Duration::from_millis(1)), 2);
+        assert!((990..=1010).contains(&checks_in_a_day(Some(31 * 32 * 1_000_000))));
+        assert_eq!(checks_in_a_day(Some(1)), 96);
+        assert!((17_280..17_600).contains(&checks_in_a_day(None)));
     }
 }

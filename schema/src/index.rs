@@ -276,6 +276,12 @@ impl Index {
             .collect()
     }
 
+    /// The ids of all schemas, also of those that were fetched from a centre.
+    #[must_use]
+    pub fn all_ids(&self) -> BTreeSet<i32> {
+        self.entries.keys().copied().collect()
+    }
+
     /// The subjects that have an id.
     #[must_use]
     pub fn subjects_of(&self, id: i32) -> Vec<String> {

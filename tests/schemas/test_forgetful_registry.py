@@ -24,7 +24,7 @@ class Counting(HTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.fields, self.requests = [], 0
         self.hides = self.rewrites = self.is_down = False
-        self.latency, self.throttled = 0, ()
+        self.latency, self.throttled, self.padding = 0, (), 0
 
     def respond(self, path, body):
         self.requests += 1
@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status, response = self.server.respond(self.path, body)
-        data = json.dumps(response).encode()
+        data = json.dumps(response).encode() + b" " * self.server.padding
         self.send_response(status)
         self.send_header("Content-Length", str(len(data)))
         self.end_headers()
@@ -105,8 +105,7 @@ def test_a_false_mapping_is_found_and_listed_while_the_newest_holds(
 ):
     remote.hides, remote.rewrites = change == "hidden", change == "rewritten"
     timeline = Timeline(tmp_path)
-    # With a cap, so few records earn no checks beyond those at intervals.
-    with gateway_of(centre, remote, tmp_path, 'month.bytes.max = "1G"\n') as gateway:
+    with gateway_of(centre, remote, tmp_path) as gateway:
         gateway.stop()
         gateway.start(variables=timeline.environment())
         ids = {name: gateway.registry.register(f"{name}-value", avro(name)) for name in "abc"}
@@ -121,7 +120,8 @@ def test_a_false_mapping_is_found_and_listed_while_the_newest_holds(
         forward_after(HOUR)
         remote.requests = 0
         forward_after(HOUR // 3)
-        assert remote.requests <= (4 if remote.rewrites else 2) and not lost_topics(gateway)
+        # One check for each record, and two at the interval.
+        assert remote.requests <= (10 if remote.rewrites else 5) and not lost_topics(gateway)
         remote.fields = ["b", "a", "c"] if change == "swapped" else [None, "b", "c"]
         forward_after(HOUR)
         gateway.kill()
@@ -187,8 +187,6 @@ def test_the_first_record_after_the_registry_was_emptied_has_a_true_id(
         local = gateway.registry.register("a-value", avro("a"))
         gateway.cli("topic", "create", "a")
         assert id_of(centre.records("plant.a", write(gateway, "a", local))[-1].value) == 1
-        # An id is not checked again within eight times the registry's latency.
-        sleep(2)
         remote.fields, remote.is_down = ["invoice"], is_down
         count = write(gateway, "a", local)
         if is_down:
@@ -223,23 +221,54 @@ def test_commands_keep_their_schemas_when_the_centre_gives_their_id_to_others(
         assert not lost_topics(gateway)
 
 
-@pytest.mark.parametrize("has_unchecked", [False, True])
-def test_commands_that_passed_unchecked_before_their_id_changed_are_listed(
-    centre, remote, tmp_path, has_unchecked
-):
-    remote.fields, timeline = ["open"], Timeline(tmp_path)
-    centre.cli("topic", "create", "valve")
-    keys = 'month.bytes.max = "1G"\n' + DOWNLINK.format("valve")
-    with gateway_of(centre, remote, tmp_path, keys) as gateway:
+@pytest.mark.parametrize("cap", ["", 'month.bytes.max = "20G"\n'])
+def test_readings_wait_for_a_check_once_the_allowance_is_spent(centre, remote, tmp_path, cap):
+    remote.padding = 100_000 if not cap else 0
+    with gateway_of(centre, remote, tmp_path, cap) as gateway:
+        local = gateway.registry.register("a-value", avro("a"))
+        gateway.cli("topic", "create", "a")
+        for _ in range(5):
+            centre.records("plant.a", write(gateway, "a", local))
+        remote.fields, remote.requests = ["invoice"], 0
+        for _ in range(100):
+            count = write(gateway, "a", local)
+            sleep(0.05)
+        copies = centre.records("plant.a", count)[5:]
+        assert [remote.fields[id_of(copy.value) - 1] for copy in copies] == ["a"] * 100
+        assert remote.requests < 30
+
+
+def test_waiting_partitions_share_a_check_and_delay_no_other_topic(centre, remote, tmp_path):
+    names, timeline = "abcdefghijkl", Timeline(tmp_path)
+    gateway = gateway_of(centre, remote, tmp_path, 'month.bytes.max = "20M"\n')
+    gateway.settings["shards"] = 1
+    with gateway:
         gateway.stop()
         gateway.start(variables=timeline.environment())
-        assert command(centre, gateway, "valve") == "open"
-        remote.fields = ["close"]
-        if has_unchecked:
-            command(centre, gateway, "valve")
-        timeline.skip(HOUR)
-        assert command(centre, gateway, "valve") == "close"
-        assert lost_topics(gateway) == (["valve"] if has_unchecked else [])
+        gateway.cli("topic", "create", "text", *names)
+        for name in names:
+            local = gateway.registry.register(f"{name}-value", avro("a"))
+            centre.records(f"plant.{name}", write(gateway, name, local))
+        remote.requests = 0
+        for name in names:
+            write(gateway, name, local)
+        gateway.cli("produce", "text", stdin="alarm\n")
+        centre.records("plant.text", 1)
+        assert all(len(centre.records(f"plant.{name}", 1)) == 1 for name in names)
+        timeline.skip(HOUR // 3)
+        for name in names:
+            centre.records(f"plant.{name}", 2)
+        assert 1 <= remote.requests <= 3
+
+
+@pytest.mark.parametrize("cap", ["", 'month.bytes.max = "1G"\n'])
+def test_each_command_is_checked_before_it_is_stored(centre, remote, tmp_path, cap):
+    centre.cli("topic", "create", "valve")
+    with gateway_of(centre, remote, tmp_path, cap + DOWNLINK.format("valve")) as gateway:
+        for field in ["open", "close", "flush"]:
+            remote.fields = [field]
+            assert command(centre, gateway, "valve") == field
+        assert not lost_topics(gateway)
 
 
 def test_a_numeric_key_whose_id_is_denied_holds_no_command(centre, remote, tmp_path):
@@ -250,14 +279,14 @@ def test_a_numeric_key_whose_id_is_denied_holds_no_command(centre, remote, tmp_p
 
 
 @contextlib.contextmanager
-def two_centres(centre, remote, directory):
+def two_centres(centre, remote, directory, keys=DOWNLINK):
     """A gateway that has a command with the first centre's id 1, and the second centre."""
     remote.fields = ["open"]
     centre.cli("topic", "create", "valve")
-    gateway = gateway_of(centre, remote, directory, DOWNLINK.format("valve"))
+    gateway = gateway_of(centre, remote, directory, keys.format("valve"))
     with two_registries.Centre(directory / "vendor") as vendor:
         vendor.cli("topic", "create", "prices")
-        gateway.tables += vendor.mirror(DOWNLINK.format("prices")).replace('"hq"', '"vendor"')
+        gateway.tables += vendor.mirror(keys.format("prices")).replace('"hq"', '"vendor"')
         with gateway:
             assert command(centre, gateway, "valve") == "open"
             yield gateway, vendor
@@ -273,6 +302,34 @@ def test_the_same_id_of_two_centres_names_the_schema_of_each(centre, remote, tmp
         assert command(centre, gateway, "valve") == "open"
         with Connection(gateway.bootstrap) as kafka:
             assert kafka.read("prices")[0].key == number
+
+
+def test_a_copied_command_gets_the_id_that_each_centre_has_for_its_schema(centre, remote, tmp_path):
+    keys = DOWNLINK.replace("topics = []", 'topics = ["copy"]')
+    number = bytes([0, 0, 0, 0, 1, 0x80, 0x80, 1])
+    with two_centres(centre, remote, tmp_path, keys) as (gateway, vendor):
+        vendor.registry.adopt("prices-value", avro("euro"), 1)
+        assert command(vendor, gateway, "prices") == "euro"
+        gateway.cli("topic", "create", "copy")
+        with Connection(gateway.bootstrap) as kafka:
+            ids = [id_of(kafka.read(topic)[0].value) for topic in ["valve", "prices"]]
+        for schema_id in ids:
+            write(gateway, "copy", schema_id, key=number)
+        copies = centre.records("plant.copy", 2)
+        assert [remote.fields[id_of(copy.value) - 1] for copy in copies] == ["open", "euro"]
+        assert [copy.key for copy in copies + vendor.records("plant.copy", 2)] == [number] * 4
+        assert fields(vendor, "plant.copy") == ["open", "euro"]
+
+
+def test_a_record_waits_if_another_centre_could_take_its_unknown_id(centre, remote, tmp_path):
+    with two_centres(centre, remote, tmp_path) as (gateway, vendor):
+        write(vendor, "prices", 2)
+        wait_until(lambda: "holds records" in gateway.status_text(), "the warning")
+        remote.fields.append("close")
+        write(centre, "valve", 2)
+        wait_until(lambda: fields(gateway, "valve") == ["open", "close"], "the command")
+        vendor.registry.adopt("prices-value", avro("euro"), 2)
+        assert wait_until(lambda: fields(gateway, "prices"), "the record") == ["euro"]
 
 
 def test_a_record_waits_if_only_another_centre_has_its_id(centre, remote, tmp_path):

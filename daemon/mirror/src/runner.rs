@@ -332,6 +332,15 @@ impl Runner {
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
         task::spawn(async move {
             runner.wait_for_centre_time().await;
+            let paced = match &source {
+                Some(source) if bytes_max != usize::MAX => {
+                    runner.wait_for_check(lane, source, first..end).await
+                }
+                Some(_) | None => Some((end, runner.shard.clock().now())),
+            };
+            let Some((end, committed_by)) = paced else {
+                return;
+            };
             let needed = first..if bytes_max == usize::MAX {
                 end
             } else {
@@ -357,10 +366,17 @@ impl Runner {
                     runner.read_source(lane, partition, range, bytes_max).await
                 }
             };
-            let result = runner.examine_ids(source.as_deref(), result).await;
+            let result = runner
+                .examine_ids(source.as_deref(), result, committed_by)
+                .await;
             runner.input(|mirror, now| mirror.handle_examined_read(now, lane, result));
             drop(reserved);
         });
+    }
+
+    /// Gives a suspended read its slot again. False if the read is cancelled.
+    pub(super) fn resume_read(&self, lane: LaneKey) -> bool {
+        self.mirror.borrow_mut().resume_read(lane)
     }
 
     /// Waits for the bucket without a read slot or memory. False if that has ended the read.
@@ -377,7 +393,7 @@ impl Runner {
         let result = partition
             .wait_for_download(offsets, TIER_READ_TIMEOUT)
             .await;
-        let is_resumed = self.mirror.borrow_mut().resume_read(lane);
+        let is_resumed = self.resume_read(lane);
         if let (true, Err(error)) = (is_resumed, &result) {
             self.input(|mirror, now| mirror.handle_read(now, lane, Err(error.to_string())));
         }

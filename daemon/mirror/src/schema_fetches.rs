@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use config::mirror::MirrorConfig;
 use kafka_lite::backoff::Backoff;
 use mirror::schema_aliases::alias;
 use mirror::schema_fetches::{Candidate, Missing, candidates};
@@ -38,10 +39,9 @@ use super::state::write_state;
 /// The state of one mirror on one shard.
 #[derive(Default)]
 pub(super) struct Fetches {
-    /// By subject and the centre's id: the id here, and until when that needs no request.
+    /// By subject and the centre's id: the id here, and until when that needs no request. An id
+    /// that the centre could give to another schema has no entry, so each batch checks it.
     settled: RefCell<BTreeMap<(String, i32), (i32, Duration)>>,
-    /// By the same key: the id here that records were stored with since the last check.
-    unchecked: RefCell<BTreeMap<(String, i32), i32>>,
     /// The partitions whose records wait. Each has a task that asks for their schema.
     waiting: RefCell<BTreeSet<SourceKey>>,
     /// By the key of its state record. Each has a task, which removes it when it is empty.
@@ -104,10 +104,6 @@ impl Runner {
         let Some(key) = self.missing_key(&source.partition) else {
             return Ok(batch);
         };
-        self.registry
-            .downlink_allowance
-            .borrow_mut()
-            .earn(batch.len());
         let (aliases, lacking) = Box::pin(self.resolve_ids(source, &key, &batch)).await?;
         if !lacking.is_empty() {
             let list = self.missing_list(source, &key);
@@ -180,22 +176,9 @@ impl Runner {
 
     /// The local id for a subject and an id of the centre, unless it is to be checked now.
     fn settled_id(&self, name: &(String, i32), may_be_binary: bool, now: Duration) -> Option<i32> {
-        let (registry, id) = (&self.registry, name.1);
-        let mut settled = registry.fetches.settled.borrow_mut();
-        let (local_id, _) = *settled.get(name).filter(|(_, until)| now < *until)?;
-        let may_change = !is_content_id(id) && !may_be_binary;
-        let is_due = may_change
-            && (registry.downlink_allowance.borrow_mut()).take(now, id, registry.last_cost.get());
-        if is_due {
-            // Other partitions must not use the id while it is being checked.
-            settled.retain(|(_, other), _| *other != id);
-        } else if may_change {
-            let mut unchecked = registry.fetches.unchecked.borrow_mut();
-            if unchecked.len() < MIRROR_FETCHED_IDS_MAX {
-                unchecked.insert(name.clone(), local_id);
-            }
-        }
-        (!is_due).then_some(local_id)
+        let settled = self.registry.fetches.settled.borrow();
+        let (local_id, until) = *settled.get(name)?;
+        (now < until && (may_be_binary || is_content_id(name.1))).then_some(local_id)
     }
 
     fn settle(&self, name: (String, i32), entry: (i32, Duration)) {
@@ -299,19 +282,10 @@ impl Runner {
                 let name = &self.config().name;
                 HELD.reached(format_args!("downlink of mirror {name}, {reason}"));
             })?;
-        if let Ok(local_id) = result {
-            let until = match is_content_id(id) {
-                true => Duration::MAX,
-                false => self.shard().clock().now() + MIRROR_SCHEMA_CHECK_INTERVAL,
-            };
-            let name = (subject, id);
-            let earlier = self.registry.fetches.unchecked.borrow_mut().remove(&name);
-            self.settle(name, (local_id, until));
-            if earlier.is_some_and(|earlier| earlier != local_id) {
-                // The id may have changed before some of the records that were not checked.
-                let topic = source.partition.topic();
-                Box::pin(self.record_lost_schema(RecipientKind::Downlink, topic)).await;
-            }
+        if let Ok(local_id) = result
+            && is_content_id(id)
+        {
+            self.settle((subject, id), (local_id, Duration::MAX));
         }
         Ok(result)
     }
@@ -360,6 +334,10 @@ impl Runner {
         let Some(subjects) = self.subjects_of(Some(id.1)).await? else {
             return match absence {
                 Absence::Denied => Err(absence.to_string()),
+                Absence::Unknown | Absence::Unusable(_) if self.may_be_taken(id.1) => Err(format!(
+                    "{absence}, and another centre may use its id. If the topic has binary data, \
+                     leave it out of schemas.topics"
+                )),
                 Absence::Unknown | Absence::Unusable(_) => Ok(Err(absence)),
             };
         };
@@ -374,6 +352,17 @@ impl Runner {
                  data, leave it out of schemas.topics"
             )),
         }
+    }
+
+    /// Whether the downlink of another mirror could store a schema under this id.
+    fn may_be_taken(&self, id: i32) -> bool {
+        let runners = self.shard().service::<MirrorService>().runners.borrow();
+        let fetches_schemas = |config: &MirrorConfig| {
+            config.name != self.config().name
+                && config.schemas.options().is_some()
+                && !config.downlink.topics.is_empty()
+        };
+        alias(id, 0).is_some() && (runners.iter()).any(|runner| fetches_schemas(runner.config()))
     }
 
     /// The subjects that have an id here; `None` if no schema has it.

@@ -3,19 +3,21 @@
 //! A registry that is restored or emptied gives its ids to other schemas. So a mapping is checked
 //! when it is loaded, and the most recent one also after an outage and at intervals while records
 //! flow. The others take turns, one for each interval, so that the cost on the link is constant.
-//! As far as `mirror::schema_checks` allows, each read also checks the mappings of its own records.
+//! Each read also checks the mappings of its own records, as `mirror::schema_checks` describes.
 //! While a check fails, records wait unless the centre's id follows from the schema's content.
 //!
 //! A stored mapping never changes: a false one is followed by the next *generation*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mirror::StateRequest;
+use mirror::schema_checks::BACKLOG_READ_BYTES;
 use mirror::schemas::{Mapping, Part, Wanted, generation_key, ids_in};
+use mirror::{LaneKey, Mirror, StateRequest};
 use node::losses::RecipientKind;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -30,9 +32,22 @@ use super::limits::{
 };
 use super::runner::Runner;
 use super::schemas::{Absence, HELD, REPLACED, UNCHECKED, is_content_id, stored};
+use super::sources::Source;
 
 /// A local id with the centre's.
 type Watched = (Wanted, i32);
+
+/// Whether the next read of a partition waits, so that more records share a check.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Pacing {
+    /// The last read needed no check, or was part of a backlog.
+    #[default]
+    Immediate,
+    /// The last read needed a check for a few records.
+    Paused,
+    /// A read has waited and then found no slot. Its records are those below `end`.
+    Waited { end: i64, committed_by: Duration },
+}
 
 /// The state of one mirror on one shard.
 #[derive(Default)]
@@ -215,22 +230,70 @@ impl Runner {
             }
         }
         if self.inspect(|mirror, _| mirror.kept_bytes() > 0) {
-            self.check_mappings(&[]).await;
+            self.check_mappings(&[], Duration::ZERO).await;
         }
     }
 
-    /// Checks the mappings that are due and those of the records in `pieces`. If one is in doubt,
-    /// all are loaded again before their next use.
-    pub(super) async fn check_mappings(self: &Rc<Self>, pieces: &[Bytes]) {
+    /// Delays a read of the offsets up to `end` while checks have spent their allowance, without a
+    /// read slot or memory. Returns the end to read to, and a time by which those records were
+    /// committed; `None` if the read is cancelled.
+    pub(super) async fn wait_for_check(
+        self: &Rc<Self>,
+        lane: LaneKey,
+        source: &Source,
+        offsets: Range<i64>,
+    ) -> Option<(i64, Duration)> {
+        let (clock, end) = (self.shard().clock(), offsets.end);
+        let (now, until) = (clock.now(), self.registry.checks.borrow().paused_until());
+        match source.pacing.take() {
+            Pacing::Waited { end, committed_by } if offsets.start < end && end <= offsets.end => {
+                return Some((end, committed_by));
+            }
+            Pacing::Paused if now < until => {}
+            Pacing::Immediate | Pacing::Paused | Pacing::Waited { .. } => return Some((end, now)),
+        }
+        self.input(Mirror::suspend_read);
+        while clock.now() < until && !source.is_deposed() {
+            task::sleep(until.saturating_sub(clock.now()).min(MIRROR_STATE_RETRY)).await;
+        }
+        if self.resume_read(lane) {
+            return Some((end, now));
+        }
+        let committed_by = now;
+        source.pacing.set(Pacing::Waited { end, committed_by });
+        None
+    }
+
+    /// Checks the mappings of the records in `pieces`, which were committed before `committed_by`.
+    pub(super) async fn check_read(
+        self: &Rc<Self>,
+        source: &Source,
+        pieces: &[Bytes],
+        committed_by: Duration,
+    ) {
+        let used = self.changeable_mappings(pieces);
+        if !used.is_empty() {
+            let bytes = pieces.iter().map(Bytes::len).sum();
+            self.registry.checks.borrow_mut().earn(bytes);
+            if bytes < BACKLOG_READ_BYTES {
+                source.pacing.set(Pacing::Paused);
+            }
+        }
+        self.check_mappings(&used, committed_by).await;
+    }
+
+    /// Checks the mappings that are due and those in `used`. If one is in doubt, all are loaded
+    /// again before their next use.
+    async fn check_mappings(self: &Rc<Self>, used: &[Watched], committed_by: Duration) {
         let mappings = &self.registry.mappings;
         while mappings.is_checking.get() {
             mappings.checked.wait().await;
         }
         mappings.is_checking.set(true);
-        if self.is_due_mapping_in_doubt().await || self.is_used_mapping_in_doubt(pieces).await {
+        if self.is_due_mapping_in_doubt().await || self.is_any_in_doubt(used, committed_by).await {
             mappings.newest.take();
             mappings.others.take();
-            self.input(mirror::Mirror::forget_mappings);
+            self.input(Mirror::forget_mappings);
         }
         mappings.is_checking.set(false);
         mappings.checked.notify();
@@ -256,29 +319,26 @@ impl Runner {
         self.is_in_doubt(&newest).await || self.is_another_in_doubt(now).await
     }
 
-    async fn is_used_mapping_in_doubt(self: &Rc<Self>, pieces: &[Bytes]) -> bool {
-        let (registry, mappings) = (&self.registry, &self.registry.mappings);
-        let (allowance, cost) = (&registry.uplink_allowance, registry.last_cost.get());
-        allowance
-            .borrow_mut()
-            .earn(pieces.iter().map(Bytes::len).sum());
-        let is_counted = |(_, remote_id): &Watched| !is_content_id(*remote_id);
-        let has_counted = (mappings.newest.borrow().iter())
-            .chain(mappings.others.borrow().iter())
-            .any(is_counted);
-        if !has_counted || !allowance.borrow().covers(cost) || !self.may_use_link() {
-            return false;
+    /// The mappings of the records in `pieces` whose ids the centre could give to another schema.
+    fn changeable_mappings(&self, pieces: &[Bytes]) -> Vec<Watched> {
+        let mappings = &self.registry.mappings;
+        let (newest, others) = (mappings.newest.borrow(), mappings.others.borrow());
+        let mut changeable = (newest.iter().chain(others.iter()))
+            .filter(|(_, remote_id)| !is_content_id(*remote_id))
+            .peekable();
+        if changeable.peek().is_none() {
+            return Vec::new();
         }
         let ids = ids_in(pieces);
-        let is_used = |(wanted, _): &Watched| ids.iter().any(|(_, id)| *id == wanted.id.1);
-        let used: Vec<Watched> = (mappings.newest.borrow().iter())
-            .chain(mappings.others.borrow().iter())
-            .filter(|watched| is_counted(watched) && is_used(watched))
-            .cloned()
-            .collect();
-        for watched in used {
-            let is_due = (allowance.borrow_mut()).take(self.shard().clock().now(), watched.1, cost);
-            if is_due && self.is_in_doubt(&watched).await {
+        let is_used = |(wanted, _): &&Watched| ids.iter().any(|(_, id)| *id == wanted.id.1);
+        changeable.filter(is_used).cloned().collect()
+    }
+
+    async fn is_any_in_doubt(self: &Rc<Self>, used: &[Watched], committed_by: Duration) -> bool {
+        for watched @ (wanted, remote_id) in used {
+            let (now, ids) = (self.shard().clock().now(), (wanted.id.1, *remote_id));
+            let is_covered = (self.registry.checks.borrow()).covers(now, ids, committed_by);
+            if !is_covered && self.is_in_doubt(watched).await {
                 return true;
             }
         }
@@ -314,7 +374,12 @@ impl Runner {
         if clock.now() < mappings.unreachable_until.get() || !self.may_use_link() {
             return None;
         }
+        let start = clock.now();
         let verdict = Box::pin(self.judge_mapping(wanted, remote_id)).await;
+        if verdict == Some(true) {
+            let (ids, bytes) = ((wanted.id.1, remote_id), self.registry.last_bytes.get());
+            self.registry.checks.borrow_mut().confirm(start, ids, bytes);
+        }
         if let Some(holds) = verdict {
             mappings.is_distrusted.update(|was| was || !holds);
             mappings.failures.set(0);
@@ -345,7 +410,11 @@ impl Runner {
     }
 
     /// Whether a mapping may stay in use; `None` if the centre does not say.
-    async fn judge_mapping(self: &Rc<Self>, wanted: &Wanted, remote_id: i32) -> Option<bool> {
+    pub(super) async fn judge_mapping(
+        self: &Rc<Self>,
+        wanted: &Wanted,
+        remote_id: i32,
+    ) -> Option<bool> {
         let Some(local) = schema_service::find(self.shard(), wanted.id.1).await.ok()? else {
             return Some(true);
         };

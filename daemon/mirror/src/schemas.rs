@@ -11,12 +11,13 @@ use bytes::Bytes;
 use config::mirror::MirrorConfig;
 use kafka_lite::order::CollectByInsert;
 use mirror::refusal::Streak;
-use mirror::schema_aliases::ALIAS_MIN;
-use mirror::schema_checks::{CheckAllowance, RequestCost};
+use mirror::schema_aliases::{ALIAS_MIN, original_id};
+use mirror::schema_checks::Checks;
 use mirror::schemas::{Binary, Ids, Part, SchemaOutput, Wanted, ids_in, numeric_keys};
 use mirror::{StateRequest, StateResponse};
 use node::limit_events::Limit;
 use node::shard::Shard;
+use outbound::registry::IdleConnection;
 use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use schema::definition::LOCAL_ID_MIN;
@@ -90,10 +91,12 @@ pub(super) struct Registry {
     lock: OnceCell<Rc<MemoryBudget>>,
     /// When the last useful response arrived.
     responded_at: Cell<Duration>,
-    /// The cost of that request.
-    pub(super) last_cost: Cell<RequestCost>,
-    pub(super) uplink_allowance: RefCell<CheckAllowance>,
-    pub(super) downlink_allowance: RefCell<CheckAllowance>,
+    /// The time that this response took.
+    latency: Cell<Duration>,
+    /// The bytes of its request and itself.
+    pub(super) last_bytes: Cell<u64>,
+    idle: RefCell<IdleConnection>,
+    pub(super) checks: RefCell<Checks>,
     /// Failed registrations: until when none is tried again, and the reason.
     refusals: RefCell<BTreeMap<Wanted, (Streak, Duration, String)>>,
     pub(super) fetches: Fetches,
@@ -106,13 +109,13 @@ pub(super) struct Registry {
 
 impl Registry {
     pub(super) fn new(config: &MirrorConfig) -> Self {
-        let allowance = || RefCell::new(CheckAllowance::new(config.month_bytes_max.is_some()));
         Self {
             lock: OnceCell::new(),
             responded_at: Cell::default(),
-            last_cost: Cell::default(),
-            uplink_allowance: allowance(),
-            downlink_allowance: allowance(),
+            latency: Cell::default(),
+            last_bytes: Cell::default(),
+            idle: RefCell::default(),
+            checks: RefCell::new(Checks::new(config.month_bytes_max)),
             refusals: RefCell::default(),
             fetches: Fetches::default(),
             mappings: Mappings::default(),
@@ -139,6 +142,8 @@ struct Local {
     bundle: Bundle,
     subjects: Vec<String>,
     record_names: Vec<String>,
+    /// For a schema that a downlink has fetched, the subjects of the records that named it.
+    downlink_subjects: Option<Vec<String>>,
 }
 
 const DELETED: &str = "it has been deleted here; register it again";
@@ -167,6 +172,7 @@ impl Local {
             bundle: found.bundle,
             subjects,
             record_names,
+            downlink_subjects: (!found.is_local).then_some(found.subjects),
         }))
     }
 
@@ -275,6 +281,13 @@ impl Runner {
         if clock.now() < until {
             return Err(reason);
         }
+        // A record that returns to the centre that it came from needs no registration.
+        let centre_id = original_id(id).unwrap_or(id);
+        if local.downlink_subjects.is_some()
+            && Box::pin(self.judge_mapping(wanted, centre_id)).await == Some(true)
+        {
+            return Ok(centre_id);
+        }
         let registries = BothRegistries(self, Cell::new(0));
         let uploaded = schema::upload(&registries, id, &usage.destinations(&wanted.target)).await;
         refusals.borrow_mut().remove(wanted);
@@ -308,21 +321,21 @@ impl Runner {
         self: &Rc<Self>,
         source: Option<&Source>,
         read: Result<Vec<Bytes>, String>,
+        committed_by: Duration,
     ) -> Result<(Vec<Bytes>, Binary), String> {
         let (pieces, mut binary) = (read?, Binary::new());
-        let topic = source
-            .filter(|one| !one.key.is_retry())
-            .map(|one| one.partition.topic());
+        let source = source.filter(|source| !source.key.is_retry());
         let covers = |topic: &str| {
             self.config()
                 .schemas
                 .options()
                 .is_some_and(|one| one.covers(topic))
         };
-        let Some(topic) = topic.filter(|topic| covers(topic)) else {
+        let Some(source) = source.filter(|source| covers(source.partition.topic())) else {
             return Ok((pieces, binary));
         };
-        Box::pin(self.check_mappings(&pieces)).await;
+        let topic = source.partition.topic();
+        Box::pin(self.check_read(source, &pieces, committed_by)).await;
         let smallest = self.inspect(|mirror, _| mirror.local_schema_ids().first().copied());
         if smallest.is_some_and(|id| id < LOCAL_ID_MIN) {
             let is_doubtful = |id: &(Part, i32)| {
@@ -373,14 +386,16 @@ impl Runner {
                 .reported
                 .borrow()
                 .contains(&(topic.to_owned(), id));
-        if id.0 == Part::Key && usage.is_foreign() && has_binary {
+        let is_for_values = (local.downlink_subjects.as_ref())
+            .is_some_and(|subjects| !subjects.iter().any(|subject| subject.ends_with("-key")));
+        if id.0 == Part::Key && (is_for_values || usage.is_foreign() && has_binary) {
             binary.append(&mut numeric_keys(pieces, id.1));
         }
         if !binary.is_empty() && remember(&self.registry.reported, topic, id) {
             let Usage { id, part, .. } = usage;
             warn!(
                 mirror = %self.config().name,
-                "the imported schema id {id} is not in subject {topic}-{part}, so binary {part}s \
+                "the schema id {id} is not in subject {topic}-{part}, so binary {part}s \
                  that seem to begin with it are forwarded unchanged"
             );
         }
@@ -414,20 +429,21 @@ impl Runner {
         let helper = helper.map_err(|error| error.to_string())?;
         shared.replace(Some(helper.clone()));
         let (config, start) = (self.config().clone(), self.shard().clock().now());
-        let (response, (sent, received)) = helper
+        let mut idle = self.registry.idle.take();
+        let (response, idle, (sent, received)) = helper
             .run(move || {
                 let meter = outbound::Meter::default();
-                let response = outbound::registry::send(&config, method, &path, &body, &meter);
-                (response, meter.totals())
+                let response =
+                    outbound::registry::send(&config, &mut idle, method, &path, &body, &meter);
+                (response, idle, meter.totals())
             })
             .await;
+        self.registry.idle.replace(idle);
         if response.as_ref().is_ok_and(|one| one.status < 500) {
             let now = self.shard().clock().now();
             self.registry.responded_at.set(now);
-            self.registry.last_cost.set(RequestCost {
-                bytes: sent + received,
-                latency: now.saturating_sub(start),
-            });
+            self.registry.latency.set(now.saturating_sub(start));
+            self.registry.last_bytes.set(sent + received);
         }
         self.input(|mirror, now| mirror.handle_downlink(now, sent, received));
         response.map(|response| (response.status, response.body, sent + received))
@@ -454,7 +470,7 @@ impl Runner {
         loop {
             let (last, latency) = (
                 self.registry.responded_at.get(),
-                self.registry.last_cost.get().latency,
+                self.registry.latency.get(),
             );
             let time =
                 (2 * latency).clamp(MIRROR_SCHEMA_CHECK_TIMEOUT, MIRROR_SCHEMA_CHECK_TIMEOUT_MAX);

@@ -17,6 +17,7 @@ use storage::notify::unless;
 use tracing::warn;
 
 use super::limits::{MIRROR_CLAIM_RETRY, MIRROR_WATCH_PAUSE};
+use super::schema_mappings::Pacing;
 use super::{MirrorService, state};
 
 /// One partition during one leadership. A task that works on it holds a reference.
@@ -28,6 +29,8 @@ pub(super) struct Source {
     pub(super) is_active: Cell<bool>,
     /// Its mirror has stopped.
     pub(super) stop: Step,
+    /// Whether the next read waits for a check of its schema ids.
+    pub(super) pacing: Cell<Pacing>,
 }
 
 /// The sources of one state machine.
@@ -109,6 +112,7 @@ impl Sources {
             leadership: partition.leadership()?,
             is_active: Cell::new(false),
             stop: Step::default(),
+            pacing: Cell::default(),
         });
         self.0.borrow_mut().insert(key, Rc::clone(&source));
         Some(source)

@@ -194,7 +194,7 @@ async fn handle(shard: &Rc<Shard>, store: &Rc<Store>, payload: &[u8]) -> Result<
             };
             encode(&store.read(find).await??)
         }
-        Request::LocalIds => encode(&store.read(Index::local_ids).await?),
+        Request::LocalIds => encode(&store.read(Index::all_ids).await?),
         Request::Ids(subject) => encode(&store.read(|index| index.ids(&subject)).await?),
     }
 }
@@ -319,8 +319,8 @@ pub(crate) async fn ids(shard: &Rc<Shard>, subject: &str) -> Result<Vec<i32>, Er
     Ok(ids.unwrap_or_default())
 }
 
-/// The ids that were issued or imported here, with all whose registration was acknowledged before
-/// the call.
+/// The ids that were issued or imported here or fetched from a centre, with all whose registration
+/// was acknowledged before the call.
 ///
 /// # Errors
 /// As [`find`].
