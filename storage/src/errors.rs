@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use crate::disk::{DiskError, Shortage};
+use crate::disk::{DiskError, Operation, Shortage};
 use crate::error::Corrupt;
 
 /// Why an engine does not open.
@@ -84,7 +84,7 @@ impl OpenError {
         match self {
             Self::Damaged(_) | Self::CheckpointMissing { .. } | Self::JournalMissing { .. } => true,
             Self::Disk(DiskError::Io {
-                operation: "read",
+                operation: Operation::Read,
                 path,
                 ..
             }) => path.starts_with("journal/"),

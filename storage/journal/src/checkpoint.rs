@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, OpenMode};
+use crate::disk::{Disk, DiskError, OpenMode, Operation};
 use crate::error::Corrupt;
 use crate::journal::format::Reader;
 use crate::limits;
@@ -305,8 +305,9 @@ pub(crate) fn encode_file(
     value: &impl Framed,
 ) -> Result<AlignedBuffer, DiskError> {
     framed(magic, value).map_err(|error| DiskError::Io {
-        operation: "encode",
+        operation: Operation::Other("encode"),
         path: path.to_owned(),
+        code: None,
         reason: error.to_string(),
     })
 }

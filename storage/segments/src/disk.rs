@@ -66,29 +66,62 @@ pub enum DiskError {
     Full {
         /// What has run out.
         shortage: Shortage,
-        /// Operation that failed, as a verb.
-        operation: &'static str,
+        /// Operation that failed.
+        operation: Operation,
         /// File, relative to the data directory.
         path: String,
     },
     /// The file does not exist.
     #[error("no such file ({operation} {path})")]
     NotFound {
-        /// Operation that failed, as a verb.
-        operation: &'static str,
+        /// Operation that failed.
+        operation: Operation,
         /// File, relative to the data directory.
         path: String,
     },
     /// Any other failure of the machine.
     #[error("{operation} {path}: {reason}")]
     Io {
-        /// Operation that failed, as a verb.
-        operation: &'static str,
+        /// Operation that failed.
+        operation: Operation,
         /// File, relative to the data directory.
         path: String,
+        /// The error number, if the operating system has reported the failure.
+        code: Option<i32>,
         /// The operating system's words.
         reason: String,
     },
+}
+
+/// The operation of a [`DiskError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Opening or creating a file.
+    Open,
+    /// Reading from an open file.
+    Read,
+    /// Writing to an open file.
+    Write,
+    /// An operation on which no decision depends, with its verb for the message.
+    Other(&'static str),
+}
+
+impl Operation {
+    /// The word for this operation in a message.
+    pub const fn verb(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Other(verb) => verb,
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.verb())
+    }
 }
 
 /// What has run out where nothing more can be written.

@@ -4,8 +4,11 @@
 
 use thiserror::Error;
 
-use crate::disk::DiskError;
+use crate::disk::{DiskError, Operation};
 use crate::segment::SegmentError;
+
+/// EIO, EBADMSG and EUCLEAN: the inode is unreadable or corrupt.
+const BAD_INODE_CODES: [i32; 3] = [5, 74, 117];
 
 /// Bytes on the disk are not what was written. The log steps over them, or halts until an operator
 /// or a peer repairs it.
@@ -31,14 +34,15 @@ impl DiskError {
             Self::Io {
                 operation,
                 path,
+                code,
                 reason,
             } => {
-                // EIO, EBADMSG and EUCLEAN: the inode is unreadable or corrupt.
-                let codes = ["(os error 5)", "(os error 74)", "(os error 117)"];
-                let is_bad_inode =
-                    *operation == "open" && codes.iter().any(|code| reason.ends_with(code));
-                (operation.starts_with("read") || is_bad_inode)
-                    .then_some((path, reason.as_str()))?
+                let is_damage = match operation {
+                    Operation::Read => true,
+                    Operation::Open => code.is_some_and(|code| BAD_INODE_CODES.contains(&code)),
+                    Operation::Write | Operation::Other(_) => false,
+                };
+                is_damage.then_some((path, reason.as_str()))?
             }
             Self::Full { .. } => return None,
         };
@@ -58,6 +62,34 @@ impl SegmentError {
             Self::Corrupt(damage) => Some(damage.clone()),
             Self::Poisoned { .. } | Self::Replaced | Self::NoRoom { .. } | Self::Refused { .. } => {
                 None
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DiskError, Operation};
+
+    #[test]
+    fn damage_depends_on_the_operation_and_the_code_alone() {
+        for (operation, code, is_damage) in [
+            (Operation::Read, None, true),
+            (Operation::Open, Some(5), true),
+            (Operation::Open, Some(117), true),
+            (Operation::Open, Some(13), false),
+            (Operation::Open, None, false),
+            (Operation::Write, Some(5), false),
+            (Operation::Other("read ahead"), Some(5), false),
+        ] {
+            for reason in ["Input/output error (os error 5)", "reworded"] {
+                let error = DiskError::Io {
+                    operation,
+                    path: "a".to_owned(),
+                    code,
+                    reason: reason.to_owned(),
+                };
+                assert_eq!(error.damage().is_some(), is_damage, "{error:?}");
             }
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::Checkpoint;
-use crate::disk::{Clock, Disk, DiskError, OpenMode};
+use crate::disk::{Clock, Disk, DiskError, OpenMode, Operation};
 use crate::engine::{Engine, EngineState};
 use crate::journal::head::{CheckpointId, Head, LogEnd, LogSummary, Summary, head_path};
 use crate::limits;
@@ -126,8 +126,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
         let path = || head_path(self.options.shard);
         let buffer = head.encode(buffer).map_err(|error| DiskError::Io {
-            operation: "encode",
+            operation: Operation::Other("encode"),
             path: path(),
+            code: None,
             reason: error.to_string(),
         })?;
         // After a failure the file is gone from here, and the next attempt makes a new one.

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::disk::{Clock, Disk, DiskError, Shortage};
+use crate::disk::{Clock, Disk, DiskError, Operation, Shortage};
 use crate::engine::EngineState;
 use crate::error::Corrupt;
 use crate::errors::AppendError;
@@ -436,8 +436,9 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             SegmentError::Poisoned { file }
             | SegmentError::NoRoom { file, .. }
             | SegmentError::Refused { file, .. } => AppendError::Poisoned(DiskError::Io {
-                operation: "append",
+                operation: Operation::Other("append"),
                 path: file,
+                code: None,
                 reason: "the segment rejected the append".to_owned(),
             }),
         };

@@ -15,7 +15,7 @@ use crate::compaction::{
     AbortedTransaction, CompactionFigures, CompactionJob, CompactionPlan, CompactionRules, Pace,
     SegmentSwitch, SwitchRecord, compact_log, remove_unfinished,
 };
-use crate::disk::{Clock, Disk, DiskError};
+use crate::disk::{Clock, Disk, DiskError, Operation};
 use crate::errors::{AppendError, ChangeError, ReadError};
 use crate::journal::format::JournalEntry;
 use crate::limits::COMPACTION_ABORTED_MAX;
@@ -185,8 +185,9 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
 fn halfway(error: &SegmentError) -> AppendError {
     AppendError::Poisoned(DiskError::Io {
-        operation: "replace segments",
+        operation: Operation::Other("replace segments"),
         path: "with compacted ones".to_owned(),
+        code: None,
         reason: error.to_string(),
     })
 }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, BatchView};
 
 use crate::checkpoint::{Checkpoint, ReplicaState};
-use crate::disk::{Clock, Disk, DiskError};
+use crate::disk::{Clock, Disk, DiskError, Operation};
 use crate::engine::log_checkpoint;
 use crate::error::Corrupt;
 use crate::errors::{AppendError, ChangeError};
@@ -151,7 +151,7 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 // These come before the rename, so a damaged checkpoint need not confirm them.
                 let is_unchanged = matches!(
                     &error,
-                    DiskError::Full { operation: "open" | "write", path, .. }
+                    DiskError::Full { operation: Operation::Open | Operation::Write, path, .. }
                         if path.ends_with(".new") || path.ends_with(".tmp")
                 );
                 let error = ChangeError::Disk(error);

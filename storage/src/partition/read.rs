@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::disk::{Clock, Disk, DiskError};
+use crate::disk::{Clock, Disk, DiskError, Operation};
 use crate::error::Corrupt;
 use crate::errors::{AppendError, ReadError};
 use crate::limits;
@@ -420,8 +420,9 @@ pub(super) fn missing_segment(path: String) -> SegmentError {
 
 fn refused(path: String) -> DiskError {
     DiskError::Io {
-        operation: "read",
+        operation: Operation::Read,
         path,
+        code: None,
         reason: "the segment is unavailable".to_owned(),
     }
 }

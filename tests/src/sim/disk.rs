@@ -22,7 +22,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{Clock, DirectoryEntry, Disk, DiskError, OpenMode, Resize, Returned, Shortage};
+use storage::disk::{
+    Clock, DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned, Shortage,
+};
 
 use self::medium::{Inode, NameChange, What, World, change_name, settle, settle_names};
 use self::model::Request;
@@ -308,14 +310,14 @@ impl SimDisk {
     }
 }
 
-fn not_found(operation: &'static str, path: &str) -> DiskError {
+fn not_found(operation: Operation, path: &str) -> DiskError {
     DiskError::NotFound {
         operation,
         path: path.to_owned(),
     }
 }
 
-fn full(operation: &'static str, path: &str) -> DiskError {
+fn full(operation: Operation, path: &str) -> DiskError {
     DiskError::Full {
         shortage: Shortage::Device,
         operation,
@@ -323,10 +325,11 @@ fn full(operation: &'static str, path: &str) -> DiskError {
     }
 }
 
-fn failed(operation: &'static str, path: &str) -> DiskError {
+fn failed(operation: Operation, path: &str) -> DiskError {
     DiskError::Io {
         operation,
         path: path.to_owned(),
+        code: None,
         reason: "injected failure".to_owned(),
     }
 }
@@ -361,7 +364,10 @@ impl SimDisk {
         self.start();
         if strikes(&mut self.world.borrow_mut().faults.fail_name) {
             self.world.borrow_mut().counts.failures += 1;
-            return Err(failed("change names", &format!("{change:?}")));
+            return Err(failed(
+                Operation::Other("change names"),
+                &format!("{change:?}"),
+            ));
         }
         let number = self.world.borrow_mut().begin_name_change(change.clone());
         self.take_time(0, false).await;
@@ -396,7 +402,7 @@ impl Disk for SimDisk {
         let known = self.world.borrow().names.get(path).copied();
         let inode = match known {
             Some(inode) => inode,
-            None if !mode.create => return Err(not_found("open", path)),
+            None if !mode.create => return Err(not_found(Operation::Open, path)),
             None => {
                 let inode = {
                     let mut world = self.world.borrow_mut();
@@ -442,10 +448,10 @@ impl Disk for SimDisk {
         buffer.clear();
         if is_failed || world.unreadable.contains(&file.inode) {
             world.counts.failures += 1;
-            return (Err(failed("read", &file.path)), buffer);
+            return (Err(failed(Operation::Read, &file.path)), buffer);
         }
         let Some(inode) = world.inodes.get(&file.inode) else {
-            return (Err(not_found("read", &file.path)), buffer);
+            return (Err(not_found(Operation::Read, &file.path)), buffer);
         };
         let from = memory_length(position).min(inode.seen.len());
         let to = (from + memory_length(u64::from(length_bytes))).min(inode.seen.len());
@@ -456,7 +462,7 @@ impl Disk for SimDisk {
                 .next()
                 .is_some()
         {
-            return (Err(failed("read", &file.path)), buffer);
+            return (Err(failed(Operation::Read, &file.path)), buffer);
         }
         buffer.extend_from_slice(inode.seen.get(from..to).unwrap_or_default());
         let count = u32::try_from(to - from).unwrap_or(u32::MAX);
@@ -498,10 +504,10 @@ impl Disk for SimDisk {
         };
         self.serve(request).await;
         if is_full {
-            return (Err(full("write", &file.path)), buffer);
+            return (Err(full(Operation::Write, &file.path)), buffer);
         }
         if fails {
-            return (Err(failed("write", &file.path)), buffer);
+            return (Err(failed(Operation::Write, &file.path)), buffer);
         }
         let mut world = self.world.borrow_mut();
         let written = blocks(file, position, position + buffer.len());
@@ -543,7 +549,7 @@ impl Disk for SimDisk {
             // again.
             inode.forget(|change| covered.contains(&change.number));
             world.counts.failures += 1;
-            return Err(failed("sync", &file.path));
+            return Err(failed(Operation::Other("sync"), &file.path));
         }
         inode.make_safe(|change| covered.contains(&change.number));
         world.counts.flushes += 1;
@@ -563,7 +569,7 @@ impl Disk for SimDisk {
                 .borrow()
                 .is_over_capacity(file.inode, memory_length(length))
         {
-            return Err(full("reserve", &file.path));
+            return Err(full(Operation::Other("reserve"), &file.path));
         }
         let number = self.world.borrow_mut().begin_change(file.inode, what);
         self.take_time(0, false).await;
@@ -583,7 +589,7 @@ impl Disk for SimDisk {
             .keys()
             .any(|name| name == from || name.starts_with(&prefix));
         if !exists {
-            return Err(not_found("rename", from));
+            return Err(not_found(Operation::Other("rename"), from));
         }
         self.rename_durably(NameChange::Rename {
             from: from.to_owned(),
@@ -600,7 +606,7 @@ impl Disk for SimDisk {
             (world.names.contains_key(path), is_directory)
         };
         if is_directory {
-            return Err(failed("remove", path));
+            return Err(failed(Operation::Other("remove"), path));
         }
         if !is_file {
             // Directories exist by their files only: an empty one is already gone.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::{AbortedTransaction, batch_headers, without_aborted};
 use runtime::task;
+use storage::disk::Operation;
 use storage::lost::placeholder;
 use storage::{DiskError, LogRead, ReadError, join_parts};
 
@@ -236,8 +237,9 @@ impl Partition {
 
     fn download_error(&self, reason: &dyn std::fmt::Display) -> ReadError {
         ReadError::Disk(DiskError::Io {
-            operation: "download",
+            operation: Operation::Other("download"),
             path: format!("{self:?}"),
+            code: None,
             reason: reason.to_string(),
         })
     }

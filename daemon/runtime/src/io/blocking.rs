@@ -21,7 +21,7 @@ use kafka_lite::order::StableSort;
 use rustix::fs::{FallocateFlags, FlockOperation, OFlags, fallocate, flock};
 use rustix::io::Errno;
 use storage::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
-use storage::disk::{DirectoryEntry, DiskError, OpenMode, Resize, Shortage};
+use storage::disk::{DirectoryEntry, DiskError, OpenMode, Operation, Resize, Shortage};
 
 use crate::limits::{EARLIER_WRITERS_PAUSE, EARLIER_WRITERS_TIMEOUT};
 
@@ -35,7 +35,7 @@ const FILE_MODE: u32 = 0o600;
 const ZEROS_BYTES: usize = 64 * 1024;
 
 /// Words for an error of the system.
-pub fn disk_error(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
+pub fn disk_error(operation: Operation, path: &str, error: &io::Error) -> DiskError {
     let path = path.to_owned();
     let kind = error.kind();
     let code = error.raw_os_error().map(Errno::from_raw_os_error);
@@ -58,6 +58,7 @@ pub fn disk_error(operation: &'static str, path: &str, error: &io::Error) -> Dis
     DiskError::Io {
         operation,
         path,
+        code: error.raw_os_error(),
         reason: error.to_string(),
     }
 }

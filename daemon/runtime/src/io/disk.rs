@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use rustix::fs::OFlags;
 use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{DirectoryEntry, Disk, DiskError, OpenMode, Resize, Returned};
+use storage::disk::{DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned};
 
 use super::blocking::{self, disk_error, offset_of};
 use super::disk_ring::RingFile;
@@ -187,7 +187,8 @@ impl FileDisk {
     /// # Errors
     /// What the system says.
     pub async fn space(&self) -> Result<(u64, u64), DiskError> {
-        self.call("measure", ".", blocking::space).await
+        self.call(Operation::Other("measure"), ".", blocking::space)
+            .await
     }
 
     /// Whether `path` leads to the directory of this disk; see [`blocking::leads_to`].
@@ -196,7 +197,7 @@ impl FileDisk {
     /// What the system says.
     pub async fn is_at(&self, path: PathBuf) -> Result<bool, DiskError> {
         let look = move |root: &Path| blocking::leads_to(&path, root);
-        self.call("stat", ".", look).await
+        self.call(Operation::Other("stat"), ".", look).await
     }
 
     /// When a file was last written, ms since 1970, rounded up to a second.
@@ -206,7 +207,10 @@ impl FileDisk {
     pub async fn modified_ms(&self, path: &str) -> Result<i64, DiskError> {
         let file = PathBuf::from(path);
         let look = move |root: &Path| root.join(file).metadata();
-        let seconds = self.call("stat", path, look).await?.mtime();
+        let seconds = self
+            .call(Operation::Other("stat"), path, look)
+            .await?
+            .mtime();
         Ok(seconds.saturating_add(1).saturating_mul(1_000))
     }
 
@@ -229,7 +233,7 @@ impl FileDisk {
     /// Runs a blocking system call on the helper.
     async fn call<T: Send + 'static>(
         &self,
-        operation: &'static str,
+        operation: Operation,
         path: &str,
         call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, DiskError> {
@@ -241,7 +245,7 @@ impl FileDisk {
     /// The same for a call that changes names and lists the directories in which it did.
     async fn change_names<T: Send + 'static>(
         &self,
-        operation: &'static str,
+        operation: Operation,
         path: &str,
         call: impl FnOnce(&Path, &mut Vec<File>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, DiskError> {
@@ -277,7 +281,7 @@ impl FileDisk {
             result = self.sync_data(file).await;
         }
         (
-            result.map_err(|error| disk_error("write", &file.path, &error)),
+            result.map_err(|error| disk_error(Operation::Write, &file.path, &error)),
             buffer,
         )
     }
@@ -312,7 +316,8 @@ impl Disk for FileDisk {
 
     async fn raise_format(&self) -> Result<(), DiskError> {
         if !self.is_format_raised() {
-            self.call("write", "sluice.meta", raise_format).await?;
+            self.call(Operation::Write, "sluice.meta", raise_format)
+                .await?;
             self.inner.is_format_raised.set(true);
         }
         Ok(())
@@ -330,12 +335,14 @@ impl Disk for FileDisk {
         };
         // What is there already does not wait for names that others change.
         let file = if mode.create {
-            self.change_names("open", path, open).await?
+            self.change_names(Operation::Open, path, open).await?
         } else {
             loop {
                 let open = open.clone();
                 match self
-                    .call("open", path, move |root| open(root, &mut Vec::new()))
+                    .call(Operation::Open, path, move |root| {
+                        open(root, &mut Vec::new())
+                    })
                     .await
                 {
                     Err(error) if self.wait_for_retry(&error).await => {}
@@ -345,7 +352,7 @@ impl Disk for FileDisk {
         };
         let data = match self.inner.driver {
             FileDriver::Ring => FileData::Ring(
-                RingFile::new(file).map_err(|error| disk_error("open", path, &error))?,
+                RingFile::new(file).map_err(|error| disk_error(Operation::Open, path, &error))?,
             ),
             FileDriver::Thread => FileData::Thread(ThreadFile::new(file)),
         };
@@ -384,7 +391,7 @@ impl Disk for FileDisk {
                 }
             };
             buffer = returned;
-            match result.map_err(|error| disk_error("read", &file.path, &error)) {
+            match result.map_err(|error| disk_error(Operation::Read, &file.path, &error)) {
                 Err(error) if self.wait_for_retry(&error).await => {}
                 result => break result,
             }
@@ -400,7 +407,7 @@ impl Disk for FileDisk {
 
     async fn write(&self, file: &DiskFile, position: u64, buffer: AlignedBuffer) -> Returned<()> {
         if file.inner.poisoned.get() {
-            return (Err(poisoned("write", &file.inner.path)), buffer);
+            return (Err(poisoned(Operation::Write, &file.inner.path)), buffer);
         }
         let started = Instant::now();
         let (result, buffer) = self.write_data(file, position, buffer).await;
@@ -417,14 +424,16 @@ impl Disk for FileDisk {
     async fn sync(&self, file: &DiskFile) -> Result<(), DiskError> {
         let file = &file.inner;
         if file.poisoned.get() {
-            return Err(poisoned("sync", &file.path));
+            return Err(poisoned(Operation::Other("sync"), &file.path));
         }
         let started = Instant::now();
         let synced = self.sync_data(file).await;
         file.page_free_bytes.set(0);
         self.inner.counters.count_metadata();
         self.inner.counters.sync_seconds.record(started.elapsed());
-        self.counted(synced.map_err(|error| disk_error("sync", &file.path, &error)))
+        self.counted(
+            synced.map_err(|error| disk_error(Operation::Other("sync"), &file.path, &error)),
+        )
     }
 
     async fn resize(&self, file: &DiskFile, how: Resize) -> Result<(), DiskError> {
@@ -433,8 +442,9 @@ impl Disk for FileDisk {
             FileData::Ring(data) => data.duplicate(),
             FileData::Thread(data) => data.duplicate(),
         };
-        let duplicate = duplicate.map_err(|error| disk_error("resize", &file.path, &error))?;
-        self.call("resize", &file.path, move |_root| {
+        let duplicate = duplicate
+            .map_err(|error| disk_error(Operation::Other("resize"), &file.path, &error))?;
+        self.call(Operation::Other("resize"), &file.path, move |_root| {
             blocking::resize(&duplicate, how)
         })
         .await
@@ -442,7 +452,7 @@ impl Disk for FileDisk {
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let (source, target) = (from.to_owned(), to.to_owned());
-        self.change_names("rename", from, move |root, changed| {
+        self.change_names(Operation::Other("rename"), from, move |root, changed| {
             blocking::rename(root, &source, &target, changed)
         })
         .await
@@ -450,7 +460,7 @@ impl Disk for FileDisk {
 
     async fn remove(&self, path: &str) -> Result<(), DiskError> {
         let name = path.to_owned();
-        self.change_names("remove", path, move |root, changed| {
+        self.change_names(Operation::Other("remove"), path, move |root, changed| {
             blocking::remove(root, &name, changed)
         })
         .await
@@ -458,8 +468,10 @@ impl Disk for FileDisk {
 
     async fn list(&self, directory: &str) -> Result<Vec<DirectoryEntry>, DiskError> {
         let name = directory.to_owned();
-        self.call("list", directory, move |root| blocking::list(root, &name))
-            .await
+        self.call(Operation::Other("list"), directory, move |root| {
+            blocking::list(root, &name)
+        })
+        .await
     }
 }
 
@@ -503,10 +515,11 @@ impl DiskCounters {
     }
 }
 
-fn poisoned(operation: &'static str, path: &str) -> DiskError {
+fn poisoned(operation: Operation, path: &str) -> DiskError {
     DiskError::Io {
         operation,
         path: path.to_owned(),
+        code: None,
         reason: "an earlier flush of this file failed; its content is unknown".to_owned(),
     }
 }

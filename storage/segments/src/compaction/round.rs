@@ -20,7 +20,7 @@ use super::plan::{CompactionPlan, CompactionRules};
 use super::stream::BatchStream;
 use super::swap::{SegmentSwitch, switch};
 use super::writer::CleanedWriter;
-use crate::disk::{Clock, Disk, DiskError, Shortage};
+use crate::disk::{Clock, Disk, DiskError, Operation, Shortage};
 use crate::retention::WallClock;
 use crate::segment::{ClosedSegment, FileKind, SegmentError, SegmentStore, file_path};
 
@@ -252,7 +252,7 @@ impl<D: Disk> Group<'_, D> {
             let path = file_path(self.directory, first.base_offset, FileKind::Cleaned);
             return Err(DiskError::Full {
                 shortage: Shortage::AboveReserve,
-                operation: "compact",
+                operation: Operation::Other("compact"),
                 path,
             }
             .into());

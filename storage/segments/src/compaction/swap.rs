@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 use super::Pace;
 use super::writer::Cleaned;
-use crate::disk::{Clock, Disk, DiskError};
+use crate::disk::{Clock, Disk, DiskError, Operation};
 use crate::limits::{DISK_FULL_PAUSE, SWITCH_TRIES_MAX};
 use crate::segment::{
     ClosedSegment, FileKind, SegmentError, SegmentStore, file_path, note_all_batches,
@@ -191,8 +191,9 @@ async fn finish_swap<D: Disk>(
     let disk = store.disk();
     let swap_path = file_path(directory, base, FileKind::Swap);
     let size = u32::try_from(length).map_err(|_| DiskError::Io {
-        operation: "recover",
+        operation: Operation::Other("recover"),
         path: swap_path,
+        code: None,
         reason: format!("{length} bytes exceed the maximum segment size"),
     })?;
     let end = note_all_batches(store, directory, base, FileKind::Swap, size).await?;

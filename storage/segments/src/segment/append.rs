@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use kafka_lite::record_batch::{BatchHeader, field};
 
-use crate::disk::{Disk, DiskError, Resize};
+use crate::disk::{Disk, DiskError, Operation, Resize};
 use crate::limits::{
     FLUSH_EQUIVALENT_BYTES, PREALLOCATION_BYTES_MAX, PREALLOCATION_BYTES_MIN, SEGMENT_BLOCK_BYTES,
     SEGMENT_BYTES_MAX,
@@ -217,7 +217,7 @@ impl<D: Disk> Segment<D> {
         if !is_taken {
             return Err(DiskError::Full {
                 shortage: budget.shortage(bytes),
-                operation: "reserve",
+                operation: Operation::Other("reserve"),
                 path: self.path(),
             });
         }

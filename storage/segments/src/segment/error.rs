@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use crate::disk::DiskError;
+use crate::disk::{DiskError, Operation};
 use crate::error::Corrupt;
 
 /// Why an operation on a segment failed.
@@ -51,9 +51,10 @@ impl SegmentError {
     /// goes to other blocks.
     pub fn unreadable_as_corrupt(self, is_replaceable: bool) -> Self {
         if let Self::Disk(DiskError::Io {
-            operation: "read",
+            operation: Operation::Read,
             path,
             reason,
+            ..
         }) = &self
             && is_replaceable
         {

@@ -14,7 +14,7 @@ use kafka_lite::record_batch::BatchHeader;
 use crate::aligned_buffer::AlignedBuffer;
 use crate::block::{BLOCK_BYTES, BlockIndex, BlockWriter};
 use crate::compaction::BatchStream;
-use crate::disk::{Disk, DiskError, OpenMode, Resize, Shortage};
+use crate::disk::{Disk, DiskError, OpenMode, Operation, Resize, Shortage};
 use crate::index::SegmentIndex;
 use crate::limits::{
     PACKED_BATCH_BYTES_MAX, PACKED_INDEX_INTERVAL_BYTES, SCAN_WINDOW_BYTES, SEGMENT_BLOCK_BYTES,
@@ -103,8 +103,9 @@ impl<'a, D: Disk> Packer<'a, D> {
     fn finish_block(&mut self) -> Result<(), DiskError> {
         let entry = self.writer.finish(&mut self.pending);
         self.blocks.push(entry.map_err(|error| DiskError::Io {
-            operation: "pack",
+            operation: Operation::Other("pack"),
             path: "a segment".to_owned(),
+            code: None,
             reason: error.to_string(),
         })?);
         Ok(())
@@ -135,8 +136,9 @@ impl<'a, D: Disk> Packer<'a, D> {
             Err(error) => error.to_string(),
         };
         Err(SegmentError::Disk(DiskError::Io {
-            operation: "verify",
+            operation: Operation::Other("verify"),
             path: output.path(),
+            code: None,
             reason,
         }))
     }
@@ -197,7 +199,7 @@ impl<D: Disk> NewFile<D> {
         if !self.store.budget().take_scratch(bytes.len() as u64, true) {
             return Err(DiskError::Full {
                 shortage: Shortage::Device,
-                operation: "write",
+                operation: Operation::Write,
                 path: self.path(),
             });
         }

@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, Operation};
 use crate::limits::{PART_BYTES_BESIDE_SMALL, PARTS_AT_ONCE, SEGMENT_BLOCK_BYTES};
 use crate::notify::run_all;
 use crate::segment::{Durability, Segment};
@@ -133,9 +133,10 @@ impl<D: Disk> Segment<D> {
             .get(..length)
             .map(<[u8]>::to_vec)
             .ok_or_else(|| DiskError::Io {
-                operation: "read the last block of",
+                operation: Operation::Read,
                 path: self.path(),
-                reason: format!("{got} bytes where {length} were written"),
+                code: None,
+                reason: format!("the last block has {got} bytes where {length} were written"),
             })
     }
 }

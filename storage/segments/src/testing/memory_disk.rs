@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{DirectoryEntry, Disk, DiskError, OpenMode, Resize, Returned, Shortage};
+use crate::disk::{
+    DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned, Shortage,
+};
 
 #[derive(Debug, Default)]
 struct Content {
@@ -197,19 +199,24 @@ impl MemoryDisk {
         self.files.borrow().keys().cloned().collect()
     }
 
-    fn begin_change(&self, operation: &'static str, path: &str) -> Result<(), DiskError> {
+    fn begin_change(&self, operation: Operation, path: &str) -> Result<(), DiskError> {
         match self.operations_left.get() {
             Some(0) => {
                 return Err(DiskError::Io {
                     operation,
                     path: path.to_owned(),
+                    code: None,
                     reason: "stopped by the test".to_owned(),
                 });
             }
             Some(left) => self.operations_left.set(Some(left - 1)),
             None => {}
         }
-        match self.refused.get().filter(|(name, _)| *name == operation) {
+        match self
+            .refused
+            .get()
+            .filter(|(name, _)| *name == operation.verb())
+        {
             Some((_, 0)) => {
                 self.refused.set(None);
                 return Err(DiskError::Full {
@@ -227,7 +234,7 @@ impl MemoryDisk {
 
     fn check_room(
         &self,
-        operation: &'static str,
+        operation: Operation,
         path: &str,
         more_bytes: usize,
     ) -> Result<(), DiskError> {
@@ -273,7 +280,7 @@ impl Disk for MemoryDisk {
 
     async fn raise_format(&self) -> Result<(), DiskError> {
         if !self.is_format_raised() {
-            self.begin_change("raise the format", ".")?;
+            self.begin_change(Operation::Other("raise the format"), ".")?;
             self.is_format_raised.set(true);
         }
         Ok(())
@@ -284,11 +291,11 @@ impl Disk for MemoryDisk {
         if missing {
             if !mode.create {
                 return Err(DiskError::NotFound {
-                    operation: "open",
+                    operation: Operation::Open,
                     path: path.to_owned(),
                 });
             }
-            self.begin_change("open", path)?;
+            self.begin_change(Operation::Open, path)?;
             self.set_content(path, &[]);
         }
         let content = self.files.borrow().get(path).cloned().unwrap();
@@ -316,11 +323,13 @@ impl Disk for MemoryDisk {
             && bad.start < position + u64::from(length_bytes)
             && position < bad.end
         {
-            let (operation, path, reason) = ("read", file.path.clone(), "bad block".to_owned());
+            let (operation, path, reason) =
+                (Operation::Read, file.path.clone(), "bad block".to_owned());
             return (
                 Err(DiskError::Io {
                     operation,
                     path,
+                    code: None,
                     reason,
                 }),
                 buffer,
@@ -349,12 +358,12 @@ impl Disk for MemoryDisk {
             assert_eq!(buffer.len() as u64 % block, 0, "aligned length");
         }
         self.wait_while_held(&file.path).await;
-        if let Err(error) = self.begin_change("write", &file.path) {
+        if let Err(error) = self.begin_change(Operation::Write, &file.path) {
             return (Err(error), buffer);
         }
         let end = to_len(position) + buffer.len();
         let more = end.saturating_sub(file.content.borrow().current.len());
-        if let Err(error) = self.check_room("write", &file.path, more) {
+        if let Err(error) = self.check_room(Operation::Write, &file.path, more) {
             return (Err(error), buffer);
         }
         let mut content = file.content.borrow_mut();
@@ -366,11 +375,12 @@ impl Disk for MemoryDisk {
     }
 
     async fn sync(&self, file: &MemoryFile) -> Result<(), DiskError> {
-        self.begin_change("sync", &file.path)?;
+        self.begin_change(Operation::Other("sync"), &file.path)?;
         if self.fail_next_sync.replace(false) {
             return Err(DiskError::Io {
-                operation: "sync",
+                operation: Operation::Other("sync"),
                 path: file.path.clone(),
+                code: None,
                 reason: "told to fail".to_owned(),
             });
         }
@@ -380,22 +390,26 @@ impl Disk for MemoryDisk {
     }
 
     async fn resize(&self, file: &MemoryFile, how: Resize) -> Result<(), DiskError> {
-        self.begin_change("resize", &file.path)?;
+        self.begin_change(Operation::Other("resize"), &file.path)?;
         let length = file.content.borrow().current.len();
         let target = match how {
             Resize::SetLength(bytes) => to_len(bytes),
             Resize::Reserve(bytes) => to_len(bytes).max(length),
         };
-        self.check_room("resize", &file.path, target.saturating_sub(length))?;
+        self.check_room(
+            Operation::Other("resize"),
+            &file.path,
+            target.saturating_sub(length),
+        )?;
         file.content.borrow_mut().current.resize(target, 0);
         Ok(())
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.begin_change("rename", from)?;
+        self.begin_change(Operation::Other("rename"), from)?;
         let mut files = self.files.borrow_mut();
         let content = files.remove(from).ok_or_else(|| DiskError::NotFound {
-            operation: "rename",
+            operation: Operation::Other("rename"),
             path: from.to_owned(),
         })?;
         files.insert(to.to_owned(), content);
@@ -404,13 +418,13 @@ impl Disk for MemoryDisk {
 
     async fn remove(&self, path: &str) -> Result<(), DiskError> {
         self.wait_while_held(path).await;
-        self.begin_change("remove", path)?;
+        self.begin_change(Operation::Other("remove"), path)?;
         self.files
             .borrow_mut()
             .remove(path)
             .map(|_| ())
             .ok_or_else(|| DiskError::NotFound {
-                operation: "remove",
+                operation: Operation::Other("remove"),
                 path: path.to_owned(),
             })
     }

@@ -1,7 +1,7 @@
 //! The disk keeps what it promised and loses the rest.
 
 use storage::aligned_buffer::AlignedBuffer;
-use storage::disk::{Disk, DiskError, OpenMode, Resize};
+use storage::disk::{Disk, DiskError, OpenMode, Operation, Resize};
 
 use super::{Faults, LOSSES, Loss, SimDisk};
 use crate::sim::executor::Executor;
@@ -110,14 +110,14 @@ fn a_failed_sync_forgets_the_write_and_a_full_disk_says_full() {
     assert!(matches!(
         sync,
         Err(DiskError::Io {
-            operation: "sync",
+            operation: Operation::Other("sync"),
             ..
         })
     ));
     assert!(matches!(
         write,
         Err(DiskError::Full {
-            operation: "write",
+            operation: Operation::Write,
             ..
         })
     ));
