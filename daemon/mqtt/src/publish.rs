@@ -30,7 +30,6 @@ use node::ingest::{is_name_transformed, judges_records};
 use node::partition::AppendFault;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
-use storage::AppendError;
 use tracing::warn;
 
 use super::batcher::Member;
@@ -426,23 +425,10 @@ pub fn retaining(
 
 /// Whether a batch whose append failed may be in the log after all.
 pub(super) fn outcome_of(fault: &AppendFault) -> Outcome {
-    let may_be_written = matches!(
-        fault.error,
-        ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower
-    );
-    let is_disk_full = fault.message == Some(AppendError::DiskFull.to_string());
-    match is_uncommitted(fault) || (may_be_written && !is_disk_full) {
+    match fault.is_unknown {
         true => Outcome::Unknown,
         false => Outcome::Absent,
     }
-}
-
-/// The batch is in the leader's log and may still be committed.
-fn is_uncommitted(fault: &AppendFault) -> bool {
-    matches!(
-        fault.error,
-        ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend
-    )
 }
 
 /// Whether a schema or a transform on ingest has refused a message that it would refuse again.
@@ -474,8 +460,13 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
     if !is_too_large && !is_of_transform {
         refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
     }
-    // On a single node the second means a closed log, as during a stop.
-    if is_uncommitted(fault) || fault.error == ErrorCode::NotLeaderOrFollower {
+    // On a single node, "not leader" means a closed log, as during a stop.
+    let is_unavailable = matches!(
+        fault.error,
+        ErrorCode::RequestTimedOut | ErrorCode::NotLeaderOrFollower
+    );
+    // A refusal would tell the client that the message is not stored.
+    if fault.is_unknown || is_unavailable {
         ReasonCode::ServerUnavailable
     } else if is_too_large || is_storage {
         ReasonCode::QuotaExceeded

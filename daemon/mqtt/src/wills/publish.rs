@@ -216,6 +216,8 @@ fn failed(
         fault.error,
         ErrorCode::KafkaStorageError
             | ErrorCode::NotEnoughReplicas
+            | ErrorCode::NotLeaderOrFollower
+            | ErrorCode::RequestTimedOut
             | ErrorCode::UnknownTopicOrPartition
     );
     if outcome_of(fault) == Outcome::Unknown {
