@@ -23,7 +23,7 @@ use kafka_lite::error_code::ErrorCode;
 use crate::indexed::{ByLeader, Indexed, Queues};
 use crate::link::metadata::Selection;
 use crate::link::{Link, Purpose, Question};
-use crate::output::{ConnectionId, Output, SourceKey};
+use crate::output::{CloseCause, ConnectionId, Output, SourceKey};
 use crate::progress::{Cursor, Found, Identity};
 use crate::random::Random;
 use crate::refusal::Streak;
@@ -323,10 +323,16 @@ impl Downlink {
     }
 
     /// A connection could not be opened, or is gone.
-    pub fn handle_closed(&mut self, now: &Now, connection: ConnectionId, reason: &str) {
+    pub fn handle_closed(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        cause: CloseCause,
+        reason: &str,
+    ) {
         let lost = self
             .link
-            .handle_closed(now, &mut self.random, connection, reason);
+            .handle_closed(now, &mut self.random, connection, cause, reason);
         self.handle_lost(connection, lost);
         self.drive(now);
     }

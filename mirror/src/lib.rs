@@ -80,7 +80,7 @@ pub use naming::{SiteSpelling, near_miss};
 pub use options::{Login, Options, PartitionMapping, TargetName};
 pub use origin::{Origin, Site, incarnation_of};
 pub use outcomes::{Outcome, Outcomes};
-pub use output::{Address, ConnectionId, Output, SourceKey, WriteId};
+pub use output::{Address, CloseCause, ConnectionId, Output, SourceKey, WriteId};
 pub use progress::{
     Admitted, Claimed, Cursor, Found, Identity, Intent, LaneKey, Marks, Producer, Progress,
     ProgressError, ProgressTable, Receipt, Receipts, Registration, Replay, Sender, StateKeeper,

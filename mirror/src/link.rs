@@ -23,7 +23,7 @@ use crate::limits::{
     SLOWEST_LINK_BYTES, SMALL_FETCH_BYTES, SMALL_REQUESTS_PER_CONNECTION_MAX,
 };
 use crate::options::Login;
-use crate::output::{Address, ConnectionId, Output, SourceKey};
+use crate::output::{Address, CloseCause, ConnectionId, Output, SourceKey};
 use crate::pace::Passage;
 use crate::progress::LaneKey;
 use crate::random::Random;
@@ -234,6 +234,7 @@ impl Link {
         now: &Now,
         random: &mut Random,
         id: ConnectionId,
+        cause: CloseCause,
         reason: &str,
     ) -> Vec<Purpose> {
         let Some(connection) = self.connections.remove(&id) else {
@@ -256,7 +257,7 @@ impl Link {
             }
         }
         if let Some(fault) = &fault {
-            self.pause_refused(now, &connection, reason);
+            self.pause_refused(now, &connection, cause);
             let text = format!("connection to the centre failed: {fault}");
             self.warnings.warn(now, Kind::Connection, &text);
         }
@@ -278,7 +279,7 @@ impl Link {
             connection: id,
             reason: reason.to_owned(),
         });
-        self.handle_closed(now, random, id, reason)
+        self.handle_closed(now, random, id, CloseCause::Other, reason)
     }
 
     /// Bytes of a frame have come that is not whole yet: a large answer on a thin link.

@@ -19,7 +19,7 @@ use crate::limits::{KEY_LANES_MAX, WATCHDOG_DOUBLINGS_MAX, WRITE_PAUSE};
 use crate::link::creation::TopicSettings;
 use crate::link::{Link, Purpose};
 use crate::options::{Options, PartitionMapping};
-use crate::output::{ConnectionId, Output, SourceKey, WriteId};
+use crate::output::{CloseCause, ConnectionId, Output, SourceKey, WriteId};
 use crate::pace::Pace;
 use crate::progress::{LaneKey, Progress, StateKey};
 use crate::random::Random;
@@ -381,10 +381,16 @@ impl Mirror {
     }
 
     /// A connection could not be opened, or is gone.
-    pub fn handle_closed(&mut self, now: &Now, connection: ConnectionId, reason: &str) {
+    pub fn handle_closed(
+        &mut self,
+        now: &Now,
+        connection: ConnectionId,
+        cause: CloseCause,
+        reason: &str,
+    ) {
         let lost = self
             .link
-            .handle_closed(now, &mut self.random, connection, reason);
+            .handle_closed(now, &mut self.random, connection, cause, reason);
         self.handle_lost(lost);
         self.drive(now);
     }

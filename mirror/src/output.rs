@@ -18,6 +18,19 @@ pub struct Address {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
+/// Why a connection has ended, as far as that decides the pause before the next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseCause {
+    /// The proxy has opened no tunnel.
+    Proxy,
+    /// The peer has closed the connection during the TLS handshake.
+    HandshakeClosed,
+    /// TLS has failed in another way, or only one side uses it.
+    Tls,
+    /// Any other cause, such as an unreachable centre or a broken link.
+    Other,
+}
+
 /// Number of a write of a lane; rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u64);

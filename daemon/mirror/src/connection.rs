@@ -20,13 +20,13 @@ use config::mirror::MirrorConfig;
 use config::security::Security;
 use kafka_lite::frame::{FrameSplitter, FrameStatus, LENGTH_PREFIX_BYTES};
 use kafka_lite::primitive::EncodedFrame;
-use mirror::{Address, ConnectionId};
+use mirror::{Address, CloseCause, ConnectionId};
 use node::shard::Shard;
 use outbound::shard_stream::Attempt;
 use outbound::{Meter, Unconfirmed};
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
-use runtime::stream::{Reader, Stream, Writer};
+use runtime::stream::{Reader, Stream, Writer, tls_error};
 use runtime::sys::socket;
 use runtime::task;
 use storage::disk::Clock;
@@ -42,6 +42,22 @@ use crate::limits::{
 /// How an alert of TLS begins: what a listener with TLS says to who speaks without.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
+/// Why a connection could not be opened, or has ended.
+struct Closed {
+    cause: CloseCause,
+    error: io::Error,
+}
+
+impl From<io::Error> for Closed {
+    fn from(error: io::Error) -> Self {
+        let cause = match tls_error(&error) {
+            Some(_) => CloseCause::Tls,
+            None => CloseCause::Other,
+        };
+        Self { cause, error }
+    }
+}
+
 /// Who has connections, and hears of them.
 pub(super) trait Host: 'static {
     /// The shard that it runs on.
@@ -55,7 +71,7 @@ pub(super) trait Host: 'static {
     /// The connection is open.
     fn handle_connected(self: &Rc<Self>, id: ConnectionId);
     /// It could not be opened, or is gone.
-    fn handle_closed(self: &Rc<Self>, id: ConnectionId, reason: &str);
+    fn handle_closed(self: &Rc<Self>, id: ConnectionId, cause: CloseCause, reason: &str);
     /// A frame came, with the memory that was set aside for it.
     fn handle_frame(
         self: &Rc<Self>,
@@ -188,14 +204,14 @@ async fn run<H: Host>(host: Rc<H>, link: Rc<Link>, id: ConnectionId, address: Ad
     let (target, meter) = (HostPort { host: name, port }, Meter::default());
     let opened = open(&*host, &link, &target, &meter).await;
     count_overhead(&host, meter.take());
-    let error = match opened {
-        Err(error) => error,
+    let Closed { cause, error } = match opened {
+        Err(closed) => closed,
         Ok(opened) => serve(&host, &link, id, opened).await,
     };
     let route = host.transport().map(|one| one.route).unwrap_or_default();
     let reason = outbound::explain(error, &target, &route).to_string();
     if !link.is_closed.replace(true) {
-        host.handle_closed(id, &reason);
+        host.handle_closed(id, cause, &reason);
     }
     host.links().0.borrow_mut().remove(&id);
 }
@@ -225,7 +241,7 @@ async fn open<H: Host>(
     link: &Link,
     target: &HostPort,
     meter: &Meter,
-) -> io::Result<(Stream, Unconfirmed)> {
+) -> Result<(Stream, Unconfirmed), Closed> {
     let Transport { route, token } = &load_transport(host).await?;
     if let Some(token) = token {
         let refreshed = token.refresh(host.shard()).await;
@@ -239,16 +255,28 @@ async fn open<H: Host>(
         waiting_on: &link.descriptor,
     };
     link.check_open()?;
-    let (mut stream, address) = attempt.connect(MIRROR_DIAL_TIMEOUT).await?;
+    let connected = attempt.connect(MIRROR_DIAL_TIMEOUT).await;
+    let (mut stream, address) = connected.map_err(|error| Closed {
+        cause: match route.proxy {
+            Some(_) => CloseCause::Proxy,
+            None => CloseCause::Other,
+        },
+        error,
+    })?;
     let divisor = host.shard().config().timeout_divisor();
     socket::give_up_after(stream.descriptor(), MIRROR_SEGMENT_TIMEOUT / divisor)?;
     let (first, next) = MIRROR_PROBE_PAUSES;
     let first = first / divisor + host.answer_wait();
     socket::set_probe_pauses(stream.descriptor(), first, next / divisor)?;
     link.check_open()?;
-    attempt
-        .secure(&mut stream, MIRROR_HANDSHAKE_TIMEOUT)
-        .await?;
+    let secured = attempt.secure(&mut stream, MIRROR_HANDSHAKE_TIMEOUT).await;
+    secured.map_err(|error| Closed {
+        cause: match error.kind() == io::ErrorKind::UnexpectedEof {
+            true => CloseCause::HandshakeClosed,
+            false => CloseCause::Tls,
+        },
+        error,
+    })?;
     Ok((stream, address))
 }
 
@@ -258,10 +286,10 @@ async fn serve<H: Host>(
     link: &Rc<Link>,
     id: ConnectionId,
     (stream, mut address): (Stream, Unconfirmed),
-) -> io::Error {
+) -> Closed {
     Box::pin(host.prepare()).await;
     if let Err(error) = link.check_open() {
-        return error;
+        return error.into();
     }
     link.descriptor.set(Some(stream.descriptor()));
     let (mut reader, writer) = stream.split();
@@ -288,11 +316,11 @@ async fn serve<H: Host>(
                     token.refresh_soon(host.shard());
                 }
             }
-            Ok(_) => break io::Error::other("closed"),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                break io::Error::other("the broker closed the connection");
+            Ok(_) => break io::Error::other("closed").into(),
+            Err(closed) if closed.error.kind() == io::ErrorKind::UnexpectedEof => {
+                break io::Error::other("the broker closed the connection").into();
             }
-            Err(error) => break error,
+            Err(closed) => break closed,
         }
     };
     // What came of a last answer has passed the link as well.
@@ -317,13 +345,15 @@ async fn read_frame(
     splitter: &FrameSplitter,
     budget: &Rc<MemoryBudget>,
     arrived: impl Fn(usize),
-) -> io::Result<(Vec<u8>, Option<Reservation>)> {
+) -> Result<(Vec<u8>, Option<Reservation>), Closed> {
     let prefix = vec![0; LENGTH_PREFIX_BYTES];
     let prefix = reader.read_exact(prefix, &arrived).await?;
     if prefix.starts_with(&TLS_ALERT) {
-        return Err(io::Error::other(
-            "the broker speaks TLS; set security.protocol to SSL or SASL_SSL",
-        ));
+        let reason = "the broker speaks TLS; set security.protocol to SSL or SASL_SSL";
+        return Err(Closed {
+            cause: CloseCause::Tls,
+            error: io::Error::other(reason),
+        });
     }
     let status = splitter.poll_frame(&prefix);
     let frame_end = match status.map_err(|error| io::Error::other(error.to_string()))? {
@@ -331,7 +361,7 @@ async fn read_frame(
             frame_end
         }
         FrameStatus::LengthMissing(_) | FrameStatus::HeadMissing(_) => {
-            return Err(io::ErrorKind::InvalidData.into());
+            return Err(io::Error::from(io::ErrorKind::InvalidData).into());
         }
     };
     let body_bytes = frame_end.saturating_sub(LENGTH_PREFIX_BYTES);

@@ -13,8 +13,8 @@ use config::mirror::MirrorConfig;
 use kafka_lite::error_code::ErrorCode;
 use mirror::downlink::{DownlinkStatus, InletStart, LocalRead};
 use mirror::{
-    ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now, Output,
-    SourceKey, StateRequest, StateResponse,
+    CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, Downlink, DownlinkOutput, Found, Mirror, Now,
+    Output, SourceKey, StateRequest, StateResponse,
 };
 use node::append::{Location, append_request, own_request};
 use node::controller;
@@ -360,8 +360,8 @@ impl Host for DownlinkRunner {
         self.input(|downlink, now| downlink.handle_connected(now, id));
     }
 
-    fn handle_closed(self: &Rc<Self>, id: ConnectionId, reason: &str) {
-        self.input(|downlink, now| downlink.handle_closed(now, id, reason));
+    fn handle_closed(self: &Rc<Self>, id: ConnectionId, cause: CloseCause, reason: &str) {
+        self.input(|downlink, now| downlink.handle_closed(now, id, cause, reason));
     }
 
     fn handle_frame(

@@ -16,7 +16,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::handover::Handover;
 use mirror::{
-    Claimed, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
+    Claimed, CloseCause, ConnectionId, DEAD_LETTER_SUFFIX, LaneKey, Mirror, Now, Output, SourceKey,
     StateResponse,
 };
 use node::dead_letter::append_to;
@@ -553,9 +553,9 @@ impl Host for Runner {
         self.input(|mirror, now| mirror.handle_connected(now, id));
     }
 
-    fn handle_closed(self: &Rc<Self>, id: ConnectionId, reason: &str) {
+    fn handle_closed(self: &Rc<Self>, id: ConnectionId, cause: CloseCause, reason: &str) {
         self.registry.mappings.count_link_event();
-        self.input(|mirror, now| mirror.handle_closed(now, id, reason));
+        self.input(|mirror, now| mirror.handle_closed(now, id, cause, reason));
     }
 
     fn handle_frame(

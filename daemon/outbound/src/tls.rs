@@ -31,10 +31,10 @@ pub(crate) fn explain_handshake(error: io::Error, target: &HostPort, route: &Rou
     if tls_error(&error).is_some() {
         return explain(error, target, route);
     }
-    io::Error::other(match error.kind() == io::ErrorKind::UnexpectedEof {
-        true => "TLS: the broker closed the connection during the handshake; is it a listener \
-                 with TLS?"
-            .to_owned(),
-        false => format!("TLS: {error}"),
-    })
+    if error.kind() != io::ErrorKind::UnexpectedEof {
+        return io::Error::other(format!("TLS: {error}"));
+    }
+    let reason =
+        "TLS: the broker closed the connection during the handshake; is it a listener with TLS?";
+    io::Error::new(error.kind(), reason)
 }

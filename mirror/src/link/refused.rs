@@ -4,7 +4,7 @@ use kafka_lite::api::ApiKey;
 
 use super::{Connection, Link};
 use crate::limits::{DROPPED_PRODUCES_MAX, EXCHANGE_BYTES, HANDSHAKE_BYTES};
-use crate::output::{Address, ConnectionId};
+use crate::output::{Address, CloseCause, ConnectionId};
 use crate::refusal::Streak;
 use crate::time::Now;
 
@@ -19,7 +19,7 @@ pub(super) struct Refused {
 impl Link {
     /// Extends the pause after a failed connection. An unreachable centre costs almost nothing, and
     /// keeps the short pauses.
-    pub(super) fn pause_refused(&mut self, now: &Now, connection: &Connection, reason: &str) {
+    pub(super) fn pause_refused(&mut self, now: &Now, connection: &Connection, cause: CloseCause) {
         let refusing = self
             .dials
             .values()
@@ -28,7 +28,6 @@ impl Link {
         let Some(dial) = self.dials.get_mut(&connection.address) else {
             return;
         };
-        let is_tls = reason.contains("TLS");
         let bytes = if connection.is_ready {
             let is_produce = connection
                 .pending
@@ -36,10 +35,11 @@ impl Link {
                 .any(|one| one.api == ApiKey::Produce);
             dial.refused.dropped_produces += u32::from(is_produce);
             (dial.refused.dropped_produces > DROPPED_PRODUCES_MAX).then_some(HANDSHAKE_BYTES)
-        } else if !connection.versions.is_empty() || (is_tls && !reason.contains("closed")) {
+        } else if !connection.versions.is_empty() || cause == CloseCause::Tls {
             Some(HANDSHAKE_BYTES)
         } else {
-            (is_tls || reason.contains("proxy")).then_some(2 * EXCHANGE_BYTES)
+            matches!(cause, CloseCause::HandshakeClosed | CloseCause::Proxy)
+                .then_some(2 * EXCHANGE_BYTES)
         };
         if let Some(bytes) = bytes {
             let pause = dial.refused.streak.fail(now.monotonic, bytes * addresses);

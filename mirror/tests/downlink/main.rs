@@ -322,7 +322,9 @@ impl World {
         self.tasks
             .retain(|task| !matches!(task, Task::Answer(..) | Task::Connected(_)));
         for id in std::mem::take(&mut self.connections) {
-            self.input(|downlink, now| downlink.handle_closed(now, id, "cut"));
+            self.input(|downlink, now| {
+                downlink.handle_closed(now, id, mirror::CloseCause::Other, "cut")
+            });
         }
     }
 

@@ -491,11 +491,17 @@ impl World {
                 if is_open && self.open.contains(&connection) {
                     self.mirror.handle_connected(&now, connection);
                 } else {
-                    self.mirror.handle_closed(&now, connection, "refused");
+                    self.mirror.handle_closed(
+                        &now,
+                        connection,
+                        mirror::CloseCause::Other,
+                        "refused",
+                    );
                 }
             }
             Event::Lost { life, connection } if life == present => {
-                self.mirror.handle_closed(&now, connection, "cut");
+                self.mirror
+                    .handle_closed(&now, connection, mirror::CloseCause::Other, "cut");
             }
             Event::Written {
                 life,

@@ -66,7 +66,8 @@ impl World {
         let now = self.now();
         for connection in std::mem::take(&mut self.open) {
             self.drop_rest(self.life, connection);
-            self.mirror.handle_closed(&now, connection, "cut");
+            self.mirror
+                .handle_closed(&now, connection, mirror::CloseCause::Other, "cut");
         }
         self.carry_out();
     }

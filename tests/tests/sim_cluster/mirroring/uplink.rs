@@ -76,7 +76,9 @@ impl Runner {
                 Some(Some(frame)) => self.input(|mirror, now| mirror.handle_frame(now, id, frame)),
                 Some(None) => {
                     self.connections.close(id);
-                    self.input(|mirror, now| mirror.handle_closed(now, id, "reset"));
+                    self.input(|mirror, now| {
+                        mirror.handle_closed(now, id, mirror::CloseCause::Other, "reset")
+                    });
                 }
             }
         }
