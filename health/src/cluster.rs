@@ -1,27 +1,69 @@
 //! The checks of the cluster and of its other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::text::count;
 use crate::{Finding, SiteFacts, Status};
 
-/// Problems of `GET /cluster` that are a label and a value, and their sentences.
-const SENTENCES: [(&str, &str); 5] = [
-    ("down: ", "the cluster is missing {}"),
-    (
-        "partitions without a leader: ",
-        "there is no leader for {} of the partitions",
-    ),
-    (
-        "under-replicated partitions: ",
-        "a replica is out of sync in {} of the partitions",
-    ),
-    (
-        "partitions that are moving: ",
-        "the cluster is moving {} of the partitions",
-    ),
-    ("being removed: ", "the cluster is removing {}"),
-];
+/// A problem of the cluster. `GET /cluster` lists its `Display` form.
+#[derive(Clone, Debug)]
+pub enum Problem {
+    /// These members are unreachable.
+    NodesDown(Vec<i32>),
+    /// This many partitions have no leader.
+    Leaderless(usize),
+    /// This many partitions have a replica that is out of sync.
+    UnderReplicated(usize),
+    /// This many partitions are moving.
+    Moving(usize),
+    /// These members are being removed.
+    Removing(Vec<i32>),
+    /// Any other problem, as a sentence.
+    Other(String),
+}
+
+impl Problem {
+    fn sentence(&self) -> String {
+        match self {
+            Self::NodesDown(nodes) => format!("the cluster is missing {}", list_nodes(nodes)),
+            Self::Leaderless(count) => format!("there is no leader for {count} of the partitions"),
+            Self::UnderReplicated(count) => {
+                format!("a replica is out of sync in {count} of the partitions")
+            }
+            Self::Moving(count) => format!("the cluster is moving {count} of the partitions"),
+            Self::Removing(nodes) => format!("the cluster is removing {}", list_nodes(nodes)),
+            Self::Other(sentence) => sentence.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NodesDown(nodes) => write!(formatter, "down: {}", list_nodes(nodes)),
+            Self::Leaderless(count) => write!(formatter, "partitions without a leader: {count}"),
+            Self::UnderReplicated(count) => {
+                write!(formatter, "under-replicated partitions: {count}")
+            }
+            Self::Moving(count) => write!(formatter, "partitions that are moving: {count}"),
+            Self::Removing(nodes) => write!(formatter, "being removed: {}", list_nodes(nodes)),
+            Self::Other(sentence) => formatter.write_str(sentence),
+        }
+    }
+}
+
+impl serde::Serialize for Problem {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// Lists nodes as in "node 2, node 3".
+pub fn list_nodes(nodes: &[i32]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+    nodes.join(", ")
+}
 
 /// The cluster as one node sees it.
 #[derive(Debug, Default)]
@@ -39,7 +81,7 @@ pub struct Cluster {
     /// Those without a leader.
     pub leaderless: u64,
     /// The problems of `sluice cluster health`.
-    pub problems: Vec<String>,
+    pub problems: Vec<Problem>,
     /// Seeds that have never joined.
     pub seeds_missing: Vec<String>,
     /// A majority of the clocks agrees.
@@ -85,7 +127,7 @@ fn judge(cluster: &Cluster) -> Finding {
     // Seeds and unreported clocks are not among the problems, on which a rolling upgrade waits.
     let seeds = cluster.seeds_missing.iter();
     let seeds = seeds.map(|seed| format!("the seed {seed} has not joined the cluster"));
-    let problems = cluster.problems.iter().map(|one| sentence(one));
+    let problems = cluster.problems.iter().map(Problem::sentence);
     let mut problems = Vec::from_iter(problems.chain(seeds)).join("; ");
     if problems.is_empty() && !cluster.is_time_agreed && !cluster.clocks_unreported.is_empty() {
         let detail = "nothing expires on this node: nodes of an older release send no clock";
@@ -113,13 +155,6 @@ fn judge(cluster: &Cluster) -> Finding {
     })
 }
 
-fn sentence(problem: &str) -> String {
-    let rewritten = SENTENCES
-        .iter()
-        .find_map(|(label, sentence)| Some(sentence.replace("{}", problem.strip_prefix(label)?)));
-    rewritten.unwrap_or_else(|| problem.to_owned())
-}
-
 /// Turns each "node 3" of a warning into "gw3 (node 3)".
 fn name_hosts(cluster: &Cluster, finding: Finding) -> Finding {
     finding.reword_problem(|detail| {
@@ -139,12 +174,12 @@ fn name_hosts(cluster: &Cluster, finding: Finding) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cluster, Status, examine};
+    use super::{Cluster, Problem, Status, examine};
 
     #[test]
     fn a_cluster_has_failed_only_when_it_cannot_take_records() {
-        let verdict = |problems: &[&str], has_quorum: bool, leaderless: u64| {
-            let problems = problems.iter().map(ToString::to_string).collect();
+        let verdict = |problems: &[Problem], has_quorum: bool, leaderless: u64| {
+            let problems = problems.to_vec();
             examine(&Cluster {
                 has_quorum,
                 leaderless,
@@ -154,16 +189,25 @@ mod tests {
             .status
         };
         assert_eq!(verdict(&[], true, 0), Status::Ok);
-        assert_eq!(verdict(&["down: node 3"], true, 0), Status::Warning);
-        assert_eq!(verdict(&["down: node 3"], true, 1), Status::Failed);
-        assert_eq!(verdict(&["no quorum"], false, 0), Status::Failed);
+        assert_eq!(
+            verdict(&[Problem::NodesDown(vec![3])], true, 0),
+            Status::Warning
+        );
+        assert_eq!(
+            verdict(&[Problem::NodesDown(vec![3])], true, 1),
+            Status::Failed
+        );
+        assert_eq!(
+            verdict(&[Problem::Other("no quorum".to_owned())], false, 0),
+            Status::Failed
+        );
     }
 
     #[test]
     fn a_node_is_named_by_its_host_where_that_is_known() {
         let cluster = Cluster {
             hosts: [(3, Some("gw3".to_owned()))].into(),
-            problems: vec!["down: node 3, node 31".to_owned()],
+            problems: vec![Problem::NodesDown(vec![3, 31])],
             ..Cluster::default()
         };
         let detail = examine(&cluster).detail;

@@ -8,16 +8,18 @@ use mirror::{SiteSpelling, TargetName};
 use crate::mirror::MirrorConfig;
 
 /// One sentence or two for each effect. Mirrors are paired by name.
-pub fn effects(old: &[MirrorConfig], new: &[MirrorConfig]) -> Vec<String> {
+/// Each sentence comes with the name of its mirror.
+pub fn effects<'a>(old: &'a [MirrorConfig], new: &'a [MirrorConfig]) -> Vec<(&'a str, String)> {
     let removed = old
         .iter()
         .filter(|one| new.iter().all(|other| other.name != one.name));
     let mut all = Vec::new();
     for MirrorConfig { name, .. } in removed.clone() {
-        all.push(format!(
+        let sentence = format!(
             "Mirror {name} stops. Its waiting records are kept until it returns, or until `sluice \
              mirror forget {name}`."
-        ));
+        );
+        all.push((name.as_str(), sentence));
     }
     for next in new {
         let effects = match old.iter().find(|one| one.name == next.name) {
@@ -25,11 +27,12 @@ pub fn effects(old: &[MirrorConfig], new: &[MirrorConfig]) -> Vec<String> {
             Some(previous) => of_changed(previous, next),
             None => of_added(next, removed.clone()),
         };
-        all.extend(
-            effects
-                .iter()
-                .map(|effect| format!("Mirror {} {effect}.", next.name)),
-        );
+        all.extend(effects.iter().map(|effect| {
+            (
+                next.name.as_str(),
+                format!("Mirror {} {effect}.", next.name),
+            )
+        }));
     }
     all
 }

@@ -63,5 +63,17 @@ pub fn explain(error: io::Error, host: Option<&str>) -> io::Error {
         authorities: "--tls-ca",
         certificate: "--tls-certificate",
     };
-    io::Error::other(format!("TLS: {}", explain_to_client(cause, host, keys)))
+    io::Error::other(TlsFailure(explain_to_client(cause, host, keys)))
+}
+
+/// A failure of TLS, with what to check.
+#[derive(Debug, thiserror::Error)]
+#[error("TLS: {0}")]
+struct TlsFailure(String);
+
+/// Whether [`explain`] has recognised this error as one of TLS.
+pub fn is_tls_failure(error: &io::Error) -> bool {
+    error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<TlsFailure>())
 }

@@ -15,7 +15,7 @@ use crate::client::ClientError;
 use crate::client::connection::{TLS_ALERT, dial};
 use crate::client::error::system_words;
 use crate::client::limits::ADMIN_RESPONSE_BYTES_MAX;
-use crate::client::login::{Login, explain, secure};
+use crate::client::login::{Login, explain, is_tls_failure, secure};
 
 /// Time for the broker to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -111,6 +111,17 @@ pub(super) fn ask_admin(address: &str, method: &str, path: &str) -> Result<Strin
     send(address, method, path, &[])
 }
 
+/// A GET request; `None` for HTTP 404, as from a release that lacks the route.
+pub(super) fn get_if_present(address: &str, path: &str) -> Result<Option<String>, CommandError> {
+    let response = response_to(address, "GET", path, &[])?;
+    if matches!(&response, Ok(response) if response.status == 404) {
+        return Ok(None);
+    }
+    Ok(Some(
+        body_of(address, response).map_err(ClientError::Other)?,
+    ))
+}
+
 fn send(address: &str, method: &str, path: &str, body: &[u8]) -> Result<String, CommandError> {
     let response = response_to(address, method, path, body)?;
     Ok(body_of(address, response).map_err(ClientError::Other)?)
@@ -177,8 +188,9 @@ fn describe(address: &str, error: HttpError) -> String {
                 true => NOT_ADMIN,
                 false => "is the broker running?",
             };
-            let reason = system_words(&explain(error, None));
-            if reason.starts_with("TLS: ") {
+            let error = explain(error, None);
+            let reason = system_words(&error);
+            if is_tls_failure(&error) {
                 return format!("{address}: {reason}");
             }
             format!("cannot reach the admin listener {address}: {reason}; {hint}")

@@ -159,9 +159,9 @@ fn effects(table: &str, name: &str, both: [&Config; 2]) -> Vec<String> {
     match table {
         MIRROR => {
             let [old, new] = both.map(|config| &config.mirrors);
-            let mut all = crate::mirror_change::effects(old, new);
-            all.retain(|sentence| sentence.starts_with(&format!("Mirror {name} ")));
-            all
+            let all = crate::mirror_change::effects(old, new).into_iter();
+            all.filter_map(|(mirror, sentence)| (mirror == name).then_some(sentence))
+                .collect()
         }
         BRIDGE => {
             let [old, new] =

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use config::HostPort;
+use health::cluster::Problem;
+pub(super) use health::cluster::list_nodes as list;
 use kafka_lite::catalog::{Availability, CatalogSnapshot, NodeRole};
 use kafka_lite::order::CollectByInsert;
 use serde::Serialize;
@@ -75,7 +77,7 @@ pub struct Health {
     pub healthy: bool,
     /// Those of the `problems` that must end before a rolling restart goes on. Settings and clocks
     /// that differ are not among them: the restart of the next node may be their remedy.
-    pub restart_blockers: Vec<String>,
+    pub restart_blockers: Vec<Problem>,
     /// The reporting node reaches a majority of the controller's voters.
     pub has_quorum: bool,
     /// Members that it does not reach.
@@ -99,7 +101,7 @@ pub struct Health {
     /// The first of the under-replicated partitions.
     pub under_replicated_partitions: Vec<String>,
     /// One sentence for each kind of problem.
-    pub problems: Vec<String>,
+    pub problems: Vec<Problem>,
     /// Which further failures the cluster survives.
     #[serde(flatten)]
     pub survival: Survival,
@@ -154,11 +156,6 @@ pub(super) fn controller_voters(shard: &Shard) -> Vec<i32> {
     })
 }
 
-pub(super) fn list(nodes: &[i32]) -> String {
-    let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
-    nodes.join(", ")
-}
-
 /// Describes the cluster; to be called on shard 0.
 pub fn report(shard: &Shard) -> ClusterReport {
     let catalog = shard.catalog();
@@ -172,36 +169,38 @@ pub fn report(shard: &Shard) -> ClusterReport {
     health.has_quorum = missing_quorum.is_none();
     let (leaderless, under_replicated) = (health.leaderless, health.under_replicated);
     let problems = [
-        missing_quorum,
+        missing_quorum.map(Problem::Other),
         controller
             .is_none()
-            .then(|| "the controller has no leader".to_owned()),
-        (!health.nodes_down.is_empty()).then(|| format!("down: {}", list(&health.nodes_down))),
-        (leaderless > 0).then(|| format!("partitions without a leader: {leaderless}")),
-        (under_replicated > 0).then(|| format!("under-replicated partitions: {under_replicated}")),
+            .then(|| Problem::Other("the controller has no leader".to_owned())),
+        (!health.nodes_down.is_empty()).then(|| Problem::NodesDown(health.nodes_down.clone())),
+        (leaderless > 0).then_some(Problem::Leaderless(leaderless)),
+        (under_replicated > 0).then_some(Problem::UnderReplicated(under_replicated)),
     ];
     health.problems = problems.into_iter().flatten().collect();
     health.problems.extend(unfinished_changes(&catalog));
     let repair = crate::repair::report(shard);
-    health.problems.extend(repair.problems());
+    health.problems.extend(sentences(repair.problems()));
     let lacks_records = (repair.suspect_replicas.iter()).any(|one| one.waits_for.is_empty());
     let standby = catalog.standby().filter(|node| *node != shard.node_id());
     if let Some(standby) = standby.filter(|_| lacks_records) {
-        health.problems.insert(0, format!(
+        health.problems.insert(0, Problem::Other(format!(
             "the standby, node {standby}, has records that this node has lost: stop this node and \
              promote the standby"
-        ));
+        )));
     }
-    health.problems.extend(survival::problems(&catalog));
+    health
+        .problems
+        .extend(sentences(survival::problems(&catalog)));
     health.restart_blockers = health.problems.clone();
     health
         .problems
-        .extend(crate::shared_settings::differences(&catalog));
+        .extend(sentences(crate::shared_settings::differences(&catalog)));
     let clocks = shard.peers().watch.clocks.agreement();
     for (node, member) in &mut members {
         member.clock_skew_ms = clocks.skews_ms.get(node).copied();
     }
-    health.problems.extend(clocks.problem());
+    health.problems.extend(sentences(clocks.problem()));
     health.time_agreed = shard.is_time_agreed();
     (health.clocks_skewed, health.clocks_unreported) = (clocks.skewed, clocks.unreported);
     health.survival = survival::survival(shard, &catalog);
@@ -218,6 +217,10 @@ pub fn report(shard: &Shard) -> ClusterReport {
     }
 }
 
+fn sentences(problems: impl IntoIterator<Item = String>) -> impl Iterator<Item = Problem> {
+    problems.into_iter().map(Problem::Other)
+}
+
 /// A seed may be another name of a member, or a node that was removed, so the numbers decide.
 fn missing_seeds(
     shard: &Shard,
@@ -232,13 +235,13 @@ fn missing_seeds(
 }
 
 /// A node must not be stopped while replicas or votes are on their way.
-fn unfinished_changes(catalog: &CatalogSnapshot) -> impl Iterator<Item = String> {
+fn unfinished_changes(catalog: &CatalogSnapshot) -> impl Iterator<Item = Problem> {
     let (moves, nodes) = (catalog.moves_count(), catalog.nodes().keys().copied());
     let is_removing = |node: &i32| catalog.availability(*node) == Availability::Removing;
     let removing: Vec<i32> = nodes.filter(is_removing).collect();
     let lines = [
-        (moves > 0).then(|| format!("partitions that are moving: {moves}")),
-        (!removing.is_empty()).then(|| format!("being removed: {}", list(&removing))),
+        (moves > 0).then_some(Problem::Moving(moves)),
+        (!removing.is_empty()).then_some(Problem::Removing(removing)),
     ];
     lines.into_iter().flatten()
 }

@@ -8,7 +8,7 @@ use health::{Finding, Report, Status};
 use serde_json::Value;
 
 use super::Target;
-use crate::command::admin_client::ask_admin;
+use crate::command::admin_client::{ask_admin, get_if_present};
 
 /// The responses of a broker at one time.
 #[derive(Debug, Default)]
@@ -54,14 +54,16 @@ impl Snapshot {
     /// The checks that the broker makes of itself. One without shards only says why it has none.
     pub(super) fn verdict(&self) -> &[Finding] {
         self.verdict.get_or_init(|| {
-            let decode = |body| serde_json::from_value(body).map_err(|error| error.to_string());
-            let reason = match self.get_json("/status").and_then(decode) {
-                Ok(Report { checks, .. }) if !checks.is_empty() => return checks,
-                Ok(_) => "it reports no checks".to_owned(),
-                Err(error) if error.contains("HTTP 404") => {
+            let reason = match get_if_present(&self.address.to_string(), "/status") {
+                Ok(Some(body)) => match serde_json::from_str(&body) {
+                    Ok(Report { checks, .. }) if !checks.is_empty() => return checks,
+                    Ok(_) => "it reports no checks".to_owned(),
+                    Err(error) => format!("/status: {error}"),
+                },
+                Ok(None) => {
                     "it runs a release without health checks; restart it to upgrade".to_owned()
                 }
-                Err(error) => error,
+                Err(error) => error.to_string(),
             };
             let readiness = accepting(self.refusal.as_deref());
             match (&self.refusal, text(&self.process, "host")) {
