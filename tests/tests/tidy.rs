@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 36] = [
+const ARROWS: [(&str, &[&str]); 37] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -74,8 +74,19 @@ const ARROWS: [(&str, &[&str]); 36] = [
         ],
     ),
     (
+        "daemon-client",
+        &[
+            "daemon-config",
+            "daemon-outbound",
+            "daemon-runtime",
+            "kafka-lite",
+            "security",
+        ],
+    ),
+    (
         "daemon-cli",
         &[
+            "daemon-client",
             "daemon-config",
             "daemon-outbound",
             "daemon-runtime",
@@ -85,9 +96,9 @@ const ARROWS: [(&str, &[&str]); 36] = [
             "mqtt",
             "schema",
             "security",
+            "storage",
             "tier",
             "transform",
-            "storage",
             "web",
         ],
     ),

@@ -3,5 +3,6 @@
 //! It knows nothing of a running broker's inside. `start` and `config check` are parsed here and
 //! run by the package `sluice`.
 
-pub mod client;
 pub mod command;
+
+pub use ::client;
