@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 37] = [
+const ARROWS: [(&str, &[&str]); 39] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -44,6 +44,8 @@ const ARROWS: [(&str, &[&str]); 37] = [
     ("http-api", &["kafka-lite"]),
     ("health", &["storage"]),
     ("web", &["health", "kafka-lite", "sparkplug", "storage"]),
+    ("admin-api", &[]),
+    ("fleet", &["admin-api", "kafka-lite"]),
     ("schema", &[]),
     ("tier", &["kafka-coordinator", "kafka-lite", "storage"]),
     ("daemon-runtime", &["kafka-lite", "storage"]),
@@ -306,7 +308,9 @@ const ARROWS: [(&str, &[&str]); 37] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 20] = [
+const CORES: [&str; 22] = [
+    "fleet",
+    "admin-api",
     "routes",
     "health",
     "sparkplug",

@@ -1,0 +1,12 @@
+//! The JSON bodies of the admin API, which the broker and the commands share. No I/O.
+//!
+//! A missing field is an error, so that a command never takes a foreign response for an empty one.
+//! Only fields that an older release lacks are optional. The bodies of `GET /status` and
+//! `GET /losses` are `health::Report` and `storage::losses::Report`.
+
+#![forbid(unsafe_code)]
+
+pub mod bridges;
+pub mod mirrors;
+pub mod readers;
+pub mod site;

@@ -1,0 +1,275 @@
+//! What one node does about the records in its site's topic of orders.
+//!
+//! Every data node has an inbox, and the [`Ledger`] settles which of them runs an order. The caller
+//! reads the topic to its end, and then carries out each [`Action`] before it polls for the next.
+//!
+//! Invariants        1. memory is bounded: one order and two results for each slot.
+//!                   2. an order runs only while the ledger says that it is new.
+//!                   3. only the node that has accepted an order publishes its final result, unless
+//!                      that node is down.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use admin_api::site::Outcome;
+use kafka_lite::backoff::Backoff;
+
+use crate::key::PublicKey;
+use crate::ledger::{Claim, Ledger, Standing, position};
+use crate::limits::{BACKOFF_INTERVALS_MAX, BACKOFF_MAX};
+use crate::order::{Order, OrderResult, Rejection, Slot};
+
+const UNKNOWN: &str = "the site has accepted the request, but its outcome is unknown: the node \
+                       stopped, or the result was lost; check the site before you repeat it";
+const REFUSED: &str =
+    "the site has refused the settings, and its reason was lost; apply them again";
+
+/// The next step of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Commit the claim and call the route, then call [`Inbox::handle_response`]. For settings, the
+    /// claim is part of their commit.
+    Run(Order, Claim),
+    /// Write the result to the topic, then call [`Inbox::handle_published`].
+    Publish(Slot, OrderResult),
+}
+
+/// One node's view of the topic.
+#[derive(Debug)]
+pub struct Inbox {
+    site: String,
+    keys: Vec<PublicKey>,
+    node: i32,
+    interval: Duration,
+    settings: SlotState,
+    request: SlotState,
+    /// The position of the latest key that has signed an order in the topic.
+    newest_key: Option<usize>,
+    rejected: BTreeMap<Rejection, u64>,
+    last_rejection: Option<Rejection>,
+}
+
+#[derive(Debug, Default)]
+struct SlotState {
+    /// The valid order of the highest rank.
+    order: Option<(Order, Claim)>,
+    /// The last result in the topic.
+    published: Option<OrderResult>,
+    /// A result that is not in the topic yet.
+    unsent: Option<OrderResult>,
+    backoff: Backoff,
+    retry_at: Duration,
+}
+
+impl Inbox {
+    /// The inbox of `node`, with the values of `fleet.site`, `fleet.keys` and `fleet.interval`.
+    pub fn new(site: &str, keys: &[PublicKey], node: i32, interval: Duration) -> Self {
+        Self {
+            site: site.to_owned(),
+            keys: keys.to_vec(),
+            node,
+            interval,
+            settings: SlotState::default(),
+            request: SlotState::default(),
+            newest_key: None,
+            rejected: BTreeMap::new(),
+            last_rejection: None,
+        }
+    }
+
+    /// The longest pause after failures, of an order or of the connection.
+    pub fn backoff_max(&self) -> Duration {
+        (self.interval.saturating_mul(BACKOFF_INTERVALS_MAX))
+            .min(BACKOFF_MAX)
+            .max(self.interval)
+    }
+
+    /// The number of records that were rejected for this reason.
+    pub fn rejected(&self, reason: Rejection) -> u64 {
+        self.rejected.get(&reason).copied().unwrap_or(0)
+    }
+
+    /// Why a record was rejected, unless a valid order has followed it.
+    pub const fn last_rejection(&self) -> Option<Rejection> {
+        self.last_rejection
+    }
+
+    /// Takes the next record of the topic.
+    pub fn handle_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+        for slot in Slot::ALL {
+            if key == slot.result_key().as_bytes() {
+                self.state(slot).published = value.and_then(OrderResult::decode);
+                return;
+            }
+            if key == slot.key().as_bytes() {
+                // A tombstone is not signed, so it withdraws nothing.
+                if let Some(Err(reason)) = value.map(|value| self.take_order(slot, value)) {
+                    self.handle_rejected(reason);
+                }
+                return;
+            }
+        }
+        self.handle_rejected(Rejection::Malformed);
+    }
+
+    /// Counts a rejected record, such as one that was too large to be fetched.
+    pub fn handle_rejected(&mut self, reason: Rejection) {
+        *self.rejected.entry(reason).or_default() += 1;
+        self.last_rejection = Some(reason);
+    }
+
+    /// The topic was deleted or has lost records, and is read again from its start.
+    pub fn handle_topic_reset(&mut self) {
+        for slot in Slot::ALL {
+            let state = self.state(slot);
+            *state = SlotState {
+                unsent: state.unsent.take(),
+                ..SlotState::default()
+            };
+        }
+        self.last_rejection = None;
+    }
+
+    fn take_order(&mut self, slot: Slot, value: &[u8]) -> Result<(), Rejection> {
+        let (order, signer) = Order::verify(value, &self.keys, &self.site, slot)?;
+        let (serial, node, key) = (order.serial, self.node, position(&self.keys, signer));
+        if key < self.newest_key {
+            return Err(Rejection::Retired);
+        }
+        self.newest_key = key;
+        let state = self.state(slot);
+        if (state.order.as_ref())
+            .is_some_and(|(_, kept)| kept.signer == signer && kept.serial >= serial)
+        {
+            return Err(Rejection::Old);
+        }
+        let is_allowed = order.is_allowed();
+        state.order = Some((
+            order,
+            Claim {
+                signer,
+                serial,
+                node,
+            },
+        ));
+        (state.backoff, state.retry_at) = (Backoff::default(), Duration::ZERO);
+        self.last_rejection = None;
+        // A forbidden order is kept, so that it gets a result.
+        is_allowed.then_some(()).ok_or(Rejection::Forbidden)
+    }
+
+    /// The next step, given the site's ledger and the nodes that are up.
+    pub fn poll(&mut self, now: Duration, ledger: &Ledger, nodes_up: &[i32]) -> Option<Action> {
+        (Slot::ALL.into_iter()).find_map(|slot| self.poll_slot(slot, now, ledger, nodes_up))
+    }
+
+    fn poll_slot(
+        &mut self,
+        slot: Slot,
+        now: Duration,
+        ledger: &Ledger,
+        nodes_up: &[i32],
+    ) -> Option<Action> {
+        let state = self.state(slot);
+        if let Some(result) = &state.unsent {
+            return Some(Action::Publish(slot, result.clone()));
+        }
+        let (order, claim) = state.order.clone()?;
+        let is_due = now >= state.retry_at;
+        let has_result = (state.published.as_ref())
+            .is_some_and(|result| result.serial == claim.serial && !result.retrying);
+        let is_retired = position(&self.keys, claim.signer) < self.newest_key;
+        let result = match ledger.standing(&self.keys, slot, &claim) {
+            Standing::Old => return self.discard(slot, Rejection::Old, has_result),
+            Standing::Retired => return self.discard(slot, Rejection::Retired, has_result),
+            Standing::New if is_retired => {
+                return self.discard(slot, Rejection::Retired, has_result);
+            }
+            Standing::AcceptedBy(node) if node != self.node && nodes_up.contains(&node) => {
+                return None;
+            }
+            Standing::AcceptedBy(_) => result_from(ledger, slot, claim.serial),
+            Standing::New if !order.is_allowed() => {
+                OrderResult::new(claim.serial, 403, &Rejection::Forbidden.to_string())
+            }
+            Standing::New => {
+                // A restored site needs its settings again, but must not repeat a request.
+                let is_needed = slot == Slot::Settings || !has_result;
+                return (is_needed && is_due).then_some(Action::Run(order, claim));
+            }
+        };
+        (!has_result).then_some(Action::Publish(slot, result))
+    }
+
+    /// Drops an order that can never run. One that has a result is only history.
+    fn discard(&mut self, slot: Slot, reason: Rejection, has_result: bool) -> Option<Action> {
+        self.state(slot).order = None;
+        if !has_result {
+            self.handle_rejected(reason);
+        }
+        None
+    }
+
+    /// Takes the response to [`Action::Run`], and the ledger as it is afterwards. Returns the
+    /// result, or `None` if another node has run the order.
+    pub fn handle_response(
+        &mut self,
+        now: Duration,
+        ledger: &Ledger,
+        slot: Slot,
+        (status, body): (u16, &str),
+    ) -> Option<OrderResult> {
+        let (order, claim) = self.state(slot).order.as_ref()?;
+        let (claim, is_read) = (*claim, order.is_read());
+        let mut result = OrderResult::new(claim.serial, status, body);
+        let is_in_force = (ledger.in_force()).is_some_and(|ordered| ordered.serial == claim.serial);
+        match ledger.standing(&self.keys, slot, &claim) {
+            Standing::AcceptedBy(node) if node == self.node => {
+                // The commit has succeeded, although the route did not learn of it.
+                if slot == Slot::Settings && is_in_force && !result.is_success() {
+                    result = result_from(ledger, slot, claim.serial);
+                }
+            }
+            Standing::AcceptedBy(_) | Standing::Old | Standing::Retired => return None,
+            // Without a majority nothing can be committed, but the site can still be questioned.
+            Standing::New => result.retrying = !is_read,
+        }
+        let (first, longest) = (self.interval, self.backoff_max());
+        let state = self.state(slot);
+        state.retry_at = now + state.backoff.fail_without_jitter(first, longest);
+        state.unsent = Some(result.clone()).filter(|new| state.published.as_ref() != Some(new));
+        Some(result)
+    }
+
+    /// The centre has stored the result of an [`Action::Publish`].
+    pub fn handle_published(&mut self, slot: Slot, result: OrderResult) {
+        let state = self.state(slot);
+        (state.published, state.unsent) = (Some(result), None);
+    }
+
+    const fn state(&mut self, slot: Slot) -> &mut SlotState {
+        match slot {
+            Slot::Settings => &mut self.settings,
+            Slot::Request => &mut self.request,
+        }
+    }
+}
+
+/// What the ledger says of an accepted order whose response is lost.
+fn result_from(ledger: &Ledger, slot: Slot, serial: u64) -> OrderResult {
+    let in_force = ledger.in_force().filter(|ordered| ordered.serial == serial);
+    match (slot, in_force) {
+        (Slot::Request, _) => OrderResult::new(serial, 500, UNKNOWN),
+        (Slot::Settings, None) => OrderResult::new(serial, 400, REFUSED),
+        (Slot::Settings, Some(ordered)) => {
+            let outcome = Outcome {
+                committed: true,
+                revision: Some(ordered.revision),
+                warnings: vec!["the list of changes was lost".to_owned()],
+                ..Outcome::default()
+            };
+            let body = serde_json::to_string(&outcome).unwrap_or_default();
+            OrderResult::new(serial, 200, &body)
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Orders: signed calls of admin routes, which reach a site through a topic at the centre. No I/O.
+//!
+//! An [`Order`] is signed with a [`SigningKey`]. On a gateway, the [`Inbox`] decides which order
+//! runs and which result is published, and the [`Ledger`] in the catalog keeps an order from
+//! running twice. At the centre, [`rollout`] decides which sites get a change, and when.
+//!
+//! The layouts are in docs/formats/fleet-orders.md.
+
+#![forbid(unsafe_code)]
+
+mod inbox;
+mod key;
+mod ledger;
+pub mod limits;
+mod order;
+pub mod rollout;
+#[cfg(test)]
+mod tests;
+
+pub use self::inbox::{Action, Inbox};
+pub use self::key::{PublicKey, SigningKey};
+pub use self::ledger::{Claim, InForce, Ledger, Standing};
+pub use self::order::{Order, OrderResult, Rejection, Slot};

@@ -1,0 +1,155 @@
+//! When a rollout goes on, and when it stops.
+
+use std::time::Duration;
+
+use super::key;
+use crate::rollout::{Level, NodeStatus, Options, Rollout, Site, Step, Stop};
+use crate::{Order, OrderResult, Slot};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// What happens to a site that has had its order for some minutes. It returns the status of the
+/// result, if there is one.
+type Effect = fn(&mut NodeStatus, u32) -> Option<u16>;
+
+const GOOD: Effect = |_, _| Some(200);
+
+/// Six sites, of which site 0 is offline and site 1 has a warning.
+fn fleet() -> Vec<Site> {
+    let site = |index: usize| {
+        let mut site = Site::new(&format!("site-{index}"), key(1).public_key());
+        site.nodes.push(NodeStatus {
+            is_silent: index == 0,
+            level: if index == 1 {
+                Level::Warning
+            } else {
+                Level::Ok
+            },
+            ..NodeStatus::default()
+        });
+        site
+    };
+    (0..6).map(site).collect()
+}
+
+/// Returns the last step, and the sites that got an order, each with the minute.
+fn roll_out(sites: &mut [Site], text: &str, effect: Effect) -> (Step, Vec<(usize, u32)>) {
+    let orders = sites
+        .iter()
+        .map(|site| Order::apply(&site.name, text, false, false));
+    let options = Options {
+        first: Some(2),
+        watch: MINUTE * 10,
+        timeout: MINUTE * 15,
+    };
+    let (mut rollout, mut sent) = (Rollout::new(orders.collect(), sites, options), Vec::new());
+    for minute in 0..100 {
+        match rollout.poll(MINUTE * minute, sites) {
+            Step::Publish(orders) => {
+                for (index, mut order) in orders {
+                    order.serial = sites[index].next_serial(1);
+                    sites[index].handle_record(b"settings", Some(&order.sign(&key(1))));
+                    sent.push((index, minute));
+                }
+            }
+            Step::AwaitResults(_) | Step::Watch(_) => {}
+            last @ (Step::Stop(_) | Step::Done) => return (last, sent),
+        }
+        for site in sites.iter_mut().filter(|site| !site.is_silent()) {
+            site.nodes[0].seen_ms += 1;
+            let Some(serial) = site.order(Slot::Settings).map(|order| order.serial) else {
+                continue;
+            };
+            site.nodes[0].serial = Some(serial);
+            if let Some(status) = effect(&mut site.nodes[0], minute) {
+                let result = OrderResult::new(serial, status, "").encode();
+                site.handle_record(b"settings.result", Some(&result));
+            }
+        }
+    }
+    panic!("the rollout does not end");
+}
+
+#[test]
+fn the_healthiest_sites_go_first_and_the_others_after_the_watch() {
+    let mut sites = fleet();
+    let sent = vec![(2, 0), (3, 0), (0, 12), (1, 12), (4, 12), (5, 12)];
+    assert_eq!(roll_out(&mut sites, "a", GOOD), (Step::Done, sent.clone()));
+    assert_eq!(roll_out(&mut sites, "a", GOOD), (Step::Done, Vec::new()));
+    // The first sites of an earlier rollout do not stand in for those of the next.
+    assert_eq!(roll_out(&mut sites, "b", GOOD), (Step::Done, sent));
+}
+
+#[test]
+fn a_bad_change_reaches_only_the_first_sites_however_often_it_is_run() {
+    let name = || "site-2".to_owned();
+    let worse = |detail: &str| Stop::Worse(name(), detail.to_owned());
+    let cases: [(Effect, Stop); 7] = [
+        (|_, _| Some(400), Stop::Refused(name())),
+        (|_, _| None, Stop::NoResult(name())),
+        (
+            |node, minute| {
+                // The records end just before the watch does, and are missed only after it.
+                node.seen_ms -= i64::from(minute > 8);
+                node.is_silent = minute > 20;
+                Some(200)
+            },
+            Stop::Silent(name()),
+        ),
+        (
+            |node, _| {
+                node.level = Level::Warning;
+                Some(200)
+            },
+            worse(""),
+        ),
+        (
+            |node, _| {
+                node.problems = 1;
+                Some(200)
+            },
+            worse(""),
+        ),
+        (
+            |node, _| {
+                node.lost_records = 3;
+                Some(200)
+            },
+            worse("it has lost 3 records"),
+        ),
+        (
+            |node, _| {
+                node.is_changed_locally = true;
+                Some(200)
+            },
+            Stop::Replaced(name()),
+        ),
+    ];
+    for (effect, stop) in cases {
+        let mut sites = fleet();
+        for _ in 0..2 {
+            let (last, sent) = roll_out(&mut sites, "a", effect);
+            assert_eq!(last, Step::Stop(stop.clone()));
+            assert!(
+                sent.iter().all(|(index, _)| [2, 3].contains(index)),
+                "{stop}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_second_run_continues_once_the_first_sites_are_well() {
+    let mut sites = fleet();
+    let (last, _) = roll_out(&mut sites, "a", |_, _| None);
+    assert!(matches!(last, Step::Stop(_)));
+    let (last, sent) = roll_out(&mut sites, "a", GOOD);
+    let sent = Vec::from_iter(sent.into_iter().map(|(index, _)| index));
+    assert_eq!((last, sent), (Step::Done, vec![0, 1, 4, 5]));
+}
+
+#[test]
+fn without_a_site_online_nothing_is_published() {
+    let stop = Step::Stop(Stop::NobodyOnline);
+    assert_eq!(roll_out(&mut fleet()[..1], "a", GOOD), (stop, Vec::new()));
+}
