@@ -124,9 +124,16 @@ pub const CLUSTER_REPLICATION_FACTOR: usize = 3;
 /// Bytes of one entry of the catalog, with its key; a larger one is refused with POLICY_VIOLATION.
 pub const ENTRY_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of all entries of the catalog, which every node keeps in memory: about 10,000 ACLs. At
-/// the bound, a change that adds bytes is refused with POLICY_VIOLATION.
+/// Bytes of the broker's own entries of the catalog, which every node keeps in memory. At the
+/// bound, a change that adds bytes is refused with POLICY_VIOLATION.
 pub const ENTRIES_BYTES_MAX: usize = 2 << 20;
+
+/// Bytes of users, ACLs and quotas for each partition that the smallest node may have, so that they
+/// follow its memory. At the bound, a change that adds bytes is refused with POLICY_VIOLATION.
+pub const ACCESS_BYTES_PER_PARTITION: usize = 256;
+
+/// Bytes that users, ACLs and quotas may have with any memory: about 10,000 ACLs.
+pub const ACCESS_BYTES_MIN: usize = 2 << 20;
 
 /// Bytes counted for an entry besides its key and value: two allocations and a slot in a map.
 pub const ENTRY_OVERHEAD_BYTES: usize = 96;

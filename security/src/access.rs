@@ -1,17 +1,20 @@
 //! Decides what one client may do.
 //!
 //! What it is        an index over all rules, and the questions that Kafka, MQTT and the admin
-//!                   listener ask of it. A decision costs a few binary searches.
+//!                   listener ask of it. A decision costs a few binary searches among the rules of
+//!                   a few users, and a change sorts only those again.
 //! Invariants        1. a denial overrides every permission; without a permission it is a denial.
 //!                   2. rules for Kafka topics say nothing about MQTT, and the reverse.
 //!                   3. they reach subjects only as [`Access::allows_subject`] lists.
 //! Source            Kafka's `StandardAuthorizer`; Mosquitto's `acl_file` for `%u` and `%c`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kafka_lite::catalog::{CatalogSnapshot, SCHEMAS_TOPIC};
+use kafka_lite::catalog::{CatalogSnapshot, EntryKeys, SCHEMAS_TOPIC};
+use kafka_lite::order::CollectByInsert;
 use mqtt::filter::{matches, overlap, split_shared};
 use smallvec::SmallVec;
 
@@ -20,10 +23,16 @@ use crate::acl::{
     WILDCARD,
 };
 
-/// All rules, sorted.
-#[derive(Debug, Default)]
+/// The parts of an [`AclIndex`]: with 10,000 users, each has the rules of about ten.
+const BUCKETS: usize = 1024;
+
+/// All rules.
+#[derive(Clone, Debug, Default)]
 pub struct AclIndex {
-    rules: Vec<Acl>,
+    /// Sorted rules by [`bucket_of`] their user. It is empty until there is a rule.
+    buckets: Vec<Arc<[Acl]>>,
+    /// The entries of the catalog that these rules are from.
+    keys: EntryKeys,
     /// Whether `_schemas` holds the subjects of this broker's registry.
     has_registry: bool,
 }
@@ -94,23 +103,47 @@ impl fmt::Display for Resource<'_> {
 }
 
 impl AclIndex {
-    /// Indexes the rules of the catalog.
+    /// Indexes the rules of the catalog. It shares what has not changed with `previous`.
     #[must_use]
-    pub fn of(catalog: &CatalogSnapshot, has_registry: bool) -> Self {
-        let keys = catalog.entries(acl::SPACE).map(|(key, _)| key);
-        Self {
-            has_registry,
-            ..Self::new(keys.filter_map(Acl::from_key).collect())
+    pub fn of(catalog: &CatalogSnapshot, has_registry: bool, previous: Option<&Self>) -> Self {
+        let mut index = previous.cloned().unwrap_or_default();
+        let keys = catalog.entry_keys(acl::SPACE);
+        let previous_keys = std::mem::replace(&mut index.keys, keys.clone());
+        let changes = keys.differences(&previous_keys).into_iter();
+        index.change(changes.filter_map(|(key, is_added)| Some((Acl::from_key(key)?, is_added))));
+        index.has_registry = has_registry;
+        index
+    }
+
+    #[cfg(test)]
+    pub(crate) fn new(rules: Vec<Acl>) -> Self {
+        let mut index = Self::default();
+        index.change(rules.into_iter().map(|rule| (rule, true)));
+        index
+    }
+
+    /// Adds the rules that come with `true`, and removes the others.
+    fn change(&mut self, changes: impl Iterator<Item = (Acl, bool)>) {
+        let mut changed: BTreeMap<usize, BTreeSet<Acl>> = BTreeMap::new();
+        for (rule, is_added) in changes {
+            let present = || self.bucket(&rule.user).iter().cloned().collect_by_insert();
+            let rules = changed.entry(bucket_of(&rule.user)).or_insert_with(present);
+            if is_added {
+                rules.insert(rule);
+            } else {
+                rules.remove(&rule);
+            }
+        }
+        for (number, rules) in changed {
+            self.buckets.resize(BUCKETS, Arc::default());
+            if let Some(bucket) = self.buckets.get_mut(number) {
+                *bucket = rules.into_iter().collect();
+            }
         }
     }
 
-    pub(crate) fn new(mut rules: Vec<Acl>) -> Self {
-        rules.sort_unstable();
-        rules.shrink_to_fit();
-        Self {
-            rules,
-            has_registry: false,
-        }
+    fn bucket(&self, user: &str) -> &[Acl] {
+        self.buckets.get(bucket_of(user)).map_or(&[], |rules| rules)
     }
 
     /// The rules of a user and those of all users, for one type of resource and of pattern.
@@ -118,7 +151,7 @@ impl AclIndex {
         [user, WILDCARD].map(|user| {
             let order =
                 |acl: &Acl| (&*acl.user, (acl.resource_type, acl.pattern_type)).cmp(&(user, kind));
-            let rest = skip_while(&self.rules, |acl| order(acl).is_lt());
+            let rest = skip_while(self.bucket(user), |acl| order(acl).is_lt());
             take_while(rest, |acl| order(acl).is_eq())
         })
     }
@@ -161,6 +194,11 @@ impl AclIndex {
             }
         }
     }
+}
+
+fn bucket_of(user: &str) -> usize {
+    let mix = |hash: usize, byte: u8| hash.wrapping_mul(31).wrapping_add(usize::from(byte));
+    user.bytes().fold(0, mix) % BUCKETS
 }
 
 fn skip_while(rules: &[Acl], is_before: impl Fn(&Acl) -> bool) -> &[Acl] {
@@ -486,8 +524,11 @@ fn contains(outer: &str, inner: &str) -> bool {
 pub(crate) mod tests {
     use std::sync::Arc;
 
+    use kafka_lite::catalog::{Catalog, Command};
+
     use super::{Access, AclIndex, Resource};
     use crate::acl::Operation::{Describe, DescribeConfigs, Read, Write};
+    use crate::acl::SPACE;
     use crate::acl::tests::acl;
 
     /// The rights of `ada` at 10.0.0.7, seen through an IPv6 socket.
@@ -522,6 +563,32 @@ pub(crate) mod tests {
         ] {
             assert!(!reads(&[&format!("allow {rule}")]), "{rule}");
         }
+    }
+
+    #[test]
+    fn a_change_among_ten_thousand_users_touches_only_a_few_rules() {
+        let set = |catalog: &mut Catalog, rule: &str, value| {
+            let (space, key) = (SPACE.to_owned(), acl(rule).key());
+            catalog.apply(&Command::SetEntry { space, key, value });
+        };
+        let mut catalog = Catalog::default();
+        for site in 0..10_000 {
+            let rule = format!("allow plant-{site} write topic plant-{site}.~");
+            set(&mut catalog, &rule, Some(Vec::new()));
+        }
+        let before = AclIndex::of(catalog.view(), false, None);
+        assert!(before.buckets.iter().all(|rules| rules.len() < 40));
+        set(&mut catalog, "allow plant-7 write topic plant-7.~", None);
+        set(&mut catalog, "deny plant-8 all topic *", Some(Vec::new()));
+        let after = AclIndex::of(catalog.view(), false, Some(&before));
+        assert_eq!(
+            after.buckets,
+            AclIndex::of(catalog.view(), false, None).buckets
+        );
+        let pairs = before.buckets.iter().zip(&after.buckets);
+        assert_eq!(pairs.filter(|(old, new)| !Arc::ptr_eq(old, new)).count(), 2);
+        let reverted = AclIndex::of(&Catalog::default().snapshot(), false, Some(&after));
+        assert!(reverted.buckets.iter().all(|rules| rules.is_empty()));
     }
 
     #[test]

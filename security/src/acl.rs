@@ -8,11 +8,13 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use kafka_lite::catalog::ACCESS_SPACES;
+
 use crate::limits::RESOURCE_NAME_BYTES_MAX;
 use crate::user::check_name;
 
 /// The space of the catalog in which each key is one rule.
-pub const SPACE: &str = "acls";
+pub const SPACE: &str = ACCESS_SPACES[1];
 
 /// Starts the resource name of a rule for MQTT.
 pub const MQTT_PREFIX: &str = "mqtt:";

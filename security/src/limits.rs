@@ -23,6 +23,10 @@ pub const ARGON2_PASSES_MAX: u32 = 10;
 /// dropped: its connections and sessions have long ended.
 pub const DISCONNECTS_MAX: usize = 1024;
 
+/// Denials are stored even when users and ACLs are at their limit, until they outnumber the users
+/// and the permissions by this many. Further ones count against that limit.
+pub const SPARE_DENIALS: usize = 4096;
+
 /// Bytes of a salt; clients use 16 to 64. A longer one is refused.
 pub const SALT_BYTES_MAX: usize = 128;
 

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{ACCESS_SPACES, CatalogSnapshot};
 use kafka_lite::shared_rate::SharedRate;
 
 use crate::limits::{NAME_BYTES_MAX, QUOTA_BURST, QUOTA_CLIENTS_MAX};
 
 /// The space of the catalog in which each key is one [`Direction`] of one [`Entity`].
-pub const SPACE: &str = "quotas";
+pub const SPACE: &str = ACCESS_SPACES[2];
 
 /// Which bytes are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

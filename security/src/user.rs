@@ -11,7 +11,7 @@ use std::fmt;
 
 use hmac::digest::KeyInit;
 use hmac::{Hmac, Mac};
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{ACCESS_SPACES, CatalogSnapshot};
 use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
 
@@ -19,7 +19,7 @@ use crate::imported::ImportedHash;
 use crate::limits::{ITERATIONS, NAME_BYTES_MAX, SALT_BYTES_DEFAULT};
 
 /// The space of the catalog in which each key is a user.
-pub const SPACE: &str = "users";
+pub const SPACE: &str = ACCESS_SPACES[0];
 
 /// The space and key of the random bytes from which decoys are derived.
 pub const DECOY_ENTRY: (&str, &str) = ("security", "decoy-key");

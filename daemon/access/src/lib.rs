@@ -85,8 +85,11 @@ impl AccessService {
         if let Some(index) = current(&self.index.borrow()) {
             return index;
         }
-        let shared = current(&lock(&NEWEST_INDEX));
-        let index = shared.unwrap_or_else(|| Arc::new(AclIndex::of(catalog, self.has_registry)));
+        let newest = lock(&NEWEST_INDEX).clone();
+        let index = current(&newest).unwrap_or_else(|| {
+            let previous = newest.as_ref().map(|(_, index)| &**index);
+            Arc::new(AclIndex::of(catalog, self.has_registry, previous))
+        });
         *lock(&NEWEST_INDEX) = Some((version, Arc::clone(&index)));
         self.index.replace(Some((version, Arc::clone(&index))));
         index

@@ -60,7 +60,7 @@ static TOPIC_CONFIG_BYTES: Limit = Limit::new(
 static METADATA_ENTRY_BYTES: Limit = Limit::new(
     "metadata_entry_bytes",
     "metadata entry refused: too large, alone or in total",
-    "the limit is fixed, remove entries that are no longer needed",
+    "remove entries that are no longer needed, or raise `memory` for users and ACLs",
 );
 
 /// Exports the counters of these limits.

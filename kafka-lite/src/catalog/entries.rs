@@ -2,8 +2,9 @@
 //!
 //! What it is        a replicated map for users, ACLs, quotas and the like. Values are opaque.
 //! Invariants        1. a copy shares all spaces that have not changed, and all keys and values.
-//!                   2. `bytes` is the sum of [`entry_bytes`] over all entries.
+//!                   2. the `bytes` of a space are the sum of [`entry_bytes`] over its entries.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,13 +15,40 @@ use crate::order::CollectByInsert;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     spaces: BTreeMap<Arc<str>, Arc<Space>>,
-    bytes: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Space {
     changed_at: u64,
     values: BTreeMap<Arc<str>, Arc<[u8]>>,
+    bytes: usize,
+}
+
+/// The keys that one space had at some version. It shares them with the catalog.
+#[derive(Clone, Debug, Default)]
+pub struct EntryKeys(Arc<Space>);
+
+impl EntryKeys {
+    /// The keys that only one of the two has, each with whether that is `self`.
+    #[must_use]
+    pub fn differences<'a>(&'a self, other: &'a Self) -> Vec<(&'a str, bool)> {
+        let [mut own, mut others] = [self, other].map(|keys| keys.0.values.keys().peekable());
+        let mut differences = Vec::new();
+        loop {
+            let order = match (own.peek(), others.peek()) {
+                (None, None) => return differences,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(left), Some(right)) if Arc::ptr_eq(left, right) => Ordering::Equal,
+                (Some(left), Some(right)) => left.cmp(right),
+            };
+            let left = own.next_if(|_| order.is_le());
+            let right = others.next_if(|_| order.is_ge());
+            if order.is_ne() {
+                differences.extend(left.or(right).map(|key| (&**key, order.is_lt())));
+            }
+        }
+    }
 }
 
 /// One space in a stored snapshot: name, version of its last change, keys and values.
@@ -35,8 +63,8 @@ impl Entries {
             Some(value) => changed.values.insert(Arc::from(key), Arc::from(value)),
             None => changed.values.remove(key),
         };
-        self.bytes += entry_bytes(key, value);
-        self.bytes -= entry_bytes(key, before.as_deref());
+        changed.bytes += entry_bytes(key, value);
+        changed.bytes -= entry_bytes(key, before.as_deref());
     }
 
     pub(super) fn get(&self, space: &str, key: &str) -> Option<&[u8]> {
@@ -56,8 +84,14 @@ impl Entries {
         self.spaces.get(space).map_or(0, |space| space.changed_at)
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn keys(&self, space: &str) -> EntryKeys {
+        EntryKeys(self.spaces.get(space).cloned().unwrap_or_default())
+    }
+
+    /// The bytes of the spaces whose names `is_counted` selects.
+    pub(super) fn bytes(&self, is_counted: impl Fn(&str) -> bool) -> usize {
+        let counted = self.spaces.iter().filter(|(name, _)| is_counted(name));
+        counted.map(|(_, space)| space.bytes).sum()
     }
 
     pub(super) fn image(&self) -> Vec<SpaceImage> {

@@ -33,8 +33,9 @@ pub use command::{
     TopicId,
 };
 pub use encode::{CatalogFormatError, SITE_SPACE};
+pub use entries::EntryKeys;
 pub use moves::Move;
-pub use plan::{CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
+pub use plan::{ACCESS_SPACES, CatalogLimit, Evacuation, NewPartitions, NewTopic, Planner};
 pub use roles::NodeRole;
 pub use snapshot::{CatalogSnapshot, Node, Topic};
 pub use state::{Applied, Catalog, CatalogFault};

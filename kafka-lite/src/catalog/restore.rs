@@ -10,7 +10,8 @@ use crate::topic_config::ConfigEdit;
 const SKIPPED_ID_BLOCKS: i64 = 1_000;
 
 /// The entries that describe the old nodes, or count versions of the old catalog.
-const SPACES_LEFT_OUT: [&str; 7] = [
+const SPACES_LEFT_OUT: [&str; 8] = [
+    "client-listeners",
     "cluster",
     "disconnects",
     "hosts",

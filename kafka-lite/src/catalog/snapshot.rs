@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::command::{
     Availability, NodeRegistration, NodeState, PartitionAssignment, Replica, TopicId,
 };
-use super::entries::Entries;
+use super::entries::{Entries, EntryKeys};
 use super::moves::{History, Move, Moves};
 use super::shelf::Shelf;
 use super::topic_name::{INTERNAL_TOPICS, is_internal};
@@ -315,6 +315,12 @@ impl CatalogSnapshot {
         space: &str,
     ) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
         self.entries.iter(space)
+    }
+
+    /// Returns the keys of a space, to compare them with those of another version.
+    #[must_use]
+    pub fn entry_keys(&self, space: &str) -> EntryKeys {
+        self.entries.keys(space)
     }
 
     /// Returns the version at the last change in a space; 0 if there was none.

@@ -18,6 +18,7 @@ mod replicas;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::balance::Evacuation;
+pub use self::entries::ACCESS_SPACES;
 use super::command::{Command, PartitionAssignment, TopicId};
 use super::load::Load;
 use super::snapshot::{CatalogSnapshot, Topic};
@@ -73,6 +74,7 @@ pub struct Planner<'a> {
     planned_partitions: usize,
     planned_config_bytes: usize,
     planned_entry_bytes: usize,
+    planned_access_bytes: usize,
     partitions_max: usize,
     on_limit: fn(CatalogLimit, &str),
 }
@@ -105,6 +107,7 @@ impl<'a> Planner<'a> {
             planned_partitions: 0,
             planned_config_bytes: 0,
             planned_entry_bytes: 0,
+            planned_access_bytes: 0,
             partitions_max: limits::PARTITIONS_MAX,
             on_limit: |_, _| {},
         }

@@ -55,6 +55,40 @@ fn entries_are_bounded_alone_and_in_total() {
 }
 
 #[test]
+fn users_and_acls_follow_the_smallest_node_and_leave_space_for_other_entries() {
+    let fill = |catalog: &Catalog, partitions_max| {
+        let none = ConfigMap::new();
+        let planner = Planner::new(catalog, catalog.view().layers(1, &none));
+        let mut planner = planner.with_partitions_max(partitions_max);
+        let value = vec![0; limits::ENTRY_BYTES_MAX - limits::ENTRY_OVERHEAD_BYTES - 3];
+        let plan =
+            |number| planner.set_entry("users", &format!("{number:03}"), Some(value.clone()));
+        (0..200).flat_map(plan).collect::<Vec<_>>()
+    };
+    let mut catalog = catalog(1);
+    catalog.apply(&node(2, 1));
+    assert_eq!(
+        [100, 25_600].map(|max| fill(&catalog, max).len()),
+        [32, 100]
+    );
+    for (node_id, replicas_max) in [(1, 25_600), (2, 12_800)] {
+        let state = NodeState {
+            replicas_max,
+            starts: 1,
+        };
+        catalog.apply(&Command::SetNodeState { node_id, state });
+    }
+    let commands = fill(&catalog, 25_600);
+    assert_eq!(commands.len(), 50);
+    for command in &commands {
+        catalog.apply(command);
+    }
+    let mut add = |space| set(&mut catalog, space, "k", Some(Vec::new()));
+    assert_eq!(add("acls"), ErrorCode::PolicyViolation);
+    assert_eq!(add("site"), ErrorCode::None);
+}
+
+#[test]
 fn the_added_commands_keep_their_bytes() {
     let entry = Command::SetEntry {
         space: "s".to_owned(),

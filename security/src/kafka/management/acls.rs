@@ -13,12 +13,13 @@ use kafka_lite::api::delete_acls::{
 use kafka_lite::api::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::catalog::{CatalogSnapshot, Command};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 
-use super::{Edits, invalid, outcome};
-use crate::acl::{Acl, AclFields, SPACE};
+use super::{Edits, Fault, invalid, outcome};
+use crate::acl::{Acl, AclFields, Permission, SPACE};
+use crate::limits::SPARE_DENIALS;
 use crate::{principal, user};
 
 /// Kafka's own words: scripts look for them.
@@ -113,7 +114,35 @@ pub(super) fn describe(
     })
 }
 
+/// The number of further denials that are stored however full the catalog is.
+fn guaranteed_denials(catalog: &CatalogSnapshot) -> usize {
+    let denials = stored(catalog).filter(|acl| acl.permission == Permission::Deny);
+    let denials = denials.count();
+    let others = catalog.entries(SPACE).count() - denials + catalog.entries(user::SPACE).count();
+    (others + SPARE_DENIALS).saturating_sub(denials)
+}
+
+/// `denials_left` is what remains of [`guaranteed_denials`], once a request has needed it.
+fn add(
+    acl: &Acl,
+    edits: &mut Edits<'_, '_>,
+    denials_left: &mut Option<usize>,
+) -> Result<(), Fault> {
+    let (key, value) = (acl.key(), Some(Vec::new()));
+    if acl.permission == Permission::Deny && edits.catalog.entry(SPACE, &key).is_none() {
+        let left = denials_left.get_or_insert_with(|| guaranteed_denials(edits.catalog));
+        if *left > 0 {
+            *left -= 1;
+            let space = SPACE.to_owned();
+            edits.commands.push(Command::SetEntry { space, key, value });
+            return Ok(());
+        }
+    }
+    edits.set(SPACE, &key, value)
+}
+
 pub(super) fn create(body: &CreateAclsRequest<'_>, edits: &mut Edits<'_, '_>) -> Response<'static> {
+    let mut denials_left = None;
     let results = body.creations.iter().map(|one| {
         let acl = Acl::from_fields(&creation(one));
         let acl = acl.and_then(|acl| {
@@ -126,7 +155,7 @@ pub(super) fn create(body: &CreateAclsRequest<'_>, edits: &mut Edits<'_, '_>) ->
         });
         let acl = acl.map_err(invalid);
         let (error_code, error_message) =
-            outcome(acl.and_then(|acl| edits.set(SPACE, &acl.key(), Some(Vec::new()))));
+            outcome(acl.and_then(|acl| add(&acl, edits, &mut denials_left)));
         AclCreationResult {
             error_code,
             error_message,
