@@ -10,6 +10,9 @@ const AUTOMATIC_BYTES_MAX: u64 = 4 << 30;
 /// Least memory per shard when the number of shards is chosen, in bytes.
 const SHARD_BYTES: u64 = 256 << 20;
 
+/// The processors from which a machine counts as a server. A gateway shares its few with others.
+const SERVER_PROCESSORS_MIN: usize = 8;
+
 /// The limit when the operator names none: a quarter of the machine's memory (other programs live
 /// on a gateway too), at most four fifths of the cgroup's limit (the kernel counts page cache
 /// there), at most 4 GiB.
@@ -30,6 +33,20 @@ pub fn automatic_shards(memory_bytes: u64, processors: usize, is_disk_slow: bool
     let processors = u64::try_from(processors).unwrap_or(1);
     let shards = fitting.min(processors).clamp(1, u64::from(SHARDS_MAX));
     u16::try_from(shards).unwrap_or(1)
+}
+
+/// What to tell the operator of a large server if the automatic memory is the reason that only
+/// `shards` of its processors get an automatic shard.
+pub fn unused_processors(memory_bytes: u64, shards: u16, processors: usize) -> Option<String> {
+    let usable = automatic_shards(u64::MAX, processors, false);
+    let is_limited = shards < usable && shards == automatic_shards(memory_bytes, processors, false);
+    (is_limited && shards > 1 && processors >= SERVER_PROCESSORS_MIN).then(|| {
+        format!(
+            "memory = \"auto\" is enough for only {shards} of the {processors} cores; to use \
+             {usable}, set memory to at least {} MiB",
+            (u64::from(usable) * SHARD_BYTES) >> 20
+        )
+    })
 }
 
 fn choose_memory(machine: u64, cgroup: u64) -> u64 {
@@ -85,6 +102,25 @@ mod tests {
         assert_eq!(choose_memory(100 << 20, u64::MAX), 48 << 20);
         assert!(automatic_memory_bytes() >= 48 << 20);
         assert!(machine_memory_bytes().is_some());
+    }
+
+    #[test]
+    fn a_server_is_told_how_much_memory_its_cores_need() {
+        let note = super::unused_processors(4 << 30, 16, 32).unwrap();
+        assert!(
+            note.contains("16 of the 32") && note.ends_with("8192 MiB"),
+            "{note}"
+        );
+        assert_eq!(automatic_shards(8192 << 20, 32, false), 32);
+        // All cores are used; a slow disk is the reason; it is a gateway.
+        for (memory_bytes, shards, processors) in
+            [(4 << 30, 16, 16), (4 << 30, 1, 32), (600 << 20, 2, 4)]
+        {
+            assert_eq!(
+                super::unused_processors(memory_bytes, shards, processors),
+                None
+            );
+        }
     }
 
     #[test]

@@ -80,11 +80,21 @@ pub(super) fn announce(
              kcat -b {kafka} -C -t mqtt -e -K ' '\n"
         ));
     }
+    if let Some(note) = unused_processors(config, sizes) {
+        warn!("{note}");
+        text.push_str(&format!("NOTE: {note}.\n"));
+    }
     if config.storage_discard {
         warn!("{DISCARD}");
         text.push_str(&format!("WARNING: {DISCARD}.\n"));
     }
     show(text);
+}
+
+fn unused_processors(config: &Config, sizes: &Sizes) -> Option<String> {
+    let processors = runtime::sys::process::allowed_processors().len();
+    let note = config::memory::unused_processors(sizes.memory_bytes, sizes.shards, processors);
+    note.filter(|_| config.memory_bytes.is_none() && config.shards.is_none())
 }
 
 fn announce_witness(config: &Config, listeners: &Listeners, sizes: &Sizes, process: &Process) {
