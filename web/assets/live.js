@@ -57,7 +57,8 @@ async function update() {
     updatedAt = new Date();
     offline.hidden = true;
   } catch (error) {
-    const reason = error.name === "Error" ? error.message : "The gateway does not respond.";
+    const server = document.body.dataset.server ?? "The gateway";
+    const reason = error.name === "Error" ? error.message : `${server} does not respond.`;
     offline.textContent = `Not updated since ${updatedAt.toISOString().slice(11, 19)} UTC. ${reason}`;
     offline.hidden = false;
   }

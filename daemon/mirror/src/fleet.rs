@@ -89,6 +89,8 @@ struct Facts {
     space: Option<(u64, u64)>,
     /// Bytes written within [`STARTUP_TIME`].
     startup_bytes: u64,
+    /// The revision of the applied site settings; 0 for those of the files.
+    revision: u64,
 }
 
 impl Facts {
@@ -113,6 +115,7 @@ impl Facts {
             flash,
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
+            revision: shard.process().site_source().applied.unwrap_or(0),
         }
     }
 
@@ -135,6 +138,8 @@ impl Facts {
         let mut value = json!({
             "v": 1,
             "version": env!("CARGO_PKG_VERSION"),
+            "host": config::machine_name(),
+            "revision": self.revision,
             "health": self.health,
             "problem": self.problem.as_deref().map(shorten),
             "ttl": SILENT_INTERVALS * interval.as_secs() + closed_seconds(config),

@@ -8,6 +8,7 @@
 
 pub mod cluster;
 pub mod doctor;
+pub mod fleet;
 pub mod groups;
 pub mod losses;
 pub mod mirrors;

@@ -45,6 +45,10 @@ impl State {
 pub(super) struct Gateway {
     pub(super) site: String,
     pub(super) node: u32,
+    /// The name of the machine, which 0.3.0 does not send.
+    pub(super) host: Option<String>,
+    /// The revision of the applied site settings; 0 for those of the files.
+    pub(super) revision: Option<u64>,
     /// The record's timestamp, which the centre has set.
     pub(super) seen_ms: i64,
     pub(super) version: String,
@@ -102,6 +106,8 @@ impl Gateway {
         Some(Self {
             site,
             node,
+            host: text("host"),
+            revision: number("revision"),
             seen_ms: record.timestamp,
             version: text("version")?,
             health: match text("health")?.as_str() {
@@ -144,6 +150,14 @@ impl Gateway {
         let of_clock = |seconds: u64| format!("the clock is off by {}", super::short(seconds));
         let reported = self.reported_problem.clone();
         reported.or_else(|| self.wrong_clock_seconds().map(of_clock))
+    }
+
+    /// Where the site settings in force are from.
+    pub(super) fn settings(&self) -> Option<String> {
+        self.revision.map(|revision| match revision {
+            0 => "files".to_owned(),
+            _ => format!("revision {revision}"),
+        })
     }
 
     fn wrong_clock_seconds(&self) -> Option<u64> {

@@ -2,6 +2,7 @@
 
 mod gateway;
 mod metrics;
+mod page;
 mod reader;
 mod serve;
 
@@ -34,6 +35,7 @@ Examples:
 const TEXT_COLUMNS: &[&str] = &[
     "SITE",
     "NODE",
+    "HOST",
     "STATE",
     "SEEN",
     "VERSION",
@@ -42,6 +44,7 @@ const TEXT_COLUMNS: &[&str] = &[
     "DISK",
     "WRITTEN/DAY",
     "FLASH-LIFE",
+    "SETTINGS",
     "PROBLEM",
 ];
 
@@ -64,12 +67,14 @@ const JSON_COLUMNS: &[&str] = &[
     "clock_offset_seconds",
     "clock_synchronized",
     "flash",
+    "host",
+    "settings_revision",
 ];
 
 /// The commands on a fleet.
 #[derive(Debug, Subcommand)]
 pub enum FleetCommand {
-    /// List all gateways, the worst first, or serve them as Prometheus metrics
+    /// List all gateways, the worst first, or serve them as a web page and Prometheus metrics
     Status(StatusArguments),
 }
 
@@ -80,7 +85,7 @@ pub struct StatusArguments {
     /// The topic of the status records
     #[arg(long, default_value = mirror::STATUS_TOPIC, value_parser = topic_name)]
     topic: String,
-    /// Keep running, and serve /metrics at this address
+    /// Keep running, and serve the page and /metrics at this address
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -141,6 +146,7 @@ fn text_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
     vec![
         json!(gateway.site),
         json!(gateway.node),
+        json!(gateway.host),
         json!(gateway.state(now_ms).name()),
         json!(format!("{} ago", short(gateway.age_seconds(now_ms)))),
         json!(gateway.version),
@@ -149,6 +155,7 @@ fn text_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.disk_percent().map(|used| format!("{used}%"))),
         json!(gateway.written_bytes_per_day().map(rounded)),
         json!(gateway.flash_life_seconds().map(health::wear::life_text)),
+        json!(gateway.settings()),
         json!(gateway.problem()),
     ]
 }
@@ -173,6 +180,8 @@ fn json_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.clock_offset_seconds),
         json!(gateway.is_clock_synchronized),
         json!(gateway.flash),
+        json!(gateway.host),
+        json!(gateway.revision),
     ]
 }
 
