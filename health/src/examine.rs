@@ -37,6 +37,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     }));
     findings.push(node::memory(facts));
     findings.extend(listeners::absent(facts));
+    findings.extend(listeners::missing(facts));
     findings.extend(certificates::examine(&facts.process));
     findings.extend(if_known("configuration", &facts.start_refusal, |place| {
         place.as_deref().map(node::next_start)

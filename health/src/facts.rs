@@ -98,6 +98,8 @@ pub struct ShardFacts {
     pub routes: Vec<crate::Finding>,
     /// The readers of the partitions that it leads.
     pub readers: storage::readers::Report,
+    /// Listeners for clients that it lacks, each with a node that has it; only on shard 0.
+    pub missing_listeners: Vec<(String, i32)>,
     /// Open Kafka connections.
     pub kafka_connections: u64,
     /// Open HTTP connections, if there is such a listener.

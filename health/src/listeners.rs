@@ -83,3 +83,18 @@ pub(crate) fn absent(facts: &Facts) -> impl Iterator<Item = Finding> {
         Finding::failed("listeners", detail).advise("check the interface and its cable, or the key")
     })
 }
+
+/// The listeners that only other gateways of the site have. Their clients cannot fail over to here.
+pub(crate) fn missing(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let all = facts
+        .shards
+        .iter()
+        .flat_map(|shard| &shard.missing_listeners);
+    all.map(|(listener, node)| {
+        let detail = format!("this gateway lacks a listener that node {node} has: {listener}");
+        Finding::warning("listeners", detail).advise(
+            "give all gateways the same listeners; those in the site's settings.toml are in every \
+             bundle",
+        )
+    })
+}

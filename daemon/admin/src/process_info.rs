@@ -18,6 +18,8 @@ use serde_json::json;
 static SETTINGS: Mutex<Vec<Setting>> = Mutex::new(Vec::new());
 /// The revision of the applied site settings, if there are any.
 static SITE_REVISION: Mutex<Option<u64>> = Mutex::new(None);
+/// The edits of the files that the applied site settings override.
+static IGNORED_EDITS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// `--config`, as an absolute path.
 static FILE: OnceLock<Option<String>> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
@@ -106,6 +108,7 @@ pub fn replace_site_settings(config: &config::Config, source: &node::site::Sourc
         }
     }
     *lock(&SITE_REVISION) = source.applied;
+    lock(&IGNORED_EDITS).clone_from(&source.ignored_edits);
 }
 
 /// The keys whose values in `loaded` differ from those in force, and that no reload applies.
@@ -143,6 +146,7 @@ pub(crate) fn description() -> serde_json::Value {
         "bottleneck": node::bottleneck::recent(),
         "settings": *settings(),
         "site_revision": *lock(&SITE_REVISION),
+        "ignored_site_edits": *lock(&IGNORED_EDITS),
     })
 }
 

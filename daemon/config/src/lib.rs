@@ -9,6 +9,7 @@
 pub mod address;
 pub mod bridge_change;
 pub mod check;
+pub mod client_listeners;
 pub mod cluster;
 pub mod downlink;
 pub mod environment;

@@ -179,6 +179,26 @@ pub fn check_contents(files: &[(PathBuf, Vec<u8>)]) -> Result<Config, ConfigErro
     values.into_config()
 }
 
+/// The keys of the files `some` that have another value with `all` files, each with the place of
+/// that value. Files with an error give none.
+pub fn overridden_keys(
+    some: &[(PathBuf, Vec<u8>)],
+    all: &[(PathBuf, Vec<u8>)],
+) -> Vec<(&'static str, String)> {
+    let read = |files: &[(PathBuf, Vec<u8>)]| {
+        let mut values = Values::default();
+        for (file, bytes) in files {
+            values.add_text(file, &text_of(file, bytes).ok()?).ok()?;
+        }
+        Some(values.by_key)
+    };
+    let [wanted, in_force] = [some, all].map(|files| read(files).unwrap_or_default());
+    let overridden = in_force
+        .into_iter()
+        .filter_map(|(key, (value, place))| (wanted.get(key)?.0 != value).then_some((key, place)));
+    overridden.collect()
+}
+
 /// Reads a file of site settings as valid TOML.
 ///
 /// # Errors

@@ -63,6 +63,7 @@ pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
         .collect();
     if shard.id() == 0 {
         facts.losses = crate::losses::report(shard).losses;
+        facts.missing_listeners = crate::shared_settings::missing_listeners(shard);
     }
     for service in shard.services() {
         service.report_health(shard, &mut facts);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use config::client_listeners::{self, Registered};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::StableSort;
 
@@ -23,6 +24,9 @@ const SPACE: &str = "settings-2";
 /// The host name of each node, under the same key.
 const HOSTS_SPACE: &str = "hosts";
 
+/// The [`config::Config::client_listeners`] of each node, under the same key.
+const LISTENERS_SPACE: &str = "client-listeners";
+
 /// What the checksums are of, in their order.
 const PARTS: [&str; 5] = [
     "mirror",
@@ -35,10 +39,11 @@ const PARTS: [&str; 5] = [
 /// Pause between attempts while the controller has no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Stores this node's host name, and its checksums whenever its settings change. A witness stores
-/// no records, so it may differ.
+/// Stores this node's host name and listeners, and its checksums whenever its settings change. A
+/// witness stores no records, so it may differ.
 pub(crate) async fn register(shard: Rc<Shard>) {
     let (host, changed) = (config::machine_name().into_bytes(), &shard.site.changed);
+    let listeners = shard.config().client_listeners().into_bytes();
     loop {
         let (seen, mut value) = (changed.seen(), Vec::new());
         if !shard.config().is_witness {
@@ -47,7 +52,12 @@ pub(crate) async fn register(shard: Rc<Shard>) {
             value.extend(crate::site::version_in_force(&shard).to_be_bytes());
         }
         while changed.seen() == seen {
-            let is_stored = store(&shard, [(HOSTS_SPACE, &host), (SPACE, &value)]).await;
+            let entries = [
+                (HOSTS_SPACE, &host),
+                (LISTENERS_SPACE, &listeners),
+                (SPACE, &value),
+            ];
+            let is_stored = store(&shard, entries).await;
             if changed.seen() == seen {
                 let pause = (!is_stored).then_some(RETRY_INTERVAL);
                 changed.wait_at_most(pause).await;
@@ -94,7 +104,7 @@ pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Optio
 }
 
 /// Sets this node's entries in these spaces; returns whether the catalog had them already.
-async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 2]) -> bool {
+async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 3]) -> bool {
     let (key, catalog) = (shard.node_id().to_string(), shard.catalog());
     let mut missing = Vec::from(entries.map(|(space, value)| (space, value.clone())));
     missing.retain(|(space, value)| catalog.entry(space, &key) != Some(value));
@@ -135,4 +145,19 @@ pub(crate) fn differences(catalog: &CatalogSnapshot) -> impl Iterator<Item = Str
             format!("the {part} settings differ ({groups}); give all nodes the same ones")
         })
     })
+}
+
+/// The listeners for clients that this node lacks, each with a member that has it.
+pub(crate) fn missing_listeners(shard: &Shard) -> Vec<(String, i32)> {
+    let catalog = shard.catalog();
+    let registered = catalog.entries(LISTENERS_SPACE).filter_map(|(key, lines)| {
+        let node = key.parse().ok()?;
+        let (host, lines) = (
+            catalog.entry(HOSTS_SPACE, key)?,
+            std::str::from_utf8(lines).ok()?,
+        );
+        let has_clients = !catalog.is_removed(node) && !catalog.is_witness(node);
+        has_clients.then_some(Registered { node, host, lines })
+    });
+    client_listeners::missing(shard.node_id(), &Vec::from_iter(registered))
 }

@@ -1,11 +1,13 @@
 //! Changes the site settings of the running node, after a reload or a change of the catalog.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use admin::{Admin, process_info};
 use config::Config;
-use config::site::changes;
-use kafka_lite::catalog::SITE_SPACE;
+use config::site::history::History;
+use config::site::{changes, edits};
+use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use node::shard::Process;
 use node::shard::control::NoAnswer;
 use node::site::requests::{self, Proposal, Request, Response};
@@ -22,13 +24,16 @@ use super::site_checks::{self, blocking};
 /// Requests that are handled at once. Each may hold connections to uplinks.
 const REQUESTS_MAX: usize = 4;
 
+/// Pause between attempts to store the base of later edits while the controller has no quorum.
+const BASE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
 const REFUSED: (&str, &str) = (
     "the last reload was refused, so the site settings in the files are not in force",
     "the log names the cause; correct it, and reload again",
 );
 const OVERRIDDEN: (&str, &str) = (
     "the site settings in the files have changed, but applied settings are in force",
-    "change those with `sluice site apply`, or run `sluice site rollback --to-files`",
+    edits::ADVICE,
 );
 
 pub(super) struct SiteSettings {
@@ -55,7 +60,7 @@ impl SiteSettings {
             );
         }
         let own = Arc::new(files.at_start.clone());
-        note_overridden(&admin.process, &own).unwrap_or_else(|line| warn!("{line}"));
+        note_overridden(&admin.process).unwrap_or_else(|line| warn!("{line}"));
         let state = Mutex::new(State { own, watch });
         Arc::new(Self {
             admin,
@@ -72,7 +77,12 @@ impl SiteSettings {
                 if let Err(reason) = site.follow().await {
                     error!(reason, "failed to take the applied settings");
                 }
-                site.admin.process.site.catalog_changed.notified().await;
+                let changed = site.admin.process.site.catalog_changed.notified();
+                if site.store_base().await {
+                    changed.await;
+                } else {
+                    let _elapsed = tokio::time::timeout(BASE_RETRY_INTERVAL, changed).await;
+                }
             }
         });
         if let Some(mut queue) = requests::queue() {
@@ -98,43 +108,97 @@ impl SiteSettings {
         self.admin.bridges.start_missing(&settings).await;
     }
 
-    /// Puts the settings of the files in force, unless applied ones are.
+    /// Puts the settings of the files in force, or their edits if applied settings are.
     pub(super) async fn reload(&self, loaded: Arc<Config>) -> Result<(), String> {
-        let (mut state, process) = (self.follow().await?, &self.admin.process);
-        let source = process.site_source();
-        if source.applied.is_some() || source.error.is_some() {
+        let (mut state, process) = (self.state.lock().await, &self.admin.process);
+        let catalog = self.catalog().await?;
+        self.follow_catalog(&mut state, Arc::clone(&catalog))
+            .await?;
+        let mut source = process.site_source();
+        if source.error.is_some() {
             state.own = loaded;
-            return note_overridden(process, &state.own);
+            return Ok(());
         }
-        let checked = site_checks::check(&self.admin, Arc::clone(&loaded), true).await;
+        let (shared, files) = (Arc::clone(process), Arc::clone(&loaded));
+        let edited = blocking(move || match History::of(&catalog)?.text(&catalog)? {
+            Some(stored) => shared.with_edits(&catalog, stored, &files),
+            None => Ok((Config::clone(&files), Vec::new())),
+        });
+        let checked = async {
+            let (proposed, ignored) = edited.await?;
+            source.ignored_edits = ignored;
+            site_checks::check(&self.admin, Arc::new(proposed), true).await
+        };
+        let checked = checked.await;
         *lock(&process.site.reload_problem) = checked.is_err().then_some(REFUSED);
         let (next, review) = checked?;
         state.own = loaded;
         if next != process.settings() {
             review.warnings.iter().for_each(|line| warn!("{line}"));
-            let changed = self.change(&mut state, next, source).await;
-            changed.map_err(|error| error.to_string())?;
         }
-        Ok(())
+        self.put_in_force(&mut state, next, source).await?;
+        note_overridden(process)
+    }
+
+    async fn catalog(&self) -> Result<Arc<CatalogSnapshot>, String> {
+        let catalog = (self.admin.control).run(0, |shard| async move { shard.catalog() });
+        catalog.await.map_err(|error| error.to_string())
     }
 
     /// Takes the lock, and puts the settings of the catalog in force.
     async fn follow(&self) -> Result<MutexGuard<'_, State>, String> {
-        let (mut state, process) = (self.state.lock().await, &self.admin.process);
-        let catalog = (self.admin.control).run(0, |shard| async move { shard.catalog() });
-        let catalog = catalog.await.map_err(|error| error.to_string())?;
-        if catalog.entries_changed_at(SITE_SPACE) > process.site_source().catalog_version {
+        let mut state = self.state.lock().await;
+        let catalog = self.catalog().await?;
+        self.follow_catalog(&mut state, catalog).await?;
+        Ok(state)
+    }
+
+    async fn follow_catalog(
+        &self,
+        state: &mut State,
+        catalog: Arc<CatalogSnapshot>,
+    ) -> Result<(), String> {
+        let (process, known) = (&self.admin.process, self.admin.process.site_source());
+        if catalog.entries_changed_at(SITE_SPACE) > known.catalog_version {
             // A return to the files gives what a restart would.
             state.own = self
-                .own_settings(&state)
+                .own_settings(state)
                 .unwrap_or_else(|_| Arc::clone(&state.own));
-            let (shared, own) = (Arc::clone(process), Arc::clone(&state.own));
-            let (next, source) = blocking(move || Ok(shared.settings_of(&catalog, &own))).await?;
-            let changed = self.change(&mut state, next, source).await;
-            changed.map_err(|error| error.to_string())?;
-            note_overridden(process, &state.own).unwrap_or_else(|line| warn!("{line}"));
+        } else if catalog.entries_changed_at(edits::SPACE) <= known.bases_version {
+            return Ok(());
         }
-        Ok(state)
+        let (shared, own) = (Arc::clone(process), Arc::clone(&state.own));
+        let (next, source) = blocking(move || Ok(shared.settings_of(&catalog, &own))).await?;
+        self.put_in_force(state, next, source).await?;
+        note_overridden(process).unwrap_or_else(|line| warn!("{line}"));
+        Ok(())
+    }
+
+    /// Stops nothing if neither the settings nor their version are new.
+    async fn put_in_force(
+        &self,
+        state: &mut State,
+        next: Arc<Config>,
+        source: Source,
+    ) -> Result<(), String> {
+        let process = &self.admin.process;
+        let is_applied = source.catalog_version > process.site_source().catalog_version;
+        if is_applied || next != process.settings() {
+            let changed = self.change(state, next, source).await;
+            return changed.map_err(|error| error.to_string());
+        }
+        if source.applied.is_some() {
+            process_info::replace_site_settings(&next, &source);
+        }
+        process.set_settings(process.settings(), source);
+        Ok(())
+    }
+
+    /// See [`site::edits::store_base`].
+    async fn store_base(&self) -> bool {
+        let own = Arc::clone(&self.state.lock().await.own);
+        let store = move |shard| site::edits::store_base(shard, own);
+        self.admin.control.run(0, store).await.unwrap_or(false)
     }
 
     /// What the node's files say now.
@@ -219,6 +283,8 @@ impl SiteSettings {
             (_, Some(reason)) => return Err(format!("cannot use the applied settings: {reason}")),
             (Request::Follow, None) => {
                 drop(state);
+                // The files may be edited as soon as the command ends. A failure is retried.
+                self.store_base().await;
                 return self.wait_for_rules().await.map(|()| Response::default());
             }
             (Request::Export, None) => return Ok(export(&current, source.applied)),
@@ -230,7 +296,9 @@ impl SiteSettings {
                 Arc::new(site_checks::read_file(&name, &text, &current, &own)?)
             }
             Proposal::Stored(revision, text) => {
-                Arc::new(config::site::parse_stored(&text, revision)?)
+                let catalog = self.catalog().await?;
+                let (edited, _) = process.with_fitting_edits(&catalog, (revision, &text), &own)?;
+                Arc::new(edited)
             }
             // The cause may quote a password, and goes to another machine.
             Proposal::OwnFiles => on_disk.map_err(
@@ -260,16 +328,13 @@ impl SiteSettings {
     }
 }
 
-/// Reports files that were edited in vain: their site settings are neither empty, nor the applied
-/// ones, nor those that the applied ones have replaced.
-fn note_overridden(process: &Process, own: &Config) -> Result<(), String> {
-    let mut source = process.site_source();
-    (source.replaced).extend([[0; 4], process.settings().site_text.checksum()]);
-    let is_new = !source.replaced.contains(&own.site_text.checksum());
-    let problem = (source.applied.is_some() && is_new && !own.is_witness).then_some(OVERRIDDEN);
+/// Reports the edits of the files that the applied settings override.
+fn note_overridden(process: &Process) -> Result<(), String> {
+    let ignored = process.site_source().ignored_edits.join(", ");
+    let problem = (!ignored.is_empty()).then_some(OVERRIDDEN);
     *lock(&process.site.reload_problem) = problem;
     problem.map_or(Ok(()), |(detail, advice)| {
-        Err(format!("{detail}; {advice}"))
+        Err(format!("{detail} for {ignored}; {advice}"))
     })
 }
 

@@ -109,9 +109,14 @@ pub fn changed_uplinks(old: &Config, new: &Config) -> Vec<Uplink> {
         };
         let [before, after] = [old, new].map(|one| one.site_text.section(table, name));
         let mut lines = only_in(before, after).chain(only_in(after, before));
-        lines.any(|line| !OFFLINE_KEYS.iter().any(|key| line.starts_with(key)))
+        lines.any(|line| is_connection_key(&line))
     };
     Uplink::all(new).into_iter().filter(is_changed).collect()
+}
+
+/// Whether a text begins with a key of an uplink that has a part in connecting and logging in.
+pub(super) fn is_connection_key(text: &str) -> bool {
+    !OFFLINE_KEYS.iter().any(|key| text.starts_with(key))
 }
 
 /// The keys of `one` that `other` lacks or has with other values, as `key = value`.

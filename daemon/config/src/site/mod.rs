@@ -1,10 +1,12 @@
 //! The site settings: mirrors, bridges, MQTT rules and declared transforms.
 //!
 //! They are the part of the configuration that changes without a restart. They come from a node's
-//! files, or from the catalog once `sluice site apply` has been used.
+//! files, or from the catalog once `sluice site apply` has been used. Later [`edits`] of the
+//! files still count.
 
 pub mod changes;
 pub mod confine;
+pub mod edits;
 pub mod history;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@
 //! it: [`prepare`] on all shards, then [`switch`] on each. [`apply`] changes the catalog.
 
 pub mod apply;
+pub mod edits;
 pub mod order;
 pub mod requests;
 pub mod routes;
@@ -15,7 +16,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use config::Config;
-use config::site::history::{FILES_KEY, History};
+use config::site::edits::SPACE as BASES_SPACE;
+use config::site::history::History;
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use runtime::lock::lock;
 use runtime::notify::Notify;
@@ -44,8 +46,10 @@ pub struct Source {
     pub revision: u64,
     /// The revision that stored the settings; `None` for the node's files.
     pub applied: Option<u64>,
-    /// The checksums of the settings that the nodes' own files had at the last change.
-    pub replaced: Vec<[u8; 4]>,
+    /// The version of the catalog at the last change of the bases of [`edits`].
+    pub bases_version: u64,
+    /// The edits of the node's files that have no effect, because applied settings override them.
+    pub ignored_edits: Vec<String>,
     /// Why the node cannot use the applied settings.
     pub error: Option<String>,
 }
@@ -112,17 +116,18 @@ impl Process {
     /// If the node cannot read them, it goes on taking records but forwards none: outdated
     /// settings could send them to the wrong place, or without a redaction.
     pub fn settings_of(&self, catalog: &CatalogSnapshot, files: &Config) -> (Arc<Config>, Source) {
-        let replaced = catalog.entry(SITE_SPACE, FILES_KEY).unwrap_or_default();
         let mut source = Source {
-            replaced: replaced.as_chunks::<4>().0.to_vec(),
+            bases_version: catalog.entries_changed_at(BASES_SPACE),
             catalog_version: catalog.entries_changed_at(SITE_SPACE),
             ..Source::default()
         };
         let resolved = History::of(catalog).and_then(|history| {
             (source.revision, source.applied) = (history.revision, history.applied());
             match history.text(catalog)? {
-                Some((stored, text)) => {
-                    self.resolve_site(&config::site::parse_stored(text, stored)?)
+                Some(stored) => {
+                    let (edited, ignored) = self.with_fitting_edits(catalog, stored, files)?;
+                    source.ignored_edits = ignored;
+                    self.resolve_site(&edited)
                 }
                 None => self.resolve_site(files),
             }
@@ -163,7 +168,11 @@ pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
 
 pub(crate) fn handle_catalog_changed(shard: &Shard) {
     shard.site.routes.changed.notify();
-    if shard.id() == CONTROLLER_SHARD && pending_version(shard).is_some() {
+    let has_new_bases = || {
+        let known = lock(&shard.process().site.source).bases_version;
+        shard.catalog().entries_changed_at(BASES_SPACE) > known
+    };
+    if shard.id() == CONTROLLER_SHARD && (pending_version(shard).is_some() || has_new_bases()) {
         shard.process().site.catalog_changed.notify_one();
     }
 }

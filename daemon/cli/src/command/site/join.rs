@@ -11,16 +11,17 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::load::{check_contents, default_files};
+use config::listener::{ListenerConfig, ListenerProtocol};
+use config::load::{check_contents, default_files, overridden_keys};
 use config::{Config, machine_name, text_file};
 use kafka_lite::order::StableSort;
 use runtime::data_directory::{DataDirectoryError, inspect};
 
 use super::bundle::{
-    ARCHIVE_BYTES_MAX, Bundle, DIRECTORY, FILES, Manifest, NODE, SECRET, is_secret,
+    ARCHIVE_BYTES_MAX, Bundle, DIRECTORY, FILES, MIRROR, Manifest, NODE, SECRET, is_secret,
 };
 use super::init::remove_if_present;
-use super::plan::{DISK_LIMIT, Node, sets_disk_limit};
+use super::plan::{DISK_LIMIT, Node, sets_disk_limit, without_listener};
 use super::{failed, service};
 use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, show, tls};
@@ -53,14 +54,18 @@ impl JoinArguments {
         let refused = |reason| CommandError::Usage(format!("{}: {reason}", self.bundle.display()));
         let (mut bundle, manifest) = self.read().map_err(refused)?;
         self.keep_disk_limit(&mut bundle);
+        let directory = self.path(Path::new(DIRECTORY));
+        let mut notes = keep_listeners(&mut bundle, &directory);
         let checked = self.check(&bundle, &manifest);
-        checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
+        let config = checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
         self.install(&bundle).map_err(failed)?;
+        notes.extend(overridden(&bundle, &directory));
+        notes.into_iter().for_each(complain);
         let Manifest { site, node } = manifest;
         show(format_args!("Installed {} of site {site}.\n", node.name));
         match self.root {
             Some(_) => Ok(()),
-            None => service::restart().map_err(failed),
+            None => service::restart(&config).map_err(failed),
         }
     }
 
@@ -94,7 +99,8 @@ impl JoinArguments {
         }
     }
 
-    fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<(), String> {
+    /// Returns the configuration that the service will have.
+    fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<Config, String> {
         if let Some(root) = self.root.as_ref().filter(|root| !root.join("etc").is_dir()) {
             return Err(format!("--root: {} has no directory etc", root.display()));
         }
@@ -105,7 +111,7 @@ impl JoinArguments {
             return Err("it is for a single gateway, and this machine is in a cluster".to_owned());
         }
         if self.force {
-            return Ok(());
+            return Ok(config);
         }
         let installed = fs::read_to_string(directory.join(SECRET)).ok();
         let new = bundle.0.get(SECRET).map(|secret| secret.trim());
@@ -117,7 +123,7 @@ impl JoinArguments {
             );
         }
         if self.root.is_some() || is_this_machine(&manifest.node) {
-            return Ok(());
+            return Ok(config);
         }
         let line = format!(
             "it is for {}, but this machine is {} and does not have that address",
@@ -128,7 +134,7 @@ impl JoinArguments {
             return Err(format!("{line}; behind address translation, add --force"));
         }
         complain(format!("{line}; clients must reach it there"));
-        Ok(())
+        Ok(config)
     }
 
     fn install(&self, bundle: &Bundle) -> Result<(), String> {
@@ -183,6 +189,45 @@ fn files_with(bundle: &Bundle, directory: &Path) -> Result<Vec<(PathBuf, Vec<u8>
     }
     files.stable_sort_by_key(|(file, _)| (*file != main, file.clone()));
     Ok(files)
+}
+
+/// Leaves out each listener of the bundle whose port the machine already serves with the same
+/// protocol, since its clients may depend on that certificate. Returns a line for each.
+fn keep_listeners(bundle: &mut Bundle, directory: &Path) -> Vec<String> {
+    // A configuration with an error is reported by the check that follows.
+    let load = |files: Vec<(PathBuf, Vec<u8>)>| check_contents(&files).unwrap_or_default();
+    // The machine's files may refer to the mirror.
+    let mut only_mirror = bundle.clone();
+    only_mirror.0.retain(|name, _| *name == MIRROR);
+    let own = load(files_with(&only_mirror, directory).unwrap_or_default());
+    let (wanted, mut notes) = (load(bundle.configuration(directory)), Vec::new());
+    let Some(text) = bundle.0.get_mut(NODE) else {
+        return notes;
+    };
+    for offered in &wanted.listeners {
+        // The nodes of a cluster find each other's Kafka listeners by name.
+        let needs_name = offered.protocol == ListenerProtocol::Kafka && wanted.cluster.is_some();
+        let is_in_its_place = |kept: &&ListenerConfig| {
+            (kept.protocol, kept.listen.port) == (offered.protocol, offered.listen.port)
+                && (!needs_name || kept.name == offered.name)
+        };
+        if let Some(kept) = own.listeners.iter().find(is_in_its_place) {
+            *text = without_listener(text, &offered.name);
+            notes.push(format!(
+                "port {} keeps this machine's listener {}, with its own certificate and login, in \
+                 place of the bundle's {}",
+                kept.listen.port, kept.name, offered.name
+            ));
+        }
+    }
+    notes
+}
+
+/// A line for each key of the bundle that a later file of the machine overrides.
+fn overridden(bundle: &Bundle, directory: &Path) -> impl Iterator<Item = String> + use<> {
+    let all = files_with(bundle, directory).unwrap_or_default();
+    let keys = overridden_keys(&bundle.configuration(directory), &all).into_iter();
+    keys.map(|(key, place)| format!("{key} of the bundle has no effect, because {place} sets it"))
 }
 
 /// The configuration that the service would have with the bundle.

@@ -247,6 +247,15 @@ impl Plan {
     }
 }
 
+/// A node's [`Plan::configuration`] without the listener of this name.
+pub(super) fn without_listener(configuration: &str, name: &str) -> String {
+    let (header, first_line) = ("\n[[listener]]\n", format!("name = \"{name}\"\n"));
+    let kept = configuration
+        .split(header)
+        .filter(|table| !table.starts_with(&first_line));
+    Vec::from_iter(kept).join(header)
+}
+
 fn listener(node: &Node, protocol: &str, port: u16) -> [String; 7] {
     [
         "\n[[listener]]".to_owned(),

@@ -4,6 +4,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use config::site::edits::ADVICE;
+use config::{Config, HostPort};
+use serde_json::Value;
+
+use crate::command::admin_client::ask_admin;
 use crate::command::show;
 
 /// Time that a node gets to form or join its cluster before the command says what it waits for.
@@ -11,8 +16,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(6);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns when the broker serves or has waited a while; fails if it has exited.
-pub(super) fn restart() -> Result<(), String> {
+/// Returns when the broker serves or has waited a while. It fails if the broker has exited, or does
+/// not use all of its new configuration, which is `config`.
+pub(super) fn restart(config: &Config) -> Result<(), String> {
     if !Path::new("/run/systemd/system").is_dir() {
         show("systemd is not running here: restart the broker yourself.\n");
         return Ok(());
@@ -33,16 +39,46 @@ pub(super) fn restart() -> Result<(), String> {
             ));
         }
         if status.starts_with("Serving") {
+            check_effect(config)?;
             show("The node is running. `sluice status` shows the site.\n");
             return Ok(());
         }
         if Instant::now() >= deadline {
+            check_effect(config)?;
             show(format_args!(
                 "{status}.\nIt continues by itself; `sluice status` shows how far it is.\n"
             ));
             return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Asks the broker whether applied site settings override its files. One that does not respond
+/// says so later, in `sluice status`.
+fn check_effect(config: &Config) -> Result<(), String> {
+    let description = config.admin_listen.as_ref().and_then(|listen| {
+        let host = match listen.host.as_str() {
+            "0.0.0.0" | "::" => "localhost".to_owned(),
+            host => host.to_owned(),
+        };
+        let address = HostPort {
+            host,
+            port: listen.port,
+        };
+        let body = ask_admin(&address.to_string(), "GET", "/config").ok()?;
+        serde_json::from_str::<Value>(&body).ok()
+    });
+    let ignored = description
+        .as_ref()
+        .and_then(|all| all.get("ignored_site_edits")?.as_array());
+    let ignored = Vec::from_iter(ignored.into_iter().flatten().filter_map(Value::as_str));
+    match ignored.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "the bundle is installed, but applied settings are in force for {}; {ADVICE}",
+            config::value::printable(&ignored.join(", "))
+        )),
     }
 }
 

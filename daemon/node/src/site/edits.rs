@@ -1,0 +1,91 @@
+//! Applied settings with the edits of this node's files. The rules are in [`config::site::edits`].
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::Config;
+use config::site::edits::{Base, SPACE, base_entries};
+use config::site::parse_stored;
+use kafka_lite::catalog::CatalogSnapshot;
+use runtime::task;
+use tracing::warn;
+
+use crate::controller;
+use crate::shard::{Process, Shard};
+
+/// The site settings of a revision on this node, and the edits of its files that have no effect.
+pub type Edited = (Config, Vec<String>);
+
+impl Process {
+    /// The settings that `revision` has stored as `text`, with the edits of `files` since then.
+    ///
+    /// # Errors
+    /// The text cannot be read, or the edits do not fit it.
+    pub fn with_edits(
+        &self,
+        catalog: &CatalogSnapshot,
+        (revision, text): (u64, &str),
+        files: &Config,
+    ) -> Result<Edited, String> {
+        let applied = parse_stored(text, revision)?;
+        if self.config.is_witness {
+            return Ok((applied, Vec::new()));
+        }
+        let base = Base::of(catalog, revision, self.identity.node_id, &files.site_text);
+        let merged = base.merge(&applied.site_text, &files.site_text);
+        if merged.text == applied.site_text {
+            return Ok((applied, merged.ignored));
+        }
+        let unfit = |reason| format!("the edited files do not fit the applied settings: {reason}");
+        let mut edited = parse_stored(&merged.text.to_stored(), revision).map_err(unfit)?;
+        // It has the file and line of each edit.
+        edited.site_text = merged.text;
+        let checked = self
+            .resolve_site(&edited)
+            .and_then(|next| next.check_site());
+        checked.map_err(unfit)?;
+        Ok((edited, merged.ignored))
+    }
+
+    /// As [`Self::with_edits`], but edits that do not fit are all left out.
+    ///
+    /// # Errors
+    /// The text cannot be read.
+    pub fn with_fitting_edits(
+        &self,
+        catalog: &CatalogSnapshot,
+        (revision, text): (u64, &str),
+        files: &Config,
+    ) -> Result<Edited, String> {
+        let edited = self.with_edits(catalog, (revision, text), files);
+        edited.or_else(|reason| {
+            let applied = parse_stored(text, revision)?;
+            warn!("{reason}");
+            let ignored = "all edits, since they do not fit".to_owned();
+            Ok((applied, vec![ignored]))
+        })
+    }
+}
+
+/// Stores what this node's `files` say as its base for the settings in force, if that is due.
+/// Returns `false` if the controller has not confirmed it.
+#[inline(never)]
+pub fn store_base(shard: Rc<Shard>, files: Arc<Config>) -> impl Future<Output = bool> {
+    task::boxed(async move {
+        let node = shard.process().identity.node_id;
+        let is_due = !base_entries(&shard.catalog(), node, &files.site_text).is_empty();
+        if !is_due || shard.config().is_witness {
+            return true;
+        }
+        let stored = controller::change(&shard, move |catalog, context| {
+            let view = catalog.view();
+            let layers = view.layers(context.node_id, &context.static_configs);
+            let mut planner = context.planner(catalog, layers);
+            let entries = base_entries(view, node, &files.site_text).into_iter();
+            // The planner reports a refusal. Without a base, each edit is reported as ignored.
+            let commands = entries.flat_map(|(key, value)| planner.set_entry(SPACE, &key, value));
+            (commands.collect(), ())
+        });
+        stored.await.is_ok()
+    })
+}
