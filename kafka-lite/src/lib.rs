@@ -20,6 +20,7 @@ pub mod limits;
 pub mod order;
 pub mod partitioner;
 pub mod primitive;
+pub mod produce_splitter;
 pub mod producer;
 pub mod random;
 pub mod record_batch;

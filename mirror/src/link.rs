@@ -584,7 +584,7 @@ impl Link {
         let (first, last) = range.copied().ok_or(SendFault::Unsupported)?;
         let table = api.table();
         let version = last.min(table.last);
-        if version < first || !table.is_accepted(version) {
+        if version < first.max(table.first_advertised) || !table.is_accepted(version) {
             return Err(SendFault::Unsupported);
         }
         Ok(version)

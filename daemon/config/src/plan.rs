@@ -223,17 +223,6 @@ impl ShardPlan {
         (self.shard_bytes - self.mirror_bytes - self.peers_bytes - self.tier_bytes).div_euclid(2)
     }
 
-    /// Largest Produce request in bytes. franz-go and Sarama put a batch for every partition into
-    /// one request, up to Kafka's default, and never send a smaller one instead.
-    pub fn produce_bytes_max(&self, config: &Config) -> u64 {
-        const KAFKA_DEFAULT_BYTES: u64 = 100 << 20;
-        let bytes = u64::from(config.socket_request_max_bytes);
-        match config.is_socket_request_max_auto {
-            true => bytes.max(KAFKA_DEFAULT_BYTES.min(2 * self.requests_bytes)),
-            false => bytes,
-        }
-    }
-
     /// Bytes that a produced batch may have after decompression, where its records are looked at.
     /// They are no budget's: they are there for less than one turn of the shard.
     pub fn decompressed_bytes_max(&self) -> usize {

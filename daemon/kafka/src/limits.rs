@@ -6,6 +6,10 @@ use std::time::Duration;
 /// budget has nothing left. A frame that is larger waits for memory before it is read.
 pub(crate) const READ_BUFFER_SMALL_BYTES: usize = 1024;
 
+/// Bytes of a Produce request while `socket.request.max.bytes` is `auto`: Kafka's default, up to
+/// which franz-go and Sarama fill a request. Above it, the connection is closed.
+pub(crate) const PRODUCE_BYTES_MAX_AUTO: u32 = 100 << 20;
+
 /// Queue slots that a connection keeps after a burst of requests: more than the five requests that
 /// Kafka's clients have in flight. The rest is freed.
 pub(crate) const IDLE_SLOTS_MAX: usize = 8;

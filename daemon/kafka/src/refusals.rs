@@ -10,7 +10,7 @@ pub(super) static REQUEST_BYTES: Limit = Limit::new(
 );
 pub(super) static REQUEST_MEMORY: Limit = Limit::new(
     "request_memory",
-    "closing connection: too little memory is free for a Produce request above 8 MiB",
+    "closing connection: too little memory is free for the response to a large Produce request",
     "lower the client's request size, or raise `memory`",
 );
 pub(super) static REQUEST_ELEMENTS: Limit = Limit::new(

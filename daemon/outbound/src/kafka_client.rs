@@ -185,7 +185,8 @@ impl Client {
         let range = self.versions.iter().find(|one| one.api_key == key.code());
         let common = range.and_then(|range| {
             let version = range.max_version.min(table.last).min(newest);
-            (version >= range.min_version && table.is_accepted(version)).then_some(version)
+            let first = range.min_version.max(table.first_advertised);
+            (version >= first && table.is_accepted(version)).then_some(version)
         });
         common.ok_or(CallError(key, Cause::NoCommonVersion))
     }

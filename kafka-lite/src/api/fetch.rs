@@ -3,7 +3,9 @@
 //! Versions          4 isolation level; 5 log start offset; 7 sessions (KIP-227); 9 leader epoch;
 //!                   10 zstd; 11 rack and preferred read replica; 12 flexible, diverging epochs;
 //!                   13 topic ids instead of names; 15 replica state; 16 node endpoints.
-//! Rules             record data in a response goes to the socket by reference.
+//! Rules             record data in a response goes to the socket by reference. Version 3 is served
+//!                   but not advertised, and its batches are not converted: Telegraf sends it by
+//!                   default, and its library reads them.
 //! Source            Apache Kafka 4.1, `FetchRequest`, `FetchResponse`.
 
 use super::table::{api, structs};
@@ -11,7 +13,7 @@ use crate::error_code::ErrorCode;
 use crate::primitive::{RecordData, Text, Uuid};
 
 api! {
-    Fetch, accepted 4..=17, advertised from 4, flexible from 12,
+    Fetch, accepted 3..=17, advertised from 4, flexible from 12,
     FetchRequest<'a>, FetchResponse<'a>
 }
 
@@ -20,21 +22,21 @@ structs! {
     struct FetchRequest<'a> {
         cluster_id: Option<Text<'a>>, 12.., null 12.., tag 0;
         /// -1 is a consumer, -2 a debugging consumer.
-        replica_id: i32, 4..=14, default -1;
+        replica_id: i32, 3..=14, default -1;
         replica_state: ReplicaState, 15.., tag 1;
         /// Milliseconds to wait for `min_bytes`.
-        max_wait_ms: i32, 4..;
+        max_wait_ms: i32, 3..;
         /// Bytes of records to wait for.
-        min_bytes: i32, 4..;
+        min_bytes: i32, 3..;
         /// Bytes of records in the whole response; the first batch may exceed it (KIP-74).
-        max_bytes: i32, 4.., default i32::MAX;
+        max_bytes: i32, 3.., default i32::MAX;
         /// 0 read_uncommitted, 1 read_committed.
         isolation_level: i8, 4..;
         /// 0 is no session.
         session_id: i32, 7..;
         /// -1 closes or goes without a session, 0 opens one, above 0 continues it.
         session_epoch: i32, 7.., default -1;
-        topics: Vec<FetchTopic<'a>>, 4..;
+        topics: Vec<FetchTopic<'a>>, 3..;
         /// What leaves the session.
         forgotten_topics_data: Vec<ForgottenTopic<'a>>, 7..;
         /// Rack of the consumer; empty is none.
@@ -50,10 +52,10 @@ structs! {
 
     /// Partitions of one topic to read.
     struct FetchTopic<'a> {
-        topic: Text<'a>, 4..=12;
+        topic: Text<'a>, 3..=12;
         /// All zero is none.
         topic_id: Uuid, 13..;
-        partitions: Vec<FetchPartition>, 4..;
+        partitions: Vec<FetchPartition>, 3..;
     }
 
     /// Partitions that leave the session.
@@ -66,38 +68,38 @@ structs! {
 
     /// A partition to read.
     struct FetchPartition {
-        partition: i32, 4..;
+        partition: i32, 3..;
         /// The epoch that the client believes; `None` asks for no check.
         current_leader_epoch: Option<i32>, 9..;
         /// First offset wanted.
-        fetch_offset: i64, 4..;
+        fetch_offset: i64, 3..;
         /// Epoch of the last record fetched; `None` is none.
         last_fetched_epoch: Option<i32>, 12..;
         /// First offset still served, inclusive; `None` is unknown.
         log_start_offset: Option<i64>, 5..;
         /// Bytes of records of this partition; the first batch may exceed it (KIP-74).
-        partition_max_bytes: i32, 4..;
+        partition_max_bytes: i32, 3..;
         replica_directory_id: Uuid, 17.., tag 0;
     }
 
     /// A Fetch response.
     struct FetchResponse<'a> {
         /// Milliseconds for which the broker will not read from this client; 0 is none.
-        throttle_time_ms: i32, 4..;
+        throttle_time_ms: i32, 3..;
         error_code: ErrorCode, 7..;
         /// 0 is no session.
         session_id: i32, 7..;
-        responses: Vec<FetchableTopicResponse<'a>>, 4..;
+        responses: Vec<FetchableTopicResponse<'a>>, 3..;
         /// Where the leaders of the hints listen.
         node_endpoints: Vec<NodeEndpoint<'a>>, 16.., tag 0;
     }
 
     /// Partitions of one topic.
     struct FetchableTopicResponse<'a> {
-        topic: Text<'a>, 4..=12;
+        topic: Text<'a>, 3..=12;
         /// All zero is none.
         topic_id: Uuid, 13..;
-        partitions: Vec<PartitionData<'a>>, 4..;
+        partitions: Vec<PartitionData<'a>>, 3..;
     }
 
     /// Where a node listens.
@@ -111,10 +113,10 @@ structs! {
 
     /// What was read from one partition.
     struct PartitionData<'a> {
-        partition_index: i32, 4..;
-        error_code: ErrorCode, 4..;
+        partition_index: i32, 3..;
+        error_code: ErrorCode, 3..;
         /// Exclusive end of what is committed.
-        high_watermark: i64, 4..;
+        high_watermark: i64, 3..;
         /// Exclusive end of what a read_committed reader sees; never above the high watermark.
         last_stable_offset: i64, 4.., default -1;
         /// First offset still served, inclusive; `None` is unknown.
@@ -129,7 +131,7 @@ structs! {
         /// Node to read from instead; `None` is this one.
         preferred_read_replica: Option<i32>, 11..;
         /// Record batches, opaque. `None` is null.
-        records: Option<RecordData<'a>>, 4.., null 4..;
+        records: Option<RecordData<'a>>, 3.., null 3..;
     }
 
     /// End of a leader epoch.

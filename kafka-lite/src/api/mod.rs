@@ -32,7 +32,8 @@ pub struct ApiTable {
     pub key: ApiKey,
     /// First version that is answered, inclusive.
     pub first_accepted: i16,
-    /// First version that is advertised, inclusive; below `first_accepted` only for Produce.
+    /// First version that is advertised, inclusive. It differs from `first_accepted` only for
+    /// Produce and Fetch.
     pub first_advertised: i16,
     /// Last version that is answered and advertised, inclusive.
     pub last: i16,

@@ -35,8 +35,8 @@ pub(super) static KEYS: &[Key] = &[
             set(&mut config.super_users, names)
         }),
     Key::new("socket.request.max.bytes", "auto", "SIZE",
-        "Maximum size of a request; a larger one closes the connection. auto is 8 MiB, or more for \
-         Produce if memory allows",
+        "Maximum size of a request; a larger one closes the connection. auto is 8 MiB, and 100 MiB \
+         for Produce",
         |config, text| {
             let least = u64::try_from(FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST).unwrap_or(0);
             let parsed = unless("auto", text, |text| size(text, least, 1 << 30))?;

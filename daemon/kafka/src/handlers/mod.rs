@@ -97,7 +97,7 @@ pub(crate) use elect_leaders::serve_transfers;
 pub(crate) use fetch::ReadAhead;
 pub(super) use gate::admit;
 pub(crate) use partial_view::PartialView;
-pub(crate) use produce::{PendingProduces, expire_produces};
+pub(crate) use produce::{PendingProduces, StreamedProduce, expire_produces};
 
 /// An answer as a frame, or why it has no form.
 type Encoded = Result<EncodedFrame, EncodeError>;

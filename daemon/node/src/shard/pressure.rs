@@ -58,20 +58,6 @@ impl Shard {
         }
     }
 
-    /// Whether the process can take `bytes` outside the budgets, and keep an eighth of its limit.
-    pub fn has_spare_memory(&self, bytes: u64) -> bool {
-        let limit_bytes = self.process.memory_bytes;
-        let fits = || {
-            let own_bytes = self.pressure.resident.bytes().unwrap_or(0);
-            own_bytes + runtime::sandbox::resident_bytes() + bytes
-                <= limit_bytes - (limit_bytes >> 3)
-        };
-        if !fits() {
-            self.give_back_memory();
-        }
-        fits()
-    }
-
     fn give_back_memory(&self) {
         for partition in self.state().partitions().all() {
             partition.shrink_queues();

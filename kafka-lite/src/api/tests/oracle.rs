@@ -105,7 +105,9 @@ oracle! {
 
 fn every_version(mut check: impl FnMut(ApiKey, i16, u64)) {
     for &key in ApiKey::ALL {
-        for version in key.table().first_accepted..=key.table().last {
+        // The oracle lacks Fetch 3, as Kafka 4 does.
+        let table = key.table();
+        for version in table.first_accepted.max(table.first_advertised)..=table.last {
             for seed in 0..SEEDS {
                 check(key, version, seed);
             }

@@ -312,7 +312,7 @@ fn section_8_23_unknown_keys_and_versions_are_for_closing() {
     for (key, version) in [
         (4, 0),
         (71, 0),
-        (1, 3),
+        (1, 2),
         (1, 18),
         (0, 2),
         (0, 14),

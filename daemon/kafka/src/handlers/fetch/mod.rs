@@ -9,7 +9,7 @@
 //!                   bytes answer at once; otherwise the answer comes at `max_wait_ms` or up to 1/8
 //!                   later, together with those of others, and before only when others lack its
 //!                   memory. 4. without news it is the answer that was read before the wait.
-//! Source            Kafka 4.x Fetch 4–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
+//! Source            Kafka Fetch 3–17; KIP-74 (sizes), KIP-227 (sessions), KIP-516 (topic ids).
 //! Reading order     [`handle`], [`memory`], [`read`], [`forecast`], [`read_ahead`], [`answer`].
 
 mod answer;

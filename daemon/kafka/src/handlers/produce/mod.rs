@@ -6,11 +6,12 @@
 //!                   other shard. 3. the answer leaves when every partition has told its outcome,
 //!                   or the time that the client gives is over.
 //! Source            Kafka 4.x Produce 3–13; acks=0 has no answer, its faults close the connection.
-//! Reading order     [`handle`], [`outcomes`], [`pending`], [`transactional`].
+//! Reading order     [`handle`], [`outcomes`], [`pending`], [`transactional`], [`streamed`].
 
 mod mqtt_topics;
 mod outcomes;
 mod pending;
+mod streamed;
 mod transactional;
 
 use std::rc::Rc;
@@ -23,8 +24,8 @@ use security::acl::Operation;
 use storage::Urgency;
 use storage::disk::Clock;
 
-use self::outcomes::Outcomes;
 pub(crate) use self::pending::{PendingProduces, expire_produces};
+pub(crate) use self::streamed::StreamedProduce;
 use node::partition::{AppendFault, AppendObserver, AppendRequest, Author};
 use node::shard::Shard;
 
@@ -44,32 +45,34 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .pending_produces
         .add(deadline);
     outcomes.begin(shard, &body, reply);
-    append_all(shard, request, &body, &outcomes);
+    let connection = &request.connection;
+    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    let observer = Rc::clone(&outcomes) as Rc<dyn AppendObserver>;
+    append_all(shard, request, &body, urgency, (&observer, 0));
     // The guard of the count: without it the last local append could answer too early.
     outcomes.count_down();
 }
 
-/// Queues the batches at their partitions.
+/// Queues the batches at their partitions. Their results are numbered from `first_place`.
 fn append_all(
     shard: &Rc<Shard>,
     request: &RequestContext,
     body: &ProduceRequest<'_>,
-    outcomes: &Rc<Outcomes>,
+    urgency: Urgency,
+    (outcomes, first_place): (&Rc<dyn AppendObserver>, usize),
 ) {
     let now_ms = shard.wall_clock_ms();
-    let connection = &request.connection;
-    let urgency = connection.cadence.begin(shard, connection.peer().ip());
     // The other steps of a transaction follow this one.
     let urgency = body
         .transactional_id
         .as_ref()
         .map_or(urgency, |_| Urgency::Awaited);
     let fault = request_fault(shard, request, body);
-    let mut appends = Appends::new(shard, Rc::clone(outcomes) as Rc<dyn AppendObserver>);
+    let mut appends = Appends::new(shard, Rc::clone(outcomes));
     let topics = body.topic_data.iter();
     let partitions =
         topics.flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)));
-    for (place, (topic, partition)) in partitions.enumerate() {
+    for (place, (topic, partition)) in (first_place..).zip(partitions) {
         let batch = partition
             .records
             .map(|part| request.bytes_of(part))

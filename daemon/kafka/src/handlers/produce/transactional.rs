@@ -17,7 +17,6 @@ use runtime::task;
 use security::access::Resource;
 use security::acl::Operation;
 
-use super::outcomes::Outcomes;
 use crate::transaction_service::{Writer, is_served, verifier};
 
 /// The first version of Produce whose clients know `TRANSACTION_ABORTABLE`.
@@ -48,7 +47,7 @@ pub(super) fn append(
     body: &ProduceRequest<'_>,
     header: &BatchHeader,
     (location, request): (Location, AppendRequest),
-    (outcomes, place): (&Rc<Outcomes>, usize),
+    (outcomes, place): (&Rc<dyn AppendObserver>, usize),
 ) {
     let Some(id) = &body.transactional_id else {
         return outcomes.handle_append(place, Err(without_id(&request.batch)));

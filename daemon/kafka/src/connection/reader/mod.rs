@@ -10,6 +10,8 @@
 //!                   3. the first frame that cannot be read, or is not a request, ends the
 //!                      connection.
 
+mod large_produce;
+
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Instant;
@@ -33,7 +35,8 @@ use super::admission::{KEY_END, estimate_bytes, long_list_bytes, peek_key};
 use super::{Connection, login, writer};
 use crate::handlers::{self, Reply, RequestContext};
 use crate::limits::{
-    CLIENT_ID_TOLD_CHARS, READ_BUFFER_IDLE_BYTES, READ_BUFFER_SMALL_BYTES, SLOW_FRAME_TIME,
+    CLIENT_ID_TOLD_CHARS, PRODUCE_BYTES_MAX_AUTO, READ_BUFFER_IDLE_BYTES, READ_BUFFER_SMALL_BYTES,
+    SLOW_FRAME_TIME,
 };
 use crate::{KafkaService, refusals};
 
@@ -102,7 +105,10 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(shard: &'a Rc<Shard>, connection: &'a Rc<Connection>, half: stream::Reader) -> Self {
-        let frame_bytes_max = shard.budgets().plan.produce_bytes_max(shard.config());
+        let frame_bytes_max = match shard.config().is_socket_request_max_auto {
+            true => PRODUCE_BYTES_MAX_AUTO,
+            false => shard.config().socket_request_max_bytes,
+        };
         Self {
             shard,
             connection,
@@ -151,9 +157,12 @@ impl<'a> Reader<'a> {
             FrameStatus::BodyMissing { .. } if self.buffer.len() < idle_bytes => {
                 self.read_more(idle_bytes).await
             }
+            FrameStatus::BodyMissing { frame_end, .. } if self.is_streamed(frame_end) => {
+                // Boxed, so that its state takes no memory in other connections.
+                Box::pin(self.stream_produce(frame_end)).await
+            }
             FrameStatus::BodyMissing { frame_end, .. } => {
                 let memory = self.wait_for_room(frame_end).await?;
-                self.check_spare_memory(frame_end - LENGTH_PREFIX_BYTES)?;
                 self.connection.frame_since.set(Some(Instant::now()));
                 let frame = self.read_large_frame(frame_end).await?;
                 self.connection.frame_since.set(None);
@@ -180,16 +189,12 @@ impl<'a> Reader<'a> {
         Ok(status)
     }
 
-    /// The budgets do not cover a Produce request above an automatic `socket.request.max.bytes`.
-    /// On a full disk, the batches of an earlier one may still hold its whole frame.
-    fn check_spare_memory(&self, bytes: usize) -> Result<(), End> {
-        let is_covered = bytes <= self.shard.config().socket_request_max_bytes as usize;
-        if is_covered || self.shard.has_spare_memory(bytes as u64) {
-            return Ok(());
-        }
-        let peer = self.connection.peer();
-        refusals::REQUEST_MEMORY.reached(format_args!("client {peer}, {bytes} bytes"));
-        Err(End::Close("no memory for a large request"))
+    /// Whether the frame is a Produce request that would take too much of the budget at once.
+    fn is_streamed(&self, frame_end: usize) -> bool {
+        let configured = u64::from(self.shard.config().socket_request_max_bytes);
+        let whole_bytes_max = configured.max(self.shard.budgets().requests.limit_bytes() >> 1);
+        (frame_end - LENGTH_PREFIX_BYTES) as u64 > whole_bytes_max
+            && peek_key(&self.buffer) == Some(ApiKey::Produce)
     }
 
     /// A client that is known and sends more than is allowed would try again without a word.
@@ -207,6 +212,16 @@ impl<'a> Reader<'a> {
 
     /// Waits until the request may be taken in: quotas, answers in flight, other shards, memory.
     async fn wait_for_room(&self, frame_bytes: usize) -> Result<Reservation, End> {
+        self.wait_for_turn(frame_bytes).await;
+        let memory = self.reserve(frame_bytes).await;
+        if self.connection.is_closed() {
+            return Err(End::Close("closed"));
+        }
+        Ok(memory)
+    }
+
+    /// Waits for all of that except memory.
+    async fn wait_for_turn(&self, frame_bytes: usize) {
         // An open transaction delays every committed reader of its partitions.
         if self.connection.throttled_until.get().is_some()
             && peek_key(&self.buffer) != Some(ApiKey::EndTxn)
@@ -228,11 +243,6 @@ impl<'a> Reader<'a> {
         }
         self.shard.wait_until_not_congested().await;
         self.shard.watch_memory();
-        let memory = self.reserve(frame_bytes).await;
-        if self.connection.is_closed() {
-            return Err(End::Close("closed"));
-        }
-        Ok(memory)
     }
 
     async fn wait_while_throttled(&self) {
@@ -296,7 +306,10 @@ impl<'a> Reader<'a> {
         let Some(bytes) = bytes else {
             return Ok(None);
         };
-        let memory = budgets.long_lists.reserve(bytes).await;
+        let memory = match budgets.long_lists.try_reserve(bytes) {
+            Some(memory) => memory,
+            None => Box::pin(self.outwait_slow_frames(budgets.long_lists.reserve(bytes))).await,
+        };
         match self.connection.is_closed() {
             true => Err(End::Close("closed")),
             false => Ok(Some(memory)),
@@ -345,7 +358,6 @@ impl<'a> Reader<'a> {
             let (result, slice) = self.half.read(frame.slice_mut(start..frame_end)).await;
             frame = slice.into_inner();
             self.handle_read(result)?;
-            self.connection.silent_checks.set(0);
         }
         Ok(frame_pool::freeze(frame))
     }
@@ -355,6 +367,7 @@ impl<'a> Reader<'a> {
             Ok(0) => Err(End::Eof),
             Ok(count) => {
                 self.connection.touch();
+                self.connection.silent_checks.set(0);
                 self.shard.metrics().count_received(count);
                 Ok(count)
             }
