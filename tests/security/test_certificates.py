@@ -102,7 +102,10 @@ def test_a_renewal_keeps_the_host_names_until_they_are_removed(tmp_path):
     assert all(one in names for one in ("DNS:gateway.example", "2001:DB8:", "192.0.2.7")), names
     assert (tmp_path / "gateway.key").stat().st_mode & 0o777 == 0o640
     names = renew("--remove-host", "gateway.example")
-    assert "gateway.example" not in names and names.count("192.0.2.7") == 1
+    assert "gateway.example" not in names and names.count("IP Address:192.0.2.7") == 1
+    # Mbed TLS 2 compares an address only with the DNS names.
+    assert names.count("DNS:192.0.2.7") == 1
+    assert "192.0.2.7" not in renew("--remove-host", "192.0.2.7")
 
 
 def test_a_failed_reload_is_reported_until_the_file_is_corrected(tmp_path):

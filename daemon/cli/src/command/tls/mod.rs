@@ -10,6 +10,7 @@ mod revoke;
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
+use std::net::Ipv6Addr;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +20,7 @@ use config::security::{certificates, private_key};
 use config::value::{KAFKA, number, url};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use security::certificate::{Certificate, common_name};
 use security::user::check_name;
@@ -312,6 +313,16 @@ fn read_authority(stem: &Path) -> Result<Issuer<'static, KeyPair>, String> {
 fn parameters(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams, String> {
     let mut parameters =
         CertificateParams::new(hosts).map_err(|error| format!("--host: {error}"))?;
+    // Mbed TLS 2 ignores addresses, and compares the host's text only with DNS names.
+    let mut address_names = Vec::new();
+    for name in &parameters.subject_alt_names {
+        if let SanType::IpAddress(address) = name
+            && *address != Ipv6Addr::LOCALHOST
+        {
+            address_names.extend(address.to_string().try_into().map(SanType::DnsName));
+        }
+    }
+    parameters.subject_alt_names.extend(address_names);
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.not_before = rcgen::date_time_ymd(1970, 1, 1);
