@@ -162,9 +162,19 @@ fn password_of(headers: &HeaderMap) -> Option<Proof> {
 pub(super) async fn guard(
     State(guard): State<Arc<Guard>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
+    let mut response = serve(guard, peer.clone(), request, next).await;
+    // A browser keeps six idle connections, so three browsers would make all other clients wait.
+    if peer.is_crowded() {
+        let close = header::HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    response
+}
+
+async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) -> Response {
     let (path, is_read) = (request.uri().path().to_owned(), request.method().is_safe());
     if !guard.listener.config.authenticates() {
         peer.admit().await;

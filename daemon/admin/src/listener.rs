@@ -96,6 +96,11 @@ impl Peer {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether more than half of the connections that can be served are in use.
+    pub(super) fn is_crowded(&self) -> bool {
+        2 * self.permits.available_permits() < ADMIN_CONNECTIONS_MAX
+    }
+
     /// The client has authenticated, or need not: waits until its connection may be served.
     pub(super) async fn admit(&self) {
         if matches!(*self.standing(), Standing::Served { .. }) {
