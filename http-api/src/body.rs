@@ -9,10 +9,11 @@ use kafka_lite::record_batch::RecordHeader;
 use crate::Refusal;
 use crate::batches::{Collector, Context, Echo, NewRecord};
 use crate::json::{self, Json};
-use crate::limits::{RECORD_HEADERS_MAX, RECORDS_MAX};
+use crate::limits::RECORD_HEADERS_MAX;
 use crate::query::number;
 use crate::refusal::quoted;
 use crate::render::Encoding;
+use crate::window::Window;
 
 /// Whether a body with this `Content-Encoding` has to be inflated.
 ///
@@ -63,17 +64,53 @@ pub(crate) fn next_json_line(text: &[u8]) -> (usize, Result<Option<&[u8]>, Refus
     (whole.len(), line)
 }
 
-/// The elements of `{"records": []}`.
-pub(crate) fn envelope(body: &[u8]) -> Result<Vec<Json<'_>>, Refusal> {
-    let [records] = Json::parse(text(body)?)?.members("the body", ["records"])?;
-    let records = records.ok_or_else(|| Refusal::malformed("the body has no records"))?;
-    let elements = Vec::from_iter(records.elements("records")?.take(RECORDS_MAX + 1));
-    match elements.len() <= RECORDS_MAX {
-        true => Ok(elements),
-        false => Err(Refusal::new(
-            413,
-            format!("a request may have {RECORDS_MAX} records"),
-        )),
+/// Moves to the first element of `{"records": []}`.
+pub(crate) fn begin_envelope(window: &mut Window<'_>) -> Result<(), Refusal> {
+    let no_records = || Refusal::malformed("the body has no records");
+    window.skip_byte_order_mark()?;
+    if !window.accept(b'{')? {
+        return Err(Refusal::malformed("the body must be an object"));
+    }
+    if window.accept(b'}')? || !find_records(window)? {
+        return Err(no_records());
+    }
+    if !window.accept(b'[')? {
+        return Err(Refusal::malformed("records must be an array"));
+    }
+    match window.accept(b']')? {
+        true => Err(no_records()),
+        false => Ok(()),
+    }
+}
+
+/// Checks what follows the array of an envelope.
+pub(crate) fn end_envelope(window: &mut Window<'_>) -> Result<(), Refusal> {
+    if window.has_next(b'}')? && find_records(window)? {
+        return Err(Refusal::malformed(
+            "the body repeats the member \"records\"",
+        ));
+    }
+    window.require_end()
+}
+
+/// Skips members that are null, up to the value of `records`. False at the end of the object.
+fn find_records(window: &mut Window<'_>) -> Result<bool, Refusal> {
+    loop {
+        let name = window.name()?;
+        if window.peek()? != Some(b'n') {
+            return match name == "records" {
+                true => Ok(true),
+                false => Err(Refusal::malformed(format!(
+                    "the body has the unsupported member {}; it takes: records",
+                    quoted(&name)
+                ))),
+            };
+        }
+        let length = window.value()?.0.len();
+        window.advance(length);
+        if !window.has_next(b'}')? {
+            return Ok(false);
+        }
     }
 }
 

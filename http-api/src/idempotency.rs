@@ -3,8 +3,9 @@
 use std::cmp::Ordering;
 use std::str::FromStr;
 
+use kafka_lite::partitioner::partition_of;
 use kafka_lite::producer::Watermark;
-use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use kafka_lite::record_batch::{BatchView, DecompressLimits, Record, TimestampType};
 use sha2::{Digest, Sha256};
 
 use crate::Refusal;
@@ -93,33 +94,56 @@ pub fn admit(counter: i64, stored: Option<Watermark>, high_watermark: i64) -> Ad
     }
 }
 
-/// Whether a batch with the counter of a stored one has other record keys. After a topic has gained
-/// partitions, a retry may bring records whose former partition has never stored them.
-/// False if that cannot be judged, as after compaction.
-#[must_use]
-pub fn has_other_keys(retry: &[u8], stored: &[u8], limits: &DecompressLimits) -> bool {
-    let compare = || {
-        let (retry, (stored, _)) = (
-            BatchView::new(retry).ok()?,
-            BatchView::split_first(stored).ok()??,
-        );
-        let header = stored.header();
-        if header.producer_id != retry.header().producer_id
-            || header.records_count <= header.last_offset_delta
-        {
+/// Compares a request with the stored batch that has its counter.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison {
+    /// The device's producer id.
+    pub producer_id: i64,
+    /// The partition of both batches.
+    pub partition: i32,
+    /// Partitions that the topic has now.
+    pub partition_count: i32,
+    /// The client has set the timestamps, so they are part of its readings.
+    pub has_own_timestamps: bool,
+    /// The bounds of decompressing either batch.
+    pub limits: DecompressLimits,
+}
+
+impl Comparison {
+    /// Whether `stored` is known to have the records of `request`. After the topic has gained
+    /// partitions, it may also have records whose keys now belong to another one.
+    #[must_use]
+    pub fn is_retry(&self, request: &[u8], stored: &[u8]) -> bool {
+        self.compare(request, stored) == Some(true)
+    }
+
+    fn compare(&self, request: &[u8], stored: &[u8]) -> Option<bool> {
+        let request = BatchView::new(request).ok()?;
+        let (stored, _) = BatchView::split_first(stored).ok()??;
+        if stored.header().producer_id != self.producer_id {
             return None;
         }
+        let compares_time = self.has_own_timestamps
+            && stored.header().timestamp_type() == TimestampType::CreateTime;
+        let is_same = |new: &Record<'_>, old: &Record<'_>| {
+            new.key == old.key
+                && new.value == old.value
+                && Iterator::eq(new.headers, old.headers)
+                && (!compares_time || new.timestamp == old.timestamp)
+        };
+        let has_moved = |key: &[u8]| partition_of(key, self.partition_count) != self.partition;
         let (mut first, mut second) = (Vec::new(), Vec::new());
-        let mut stored = stored
-            .records(limits, &mut first)
-            .ok()?
-            .map_while(Result::ok);
-        let mut retry = retry
-            .records(limits, &mut second)
-            .ok()?
-            .map_while(Result::ok);
+        let mut records = request.records(&self.limits, &mut first).ok()?;
+        let mut expected = records.next().transpose().ok()?;
         // Both are in the order of the body.
-        Some(!retry.all(|new| stored.any(|old| old.key == new.key)))
-    };
-    compare() == Some(true)
+        for old in stored.records(&self.limits, &mut second).ok()? {
+            let old = old.ok()?;
+            if expected.is_some_and(|new| is_same(&new, &old)) {
+                expected = records.next().transpose().ok()?;
+            } else if !old.key.is_some_and(has_moved) {
+                return Some(false);
+            }
+        }
+        Some(expected.is_none())
+    }
 }

@@ -9,6 +9,21 @@ pub(crate) fn check(text: &str) -> Result<(), serde_json::Error> {
     serde_json::from_str::<IgnoredAny>(text).map(drop)
 }
 
+/// The length of the JSON value at the start of `text`. Its strings are not checked for UTF-8.
+pub(crate) fn value_length(text: &[u8]) -> Result<usize, serde_json::Error> {
+    let mut values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
+    // Without a value, parsing the blank text gives the error for that.
+    let value = values.next();
+    value.unwrap_or_else(|| serde_json::from_slice(text))?;
+    Ok(values.byte_offset())
+}
+
+/// The length of the whitespace at the start of `text`.
+pub(crate) fn whitespace_length(text: &[u8]) -> usize {
+    let is_whitespace = |byte: &&u8| matches!(**byte, b' ' | b'\t' | b'\r' | b'\n');
+    text.iter().take_while(is_whitespace).count()
+}
+
 /// A JSON string with this text.
 pub(crate) fn string(text: &str) -> String {
     serde_json::to_string(text).unwrap_or_default()

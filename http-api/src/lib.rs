@@ -19,6 +19,7 @@ mod influx;
 pub mod influx_api;
 mod json;
 pub mod limits;
+mod list;
 pub mod outcome;
 pub mod parts;
 pub mod query;
@@ -28,5 +29,6 @@ pub mod route;
 pub mod spool;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub use refusal::Refusal;

@@ -4,18 +4,29 @@
 /// default `max.message.bytes`. Above it the response is 413.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of a body of lines, before and after gzip; InfluxDB takes 25 MB. Above it: 413.
+/// Bytes of a body with many records, before and after gzip; InfluxDB takes 25 MB. Above it: 413.
 pub const LINES_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Bytes that a body takes in memory, where lines are kept compressed. Above it: 413.
-pub const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of a body that is in memory uncompressed, as a single record is. Above it: 413.
+pub const UNCOMPRESSED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Bytes of one JSON value in a body that is kept compressed: 1 MiB in base64. Above it: 413.
+pub(crate) const ELEMENT_BYTES_MAX: usize = 1536 * 1024;
+
+/// Bytes of the records into which a list is split, or half of a smaller `max.message.bytes`. That
+/// leaves space for the headers that a mirror adds.
+pub(crate) const PIECE_BYTES: usize = 512 * 1024;
 
 /// Bytes of compressed lines that are inflated at once.
 pub(crate) const INFLATE_STEP_BYTES: usize = 256 * 1024;
 
 /// Records of one part, so that it is parsed within one turn of the shard. Further lines begin the
-/// next part. A v2 envelope, whose response lists its records, gets 413.
+/// next part.
 pub const RECORDS_MAX: usize = 10_000;
+
+/// Records of a v2 envelope, whose response lists them. A 2 MB chunk of Fluent Bit has at most
+/// 100,000. Above it: 413.
+pub const ENVELOPE_RECORDS_MAX: usize = 250_000;
 
 /// Parts of one request, each of which takes a commit. Above it: 413.
 pub const PARTS_MAX: u32 = 1_000;

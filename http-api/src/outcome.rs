@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::Refusal;
 use crate::batches::{Batches, Echo};
+use crate::limits::RECORDS_MAX;
 use crate::route::{Format, Write};
 
 /// What became of the batch for one partition. It is sent between nodes.
@@ -20,7 +21,7 @@ pub enum Outcome {
     Stored(i64),
     /// An earlier request with the same idempotency key is committed at this offset.
     Duplicate(i64),
-    /// The device has already stored this higher counter.
+    /// The device has already stored this counter, which is higher or had other records.
     Stale(i64),
     /// It is not stored: a Kafka error code and the cause.
     Refused(i16, String),
@@ -70,13 +71,38 @@ pub struct Summary {
     pub new_count: usize,
     /// The partition and the offset of the first record.
     first: Option<(i32, i64)>,
-    /// The entries of a v2 response, each followed by a comma.
-    offsets: String,
+    /// The entries of a v2 response.
+    entries: Vec<Entry>,
     echo: Echo,
     failure: Option<Refusal>,
 }
 
+/// What a v2 response says about a record. Its text is three times as large.
+#[derive(Debug)]
+struct Entry {
+    partition: i32,
+    /// 0 if the record is stored.
+    error_code: u32,
+    offset: i64,
+}
+
+impl Entry {
+    fn to_json(&self, separator: &str) -> String {
+        let (offset, code) = match self.error_code {
+            0 => (json!(self.offset), Value::Null),
+            code => (Value::Null, json!(code)),
+        };
+        let partition = self.partition;
+        format!(
+            "{separator}{{\"partition\":{partition},\"offset\":{offset},\"error_code\":{code}}}"
+        )
+    }
+}
+
 impl Summary {
+    /// The memory that it takes for each record of a v2 envelope.
+    pub const ENTRY_BYTES: usize = size_of::<Entry>();
+
     /// Adds a part. One without outcomes was not sent, because an earlier one has failed.
     pub fn add(&mut self, write: &Write, part: Batches, outcomes: &Outcomes) {
         let results = BTreeMap::from_iter(
@@ -110,10 +136,11 @@ impl Summary {
             self.first
                 .get_or_insert_with(|| (partition, offset.unwrap_or(-1)));
             if matches!(write.format, Format::Envelope(_)) {
-                let (offset, code) = (json!(offset.ok()), json!(offset.err()));
-                self.offsets += &format!(
-                    "{{\"partition\":{partition},\"offset\":{offset},\"error_code\":{code}}},"
-                );
+                self.entries.push(Entry {
+                    partition,
+                    error_code: offset.err().unwrap_or(0),
+                    offset: offset.unwrap_or(-1),
+                });
             }
         }
         self.echo = part.echo;
@@ -150,15 +177,34 @@ impl Summary {
         ))
     }
 
-    /// The body of the response; empty for InfluxDB's success.
+    /// Whether the body of the response is too long to be in memory whole.
     #[must_use]
-    pub fn body(&self, write: &Write, cluster_id: &str, refusal: Option<&Refusal>) -> String {
+    pub fn is_long(&self) -> bool {
+        self.entries.len() > RECORDS_MAX
+    }
+
+    /// The body of the response in short pieces; empty for InfluxDB's success.
+    pub fn into_body(
+        self,
+        write: &Write,
+        cluster_id: &str,
+        refusal: Option<&Refusal>,
+    ) -> impl Iterator<Item = String> + use<> {
+        let start = self.start_of_body(write, cluster_id, refusal);
+        let entries = (self.entries.into_iter().enumerate())
+            .map(|(index, entry)| entry.to_json(if index == 0 { "" } else { "," }));
+        let end = matches!(write.format, Format::Envelope(_)).then(|| "]}\n".to_owned());
+        std::iter::once(start).chain(entries).chain(end)
+    }
+
+    /// The body up to the entries of a v2 response; for other formats, all of it.
+    fn start_of_body(&self, write: &Write, cluster_id: &str, refusal: Option<&Refusal>) -> String {
         let (topic, (partition, offset)) = (&write.topic, self.first.unwrap_or((0, -1)));
         match (write.format, refusal) {
-            (Format::Envelope(_), _) => self.envelope(refusal),
+            (Format::Envelope(_), _) => start_of_envelope(refusal),
             (Format::Influx(_), _) => refusal.map(crate::influx_api::error).unwrap_or_default(),
             (_, Some(refusal)) => refusal.to_json(),
-            (Format::Plain | Format::Ndjson, None) => format!(
+            (Format::Plain | Format::Divisible(_) | Format::Ndjson, None) => format!(
                 "{{\"topic\":\"{topic}\",\"partition\":{partition},\"offset\":{offset},\
                  \"count\":{}}}\n",
                 self.record_count
@@ -166,21 +212,14 @@ impl Summary {
             (Format::Record, None) => record(cluster_id, (topic, partition, offset), &self.echo),
         }
     }
+}
 
-    /// The v2 response, which tells for each record whether it is stored.
-    fn envelope(&self, refusal: Option<&Refusal>) -> String {
-        let error = refusal.map_or_else(String::new, |refusal| {
-            let message = crate::json::string(&refusal.message);
-            format!(
-                "\"error_code\":{},\"message\":{message},",
-                refusal.error_code
-            )
-        });
-        format!(
-            "{{{error}\"offsets\":[{}]}}\n",
-            self.offsets.trim_end_matches(',')
-        )
-    }
+fn start_of_envelope(refusal: Option<&Refusal>) -> String {
+    let error = refusal.map_or_else(String::new, |refusal| {
+        let (code, message) = (refusal.error_code, crate::json::string(&refusal.message));
+        format!("\"error_code\":{code},\"message\":{message},")
+    });
+    format!("{{{error}\"offsets\":[")
 }
 
 fn record(cluster_id: &str, (topic, partition, offset): (&str, i32, i64), echo: &Echo) -> String {

@@ -3,96 +3,36 @@
 //! Invariant         the cuts depend only on the text, the URL and the topic, so that a retry with
 //!                   an idempotency key has the same parts.
 
-use std::borrow::Cow;
-use std::io::Read;
-
-use flate2::bufread::MultiGzDecoder;
 use kafka_lite::record_batch::RecordHeader;
 
 use crate::batches::{Batches, Collector, Context, Echo, NewRecord};
 use crate::json::Json;
 use crate::limits::{
-    BODY_BYTES_MAX, INFLATE_STEP_BYTES, LINES_BYTES_MAX, PARTS_MAX, STORED_BYTES_MAX,
+    BODY_BYTES_MAX, ELEMENT_BYTES_MAX, ENVELOPE_RECORDS_MAX, PARTS_MAX, PIECE_BYTES,
+    STORED_BYTES_MAX,
 };
+use crate::list::List;
 use crate::render::Encoding;
-use crate::route::{Format, Write};
-use crate::spool::{Body, invalid_gzip};
+use crate::route::{Format, Syntax, Write};
+use crate::spool::Body;
+use crate::window::Window;
 use crate::{Refusal, body, influx};
-
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The parts of one request.
 pub struct Parts<'a> {
     write: &'a Write,
     context: Context<'a>,
-    body: &'a [u8],
+    body: &'a Body,
     headers: Vec<RecordHeader<'a>>,
-    lines: Window<'a>,
-    /// The records of an envelope.
-    elements: Vec<Json<'a>>,
-    /// Lines or elements before the next part.
-    position: usize,
+    window: Window<'a>,
+    /// The shape of a value that is being split.
+    list: Option<List>,
     part_count: u32,
     record_count: usize,
     batch_bytes: usize,
     /// The fault of the first InfluxDB line that was left out, and the number of such lines.
     dropped: Option<(Refusal, usize)>,
     is_done: bool,
-}
-
-/// The text from the next line on, as far as a line can reach.
-struct Window<'a> {
-    text: Cow<'a, [u8]>,
-    start: usize,
-    /// `None` once `text` has the end.
-    decoder: Option<Box<MultiGzDecoder<&'a [u8]>>>,
-    consumed_bytes: usize,
-}
-
-impl Window<'_> {
-    fn fill(&mut self) -> Result<(), Refusal> {
-        if self.rest().len() <= BODY_BYTES_MAX
-            && let Some(decoder) = &mut self.decoder
-        {
-            let text = self.text.to_mut();
-            text.drain(..std::mem::take(&mut self.start));
-            let wanted = BODY_BYTES_MAX + INFLATE_STEP_BYTES - text.len();
-            text.reserve_exact(wanted);
-            if decoder
-                .take(wanted as u64)
-                .read_to_end(text)
-                .map_err(invalid_gzip)?
-                < wanted
-            {
-                self.decoder = None;
-            }
-        }
-        if self.consumed_bytes > LINES_BYTES_MAX {
-            return Err(Refusal::new(
-                413,
-                format!("after gzip: a body may have {LINES_BYTES_MAX} bytes"),
-            ));
-        }
-        Ok(())
-    }
-
-    fn rest(&self) -> &[u8] {
-        let rest = self.text.get(self.start..).unwrap_or_default();
-        rest.get(..=BODY_BYTES_MAX).unwrap_or(rest)
-    }
-
-    /// Returns the number of line breaks that it has passed.
-    fn advance(&mut self, length: usize) -> usize {
-        let breaks = self
-            .rest()
-            .iter()
-            .take(length)
-            .filter(|byte| **byte == b'\n')
-            .count();
-        self.start += length;
-        self.consumed_bytes += length;
-        breaks
-    }
 }
 
 impl<'a> Parts<'a> {
@@ -103,25 +43,20 @@ impl<'a> Parts<'a> {
             key: name.as_bytes(),
             value: Some(value),
         });
+        let item_bytes_max = match write.format {
+            Format::Ndjson | Format::Influx(_) => BODY_BYTES_MAX,
+            Format::Envelope(_) | Format::Divisible(_) if body.is_gzip => ELEMENT_BYTES_MAX,
+            Format::Envelope(_) | Format::Divisible(_) | Format::Plain | Format::Record => {
+                body.bytes.len()
+            }
+        };
         Self {
             write,
             context,
-            body: &body.bytes,
+            body,
             headers: headers.collect(),
-            lines: Window {
-                text: if body.is_gzip {
-                    Cow::default()
-                } else {
-                    Cow::from(&body.bytes)
-                },
-                start: 0,
-                decoder: body
-                    .is_gzip
-                    .then(|| Box::new(MultiGzDecoder::new(&*body.bytes))),
-                consumed_bytes: 0,
-            },
-            elements: Vec::new(),
-            position: 0,
+            window: Window::new(body, item_bytes_max),
+            list: None,
             part_count: 0,
             record_count: 0,
             batch_bytes: 0,
@@ -136,10 +71,16 @@ impl<'a> Parts<'a> {
         self.is_done
     }
 
-    /// Bytes of lines that have been read, after gzip.
+    /// Bytes of text that have been parsed, after gzip.
     #[must_use]
-    pub const fn line_bytes(&self) -> usize {
-        self.lines.consumed_bytes
+    pub const fn parsed_bytes(&self) -> usize {
+        self.window.consumed_bytes
+    }
+
+    /// Records in the parts so far.
+    #[must_use]
+    pub const fn record_count(&self) -> usize {
+        self.record_count
     }
 
     /// InfluxDB's error for lines that were left out. Telegraf looks for its first words.
@@ -160,10 +101,11 @@ impl<'a> Parts<'a> {
         debug_assert!(!self.is_done);
         let (mut collector, mut echo) = (Collector::new(self.write, self.context), Echo::default());
         self.is_done = match self.write.format {
-            Format::Plain => collector.add(&self.record(self.write.key.as_deref(), self.body))?,
+            Format::Plain => self.add_value(&self.body.bytes, &mut collector)?,
+            Format::Divisible(syntax) => self.add_piece(syntax, &mut collector)?,
             Format::Record => {
                 echo = body::record(
-                    Json::parse(body::text(self.body)?)?,
+                    Json::parse(body::text(&self.body.bytes)?)?,
                     self.context,
                     &mut collector,
                 )?;
@@ -205,6 +147,42 @@ impl<'a> Parts<'a> {
         }
     }
 
+    fn add_value(&self, value: &[u8], collector: &mut Collector<'_>) -> Result<bool, Refusal> {
+        collector.add(&self.record(self.write.key.as_deref(), value))
+    }
+
+    /// Adds the whole body if it fits a record, or else its next piece. False if some is left.
+    fn add_piece(
+        &mut self,
+        syntax: Syntax,
+        collector: &mut Collector<'_>,
+    ) -> Result<bool, Refusal> {
+        let may_fit = self.part_count == 0 && !self.body.is_gzip;
+        if may_fit && self.add_value(&self.body.bytes, collector).is_ok() {
+            return Ok(true);
+        }
+        let (piece, is_last) = self.next_piece(syntax).map_err(|refusal| {
+            let place = "the body is too large for one record (see the topic's max.message.bytes) \
+                         and cannot be split";
+            match self.window.is_corrupt {
+                true => refusal,
+                false => Refusal::new(413, refusal.message).at(place),
+            }
+        })?;
+        let is_added = self.add_value(&piece, collector)?;
+        assert!(is_added, "the first record of a part fits");
+        Ok(is_last)
+    }
+
+    fn next_piece(&mut self, syntax: Syntax) -> Result<(Vec<u8>, bool), Refusal> {
+        let list = match self.list.take() {
+            Some(list) => list,
+            None => List::begin(&mut self.window, syntax)?,
+        };
+        let bytes_max = PIECE_BYTES.min(self.context.batch_bytes_max >> 1);
+        (self.list.insert(list)).next_piece(&mut self.window, bytes_max)
+    }
+
     /// False if some are left.
     fn add_elements(
         &mut self,
@@ -212,53 +190,49 @@ impl<'a> Parts<'a> {
         collector: &mut Collector<'_>,
     ) -> Result<bool, Refusal> {
         if self.part_count == 0 {
-            self.elements = body::envelope(self.body)?;
+            body::begin_envelope(&mut self.window)?;
         }
-        while let Some(element) = self.elements.get(self.position) {
-            let added = body::envelope_record(*element, encoding, collector);
-            if !added.map_err(|one| one.at(format_args!("record {}", self.position + 1)))? {
+        for number in self.record_count + 1..=ENVELOPE_RECORDS_MAX {
+            let placed = |refusal: Refusal| refusal.at(format_args!("record {number}"));
+            let element = self.window.value().map_err(placed)?;
+            if !body::envelope_record(element, encoding, collector).map_err(placed)? {
                 return Ok(false);
             }
-            self.position += 1;
+            let length = element.0.len();
+            self.window.advance(length);
+            if !self.window.has_next(b']').map_err(placed)? {
+                return body::end_envelope(&mut self.window).map(|()| true);
+            }
         }
-        Ok(true)
+        let message = format!("a request may have {ENVELOPE_RECORDS_MAX} records");
+        Err(Refusal::new(413, message))
     }
 
     /// False if some are left.
     fn add_lines(&mut self, collector: &mut Collector<'_>) -> Result<bool, Refusal> {
         let is_influx = matches!(self.write.format, Format::Influx(_));
-        let end = self.lines.consumed_bytes + BODY_BYTES_MAX;
+        let end = self.window.consumed_bytes + BODY_BYTES_MAX;
+        self.window.skip_byte_order_mark()?;
         loop {
-            self.lines.fill()?;
-            let (rest, number) = (self.lines.rest(), self.position + 1);
-            if rest.is_empty() || self.lines.consumed_bytes >= end {
+            self.window.fill()?;
+            let (rest, number) = (self.window.rest(), self.window.line);
+            if rest.is_empty() || self.window.consumed_bytes >= end {
                 return Ok(rest.is_empty());
             }
-            let (length, added) =
-                if self.lines.consumed_bytes == 0 && rest.starts_with(BYTE_ORDER_MARK) {
-                    (BYTE_ORDER_MARK.len(), Ok(true))
-                } else if is_influx {
-                    let (length, line) = influx::next_line(rest);
-                    let add = |line: influx::Line<'_>| {
-                        collector.add(&self.record(Some(line.series), line.text))
-                    };
-                    (
-                        length,
-                        line.map_err(Refusal::malformed)
-                            .and_then(|line| line.map_or(Ok(true), add)),
-                    )
-                } else {
-                    let (length, line) = body::next_json_line(rest);
-                    let add = |line| collector.add(&self.record(self.write.key.as_deref(), line));
-                    (length, line.and_then(|line| line.map_or(Ok(true), add)))
+            let (length, added) = if is_influx {
+                let (length, line) = influx::next_line(rest);
+                let add = |line: influx::Line<'_>| {
+                    collector.add(&self.record(Some(line.series), line.text))
                 };
+                let line = line.map_err(Refusal::malformed);
+                (length, line.and_then(|line| line.map_or(Ok(true), add)))
+            } else {
+                let (length, line) = body::next_json_line(rest);
+                let add = |line| self.add_value(line, collector);
+                (length, line.and_then(|line| line.map_or(Ok(true), add)))
+            };
+            self.window.check_length("a line", length)?;
             let placed = |refusal: Refusal| refusal.at(format_args!("line {number}"));
-            if length > BODY_BYTES_MAX {
-                return Err(placed(Refusal::new(
-                    413,
-                    format!("a line may have {BODY_BYTES_MAX} bytes"),
-                )));
-            }
             match added {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
@@ -267,7 +241,7 @@ impl<'a> Parts<'a> {
                 }
                 Err(refusal) => return Err(placed(refusal)),
             }
-            self.position += self.lines.advance(length);
+            self.window.advance(length);
         }
     }
 }

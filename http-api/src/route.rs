@@ -52,6 +52,8 @@ pub enum Route {
 pub enum Format {
     /// The body is one value.
     Plain,
+    /// The body is one value, or several if it is a list that is too large for one.
+    Divisible(Syntax),
     /// Each line is a JSON value.
     Ndjson,
     /// The REST Proxy's v2 envelope.
@@ -60,6 +62,15 @@ pub enum Format {
     Record,
     /// InfluxDB's line protocol, with the unit of its timestamps if the client names one.
     Influx(Option<&'static str>),
+}
+
+/// What the `Content-Type` says about a body that may be a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Syntax {
+    /// `application/json`
+    Json,
+    /// `text/plain`, which Telegraf also sends with JSON.
+    Text,
 }
 
 /// A request to store records.
@@ -139,7 +150,7 @@ pub fn parse(head: &Head<'_>) -> Result<Route, Refusal> {
     };
     require_method(head, "POST")?;
     let headers = match format {
-        Format::Plain | Format::Ndjson => query.take_foreign()?,
+        Format::Plain | Format::Divisible(_) | Format::Ndjson => query.take_foreign()?,
         Format::Influx(Some(unit)) => vec![("precision".to_owned(), unit.into())],
         Format::Influx(None) | Format::Envelope(_) | Format::Record => Vec::new(),
     };
@@ -163,8 +174,8 @@ fn parameters(
     query.allow_only(match (format, has_partition) {
         // InfluxDB's clients also send `org`, `rp` and `consistency`.
         (Format::Influx(_), _) => return Ok((None, None)),
-        (Format::Plain | Format::Ndjson, false) => &["key", "partition"],
-        (Format::Plain | Format::Ndjson, true) => &["key"],
+        (Format::Plain | Format::Divisible(_) | Format::Ndjson, false) => &["key", "partition"],
+        (Format::Plain | Format::Divisible(_) | Format::Ndjson, true) => &["key"],
         (Format::Envelope(_) | Format::Record, false) => &["partition"],
         (Format::Envelope(_) | Format::Record, true) => &[],
     })?;
@@ -235,6 +246,8 @@ fn format_of(head: &Head<'_>) -> Result<Format, Refusal> {
     }
     Ok(match name.as_str() {
         "application/x-ndjson" | "application/ndjson" | "application/jsonl" => Format::Ndjson,
+        "application/json" => Format::Divisible(Syntax::Json),
+        "text/plain" => Format::Divisible(Syntax::Text),
         _ => Format::Plain,
     })
 }

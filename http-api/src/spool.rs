@@ -1,5 +1,5 @@
 //! A body in memory. It arrives whole before any of it is stored, so that a request which breaks
-//! off stores nothing. Many lines are kept compressed, which takes a fraction of their size.
+//! off stores nothing. Many records are kept compressed, which takes a fraction of their size.
 
 use std::io::{Read, Write};
 
@@ -8,14 +8,19 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
 use crate::Refusal;
-use crate::limits::{BODY_BYTES_MAX, HELD_BYTES_MAX, INFLATE_STEP_BYTES, LINES_BYTES_MAX};
+use crate::limits::{BODY_BYTES_MAX, INFLATE_STEP_BYTES, LINES_BYTES_MAX, UNCOMPRESSED_BYTES_MAX};
 use crate::route::Format;
 
 /// How large a body may be.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Before and after gzip. If this is above `held_bytes`, the body may stay compressed.
+    /// Before and after gzip. If this is above `uncompressed_bytes`, the body may stay compressed.
     bytes: usize,
+    /// Above this, a body is compressed as it arrives.
+    uncompressed_bytes: usize,
+    /// Above this, a body that has arrived compressed stays so.
+    inflated_bytes: usize,
+    /// In memory, in either form.
     held_bytes: usize,
     advice: &'static str,
 }
@@ -33,7 +38,7 @@ pub struct Spool {
 pub struct Body {
     /// Its bytes.
     pub bytes: Vec<u8>,
-    /// They are compressed lines.
+    /// They are compressed.
     pub is_gzip: bool,
 }
 
@@ -41,6 +46,8 @@ impl Bounds {
     /// For a request that is no write.
     pub const DEFAULT: Self = Self {
         bytes: BODY_BYTES_MAX,
+        uncompressed_bytes: BODY_BYTES_MAX,
+        inflated_bytes: BODY_BYTES_MAX,
         held_bytes: BODY_BYTES_MAX,
         advice: "",
     };
@@ -48,28 +55,36 @@ impl Bounds {
     /// For a write to a topic with this `max.message.bytes`, if one body may take `memory_bytes`.
     #[must_use]
     pub fn of_write(format: Format, message_bytes_max: usize, memory_bytes: usize) -> Self {
-        let held_bytes = memory_bytes.clamp(BODY_BYTES_MAX, HELD_BYTES_MAX);
-        let fewer = "; send fewer records at once";
-        let (bytes, advice) = match format {
-            Format::Ndjson | Format::Influx(_) => (LINES_BYTES_MAX, fewer),
-            Format::Envelope(_) => (held_bytes, fewer),
-            // Kafka's limit includes the offset and the length of a batch.
-            Format::Plain | Format::Record => (
-                message_bytes_max
-                    .saturating_sub(12)
-                    .clamp(BODY_BYTES_MAX, held_bytes),
-                "; it is one record: see the topic's max.message.bytes, or send many as \
-                 application/x-ndjson or to /write",
-            ),
+        let held_bytes = memory_bytes.max(BODY_BYTES_MAX);
+        let whole_bytes = held_bytes.min(UNCOMPRESSED_BYTES_MAX);
+        // Kafka's limit includes the offset and the length of a batch.
+        let record_bytes =
+            (message_bytes_max.saturating_sub(12)).clamp(BODY_BYTES_MAX, whole_bytes);
+        let (bytes, uncompressed_bytes, inflated_bytes) = match format {
+            Format::Ndjson | Format::Influx(_) => {
+                (LINES_BYTES_MAX, BODY_BYTES_MAX, INFLATE_STEP_BYTES)
+            }
+            Format::Envelope(_) => (LINES_BYTES_MAX, whole_bytes, whole_bytes),
+            Format::Divisible(_) => (LINES_BYTES_MAX, record_bytes, record_bytes),
+            Format::Plain | Format::Record => (record_bytes, record_bytes, record_bytes),
         };
         Self {
             bytes,
+            uncompressed_bytes,
+            inflated_bytes,
             held_bytes: held_bytes.min(bytes),
-            advice,
+            advice: match bytes > uncompressed_bytes {
+                true => "; send fewer records at once",
+                false => {
+                    "; it is one record: see the topic's max.message.bytes, or send many as \
+                     application/x-ndjson or to /write"
+                }
+            },
         }
     }
 
-    /// The memory for a body of this length. That of a small one covers its batches too.
+    /// The memory for a body of this length. That of a small one covers its batches too, and a
+    /// very large one is expected to compress to half.
     ///
     /// # Errors
     /// 413.
@@ -77,6 +92,7 @@ impl Bounds {
         match length <= self.bytes {
             true => Ok(length
                 .min(self.held_bytes)
+                .min(UNCOMPRESSED_BYTES_MAX.max(length >> 1))
                 .max(2 * length.min(BODY_BYTES_MAX))),
             false => Err(self.too_large()),
         }
@@ -90,7 +106,7 @@ impl Bounds {
     }
 
     const fn may_stay_compressed(&self) -> bool {
-        self.bytes > self.held_bytes
+        self.bytes > self.uncompressed_bytes
     }
 }
 
@@ -115,7 +131,7 @@ impl Spool {
         self.received_bytes += data.len();
         self.bounds.memory_for(self.received_bytes)?;
         let compresses = self.bounds.may_stay_compressed() && !self.body.is_gzip;
-        let held_bytes = if compresses && self.received_bytes > BODY_BYTES_MAX {
+        let held_bytes = if compresses && self.received_bytes > self.bounds.uncompressed_bytes {
             let new = || Box::new(GzEncoder::new(Vec::new(), Compression::fast()));
             let encoder = self.encoder.get_or_insert_with(new);
             let earlier = std::mem::take(&mut self.body.bytes);
@@ -154,17 +170,10 @@ impl Spool {
         let trailer = self.body.bytes.last_chunk().filter(|_| self.body.is_gzip);
         let inflated = trailer.map_or(0, |one| u32::from_le_bytes(*one) as usize);
         let held = self.memory_bytes();
-        inflated.min(self.inflated_bytes_max()).max(held)
+        inflated.min(self.bounds.inflated_bytes).max(held)
     }
 
-    const fn inflated_bytes_max(&self) -> usize {
-        match self.bounds.may_stay_compressed() {
-            true => INFLATE_STEP_BYTES,
-            false => self.bounds.bytes,
-        }
-    }
-
-    /// The body, inflated unless it has many lines.
+    /// The body, inflated unless it has many records.
     ///
     /// # Errors
     /// 400 if it is not gzip, 413 if it grows above its bound.
@@ -178,8 +187,7 @@ impl Spool {
         if !self.body.is_gzip {
             return Ok(self.body);
         }
-        let is_lines = self.bounds.may_stay_compressed();
-        let bytes_max = self.inflated_bytes_max();
+        let bytes_max = self.bounds.inflated_bytes;
         let mut bytes = Vec::new();
         let read = MultiGzDecoder::new(&*self.body.bytes)
             .take(bytes_max as u64 + 1)
@@ -189,7 +197,7 @@ impl Spool {
                 bytes,
                 is_gzip: false,
             }),
-            false if is_lines => Ok(self.body),
+            false if self.bounds.may_stay_compressed() => Ok(self.body),
             false => Err(self.bounds.too_large().at("after gzip")),
         }
     }

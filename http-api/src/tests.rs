@@ -9,8 +9,8 @@ use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
 use serde_json::{Value, json};
 
 use crate::batches::{Batches, Context};
-use crate::idempotency::{Admission, IdempotencyKey, admit};
-use crate::limits::{BODY_BYTES_MAX, RECORDS_MAX};
+use crate::idempotency::{Admission, Comparison, IdempotencyKey, admit};
+use crate::limits::{BODY_BYTES_MAX, ENVELOPE_RECORDS_MAX, RECORDS_MAX};
 use crate::outcome::{Outcome, Outcomes, Summary};
 use crate::parts::Parts;
 use crate::render::{Encoding, Renderer, Style};
@@ -495,4 +495,126 @@ fn a_login_has_several_forms_and_is_neither_stored_nor_quoted() {
             .message
             .contains("hidden")
     );
+}
+
+fn write_with(content_type: &str) -> Write {
+    write_of(&Head {
+        content_type: Some(content_type),
+        ..head("POST", "/topics/t")
+    })
+}
+
+/// The values into which a body is split on a topic with a limit of 400 bytes.
+fn pieces(content_type: &str, text: &str) -> Result<Vec<Value>, Refusal> {
+    let context = Context {
+        batch_bytes_max: 400,
+        ..CONTEXT
+    };
+    let (all, _) = parts(&write_with(content_type), text.as_bytes(), context)?;
+    let stored = all.iter().flat_map(records);
+    Ok(stored.map(|record| record["value"].clone()).collect())
+}
+
+#[test]
+fn a_list_that_exceeds_a_record_is_split_into_lists_of_the_same_shape() {
+    let objects = Vec::from_iter((0..100).map(|number| json!({"n": number, "text": "],\n{"})));
+    for (content_type, body, pointer) in [
+        ("application/json", json!(objects), ""),
+        ("text/plain", json!({"metrics": objects}), "/metrics"),
+    ] {
+        let split = pieces(content_type, &format!("{body:#}\n")).unwrap();
+        let arrays = split.iter().map(|piece| piece.pointer(pointer).unwrap());
+        let joined = arrays.flat_map(|array| array.as_array().unwrap());
+        assert!(split.len() > 1 && joined.eq(&objects));
+    }
+    for (content_type, item) in [
+        ("text/plain; charset=utf-8", "[12:00] pump started\r\n"),
+        ("text/plain", "log text=\"first\nsecond\"\n"),
+        ("application/json", "{\"a\":\n1}"),
+    ] {
+        let split = pieces(content_type, &item.repeat(200)).unwrap();
+        let texts = Vec::from_iter(split.iter().map(|piece| piece.as_str().unwrap()));
+        assert_eq!(texts.concat(), item.repeat(200));
+        assert!(texts.iter().all(|text| text.replace(item, "").is_empty()));
+    }
+    assert_eq!(
+        pieces("application/json", "[{},{}]"),
+        Ok(vec![json!([{}, {}])])
+    );
+}
+
+#[test]
+fn a_value_that_is_no_list_is_never_split() {
+    let objects = ["{}"; 200].join(",");
+    for (content_type, text) in [
+        ("text/csv", "1,2\n".repeat(200)),
+        ("text/plain", "x".repeat(500)),
+        (
+            "text/plain",
+            format!("{{\n\"id\": 7,\n\"a\": [{objects}]}}"),
+        ),
+        (
+            "application/json",
+            format!("{{\"a\":[{objects}],\"id\":7}}"),
+        ),
+        ("application/json", format!("[{}]", ["1.5"; 200].join(","))),
+        ("application/json", format!("[{objects}")),
+        ("application/json", format!("[{objects},]")),
+    ] {
+        let status = pieces(content_type, &text).map_err(|refusal| refusal.status);
+        assert_eq!(status, Err(413), "{text}");
+    }
+}
+
+#[test]
+fn an_envelope_is_checked_to_its_end_and_has_a_limit_of_records() {
+    let count = |text: &str| {
+        let parsed = parts(&write_with(V2), text.as_bytes(), CONTEXT);
+        let counted =
+            parsed.map(|(all, _)| all.iter().map(|part| part.records.len()).sum::<usize>());
+        counted.map_err(|refusal| refusal.status)
+    };
+    let envelope = |count| format!("{{\"records\":[{}]}}", vec!["{}"; count].join(","));
+    assert_eq!(count(&envelope(RECORDS_MAX + 1)), Ok(RECORDS_MAX + 1));
+    assert_eq!(count(&envelope(ENVELOPE_RECORDS_MAX + 1)), Err(413));
+    assert_eq!(count(r#"{"a":null,"records":[{}],"b":null} "#), Ok(1));
+    for text in [
+        r#"{"records":[{}],"records":[{}]}"#,
+        r#"{"records":[{}],"key_schema":"s"}"#,
+        r#"{"records":[{},]}"#,
+        r#"{"records":[{} {}]}"#,
+        r#"{"records":[{}],}"#,
+        r#"{"records":[{}]}]"#,
+        r#"{"records":[{}]"#,
+        r#"{"records":null}"#,
+        r#"{"records":[]}"#,
+    ] {
+        assert_eq!(count(text), Err(400), "{text}");
+    }
+}
+
+#[test]
+fn only_the_same_records_are_a_retry() {
+    let batch = |query: &str, text: &str| {
+        let url = format!("/topics/t/partitions/0?{query}");
+        post(&url, NDJSON, text).unwrap().batches[&0].clone()
+    };
+    let comparison = Comparison {
+        producer_id: -1,
+        partition: 0,
+        partition_count: 1,
+        has_own_timestamps: false,
+        limits: LIMITS,
+    };
+    let stored = batch("key=a&event=up", "1\n2");
+    assert!(comparison.is_retry(&stored, &stored) && !comparison.is_retry(&stored, &[]));
+    for (query, text) in [
+        ("key=b&event=up", "1\n2"),
+        ("key=a&event=join", "1\n2"),
+        ("key=a&event=up", "1\n3"),
+        ("key=a&event=up", "2"),
+        ("key=a&event=up", "1\n2\n2"),
+    ] {
+        assert!(!comparison.is_retry(&batch(query, text), &stored), "{text}");
+    }
 }

@@ -9,19 +9,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_api::idempotency::{Admission, admit, has_other_keys};
+use http_api::idempotency::{Admission, Comparison, admit};
 use http_api::outcome::Outcome;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::DecompressLimits;
+use kafka_lite::record_batch::{BatchHeader, DecompressLimits};
+use kafka_lite::wall_clock::ClockTag;
 use node::append::{Location, append_request, own_request};
 use node::leader_call::{Answered, LeaderCall, LeaderError};
-use node::partition::{AppendFault, AppendRequest, Author, Partition};
+use node::partition::{AppendFault, AppendRequest, Author, Isolation, Partition};
 use node::peers::Call;
 use node::shard::Shard;
 use runtime::promise::promise;
 use runtime::task;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use storage::disk::Clock;
 use storage::{LogKey, Urgency};
 
@@ -41,6 +42,14 @@ pub(crate) struct AppendOnce {
     counter: i64,
     #[serde(deserialize_with = "Urgency::if_present")]
     urgency: Urgency,
+    /// The client has set the timestamps of the batch.
+    #[serde(deserialize_with = "false_if_absent")]
+    has_own_timestamps: bool,
+}
+
+/// The call of an older node ends before that field.
+fn false_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    Ok(bool::deserialize(deserializer).unwrap_or_default())
 }
 
 impl Call for AppendOnce {
@@ -92,10 +101,7 @@ impl AppendOnce {
             match admit(self.counter, stored, partition.high_watermark()) {
                 Admission::Duplicate => {
                     let offset = base_offset.unwrap_or(-1);
-                    return match Box::pin(differs(shard, partition, offset, &batch)).await {
-                        true => Outcome::Stale(self.counter),
-                        false => Outcome::Duplicate(offset),
-                    };
+                    return Box::pin(self.compare(shard, partition, offset, &batch)).await;
                 }
                 Admission::Stale(counter) => return Outcome::Stale(counter),
                 Admission::Append if appending.borrow_mut().insert((self.key, id)) => {
@@ -121,31 +127,51 @@ impl AppendOnce {
         appending.borrow_mut().remove(&(self.key, id));
         outcome_of(result)
     }
-}
 
-/// Whether a retry is known to have records that the batch at this offset lacks. Only records of a
-/// topic with several partitions can have moved, and a transform may have changed the stored ones.
-async fn differs(shard: &Rc<Shard>, partition: &Partition, offset: i64, retry: &[u8]) -> bool {
-    let name = partition.topic();
-    let has_several = shard
-        .catalog()
-        .topic(name)
-        .is_some_and(|one| one.partitions.len() > 1);
-    if !has_several
-        || offset < partition.first_offset()
-        || node::ingest::is_name_transformed(shard, name)
-    {
-        return false;
+    /// The outcome of a batch whose counter is that of the batch at `offset`. It is a success only
+    /// if the log shows its records, because a sensor may have lost its counter.
+    async fn compare(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Partition,
+        offset: i64,
+        batch: &Bytes,
+    ) -> Outcome {
+        if offset < partition.first_offset() {
+            return Outcome::Stale(self.counter);
+        }
+        let transformed = match node::ingest::preview(shard, partition.topic(), batch) {
+            Some(preview) => preview.await.ok().flatten(),
+            None => None,
+        };
+        let _memory = shard.budgets().reserve_first_batch(0, 1).await;
+        let read = partition.try_read(offset..offset + 1, Isolation::ReadUncommitted, 1);
+        let stored = match read.await {
+            Ok(Some(records)) => records.pieces.into_iter().next().unwrap_or_default(),
+            Ok(None) => {
+                return Outcome::Unknown("the earlier batch is being downloaded".to_owned());
+            }
+            Err(_) => return Outcome::Stale(self.counter),
+        };
+        let catalog = shard.catalog();
+        let topic = catalog.topic(partition.topic());
+        let partition_count = topic.map_or(1, |topic| topic.partitions.len());
+        let comparison = Comparison {
+            producer_id: self.producer_id,
+            partition: self.key.partition,
+            partition_count: i32::try_from(partition_count).unwrap_or(i32::MAX),
+            has_own_timestamps: self.has_own_timestamps,
+            limits: DecompressLimits {
+                output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+            },
+        };
+        // The transform may be newer than the stored batch.
+        let mut forms = transformed.iter().chain([batch]);
+        match forms.any(|form| comparison.is_retry(form, &stored)) {
+            true => Outcome::Duplicate(offset),
+            false => Outcome::Stale(self.counter),
+        }
     }
-    let _memory = shard.budgets().reserve_first_batch(0, 1).await;
-    let limits = DecompressLimits {
-        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
-    };
-    let read = partition.try_read_stable(offset..offset + 1, 1).await;
-    let pieces = read.ok().flatten().unwrap_or_default();
-    pieces
-        .first()
-        .is_some_and(|stored| has_other_keys(retry, stored, &limits))
 }
 
 /// Appends a batch that carries this producer id and counter, unless its partition has it.
@@ -165,6 +191,8 @@ pub(crate) async fn append(
         producer_id,
         counter,
         urgency,
+        has_own_timestamps: BatchHeader::decode(&batch)
+            .is_ok_and(|header| header.clock_tag() == ClockTag::NONE),
     };
     match node::call_leader(shard, call, batch).await {
         Ok((outcome, _)) => outcome,

@@ -55,10 +55,12 @@ impl HttpService {
     /// A service without clients.
     pub fn new(shard: &Shard) -> Rc<Self> {
         let upload_bytes = shard.budgets().requests.limit_bytes() >> 1;
+        let connections_max = shard.budgets().plan.http_connections_max();
+        let streams_max = (connections_max >> 1).max(limits::EVENT_STREAMS_MIN);
         Rc::new(Self {
             connections: RefCell::default(),
             uploads: MemoryBudget::new("http_uploads", upload_bytes),
-            streams: MemoryBudget::new("http_event_streams", limits::EVENT_STREAMS_MAX),
+            streams: MemoryBudget::new("http_event_streams", streams_max),
             appending: idempotent::Appending::default(),
             counters: metrics::Counters::default(),
         })

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use node::limit_events::Limit;
 
-/// Bytes of a request line with its headers; the least that hyper allows for its buffer. Above it
-/// the response is 431.
-pub(crate) const HEAD_BYTES_MAX: usize = 8 * 1024;
+/// Bytes of a request line with its headers, as in nginx. A browser also sends the cookies of other
+/// programs on the gateway. Only a connection with such a head grows its buffer. Above it: 431.
+pub(crate) const HEAD_BYTES_MAX: usize = 32 * 1024;
 
 /// Bytes of one read from a socket, and of the buffer that an idle connection keeps for it.
 pub(crate) const READ_BUFFER_BYTES: usize = 4 * 1024;
@@ -25,7 +25,7 @@ pub(crate) const SMALL_BODY_BYTES: usize = 8 * 1024;
 pub(crate) const CHUNKED_BODY_BYTES: usize = 640 * 1024;
 
 /// Memory for one part of a large request: its inflated text and its batches.
-pub(crate) const PART_BYTES: usize = 4608 * 1024;
+pub(crate) const PART_BYTES: usize = 4864 * 1024;
 
 /// Time that a body waits for that memory. Short, because a huge request of another protocol may be
 /// first in the queue and wait for the body's own. After it: 503.
@@ -40,8 +40,12 @@ pub(crate) const RECORD_OVERHEAD_BYTES: usize = 72;
 /// Time for a request's head, from its first byte or from the connection's start. After it: 408.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for a body, which allows 1 MiB at 140 kbit/s. After it: 408.
+/// Time for a body. After it: 408.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Bytes of a body after which that time starts again, unless other bodies wait for memory. This
+/// allows a link of 9 kbit/s.
+pub(crate) const BODY_PROGRESS_BYTES: usize = 64 * 1024;
 
 /// Time without a byte of a large body while other requests wait for its memory. After it: 408.
 pub(crate) const BODY_PAUSE_MAX: Duration = Duration::from_secs(3);
@@ -79,8 +83,8 @@ pub(crate) const WAIT_STEP: Duration = Duration::from_secs(1);
 /// Time after which a silent event stream repeats its id, so that proxies keep it open.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Event streams of one shard, each with one read of 64 KiB. Above it: 503.
-pub(crate) const EVENT_STREAMS_MAX: u64 = 32;
+/// Event streams of one shard, or half of its planned connections if that is more. Above it: 503.
+pub(crate) const EVENT_STREAMS_MIN: u64 = 32;
 
 pub(crate) static REQUEST: Limit = Limit::new(
     "http_request",

@@ -24,9 +24,7 @@ use storage::LogKey;
 
 use crate::connection::Connection;
 use crate::leader_reads::{AwaitRecords, DOWNLOADING, ReadRecords};
-use crate::limits::{
-    EVENT_STREAMS_MAX, HEARTBEAT_INTERVAL, MEMORY_TIMEOUT, READ_FAILED, WAIT_STEP,
-};
+use crate::limits::{HEARTBEAT_INTERVAL, MEMORY_TIMEOUT, READ_FAILED, WAIT_STEP};
 use crate::response::{self, Chunk, Content};
 use crate::{topics, write};
 
@@ -179,17 +177,11 @@ impl Reader {
 
     /// The first read precedes the response, so that its errors have a status.
     async fn into_stream(mut self) -> Result<Response<Content>, Refusal> {
-        let place = self
-            .connection
-            .service()
-            .streams
-            .try_reserve(1)
-            .ok_or_else(|| {
-                Refusal::new(
-                    503,
-                    format!("a shard serves {EVENT_STREAMS_MAX} event streams"),
-                )
-            })?;
+        let streams = &self.connection.service().streams;
+        let place = streams.try_reserve(1).ok_or_else(|| {
+            let count = streams.limit_bytes();
+            Refusal::new(503, format!("a shard serves {count} event streams"))
+        })?;
         let first = self.read().await?.unwrap_or_else(|| self.heartbeat());
         let rest = stream::unfold(Some((self, place)), Self::next_events);
         let events = stream::once(std::future::ready(first)).chain(rest);

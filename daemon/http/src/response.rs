@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
-use futures_util::stream::LocalBoxStream;
+use futures_util::stream::{self, LocalBoxStream};
 use http_api::Refusal;
 use hyper::body::{Frame, SizeHint};
 use hyper::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -75,6 +75,22 @@ impl Content {
     /// A body whose memory is reserved.
     pub(crate) fn reserved(bytes: Bytes, _memory: Memory) -> Self {
         Self::Whole(Chunk { bytes, _memory })
+    }
+
+    /// A body whose `pieces` are rendered as the client reads. It holds `memory` until it ends.
+    pub(crate) fn chunked(
+        start: Bytes,
+        mut pieces: impl Iterator<Item = String> + 'static,
+        memory: Memory,
+    ) -> Self {
+        const PIECES_PER_CHUNK: usize = 256;
+        let rest = std::iter::from_fn(move || {
+            let _held = &memory;
+            let text: String = pieces.by_ref().take(PIECES_PER_CHUNK).collect();
+            (!text.is_empty()).then(|| Bytes::from(text))
+        });
+        let chunks = std::iter::once(start).chain(rest).map(Chunk::from);
+        Self::Stream(Box::pin(stream::iter(chunks)))
     }
 }
 

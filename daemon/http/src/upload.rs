@@ -19,8 +19,8 @@ use runtime::task::timeout;
 use crate::connection::Connection;
 use crate::dispatch::header;
 use crate::limits::{
-    BODY_PAUSE_MAX, BODY_TIMEOUT, CHUNKED_BODY_BYTES, MEMORY_TIMEOUT, PART_BYTES, PARTS_TIMEOUT,
-    SMALL_BODY_BYTES,
+    BODY_PAUSE_MAX, BODY_PROGRESS_BYTES, BODY_TIMEOUT, CHUNKED_BODY_BYTES, MEMORY_TIMEOUT,
+    PART_BYTES, PARTS_TIMEOUT, SMALL_BODY_BYTES,
 };
 
 /// Time for which the small body of a refused request is awaited, to keep the connection.
@@ -86,8 +86,16 @@ impl Upload {
         }
         self.state = State::Begun;
         let mut spool = Spool::new(bounds, is_gzip, announced);
-        let deadline = Instant::now() + BODY_TIMEOUT / connection.shard.config().timeout_divisor();
+        let allowed = BODY_TIMEOUT / connection.shard.config().timeout_divisor();
+        let (mut deadline, mut progress_bytes) = (Instant::now() + allowed, 0);
         while let Some(data) = self.next_data(connection, &memory, deadline).await? {
+            // A client on a slow link would repeat its backlog for ever.
+            progress_bytes += data.len();
+            if progress_bytes >= BODY_PROGRESS_BYTES
+                && !connection.service().uploads.is_waited_for()
+            {
+                (deadline, progress_bytes) = (Instant::now() + allowed, 0);
+            }
             let length = spool.push(&data)?;
             if length > SMALL_BODY_BYTES {
                 if memory.own.is_none() {
@@ -218,6 +226,16 @@ impl Memory {
             Some(_) => Ok(()),
             None => Box::pin(self.add(connection, PART_BYTES)).await,
         }
+    }
+
+    /// As [`Self::hold_parts`], with `bytes` more. No part may be in memory meanwhile.
+    pub(crate) async fn hold_parts_and(
+        &mut self,
+        connection: &Connection,
+        bytes: usize,
+    ) -> Result<(), Refusal> {
+        self.parts = None;
+        Box::pin(self.add(connection, PART_BYTES + bytes)).await
     }
 
     async fn add(&mut self, connection: &Connection, bytes: usize) -> Result<(), Refusal> {

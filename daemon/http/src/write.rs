@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http_api::Refusal;
 use http_api::batches::{Batches, Context};
+use http_api::limits::RECORDS_MAX;
 use http_api::outcome::{Outcome, Outcomes, Summary};
 use http_api::parts::Parts as BodyParts;
 use http_api::route::{Format, Write};
@@ -63,8 +64,11 @@ pub(crate) async fn handle(
     topics::authorize(shard, session, Operation::Write, &write.topic)?;
     let known = topics::find_for_write(shard, session, &write.topic).await?;
     // Resolving a topic's settings takes time, and a partition checks a single record itself.
-    let is_simple =
-        upload.is_small(&head.headers) && matches!(write.format, Format::Plain | Format::Record);
+    let is_simple = upload.is_small(&head.headers)
+        && matches!(
+            write.format,
+            Format::Plain | Format::Divisible(_) | Format::Record
+        );
     let bytes_max = |topic: &Topic| {
         if is_simple {
             usize::MAX
@@ -91,13 +95,8 @@ pub(crate) async fn handle(
         Some(topic) => topic,
         None => {
             // A malformed request creates nothing.
-            Box::pin(check(
-                shard,
-                session,
-                write,
-                BodyParts::new(write, &body, context),
-            ))
-            .await?;
+            let parts = BodyParts::new(write, &body, context);
+            Box::pin(check(shard, session, write, parts)).await?;
             Box::pin(topics::create(shard, &write.topic)).await?
         }
     };
@@ -109,25 +108,22 @@ pub(crate) async fn handle(
     let bytes = memory_bytes(&body, &part);
     if !parts.is_done() || !memory.try_hold(connection, bytes).await? {
         drop(part);
-        Box::pin(check(shard, session, write, parts)).await?;
-        memory.hold_parts(connection).await?;
+        let record_count = Box::pin(check(shard, session, write, parts)).await?;
+        match matches!(write.format, Format::Envelope(_)) && record_count > RECORDS_MAX {
+            true => {
+                (memory.hold_parts_and(connection, record_count * Summary::ENTRY_BYTES)).await?
+            }
+            false => memory.hold_parts(connection).await?,
+        }
         parts = BodyParts::new(write, &body, context);
         part = parts.next_part()?;
     }
-    let (summary, memory) = store_all(
-        (connection, session),
-        (write, &topic),
-        (part, &mut parts),
-        memory,
-    )
-    .await?;
-    session.charge(
-        shard,
-        Direction::Produce,
-        parts.line_bytes().saturating_sub(body.bytes.len()),
-    );
-    let response = respond(connection, (head, write), &summary, parts.partial_write());
-    Ok(response.map(|bytes| Content::reserved(bytes, memory)))
+    let client = (connection, session);
+    let (summary, memory) = store_all(client, (write, &topic), (part, &mut parts), memory).await?;
+    let inflated_bytes = parts.parsed_bytes().saturating_sub(body.bytes.len());
+    session.charge(shard, Direction::Produce, inflated_bytes);
+    let refusal = summary.refusal().or_else(|| parts.partial_write());
+    Ok(respond(connection, (head, write), summary, refusal, memory))
 }
 
 fn memory_bytes(body: &Body, part: &Batches) -> usize {
@@ -142,18 +138,18 @@ fn memory_bytes(body: &Body, part: &Batches) -> usize {
     batch_bytes + other_bytes
 }
 
-/// Parses the remaining parts without storing them.
+/// Parses the remaining parts without storing them. Returns the number of all records.
 async fn check(
     shard: &Rc<Shard>,
     session: &Session,
     write: &Write,
     mut parts: BodyParts<'_>,
-) -> Result<(), Refusal> {
+) -> Result<usize, Refusal> {
     while !parts.is_done() {
         shard.yield_now().await;
         check_mqtt_topics(shard, session, &write.topic, &parts.next_part()?.batches)?;
     }
-    Ok(())
+    Ok(parts.record_count())
 }
 
 /// Commits one part after the other.
@@ -347,29 +343,35 @@ pub(crate) fn is_not_leader(outcome: &Outcome) -> bool {
 fn respond(
     connection: &Connection,
     (head, write): (&Parts, &Write),
-    summary: &Summary,
-    partial_write: Option<Refusal>,
-) -> Response<Bytes> {
+    summary: Summary,
+    refusal: Option<Refusal>,
+    memory: Memory,
+) -> Response<Content> {
     let counters = &connection.service().counters;
     counters
         .records
         .update(|count| count + summary.new_count as u64);
-    let refusal = summary.refusal().or(partial_write);
+    let (is_replay, is_long) = (summary.is_replay(), summary.is_long());
     let cluster_id = &connection.shard.process().identity.cluster_id;
-    let body = summary.body(write, cluster_id, refusal.as_ref());
-    if let Some(refusal) = refusal {
-        dispatch::report(connection, head, &refusal);
-        return response::error_with_body(&refusal, body);
-    }
-    let status = if matches!(write.format, Format::Influx(_)) {
-        204
-    } else {
-        200
+    let mut pieces = summary.into_body(write, cluster_id, refusal.as_ref());
+    let start = match is_long {
+        true => pieces.next().unwrap_or_default(),
+        false => pieces.by_ref().collect(),
     };
-    let mut response = response::json(status, body);
-    if summary.is_replay() {
+    let mut response = match &refusal {
+        Some(refusal) => {
+            dispatch::report(connection, head, refusal);
+            response::error_with_body(refusal, start)
+        }
+        None if matches!(write.format, Format::Influx(_)) => response::json(204, start),
+        None => response::json(200, start),
+    };
+    if is_replay && refusal.is_none() {
         counters.duplicates.update(|count| count + 1);
         (response.headers_mut()).insert("idempotent-replayed", HeaderValue::from_static("true"));
     }
-    response
+    response.map(|start| match is_long {
+        true => Content::chunked(start, pieces, memory),
+        false => Content::reserved(start, memory),
+    })
 }

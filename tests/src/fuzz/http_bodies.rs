@@ -14,7 +14,7 @@ use kafka_lite::record_batch::DecompressLimits;
 use serde_json::Value;
 
 /// Path, query, content type, and a valid body.
-const FORMATS: [(&str, &str, &str, &str); 6] = [
+const FORMATS: [(&str, &str, &str, &str); 8] = [
     ("/topics/t", "key=a%20b", "", "21.5"),
     (
         "/topics/t",
@@ -47,7 +47,15 @@ const FORMATS: [(&str, &str, &str, &str); 6] = [
         "",
         "# c\nm\\ 1,t=a\\,b f=1i,s=\"x\\\"\n\",b=t 17\nm f=-1.5e3",
     ),
+    ("/topics/t", "", "application/json", LIST),
+    ("/topics/t", "", "text/plain", LIST),
 ];
+
+/// Longer than a batch, so that it is split.
+const LIST: &str = r#"{"metrics": [
+    {"name": "modbus", "tags": {"name": "press-1"}, "fields": {"bar": 2.4}, "timestamp": 17},
+    {"name": "modbus", "tags": {"name": "press-2"}, "fields": {"bar": 2.5}, "timestamp": 18},
+    {"name": "log", "tags": {}, "fields": {"text": "]},\n"}, "timestamp": 19}]}"#;
 
 /// Small, so that short inputs have several parts.
 const BATCH_BYTES_MAX: usize = 256;
