@@ -85,8 +85,8 @@ fn of_drops(mut all: Vec<&ClientDrops>) -> Option<Finding> {
     if !others.is_empty() {
         detail = format!("{detail}, and messages of {}", others.join(", "));
     }
-    let advice = "fix the client or what refuses it: MQTT 3 cannot report a refusal, so the client \
-                  does not know";
+    let advice =
+        "fix the client or what refuses it: with MQTT 3 or QoS 0, the client does not know";
     Some(Finding::warning("mqtt clients", detail).advise(advice))
 }
 

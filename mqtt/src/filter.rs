@@ -116,7 +116,7 @@ pub fn matches(filter: &str, name: &str) -> bool {
 ///
 /// `None` if the filter does not match.
 #[must_use]
-pub fn captures<'a>(filter: &str, name: &'a str) -> Option<SmallVec<[&'a str; TOPIC_LEVELS_MAX]>> {
+pub fn captures<'a>(filter: &str, name: &'a str) -> Option<SmallVec<[&'a str; 32]>> {
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return None;
     }
@@ -205,8 +205,8 @@ mod tests {
             assert!(!is_topic_name(filter), "{filter}");
             assert!(is_topic_filter(filter), "{filter}");
         }
-        let deep = "a/".repeat(40);
-        let long = "a".repeat(600);
+        let deep = "a/".repeat(201);
+        let long = "a".repeat(1025);
         for bad in [
             "",
             "#a",

@@ -1,11 +1,11 @@
 //! Every bound of MQTT: unit, reason, and what happens when it is reached.
 
-/// Bytes of a packet before the session is open: a CONNECT with its will. More: the connection
-/// closes.
-pub const CONNECT_BYTES_MAX: usize = 8 * 1024;
+/// Bytes of a packet before the session is open: a CONNECT with its will. It fits what a connection
+/// reads ahead, so a client reserves no memory before its login. More: the connection closes.
+pub const CONNECT_BYTES_MAX: usize = 16 * 1024;
 
 /// Bytes of all properties of one message. Unlike a large payload they are copied for each
-/// subscriber. More: the connection closes.
+/// subscriber. More: the message is refused.
 pub const PROPERTY_BYTES_MAX: usize = 256 * 1024;
 
 /// Memory in bytes of one topic in the retained index, beside its name: tree node, allocator
@@ -79,12 +79,11 @@ pub const MATCHED_DENSE_RECORDS: i64 = 128;
 /// that are further back wait until a client returns.
 pub const OFFLINE_CATCH_UP_RECORDS_MAX: i64 = 32 * 1024;
 
-/// Bytes of a topic name or filter. Longer: the connection closes (publish) or the filter is
-/// refused.
-pub const TOPIC_BYTES_MAX: usize = 512;
+/// Bytes of a topic name or filter. Longer: the message or the filter is refused.
+pub const TOPIC_BYTES_MAX: usize = 1024;
 
-/// Levels of a topic name or filter; bounds the depth of the subscription tree. As for its bytes.
-pub const TOPIC_LEVELS_MAX: usize = 32;
+/// Levels of a topic name or filter, as in Mosquitto. More: the message or the filter is refused.
+pub const TOPIC_LEVELS_MAX: usize = 201;
 
 /// Bytes of a client identifier. Longer: CONNACK 0x85 or 0x02.
 pub const CLIENT_ID_BYTES_MAX: usize = 256;
@@ -93,30 +92,32 @@ pub const CLIENT_ID_BYTES_MAX: usize = 256;
 /// client whose Maximum Packet Size does not allow such a CONNACK is refused.
 pub const ASSIGNED_CLIENT_ID_BYTES: usize = 37;
 
-/// User properties of one packet: a packet may name thousands in few bytes. More: the connection
-/// closes.
-pub const USER_PROPERTIES_MAX: usize = 64;
+/// User properties of one packet: a packet may name thousands in few bytes. More: a message is
+/// refused, and any other packet closes the connection.
+pub const USER_PROPERTIES_MAX: usize = 1024;
 
-/// Filters of one SUBSCRIBE or UNSUBSCRIBE, each compared with those that the client has; Home
-/// Assistant sends up to 500. More: the connection closes.
-pub const FILTERS_PER_PACKET_MAX: usize = 1_000;
+/// Filters of one SUBSCRIBE or UNSUBSCRIBE. It is above the subscriptions of one client, because
+/// mqtt.js repeats them all in one packet. Further ones are refused in SUBACK; an UNSUBSCRIBE with
+/// more closes the connection.
+pub const FILTERS_PER_PACKET_MAX: usize = 16_384;
 
-/// Publishes of one client that are not acknowledged: announced as Receive Maximum. Beyond it the
-/// client is not read; an MQTT 5 client that goes beyond it with what it does not release is
-/// disconnected (0x93).
-pub const RECEIVE_MAXIMUM: u16 = 64;
+/// Publishes of one client that wait for their commit. Beyond it the client is not read.
+pub const WAITING_PUBLISHES_MAX: usize = 64;
+
+/// The Receive Maximum that CONNACK announces.
+pub const RECEIVE_MAXIMUM: u16 = 1024;
 
 /// Messages to one subscriber that are not acknowledged, whatever its own Receive Maximum says. The
 /// next one waits in the log.
 pub const SEND_WINDOW_MAX: usize = 32;
 
-/// Identifiers of one client between PUBREC and PUBREL, some 40 bytes each. Receive Maximum bounds
-/// it with MQTT 5. Of an older client that goes beyond, as Paho's after an outage, no more is
-/// taken, and it is disconnected when it has released these.
-pub const RECEIVED_IDS_MAX: usize = 1024;
+/// Identifiers of one client between PUBLISH and PUBREL, some 40 bytes each. No further publish is
+/// taken from a client that exceeds it, as Paho and mqtt.js do after an outage. It is disconnected
+/// when these are acknowledged, and sends the rest again.
+pub const RECEIVED_IDS_MAX: usize = RECEIVE_MAXIMUM as usize;
 
 /// Topic aliases of one connection, each up to [`TOPIC_BYTES_MAX`]. A higher one: 0x94.
-pub const TOPIC_ALIAS_MAX: u16 = 8;
+pub const TOPIC_ALIAS_MAX: u16 = 16;
 
 /// Acknowledged packet identifiers remembered per connection, so that a client that resends while
 /// the acknowledgement is on its way appends nothing twice. Older ones are forgotten.
@@ -127,7 +128,7 @@ pub const CONNECT_TIMEOUT_MS: u64 = 10_000;
 
 /// Bytes of the HTTP request that opens a WebSocket; browsers send cookies in it. More: 431, and
 /// the connection closes.
-pub const WEBSOCKET_HANDSHAKE_BYTES_MAX: usize = 4 * 1024;
+pub const WEBSOCKET_HANDSHAKE_BYTES_MAX: usize = 16 * 1024;
 
 /// Rules of a mapping; each publish may try all of them. More are refused at start.
 pub const RULES_MAX: usize = 256;
@@ -149,4 +150,4 @@ pub const PASSWORD_ITERATIONS_DEFAULT: u32 = 20_000;
 pub const PASSWORD_ITERATIONS_MAX: u32 = 1_000_000;
 
 const _: () = assert!(PASSWORD_ITERATIONS_DEFAULT <= PASSWORD_ITERATIONS_MAX);
-const _: () = assert!(RECEIVE_MAXIMUM as usize <= RECEIVED_IDS_MAX);
+const _: () = assert!(WAITING_PUBLISHES_MAX <= RECEIVED_IDS_MAX);

@@ -126,6 +126,8 @@ pub struct Subscribe {
     pub identifier: Option<u32>,
     /// The filters in their order.
     pub filters: Vec<FilterRequest>,
+    /// The number of filters after the first [`FILTERS_PER_PACKET_MAX`], which are all refused.
+    pub excess_count: usize,
 }
 
 /// One filter of a SUBSCRIBE.
@@ -406,8 +408,8 @@ impl Subscribe {
     }
 
     fn from_v3(subscribe: &v3::Subscribe) -> Result<Self, FramingError> {
-        check_filter_count(subscribe.topics.len())?;
-        let filters = subscribe.topics.iter().map(|(filter, qos)| {
+        let (taken, excess_count) = split_excess(&subscribe.topics);
+        let filters = taken.iter().map(|(filter, qos)| {
             check_filter(filter)?;
             Ok(FilterRequest {
                 filter: (**filter).into(),
@@ -420,12 +422,12 @@ impl Subscribe {
         Ok(Self {
             packet_id: subscribe.pid.value(),
             identifier: None,
+            excess_count,
             filters: filters.collect::<Result<_, FramingError>>()?,
         })
     }
 
     fn from_v5(subscribe: &v5::Subscribe) -> Result<Self, FramingError> {
-        check_filter_count(subscribe.topics.len())?;
         check_user_properties(&subscribe.properties.user_properties)?;
         let identifier = subscribe
             .properties
@@ -437,7 +439,8 @@ impl Subscribe {
                 ReasonCode::ProtocolError,
             ));
         }
-        let filters = subscribe.topics.iter().map(|(filter, options)| {
+        let (taken, excess_count) = split_excess(&subscribe.topics);
+        let filters = taken.iter().map(|(filter, options)| {
             check_filter(filter)?;
             if is_shared(filter) && options.no_local {
                 return Err(FramingError::Rule(
@@ -460,6 +463,7 @@ impl Subscribe {
         Ok(Self {
             packet_id: subscribe.pid.value(),
             identifier,
+            excess_count,
             filters: filters.collect::<Result<_, FramingError>>()?,
         })
     }
@@ -501,7 +505,7 @@ fn check_name(name: &str) -> Result<(), FramingError> {
     } else if name.is_empty() || name.contains(['+', '#']) {
         "the topic name is empty or contains a wildcard"
     } else {
-        "the topic name exceeds the fixed limit of 512 bytes or 32 levels"
+        "the topic name exceeds the fixed limit of 1024 bytes or 201 levels"
     };
     Err(FramingError::Rule(reason, ReasonCode::TopicNameInvalid))
 }
@@ -560,17 +564,22 @@ fn check_dup(dup: bool, qos: QosPid) -> Result<(), FramingError> {
 fn check_user_properties(properties: &[v5::UserProperty]) -> Result<(), FramingError> {
     if properties.len() > USER_PROPERTIES_MAX {
         return Err(FramingError::Rule(
-            "a packet exceeds the fixed limit of 64 user properties",
+            "a packet exceeds the fixed limit of 1024 user properties",
             ReasonCode::QuotaExceeded,
         ));
     }
     check_strings(properties.iter().flat_map(|one| [&*one.name, &*one.value]))
 }
 
+fn split_excess<T>(filters: &[T]) -> (&[T], usize) {
+    let (taken, excess) = filters.split_at(filters.len().min(FILTERS_PER_PACKET_MAX));
+    (taken, excess.len())
+}
+
 fn check_filter_count(count: usize) -> Result<(), FramingError> {
     if count > FILTERS_PER_PACKET_MAX {
         return Err(FramingError::Rule(
-            "a packet exceeds the fixed limit of 1000 filters",
+            "an UNSUBSCRIBE exceeds the fixed limit of 16384 filters",
             ReasonCode::QuotaExceeded,
         ));
     }

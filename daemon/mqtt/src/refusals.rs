@@ -31,7 +31,7 @@ limits! {
         "fix the client; no key changes this rule";
     BRIDGE_SKIPPED = "mqtt_bridge_skipped", "skipping a message of a bridged broker",
         "raise mqtt.packet.max.bytes or max.message.bytes, or fix its publisher";
-    CONNECT_SIZE = "mqtt_connect_size", "refusing an MQTT client: CONNECT is above 8 KiB",
+    CONNECT_SIZE = "mqtt_connect_size", "refusing an MQTT client: CONNECT is above 16 KiB",
         "shorten its will or password; no key changes this limit";
     TOPIC_NAME = "mqtt_topic_name", "refusing an MQTT packet: invalid topic name",
         "fix the client; no key changes this rule";

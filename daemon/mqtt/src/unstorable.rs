@@ -18,14 +18,19 @@ use crate::{MqttService, refusals, topics};
 
 /// Records a message that is acknowledged and dropped. False if the client gets a refusal instead.
 pub(super) fn drop_message(shard: &Shard, connection: &MqttConnection, why: impl Display) -> bool {
-    if !connection.core.borrow().drops_unstorable() {
-        return false;
+    let is_dropped = connection.core.borrow().drops_unstorable();
+    if is_dropped {
+        report(shard, connection, why);
     }
+    is_dropped
+}
+
+/// Names the client of a discarded message in the log and in the verdict.
+pub(super) fn report(shard: &Shard, connection: &MqttConnection, why: impl Display) {
     let (client_id, why) = (connection.client_id(), why.to_string());
     refusals::REJECTED.reached(format_args!("client {client_id:?}, {why}"));
     let mut drops = shard.service::<MqttService>().drops.borrow_mut();
     drops.handle_dropped(shard.clock().now(), &client_id, &why);
-    true
 }
 
 /// As [`drop_message`], after the append of a batch with just that message has failed.

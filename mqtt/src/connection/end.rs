@@ -4,7 +4,7 @@
 
 use super::{Closing, Connection, Output, State};
 use crate::encode;
-use crate::limits::RECEIVE_MAXIMUM;
+use crate::limits::WAITING_PUBLISHES_MAX;
 use crate::packet::Disconnect;
 use crate::reason::ReasonCode;
 
@@ -25,7 +25,7 @@ impl Connection {
     /// The keep-alive or the time for CONNECT may be over. While publishes wait so that no more is
     /// read, a client is not silent: what it has sent, a PINGREQ perhaps, stands behind them.
     pub fn handle_timeout(&mut self, now_ms: u64) {
-        if self.inbound.waiting() >= usize::from(RECEIVE_MAXIMUM) {
+        if self.inbound.waiting() >= WAITING_PUBLISHES_MAX {
             self.last_heard_ms = now_ms;
         }
         if self.poll_timeout().is_some_and(|due_ms| due_ms <= now_ms) {

@@ -31,7 +31,7 @@ use crate::framing::{
     version_of_connect, without_bridge_sign,
 };
 use crate::inbound::{Inbound, PublishToken};
-use crate::limits::{CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM};
+use crate::limits::{CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, WAITING_PUBLISHES_MAX};
 use crate::message::{Message, Qos};
 use crate::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
 use crate::reason::ReasonCode;
@@ -47,7 +47,7 @@ pub struct ConnectionOptions {
     pub keep_alive_seconds_max: u16,
     /// Largest quality that is taken.
     pub qos_max: Qos,
-    /// Before MQTT 5, a message that can never be stored is acknowledged; otherwise it disconnects.
+    /// A message that can never be stored gets a response; otherwise it only disconnects.
     pub drops_unstorable: bool,
 }
 
@@ -132,8 +132,9 @@ pub struct Connection {
     client_packet_bytes_max: u32,
     /// Of CONNECT: whether the session outlives the connection.
     keeps_session: bool,
-    /// More was sent than is taken: no publish is taken any more.
-    is_overrun: bool,
+    /// No publish is taken any more. The connection ends with this reason when the earlier ones
+    /// have their responses.
+    ending: Option<ReasonCode>,
     /// The last thing that was refused, for the log.
     fault: Option<Box<FramingError>>,
     /// The oversized message that is being discarded.
@@ -159,7 +160,7 @@ impl Connection {
             client_receive_maximum: u16::MAX,
             client_packet_bytes_max: u32::MAX,
             keeps_session: false,
-            is_overrun: false,
+            ending: None,
             fault: None,
             skipped: None,
             out: Vec::new(),
@@ -334,7 +335,7 @@ impl Connection {
     /// Takes back the buffer of [`Connection::poll_send`], if it is no larger than a window of
     /// acknowledgements.
     pub fn reuse_send_buffer(&mut self, mut buffer: Vec<u8>) {
-        if self.out.is_empty() && buffer.capacity() <= 4 * usize::from(RECEIVE_MAXIMUM) {
+        if self.out.is_empty() && buffer.capacity() <= 4 * WAITING_PUBLISHES_MAX {
             buffer.clear();
             self.out = buffer;
         }
@@ -359,14 +360,14 @@ impl Connection {
     }
 
     /// Whether a frame that begins with this byte may be given now. A publish with QoS 1 or 2 waits
-    /// while [`RECEIVE_MAXIMUM`] others are not acknowledged: clients that keep to no window, as
-    /// mqtt.js, are slowed down. What waits for a PUBREL of the client is another matter.
+    /// while [`WAITING_PUBLISHES_MAX`] others are not acknowledged. Those that wait for the
+    /// client's PUBREL do not count.
     #[must_use]
     pub fn can_take(&self, first_byte: u8) -> bool {
         let is_acknowledged = first_byte & 0xf0 == 0x30 && first_byte & 0x06 != 0;
         match self.state {
             State::New => true,
-            State::Open if is_acknowledged => self.inbound.waiting() < usize::from(RECEIVE_MAXIMUM),
+            State::Open if is_acknowledged => self.inbound.waiting() < WAITING_PUBLISHES_MAX,
             State::Open => true,
             State::Opening | State::Closed => false,
         }

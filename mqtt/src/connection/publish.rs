@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
-use super::{Connection, Output, State};
+use super::{Connection, Dropped, Output, State};
 use crate::encode::{self, Acknowledgement};
 use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
-use crate::limits::{RECEIVE_MAXIMUM, TOPIC_ALIAS_MAX};
+use crate::limits::TOPIC_ALIAS_MAX;
 use crate::message::Qos;
 use crate::packet::Version;
 use crate::reason::ReasonCode;
@@ -67,7 +67,7 @@ impl Connection {
     }
 
     pub(super) fn accept<'a>(&mut self, publish: PublishView<'a>) -> Option<Accepted<'a>> {
-        if self.is_overrun {
+        if self.ending.is_some() {
             return None;
         }
         let PublishView {
@@ -77,14 +77,15 @@ impl Connection {
             topic_alias,
         } = publish;
         let aliased = topic_alias.map(|alias| self.resolve_alias(alias, message.topic));
-        let text = "the topic alias is not set or above the limit of 8";
         let mut accepted = Accepted {
             token: None,
             exactly_once_id: packet_id.filter(|_| message.qos == Qos::ExactlyOnce),
             message,
             aliased: aliased
                 .transpose()
-                .map_err(|reason| self.reject(text, reason))
+                .map_err(|reason| {
+                    self.handle_invalid_alias(&message, packet_id.filter(|_| dup), reason)
+                })
                 .ok()?,
         };
         let message = accepted.message();
@@ -95,15 +96,15 @@ impl Connection {
         let is_denied = is_reserved(message.topic);
         if is_denied {
             let (text, reason) = ("clients cannot publish to $SYS", ReasonCode::NotAuthorized);
-            if let Some(packet_id) = packet_id.filter(|_| self.drops_unstorable()) {
+            if packet_id.is_some() && self.drops_unstorable() {
                 let (topic, fault) = (message.topic.to_owned(), FramingError::Rule(text, reason));
-                self.drop_publish((message.qos, packet_id), topic, fault);
+                self.drop_publish((message.qos, packet_id), Dropped { topic, fault }, None);
                 return None;
             }
             self.note(text, reason);
         }
         if let Some(packet_id) = packet_id {
-            let token = self.admit(&message, packet_id, dup)?;
+            let token = self.take_token((message.qos, packet_id), dup, digest(&message))?;
             if is_denied {
                 self.handle_published(token, ReasonCode::NotAuthorized);
             }
@@ -112,19 +113,21 @@ impl Connection {
         (!is_denied).then_some(accepted)
     }
 
-    /// Takes a publish that is to be acknowledged, if it is new and not one too many.
-    fn admit(
+    /// The first attempt only disconnects, because most clients repeat a message with its topic
+    /// name. `repeated_id` is that of a retransmission, which would fail on every connection.
+    fn handle_invalid_alias(
         &mut self,
         message: &MessageView<'_>,
-        packet_id: u16,
-        dup: bool,
-    ) -> Option<PublishToken> {
-        let is_beyond = self.inbound.unfinished() >= usize::from(RECEIVE_MAXIMUM);
-        if self.version == Version::V5 && is_beyond && !self.inbound.knows(packet_id) {
-            self.handle_overrun();
-            return None;
+        repeated_id: Option<u16>,
+        reason: ReasonCode,
+    ) {
+        let text = "the topic alias is not set or above the limit of 16";
+        if repeated_id.is_none() || !self.options.drops_unstorable {
+            return self.reject(text, reason);
         }
-        self.take_token((message.qos, packet_id), dup, digest(message))
+        let (topic, fault) = (message.topic.to_owned(), FramingError::Rule(text, reason));
+        let dropped = Dropped { topic, fault };
+        self.drop_publish((message.qos, repeated_id), dropped, Some(reason));
     }
 
     /// `None` for a retransmission or a publish beyond the limit, which are handled here.
@@ -174,7 +177,7 @@ impl Connection {
             }
             self.acknowledge(finished.qos, finished.packet_id, finished.reason);
         }
-        self.end_when_overrun();
+        self.end_when_answered();
     }
 
     fn acknowledge(&mut self, qos: Qos, packet_id: u16, reason: ReasonCode) {
@@ -199,7 +202,7 @@ impl Connection {
     pub fn handle_released(&mut self, packet_id: u16) {
         self.inbound.handle_released(packet_id);
         self.complete(packet_id, ReasonCode::Success);
-        self.end_when_overrun();
+        self.end_when_answered();
     }
 
     fn complete(&mut self, packet_id: u16, reason: ReasonCode) {
@@ -210,21 +213,25 @@ impl Connection {
     }
 
     fn handle_overrun(&mut self) {
-        let text = "too many QoS 2 publishes without PUBREL (64 with MQTT 5, else 1024)";
+        let text = "more than 1024 QoS 2 publishes without PUBREL";
         self.note(text, ReasonCode::ReceiveMaximumExceeded);
-        self.is_overrun = true;
-        self.end_when_overrun();
+        self.ending = Some(match self.version {
+            Version::V5 => ReasonCode::ReceiveMaximumExceeded,
+            Version::V31 | Version::V311 => ReasonCode::QuotaExceeded,
+        });
+        self.end_when_answered();
     }
 
-    /// A client that has sent too much is disconnected when it has heard what became of the
-    /// publishes that were taken, and sends the rest again; at once, it would send the same for
-    /// ever. One before MQTT 5 has released them too: some begin with that when all is sent.
-    fn end_when_overrun(&mut self) {
-        let (open, reason) = match self.version {
-            Version::V5 => (self.inbound.waiting(), ReasonCode::ReceiveMaximumExceeded),
-            Version::V31 | Version::V311 => (self.inbound.unfinished(), ReasonCode::QuotaExceeded),
+    /// Disconnects a client once the publishes that were taken have their responses. Any earlier,
+    /// it would repeat the same ones for ever. An MQTT 3 client that has sent too many must also
+    /// release them, which some only begin when all are sent.
+    pub(super) fn end_when_answered(&mut self) {
+        let Some(reason) = self.ending else { return };
+        let open_count = match reason == ReasonCode::QuotaExceeded {
+            true => self.inbound.unfinished(),
+            false => self.inbound.waiting(),
         };
-        if self.is_overrun && open == 0 {
+        if open_count == 0 {
             self.disconnect(reason);
         }
     }

@@ -3,7 +3,9 @@
 use super::{Connection, ConnectionOptions, OpenedSession, Output};
 use crate::framing::FrameStatus;
 use crate::inbound::PublishToken;
-use crate::limits::{CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM, RECEIVED_IDS_MAX, TOPIC_ALIAS_MAX};
+use crate::limits::{
+    CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM, RECEIVED_IDS_MAX, TOPIC_ALIAS_MAX, WAITING_PUBLISHES_MAX,
+};
 use crate::message::Qos;
 use crate::packet::{Connect, Version};
 use crate::reason::ReasonCode;
@@ -160,7 +162,7 @@ fn a_client_that_sends_too_much_waits_and_a_new_one_that_releases_nothing_is_dis
         let is_new = version == Version::V5;
         let connect = if is_new { connect5() } else { connect3() };
         let mut connection = open(&connect, Vec::new());
-        for id in 1..=RECEIVE_MAXIMUM {
+        for id in (1..=u16::MAX).take(WAITING_PUBLISHES_MAX) {
             assert!(connection.can_take(0x32));
             let frame = match is_new {
                 true => publish5(once(id)),
@@ -182,7 +184,7 @@ fn a_client_that_sends_too_much_waits_and_a_new_one_that_releases_nothing_is_dis
     }
     drop(connection.poll_send());
     assert!(connection.can_take(0x32));
-    connection.handle_frame(1, &publish5(once(RECEIVE_MAXIMUM + 1)));
+    connection.handle_frame(1, &publish5(exactly(RECEIVE_MAXIMUM + 1)));
     let reason = reason_of_close(&mut connection).0;
     assert_eq!(reason, ReasonCode::ReceiveMaximumExceeded);
     assert_eq!(connection.poll_send(), [0xe0, 1, 0x93]);
@@ -289,7 +291,7 @@ fn keep_alive_is_one_and_a_half_times_what_was_asked_for() {
 #[test]
 fn a_client_that_is_not_read_is_not_silent() {
     let mut connection = open(&connect3(), Vec::new());
-    for id in 1..=RECEIVE_MAXIMUM {
+    for id in (1..=u16::MAX).take(WAITING_PUBLISHES_MAX) {
         connection.handle_frame(1, &publish3(once(id), false));
     }
     let first = token(&mut connection);
@@ -568,15 +570,50 @@ fn an_oversized_message_is_acknowledged_in_its_turn_however_it_is_split() {
         connection.handle_published(earlier, ReasonCode::Success);
         assert_eq!(connection.poll_send(), [0x40, 2, 0, 7, 0x40, 2, 1, 2]);
     }
-    assert_eq!(
-        open(&connect5(), Vec::new()).skip_oversized(1, &large),
-        None
-    );
+    let mut connection = open(&connect5(), Vec::new());
+    assert_eq!(connection.skip_oversized(1, &large), Some(large.len()));
+    assert_eq!(connection.poll_send(), [0x40, 3, 1, 2, 0x97]);
+    let unacknowledged = publish_to("t", QosPid::Level0, &[1; 2000]);
+    assert!(connection.skip_oversized(1, &unacknowledged).is_some());
+    assert!(connection.is_open() && connection.poll_send().is_empty());
+}
+
+#[test]
+fn a_publish_that_violates_the_protocol_gets_its_response_before_the_connection_closes() {
+    let mut connection = open(&connect3(), Vec::new());
+    connection.handle_frame(1, &publish3(once(7), false));
+    let earlier = token(&mut connection);
+    connection.handle_frame(1, b"\x32\x05\0\x01#\0\x08");
+    connection.handle_frame(1, &publish3(once(9), false));
+    assert!(matches!(connection.poll_output(), Some(Output::Dropped(_))));
+    assert!(connection.is_open() && connection.poll_output().is_none());
+    connection.handle_published(earlier, ReasonCode::Success);
+    assert_eq!(connection.poll_send(), [0x40, 2, 0, 7, 0x40, 2, 0, 8]);
+    assert!(!connection.is_open());
+}
+
+#[test]
+fn an_alias_that_a_skipped_message_may_have_changed_is_not_used() {
+    let aliased = |first: u8, topic: &str| {
+        let body = sized(&[&string(topic), &[0, 5], &sized(&[&[0x23, 0, 1]])]);
+        [&[first][..], &body].concat()
+    };
+    let mut connection = open(&connect5(), Vec::new());
+    connection.handle_frame(1, &aliased(0x32, "old"));
+    token(&mut connection);
+    let large = publish_to("new", QosPid::Level0, &[1; 2000]);
+    assert!(connection.skip_oversized(1, &large).is_some());
+    connection.handle_frame(1, &aliased(0x32, ""));
+    assert_eq!(connection.poll_send(), [0xe0, 1, 0x82]);
+    // A client that repeats it unchanged is told to give it up.
+    let mut connection = open(&connect5(), Vec::new());
+    connection.handle_frame(1, &aliased(0x3a, ""));
+    assert_eq!(connection.poll_send(), [0x40, 3, 0, 5, 0x83, 0xe0, 1, 0x82]);
 }
 
 #[test]
 fn a_name_that_cannot_be_stored_is_dropped_or_disconnects_as_chosen() {
-    for topic in ["$SYS/x", "a\r", &"a".repeat(513), &"/".repeat(40)] {
+    for topic in ["$SYS/x", "a\r", &"a".repeat(1025), &"/".repeat(201)] {
         for drops in [true, false] {
             let mut connection = open(&connect3(), Vec::new());
             connection.options.drops_unstorable = drops;

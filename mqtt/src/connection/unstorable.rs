@@ -1,9 +1,9 @@
 //! Messages that can never be stored.
 //!
-//! Before MQTT 5 the only refusal is to disconnect. The client then sends the same message first on
-//! every connection, and its later ones never arrive. So such a message is acknowledged and
-//! dropped, as [MQTT-3.3.5-2] of 3.1.1 allows for a denied one. A malformed packet still closes the
-//! connection.
+//! A client that is only disconnected sends the same message first on every connection, and its
+//! later ones never arrive. So such a message gets a response: a reason code with MQTT 5, and
+//! otherwise an acknowledgement, as [MQTT-3.3.5-2] of 3.1.1 allows for a denied one. If it violates
+//! the protocol, the connection closes after that response.
 
 use super::{Connection, Output, State};
 use crate::framing::{FramingError, header_bytes, poll_frame};
@@ -14,7 +14,7 @@ use crate::reason::ReasonCode;
 /// Bytes of its topic name that are kept for the report.
 const TOPIC_BYTES_KEPT: usize = 128;
 
-/// A message that was acknowledged without an [`Output::Publish`].
+/// A message that was discarded without an [`Output::Publish`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dropped {
     /// The start of its topic name.
@@ -23,7 +23,7 @@ pub struct Dropped {
     pub fault: FramingError,
 }
 
-/// A PUBLISH with QoS 1 or 2 that is read in pieces, of which only the identifier is needed.
+/// A PUBLISH that is read in pieces, of which only the identifier is needed.
 #[derive(Debug)]
 pub(super) struct Skipped {
     fault: FramingError,
@@ -40,6 +40,7 @@ impl Skipped {
     /// `None` for any other packet. `front` holds at least the fixed header.
     fn new(front: &[u8], total_bytes: usize, fault: FramingError) -> Option<Self> {
         let qos = match front.first()? & 0xf6 {
+            0x30 => Qos::AtMostOnce,
             0x32 => Qos::AtLeastOnce,
             0x34 => Qos::ExactlyOnce,
             _ => return None,
@@ -77,16 +78,26 @@ impl Skipped {
         count
     }
 
-    fn is_well_formed(&self) -> bool {
-        self.packet_id != 0
-            && self.header_bytes + 4 + self.topic_bytes <= self.total_bytes
-            && !self.topic.is_empty()
-            && !self.topic.iter().any(|byte| b"+#\0".contains(byte))
+    /// The identifier that a response needs; `None` with QoS 0, or if the packet has none.
+    fn packet_id(&self) -> Option<u16> {
+        let is_complete = self.header_bytes + 4 + self.topic_bytes <= self.total_bytes;
+        (self.qos != Qos::AtMostOnce && is_complete && self.packet_id != 0)
+            .then_some(self.packet_id)
+    }
+
+    /// Whether the packet violates MQTT, and not just a limit of this server.
+    fn is_violation(&self) -> bool {
+        let reason = self.fault.reason();
+        let exceeds_limit = matches!(
+            reason,
+            ReasonCode::PacketTooLarge | ReasonCode::QuotaExceeded
+        ) || (reason == ReasonCode::TopicNameInvalid && !self.topic.is_empty());
+        !exceeds_limit
     }
 }
 
 impl Connection {
-    /// Whether this client's unstorable messages are acknowledged.
+    /// Whether this client's unstorable messages are acknowledged as if they were stored.
     #[must_use]
     pub fn drops_unstorable(&self) -> bool {
         self.options.drops_unstorable && self.version != Version::V5
@@ -95,7 +106,7 @@ impl Connection {
     /// Discards what `buffer` has of a message above the packet limit, and returns the number of
     /// those bytes. `None` if the buffer is for [`Connection::poll_frame`].
     pub fn skip_oversized(&mut self, now_ms: u64, buffer: &[u8]) -> Option<usize> {
-        if self.state != State::Open || !self.drops_unstorable() {
+        if self.state != State::Open || !self.options.drops_unstorable {
             return None;
         }
         if self.skipped.is_none() {
@@ -124,9 +135,7 @@ impl Connection {
 
     /// A complete frame was refused by the decoder.
     pub(super) fn handle_undecoded(&mut self, frame: &[u8], fault: &FramingError) {
-        let is_dropped = self.state == State::Open
-            && self.drops_unstorable()
-            && fault.reason() == ReasonCode::TopicNameInvalid;
+        let is_dropped = self.state == State::Open && self.options.drops_unstorable;
         match Skipped::new(frame, frame.len(), fault.clone()).filter(|_| is_dropped) {
             Some(mut skipped) => {
                 skipped.take(frame);
@@ -137,26 +146,46 @@ impl Connection {
     }
 
     fn finish_skipped(&mut self, skipped: Skipped) {
-        if !skipped.is_well_formed() {
+        let (packet_id, is_violation) = (skipped.packet_id(), skipped.is_violation());
+        if packet_id.is_none() && (is_violation || skipped.qos != Qos::AtMostOnce) {
             return self.handle_framing_error(&skipped.fault);
         }
-        let topic = String::from_utf8_lossy(&skipped.topic).into_owned();
-        self.drop_publish((skipped.qos, skipped.packet_id), topic, skipped.fault);
+        // It may have given an alias another topic. Later messages must not go to the old one.
+        self.aliases.clear();
+        let ending = is_violation.then(|| skipped.fault.reason());
+        let dropped = Dropped {
+            topic: String::from_utf8_lossy(&skipped.topic).into_owned(),
+            fault: skipped.fault,
+        };
+        self.drop_publish((skipped.qos, packet_id), dropped, ending);
     }
 
-    /// Acknowledges a publish in its turn.
+    /// Responds to a publish in its turn. With `ending`, the connection closes after that.
     pub(super) fn drop_publish(
         &mut self,
-        (qos, packet_id): (Qos, u16),
-        topic: String,
-        fault: FramingError,
+        (qos, packet_id): (Qos, Option<u16>),
+        dropped: Dropped,
+        ending: Option<ReasonCode>,
     ) {
-        if !self.is_overrun
-            && let Some(token) = self.take_token((qos, packet_id), false, 0)
-        {
-            let dropped = Box::new(Dropped { topic, fault });
-            self.outputs.push(Output::Dropped(dropped));
-            self.handle_published(token, ReasonCode::Success);
+        if self.ending.is_some() {
+            return;
+        }
+        let outcome = match (self.version, dropped.fault.reason()) {
+            (Version::V31 | Version::V311, _) => ReasonCode::Success,
+            (Version::V5, ReasonCode::TopicNameInvalid) => ReasonCode::TopicNameInvalid,
+            (Version::V5, ReasonCode::PacketTooLarge | ReasonCode::QuotaExceeded) => {
+                ReasonCode::QuotaExceeded
+            }
+            (Version::V5, _) => ReasonCode::ImplementationSpecific,
+        };
+        let token = packet_id.and_then(|packet_id| self.take_token((qos, packet_id), false, 0));
+        self.ending = self.ending.or(ending);
+        if token.is_some() || packet_id.is_none() {
+            self.outputs.push(Output::Dropped(Box::new(dropped)));
+        }
+        match token {
+            Some(token) => self.handle_published(token, outcome),
+            None => self.end_when_answered(),
         }
     }
 }

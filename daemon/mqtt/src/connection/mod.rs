@@ -370,7 +370,7 @@ impl MqttConnection {
                 Output::Dropped(dropped) => {
                     let (topic, fault) = (&dropped.topic, &dropped.fault);
                     refusals::report(self.peer(), &self.client_id(), fault);
-                    unstorable::drop_message(shard, self, format_args!("topic {topic:?}: {fault}"));
+                    unstorable::report(shard, self, format_args!("topic {topic:?}: {fault}"));
                 }
                 Output::Open(connect) => open::start(shard, self, connect),
                 Output::Close(closing) => self.handle_close(shard, closing),
