@@ -27,8 +27,9 @@ pub trait WillHost: Host {
     fn update_wills<T>(&self, change: impl FnOnce(&mut Wills) -> T) -> T;
     /// Waits until the table meets a condition.
     async fn until_wills(&self, condition: impl Fn(&Wills) -> bool);
-    /// Deletes the loaded will that this one replaces under another identifier, on any shard.
-    async fn cancel_renamed(&self, will: Arc<LastWill>);
+    /// Deletes the loaded will that this one replaces under another identifier, on any shard. If it
+    /// is not certain which one that is, they are published first, or given up after `patience_ms`.
+    async fn cancel_renamed(&self, will: Arc<LastWill>, patience_ms: u64);
     /// Waits until a search may run, which it does until the result is dropped.
     async fn search_permit(&self) -> impl Sized;
 }
@@ -66,7 +67,8 @@ pub async fn replace(host: &impl WillHost, client: Connecting<'_>) -> Result<(),
         stored,
     } = client;
     let now_ms = host.now_ms();
-    let deadline_ms = now_ms + u64::from(host.role() != Role::Single) * WILL_PATIENCE_MS;
+    let patience_ms = u64::from(host.role() != Role::Single) * WILL_PATIENCE_MS;
+    let deadline_ms = now_ms + patience_ms;
     host.update_wills(|table| {
         table.handle_return((client_id, user), resumes_session, now_ms, deadline_ms);
     });
@@ -86,7 +88,7 @@ pub async fn replace(host: &impl WillHost, client: Connecting<'_>) -> Result<(),
     }
     let written = host.commit(change);
     if let Some(stored) = stored.filter(|_| may_be_renamed) {
-        host.cancel_renamed(stored).await;
+        host.cancel_renamed(stored, patience_ms).await;
     }
     match written.await {
         Err(code) if host.role().is_loaded() => {

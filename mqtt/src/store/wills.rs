@@ -3,7 +3,8 @@
 //! A will is due after its delay or when its session ends, whichever is first, and is cancelled
 //! when the client resumes the session before that [MQTT-3.1.3-9]. A will that is loaded from the
 //! log has lost its connection with the broker. It is due after a grace period, and is cancelled
-//! when its client returns before that.
+//! when its client returns before that. If a client under a new identifier may be its client, it is
+//! due at once, so that it cannot follow that client's birth message.
 //!
 //! Invariants:
 //! 1. Replaying the returned records gives the stored forms of the wills that may still be due, and
@@ -31,7 +32,7 @@ pub struct Wills {
     entries: BTreeMap<Arc<str>, Entry>,
     /// Client identifiers by [`Entry::timeout_ms`].
     timeouts: BTreeSet<(u64, Arc<str>)>,
-    /// Topic and client identifier of each will in [`State::Loaded`].
+    /// Topic and client identifier of each will that was read from the log, until it is published.
     loaded: BTreeSet<(Arc<str>, Arc<str>)>,
     grace_end_ms: u64,
     overdue_bytes: usize,
@@ -44,6 +45,8 @@ struct Entry {
     stored: Option<Arc<LastWill>>,
     /// The log may hold a record.
     has_record: bool,
+    /// It was read from the log, and its client has not set another one.
+    is_loaded: bool,
     state: State,
     timeout_ms: Option<u64>,
 }
@@ -112,6 +115,7 @@ impl Wills {
                 stored: Some(Arc::clone(&will)),
                 will,
                 has_record: true,
+                is_loaded: true,
                 state: State::Loaded,
                 timeout_ms: None,
             };
@@ -153,11 +157,7 @@ impl Wills {
                 entry.state = State::Due(Box::default());
                 entry.timeout_ms = Some(now_ms);
             }
-            if let State::Due(retries) = &mut entry.state {
-                retries.deadline_ms = Some(deadline_ms);
-                // Ahead of the wills for which nobody waits.
-                entry.timeout_ms = entry.timeout_ms.map(|_| 0);
-            }
+            entry.handle_waiting_client(deadline_ms);
         });
     }
 
@@ -171,7 +171,8 @@ impl Wills {
     /// Whether a client may be one from before the start, under a new identifier.
     #[must_use]
     pub fn may_be_renamed(&self, client_id: &str, now_ms: u64) -> bool {
-        now_ms < self.grace_end_ms && !self.entries.contains_key(client_id)
+        (now_ms < self.grace_end_ms || !self.loaded.is_empty())
+            && !self.entries.contains_key(client_id)
     }
 
     /// Such a client has set this will. Deletes one loaded will with the same user and message.
@@ -201,16 +202,52 @@ impl Wills {
         }
     }
 
-    /// The loaded wills with the same topic and user.
+    /// Makes the loaded wills due that may be earlier ones of the client that has set `will`. That
+    /// client waits while [any is due](Self::is_similar_due), as in [`Self::handle_return`]. A will
+    /// with a delay belongs to a session, whose client keeps its identifier.
+    pub fn expedite_similar(&mut self, will: &LastWill, deadline_ms: u64) {
+        let similar = self
+            .similar(will)
+            .filter(|(_, entry)| entry.will.delay_seconds == 0);
+        for client_id in Vec::from_iter(similar.map(|(name, _)| Arc::clone(name))) {
+            self.update(&client_id, |entry| {
+                if matches!(entry.state, State::Loaded) {
+                    (entry.state, entry.timeout_ms) = (State::Due(Box::default()), Some(0));
+                }
+                entry.handle_waiting_client(deadline_ms);
+            });
+        }
+    }
+
+    /// Whether a will of [`Self::expedite_similar`] is still being published.
+    #[must_use]
+    pub fn is_similar_due(&self, will: &LastWill) -> bool {
+        self.similar(will).any(|(_, entry)| {
+            matches!(&entry.state, State::Due(retries) if retries.deadline_ms.is_some())
+        })
+    }
+
+    /// The wills with the same topic and user that wait for their clients.
     fn loaded_like<'a>(
         &'a self,
         will: &'a LastWill,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a LastWill)> {
+        let waiting = self
+            .similar(will)
+            .filter(|(_, entry)| matches!(entry.state, State::Loaded));
+        waiting.map(|(name, entry)| (name, &*entry.will))
+    }
+
+    /// The unpublished wills from the log with the same topic and user.
+    fn similar<'a>(
+        &'a self,
+        will: &'a LastWill,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> {
         let topic = &will.message.topic;
         let from = self.loaded.range((Arc::clone(topic), Arc::from(""))..);
         from.take_while(move |(one, _)| one == topic)
-            .filter_map(move |(_, name)| Some((name, &*self.entries.get(name)?.will)))
-            .filter(move |(_, one)| one.user_name() == will.user_name())
+            .filter_map(move |(_, name)| Some((name, self.entries.get(name)?)))
+            .filter(move |(_, entry)| entry.will.user_name() == will.user_name())
     }
 
     /// The client is accepted with this will, of which `stored` is the form for the log.
@@ -236,6 +273,7 @@ impl Wills {
         let entry = Entry {
             will,
             has_record: stored.is_some(),
+            is_loaded: false,
             stored,
             state: State::Connected,
             timeout_ms: None,
@@ -365,15 +403,24 @@ impl Wills {
         if let Some(timeout_ms) = entry.timeout_ms {
             self.timeouts.insert((timeout_ms, Arc::clone(&client_id)));
         }
-        match &entry.state {
-            State::Loaded => {
-                let topic = Arc::clone(&entry.will.message.topic);
-                self.loaded.insert((topic, Arc::clone(&client_id)));
-            }
-            State::Due(retries) => self.overdue_bytes += retries.bytes,
-            State::Connected | State::Delayed | State::Published => {}
+        if entry.is_loaded && !matches!(entry.state, State::Published) {
+            let topic = Arc::clone(&entry.will.message.topic);
+            self.loaded.insert((topic, Arc::clone(&client_id)));
+        }
+        if let State::Due(retries) = &entry.state {
+            self.overdue_bytes += retries.bytes;
         }
         self.entries.insert(client_id, entry);
+    }
+}
+
+impl Entry {
+    /// A client waits for the will, if that is due: it goes first, and is retried until a deadline.
+    fn handle_waiting_client(&mut self, deadline_ms: u64) {
+        if let State::Due(retries) = &mut self.state {
+            retries.deadline_ms.get_or_insert(deadline_ms);
+            self.timeout_ms = self.timeout_ms.map(|_| 0);
+        }
     }
 }
 

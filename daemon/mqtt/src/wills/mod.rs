@@ -186,8 +186,10 @@ impl WillHost for ShardHost {
         changed.until(|| condition(&table.borrow())).await;
     }
 
-    async fn cancel_renamed(&self, will: Arc<LastWill>) {
-        cancel_renamed(&self.0, will).await;
+    async fn cancel_renamed(&self, will: Arc<LastWill>, patience_ms: u64) {
+        if !cancel_renamed(&self.0, &will).await {
+            publish_similar(&self.0, &will, patience_ms).await;
+        }
     }
 
     async fn search_permit(&self) -> impl Sized {
@@ -196,10 +198,11 @@ impl WillHost for ShardHost {
 }
 
 /// Many clients take a random identifier for each connection, and are known by their will alone.
-async fn cancel_renamed(shard: &Rc<Shard>, will: Arc<LastWill>) {
+/// Returns whether the client's earlier will was identified.
+async fn cancel_renamed(shard: &Rc<Shard>, will: &Arc<LastWill>) -> bool {
     let mut similar = Vec::new();
     for id in 0..shard.shard_count() {
-        let will = Arc::clone(&will);
+        let will = Arc::clone(will);
         let found = shard.call(id, move |there| {
             let Some(change) = update(there, |table| table.cancel_equal(&will)) else {
                 return Some(wills(there).table.borrow().retained_like(&will));
@@ -209,7 +212,7 @@ async fn cancel_renamed(shard: &Rc<Shard>, will: Arc<LastWill>) {
         });
         match found.await {
             Some(client_ids) => similar.extend(client_ids),
-            None => return,
+            None => return true,
         }
     }
     // A payload with a timestamp differs in each connection.
@@ -219,6 +222,23 @@ async fn cancel_renamed(shard: &Rc<Shard>, will: Arc<LastWill>) {
             write(there, &update(there, |table| table.cancel_loaded(&name)));
         });
         cancelled.await;
+    }
+    similar.len() == 1
+}
+
+/// Publishes the loaded wills that may be this client's, before it can announce itself.
+async fn publish_similar(shard: &Rc<Shard>, will: &Arc<LastWill>, patience_ms: u64) {
+    for id in 0..shard.shard_count() {
+        let will = Arc::clone(will);
+        let published = shard.call_async(id, move |there| async move {
+            let deadline_ms = now_ms(&there) + patience_ms;
+            update(&there, |table| table.expedite_similar(&will, deadline_ms));
+            let WillService { table, changed, .. } = wills(&there);
+            changed
+                .until(|| !table.borrow().is_similar_due(&will))
+                .await;
+        });
+        published.await;
     }
 }
 

@@ -137,6 +137,22 @@ fn a_loaded_will_waits_for_the_grace_period_and_its_delay() {
 }
 
 #[test]
+fn a_loaded_will_that_may_be_a_new_clients_own_is_never_published_after_its_connack() {
+    for attempt in [Attempt::Finished, Attempt::Failed(None)] {
+        let (mut broker, new) = (Broker::default(), will("off at 2", 0));
+        broker.connect("random", false, &will("off at 1", 0));
+        broker.connect("session", false, &will("off", 5));
+        broker.crash(Some(GRACE_MS));
+        broker.wills.expedite_similar(&new, 0);
+        assert!(broker.wills.is_similar_due(&new));
+        let lost_count = broker.run(0, attempt);
+        assert!(!broker.wills.is_similar_due(&new));
+        assert_eq!(std::mem::take(&mut broker.published).len() + lost_count, 1);
+        assert_eq!(broker.published_after(GRACE_MS), ["session"]);
+    }
+}
+
+#[test]
 fn a_loaded_will_is_cancelled_by_its_own_user_under_any_identifier() {
     let of = |name: &str| {
         let user = WillUser {

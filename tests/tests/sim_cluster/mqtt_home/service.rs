@@ -279,7 +279,7 @@ impl WillHost for Service {
     }
 
     /// The simulated clients keep their identifiers.
-    async fn cancel_renamed(&self, _: Arc<LastWill>) {}
+    async fn cancel_renamed(&self, _: Arc<LastWill>, _: u64) {}
 
     async fn search_permit(&self) -> impl Sized {}
 }
