@@ -477,7 +477,7 @@ pub(super) fn places<'a>(
     mut filters: impl Iterator<Item = &'a str>,
 ) -> Vec<(Location, PartitionName)> {
     let history = rules::history(shard);
-    let may_feed = |filter: &str| history.rules().may_feed(&topic.name, filter);
+    let may_feed = |filter: &str| history.rules().may_deliver(&topic.name, filter);
     if topic.is_internal() || !filters.any(may_feed) {
         return Vec::new();
     }

@@ -64,6 +64,9 @@ impl History {
                 self.topics.entry(topic.topic_id).or_default().push(span);
             }
         }
+        if self.rules.incoming.has_variable_topics() {
+            self.replaced.insert(version, self.rules.incoming.clone());
+        }
         (self.rules, self.version) = (next, version);
         self.index_cuts();
     }
@@ -80,6 +83,7 @@ impl History {
         for &(name, end) in ends {
             self.lower_cuts(name, end);
         }
+        self.replaced.clear();
         let spans = self.topics.values().flatten();
         let versions: BTreeSet<_> = spans.map(|span| span.closed_at).collect_by_insert();
         for span in self.topics.values_mut().flatten() {
@@ -101,6 +105,10 @@ impl History {
     /// delivered, but with the successor's publish rule and place in the order.
     pub fn compact(&mut self, bytes_max: usize, exists: impl Fn(&TopicId) -> bool) -> bool {
         self.topics.retain(|topic_id, _| exists(topic_id));
+        // All are forgotten before any spans are joined, which then have had several rules.
+        while !self.replaced.is_empty() && self.span_bytes() > bytes_max {
+            self.replaced.pop_first();
+        }
         let mut has_joined = false;
         while self.span_bytes() > bytes_max {
             let earlier = self

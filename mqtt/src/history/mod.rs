@@ -51,6 +51,12 @@ impl Rules {
         self.incoming.may_feed(topic, filter) || self.outgoing.may_feed(topic, filter)
     }
 
+    /// Whether a subscriber of `filter` has to read a Kafka topic. See [`Mapping::may_route`].
+    #[must_use]
+    pub fn may_deliver(&self, topic: &str, filter: &str) -> bool {
+        self.incoming.may_route(topic, filter) || self.outgoing.may_feed(topic, filter)
+    }
+
     fn meaning(&self, topic: &str) -> Meaning {
         let mut filters = match topic {
             CATCH_ALL_TOPIC => vec![ANY_TOPIC.to_owned()],
@@ -136,6 +142,9 @@ pub struct History {
     /// What the warnings about bypassed transforms are based on.
     pub bypassed: Vec<Bypassed>,
     topics: BTreeMap<TopicId, Vec<Span>>,
+    /// The rules that each change has replaced, by its version, if they have variable topics. They
+    /// only spare subscribers the spans of other devices' topics, so any may be forgotten.
+    replaced: BTreeMap<u64, Mapping>,
     /// Derived from `topics`, in the order of the changes.
     cuts: Vec<Cut>,
 }
@@ -203,14 +212,37 @@ impl History {
         for span in self.spans(&name.topic_id) {
             if span.closed_at > since
                 && (is_new || span.basis == Basis::Recorded)
-                && span.may_feed(filters)
+                && self.may_deliver(topic, span, filters)
             {
                 return Some(start);
             }
             start = span.end(name.partition);
         }
-        let is_fed = filters.iter().any(|one| self.rules.may_feed(topic, one));
+        let is_fed = filters.iter().any(|one| self.rules.may_deliver(topic, one));
         is_fed.then_some(start)
+    }
+
+    /// Whether a subscriber at `cursor` still has to read a partition for earlier rules. A home of
+    /// an older release may have stored the messages of clients after the cut.
+    #[must_use]
+    pub fn has_backlog(
+        &self,
+        (topic, name): (&str, PartitionName),
+        filters: &[&str],
+        cursor: i64,
+    ) -> bool {
+        self.spans(&name.topic_id).iter().any(|span| {
+            (cursor < span.end(name.partition) || span.meaning.has_publishers)
+                && self.may_deliver(topic, span, filters)
+        })
+    }
+
+    /// As [`Rules::may_deliver`], for the records of a span.
+    fn may_deliver(&self, topic: &str, span: &Span, filters: &[&str]) -> bool {
+        let is_exact = span.basis == Basis::Recorded && span.meaning.publish_rule.is_none();
+        let rules = self.replaced.get(&span.closed_at).filter(|_| is_exact);
+        span.may_feed(filters)
+            && rules.is_none_or(|rules| filters.iter().any(|filter| rules.may_route(topic, filter)))
     }
 
     fn spans(&self, topic_id: &TopicId) -> &[Span] {

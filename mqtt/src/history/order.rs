@@ -98,5 +98,7 @@ impl History {
             }
         }
         self.cuts.sort_unstable();
+        let has_cut = |version: &u64| self.cuts.binary_search_by_key(version, |cut| cut.closed_at);
+        self.replaced.retain(|version, _| has_cut(version).is_ok());
     }
 }

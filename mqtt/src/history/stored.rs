@@ -54,7 +54,13 @@ impl History {
             });
         }
         for (name, value) in values {
-            for (topic_id, span) in decode_value::<Vec<(TopicId, Span)>>(name, &value)? {
+            let (spans, replaced) = decode_value::<(Vec<(TopicId, Span)>, String)>(name, &value)
+                .map(|(spans, replaced)| (spans, Some(replaced)))
+                .or_else(|_| decode_value(name, &value).map(|spans| (spans, None)))?;
+            if let (Some((_, span)), Some(text)) = (spans.first(), replaced) {
+                history.replaced.insert(span.closed_at, mapping(&text)?);
+            }
+            for (topic_id, span) in spans {
                 history.topics.entry(topic_id).or_default().push(span);
             }
         }
@@ -96,7 +102,11 @@ impl History {
         }
         let mut entries = Entries::new();
         for (version, spans) in changes {
-            encode_value(&mut entries, &format!("{version:016x}"), &spans);
+            let name = format!("{version:016x}");
+            match self.replaced.get(&version) {
+                Some(rules) => encode_value(&mut entries, &name, &(spans, rules.text())),
+                None => encode_value(&mut entries, &name, &spans),
+            }
         }
         entries
     }

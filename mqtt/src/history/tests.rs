@@ -186,6 +186,25 @@ fn only_related_records_that_still_exist_are_waited_for() {
 }
 
 #[test]
+fn a_change_of_rules_gives_a_device_no_backlog_in_the_topics_of_others() {
+    let mut site = Site::default();
+    site.change("+/# -> t{1}");
+    let since = site.history.version;
+    site.publish("1/a");
+    site.publish("2/a");
+    site.change("+/# -> t3");
+    let read = |history: &History| {
+        let start = |place| history.start(place, &["1/a"], (since, false));
+        let opened = partitions().filter(|place| start(*place).is_some());
+        Vec::from_iter(opened.map(|(topic, _)| topic))
+    };
+    assert!(read(&site.history).contains(&"t1") && !read(&site.history).contains(&"t2"));
+    // Without the replaced rules, as after a change by release 0.3.0, all spans are read.
+    site.history.replaced.clear();
+    assert!(read(&site.history).contains(&"t2"));
+}
+
+#[test]
 fn long_rules_are_split_and_an_unknown_version_is_refused() {
     let mut site = Site::default();
     site.change(&format!("{} -> t1;", "a".repeat(500)).repeat(256));

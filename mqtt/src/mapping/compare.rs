@@ -174,7 +174,7 @@ fn without_prefix<'a>(filter: &'a str, prefix: &str) -> Option<&'a str> {
 }
 
 /// The filter of the names that both match. Wildcards match `$` too, as the catch-all does.
-fn intersection(left: &str, right: &str) -> Option<String> {
+pub(super) fn intersection(left: &str, right: &str) -> Option<String> {
     let (mut left, mut right, mut levels) = (left.split('/'), right.split('/'), Vec::new());
     loop {
         match (left.next(), right.next()) {

@@ -14,7 +14,7 @@ mod outgoing;
 mod rule;
 mod template;
 
-use crate::filter::overlap;
+use crate::filter::{covers, overlap};
 use crate::limits::RULES_MAX;
 use crate::message::Message;
 use crate::view::MessageView;
@@ -210,6 +210,23 @@ impl Mapping {
         kafka_topic == CATCH_ALL_TOPIC || self.rules.iter().any(by_rule)
     }
 
+    /// Whether the rules may send a message that `filter` matches to this Kafka topic. Unlike
+    /// [`Mapping::may_feed`], it fills the topic's name from the filter, and considers only the
+    /// messages of MQTT clients: a Kafka producer can give a record any MQTT topic.
+    #[must_use]
+    pub fn may_route(&self, kafka_topic: &str, filter: &str) -> bool {
+        let decides = |rule: &Rule| match rule.may_route(kafka_topic, filter) {
+            true => Some(true),
+            false => covers(rule.filter(), filter).then_some(false),
+        };
+        kafka_topic == CATCH_ALL_TOPIC || self.rules.iter().find_map(decides) == Some(true)
+    }
+
+    /// Whether a rule derives the name of its Kafka topic from the message.
+    pub(crate) fn has_variable_topics(&self) -> bool {
+        self.rules.iter().any(Rule::has_variable_topic)
+    }
+
     /// Returns whether messages may stand in this Kafka topic at all.
     #[must_use]
     pub fn may_make(&self, kafka_topic: &str) -> bool {
@@ -232,7 +249,9 @@ impl Mapping {
 #[cfg(test)]
 mod tests {
     use super::{Mapping, Publisher, RuleError};
+    use crate::filter::matches;
     use crate::message::{Message, MessageProperties};
+    use crate::simulation::{Random, random_filter, random_topic};
 
     const C1: Publisher<'_> = Publisher {
         client_id: "c1",
@@ -244,6 +263,48 @@ mod tests {
         plant/+/+/telemetry -> telemetry.{2} key={topic} header.site={1}
         cmd/# -> commands key={1} header.from={client}; secret/+ -> fixed
     ";
+
+    #[test]
+    fn a_filter_reaches_only_the_topics_that_its_levels_allow() {
+        for (rules, filter, reached, other) in [
+            ("p/+/# -> p.{1}", "p/d 1/cmd", "p.d_1", "p.d_10"),
+            ("p/+/# -> p.{1}", "+/d1/#", "p.d1", "p.d2"),
+            ("p/+/+ -> {2}-{1}", "p/d1/+", "cmd-d1", "cmd-d2"),
+            ("# -> {topic}", "p/d1/#", "p.d1", "p.d2.x"),
+            ("p/# -> {client}.{1}", "p/d1", "c1.d1", "c1.d2"),
+            ("p/+/cmd -> cmd; p/# -> {client}", "p/d1/cmd", "cmd", "c1"),
+        ] {
+            let mapping = Mapping::parse(rules).unwrap();
+            assert!(mapping.may_route(reached, filter), "{rules}");
+            assert!(!mapping.may_route(other, filter), "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_filter_reaches_the_topic_of_every_message_that_it_matches() {
+        let (mut random, mut matched_count) = (Random(1), 0);
+        let templates = ["{topic}", "t.{1}", "{1}{2}.x", "{2}.{client}", "{1}", "t"];
+        for _ in 0..3000 {
+            let mut rule = || {
+                let template = templates[random.below(templates.len())];
+                format!("{} -> {template}", random_filter(&mut random))
+            };
+            let Ok(mapping) = Mapping::parse(&[rule(), rule()].join(";")) else {
+                continue;
+            };
+            let filter = random_filter(&mut random);
+            let topics = (0..20).map(|_| random_topic(&mut random));
+            for topic in topics.filter(|topic| matches(&filter, topic)) {
+                let target = mapping.target(&topic, C1);
+                assert!(
+                    mapping.may_route(&target.topic, &filter),
+                    "{mapping:?} {filter} {topic}"
+                );
+                matched_count += usize::from(target.rule.is_some());
+            }
+        }
+        assert!(matched_count > 300, "{matched_count}");
+    }
 
     #[test]
     fn the_first_rule_that_matches_holds_and_the_rest_goes_to_the_catch_all() {

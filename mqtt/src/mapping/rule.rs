@@ -3,9 +3,10 @@
 use kafka_lite::catalog::{check_topic_name, is_internal};
 use thiserror::Error;
 
+use super::compare::{intersection, matches_pattern};
 use super::template::{Filling, Template};
 use super::{CATCH_ALL_TOPIC, Publisher, Target};
-use crate::filter::{captures, is_topic_filter};
+use crate::filter::{captures, is_topic_filter, overlap};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
 use crate::record::RESERVED;
 
@@ -126,6 +127,42 @@ impl Rule {
         self.topic.could_be(kafka_topic) || kafka_topic == CATCH_ALL_TOPIC
     }
 
+    /// Whether the name of its Kafka topic depends on the message.
+    pub(super) fn has_variable_topic(&self) -> bool {
+        !self.topic.is_fixed()
+    }
+
+    /// Whether a message that the rule and `filter` both match may get this Kafka topic.
+    pub(super) fn may_route(&self, kafka_topic: &str, filter: &str) -> bool {
+        if !self.topic.could_be(kafka_topic) || !overlap(&self.filter, filter) {
+            return false;
+        }
+        // A name of the maximum length may have lost its end.
+        let is_unknown = self.topic.is_fixed() || kafka_topic.len() >= NAME_BYTES_MAX;
+        let pattern = (!is_unknown).then(|| self.topic_pattern(filter)).flatten();
+        pattern.is_none_or(|pattern| matches_pattern(&pattern, kafka_topic))
+    }
+
+    /// The Kafka topic of the messages that `filter` matches, with `*` for what they differ in.
+    fn topic_pattern(&self, filter: &str) -> Option<String> {
+        let common = intersection(&self.filter, filter)?;
+        let filling = Filling {
+            topic: &common,
+            publisher: Publisher {
+                client_id: "+",
+                user: Some("+"),
+            },
+            wildcards: &captures(&self.filter, &common)?,
+        };
+        // `a/#` also matches `a`, which has no separator.
+        let name = String::from_iter(self.topic.fill(&filling)).replace("/#", "#");
+        let character = |character| match character {
+            '+' | '#' => '*',
+            other => legal_character(other),
+        };
+        Some(name.chars().map(character).collect())
+    }
+
     /// Not a field, because the nodes of a cluster compare the `Debug` form of their rules.
     pub(super) fn is_untransformed(&self) -> bool {
         let options = self.text.split_once("->").map_or("", |(_, rest)| rest);
@@ -166,13 +203,21 @@ fn read_topic(text: &str, wildcards: usize) -> Result<Template, String> {
 /// A name that Kafka accepts: `/` becomes `.`, any other foreign sign `_`; what is still no name
 /// becomes the catch-all.
 fn put_valid_name<'a>(name: &mut String, pieces: impl Iterator<Item = &'a str>) {
-    let sign = |sign: char| match sign {
-        '/' => '.',
-        sign if sign.is_ascii_alphanumeric() || matches!(sign, '.' | '_' | '-') => sign,
-        _ => '_',
-    };
-    name.extend(pieces.flat_map(str::chars).map(sign).take(NAME_BYTES_MAX));
+    name.extend(
+        pieces
+            .flat_map(str::chars)
+            .map(legal_character)
+            .take(NAME_BYTES_MAX),
+    );
     if check_topic_name(name).is_err() || name.starts_with("__") {
         CATCH_ALL_TOPIC.clone_into(name);
+    }
+}
+
+fn legal_character(character: char) -> char {
+    match character {
+        '/' => '.',
+        'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '-' => character,
+        _ => '_',
     }
 }

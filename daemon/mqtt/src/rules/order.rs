@@ -49,10 +49,7 @@ pub(crate) fn openings(
         let name = name_of(place);
         let first = || history.start((&topic.name, name), filters, (since, is_new));
         let start = cursor(name).or_else(|| has_changed.then(first)?);
-        let has_backlog = |start| {
-            start < history.backlog_end(name, filters)
-                || history.had_publishers(&topic.topic_id, filters)
-        };
+        let has_backlog = |start| history.has_backlog((&topic.name, name), filters, start);
         (!is_retired || start.is_some_and(has_backlog)).then_some(Opening {
             place,
             start,
@@ -86,7 +83,7 @@ pub(crate) fn gained(
 pub fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
     filters
         .iter()
-        .any(|one| history.rules().may_feed(&topic.name, one))
+        .any(|one| history.rules().may_deliver(&topic.name, one))
 }
 
 fn places(shard: &Shard, topic: &Topic) -> impl Iterator<Item = Location> {
