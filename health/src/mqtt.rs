@@ -1,4 +1,4 @@
-//! What keeps MQTT messages from being stored as the operator intends.
+//! What keeps MQTT messages from being stored and delivered as the operator intends.
 
 use std::time::Duration;
 
@@ -18,6 +18,19 @@ pub struct Intake {
     pub postponed_rules: Option<String>,
     /// One sentence for each rule that routes messages past a transform.
     pub bypasses: Vec<String>,
+    /// The connected subscribers that keep falling behind.
+    pub slow_subscribers: Vec<SlowSubscriber>,
+}
+
+/// A subscriber whose backlog does not shrink.
+#[derive(Clone, Debug)]
+pub struct SlowSubscriber {
+    /// Its client identifier, or the filter of a shared subscription.
+    pub name: String,
+    /// For how long it has been falling behind.
+    pub behind_seconds: u64,
+    /// The records after its position, including those that it has not subscribed to.
+    pub backlog_count: u64,
 }
 
 /// The dropped messages of one client.
@@ -67,7 +80,24 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
             .advise("the broker retries; check the disk and `sluice cluster health`")
     });
     let drops = of_drops(all().flat_map(|one| &one.drops).collect());
-    bypasses.chain(postponed).chain(drops).collect()
+    let slow = of_slow_subscribers(&Vec::from_iter(all().flat_map(|one| &one.slow_subscribers)));
+    bypasses.chain(postponed).chain(drops).chain(slow).collect()
+}
+
+fn of_slow_subscribers(all: &[&SlowSubscriber]) -> Option<Finding> {
+    let worst = all.iter().max_by_key(|slow| slow.backlog_count)?;
+    let name: String = worst.name.chars().take(CLIENT_ID_CHARS_MAX).collect();
+    let mut detail = format!(
+        "MQTT subscriber {name:?} has not kept up for {}, and is {} behind",
+        text::duration(worst.behind_seconds),
+        text::count(worst.backlog_count, "record"),
+    );
+    if all.len() > 1 {
+        detail = format!("{detail}; {} subscribers are affected", all.len());
+    }
+    let advice = "make it read and acknowledge faster, narrow its filters, or share the \
+                  subscription among more clients; its messages wait until retention deletes them";
+    Some(Finding::warning("mqtt subscribers", detail).advise(advice))
 }
 
 fn of_drops(mut all: Vec<&ClientDrops>) -> Option<Finding> {

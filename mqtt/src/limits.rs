@@ -39,8 +39,11 @@ pub const SESSION_ABANDONED_MS: i64 = 7 * 86_400_000;
 
 /// Memory in bytes for the persistent sessions of one shard: about 100 per subscription and 32 per
 /// partition that they read. Beyond it their new subscriptions are refused in SUBACK. One session
-/// that takes all of it, plus one SUBSCRIBE, still fits a record of 8 MiB.
+/// that takes all of it still fits a record of 8 MiB.
 pub const SESSION_BYTES_MAX: usize = 6 * 1024 * 1024;
+
+/// Memory in bytes of a session's lists above which moved cursors are stored without the rest.
+pub const SESSION_REWRITTEN_BYTES_MAX: usize = 1024;
 
 /// Start offsets that one client keeps for subscriptions made while its cursors lag, 40 bytes each.
 /// Beyond it a new subscription also gets some older messages.
@@ -75,9 +78,12 @@ pub const MATCHED_GAP_MAX: i64 = 4;
 /// Three matches within so many records are read together. Sparser ones are read one by one.
 pub const MATCHED_DENSE_RECORDS: i64 = 128;
 
-/// Records that are read for offline sessions alone, to take them to the end of a partition. Those
-/// that are further back wait until a client returns.
-pub const OFFLINE_CATCH_UP_RECORDS_MAX: i64 = 32 * 1024;
+/// Records that are read for offline sessions alone, to take them to the end of a partition: some
+/// ten seconds of work. Those that are further back wait until a client returns.
+pub const OFFLINE_CATCH_UP_RECORDS_MAX: i64 = 16 << 20;
+
+/// The same for a tiered topic, whose older records would be downloaded for nobody.
+pub const OFFLINE_TIERED_CATCH_UP_RECORDS_MAX: i64 = 32 * 1024;
 
 /// Bytes of a topic name or filter. Longer: the message or the filter is refused.
 pub const TOPIC_BYTES_MAX: usize = 1024;
@@ -107,9 +113,16 @@ pub const WAITING_PUBLISHES_MAX: usize = 64;
 /// The Receive Maximum that CONNACK announces.
 pub const RECEIVE_MAXIMUM: u16 = 1024;
 
-/// Messages to one subscriber that are not acknowledged, whatever its own Receive Maximum says. The
-/// next one waits in the log.
-pub const SEND_WINDOW_MAX: usize = 32;
+/// Unacknowledged messages to one subscriber, whatever its own Receive Maximum says. Telegraf
+/// acknowledges only after 1,000 messages or 10 seconds. The next one waits in the log.
+pub const SEND_WINDOW_MAX: usize = 2048;
+
+/// The part of that window which each subscriber has. The rest is shared by those of a shard.
+pub const SEND_WINDOW_OWN: usize = 32;
+
+/// Time in ms for which a message waits for a connected subscriber, whose backlog does not shrink,
+/// before that is a warning.
+pub const SUBSCRIBER_LAG_WARNING_MS: u64 = 30_000;
 
 /// Identifiers of one client between PUBLISH and PUBREL, some 40 bytes each. No further publish is
 /// taken from a client that exceeds it, as Paho and mqtt.js do after an outage. It is disconnected

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
 
-use crate::limits::SEND_WINDOW_MAX;
+use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN};
 use crate::message::Qos;
 use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
 
@@ -30,6 +30,8 @@ pub struct Outbound {
     /// See [`ExactDeliveries::sent`].
     sent: BTreeMap<PartitionName, i64>,
     last_id: u16,
+    /// The identifiers after `last_id` and below this one are known to be free.
+    free_below: u32,
 }
 
 impl Outbound {
@@ -97,8 +99,9 @@ impl Outbound {
     /// PUBREC: the client has the message and PUBREL is due. False for an unknown identifier.
     pub fn handle_pubrec(&mut self, packet_id: u16) -> bool {
         if self.awaiting_pubrec.remove(&packet_id) {
-            self.in_flight.retain(|one| one.packet_id != packet_id);
-            self.again.retain(|_, other| *other != packet_id);
+            if !self.remove_in_flight(packet_id) {
+                self.again.retain(|_, other| *other != packet_id);
+            }
             self.awaiting_pubcomp.push(packet_id);
         }
         self.awaiting_pubcomp.contains(&packet_id)
@@ -149,6 +152,26 @@ impl Outbound {
         self.in_flight.len() + self.awaiting_pubcomp.len() < self.window
     }
 
+    /// As [`Outbound::has_room`], while the shared window has `shared_free` unused places. A
+    /// subscriber leaves four times as many as it takes, so that a few cannot take them all.
+    #[must_use]
+    pub fn has_room_within(&self, shared_free: usize) -> bool {
+        let is_own = self.in_flight.len() + self.awaiting_pubcomp.len() < SEND_WINDOW_OWN;
+        self.has_room() && (is_own || 4 * self.shared_count() < shared_free)
+    }
+
+    /// The places that it takes of the shared window.
+    #[must_use]
+    pub fn shared_count(&self) -> usize {
+        (self.unacknowledged_count() + self.awaiting_pubcomp.len()).saturating_sub(SEND_WINDOW_OWN)
+    }
+
+    /// The length of [`Outbound::unacknowledged`].
+    #[must_use]
+    pub fn unacknowledged_count(&self) -> usize {
+        self.in_flight.len() + self.again.len()
+    }
+
     /// The identifier for a message, and whether it was sent before.
     pub fn handle_delivery(&mut self, name: PartitionName, offset: i64) -> (u16, bool) {
         let earlier = self.again.remove(&(name, offset));
@@ -165,10 +188,15 @@ impl Outbound {
         loop {
             self.last_id = self.last_id.checked_add(1).unwrap_or(1);
             let id = self.last_id;
-            let is_used = self.in_flight.iter().any(|one| one.packet_id == id)
-                || self.awaiting_pubcomp.contains(&id)
-                || self.again.values().any(|one| *one == id);
-            if !is_used {
+            if id == 1 || u32::from(id) >= self.free_below {
+                let used = self.in_flight.iter().map(|sent| &sent.packet_id);
+                let used = used
+                    .chain(&self.awaiting_pubcomp)
+                    .chain(self.again.values());
+                let next_used = used.filter(|used| **used >= id).min();
+                self.free_below = next_used.map_or(u32::MAX, |used| u32::from(*used));
+            }
+            if u32::from(id) < self.free_below {
                 return id;
             }
         }
@@ -176,13 +204,20 @@ impl Outbound {
 
     /// The client has the message; false for an identifier that is not known.
     pub fn handle_acknowledged(&mut self, packet_id: u16) -> bool {
-        let place = self
-            .in_flight
-            .iter()
-            .position(|one| one.packet_id == packet_id);
-        let removed = place.and_then(|place| self.in_flight.remove(place));
-        if removed.is_some() {
+        let is_known = self.remove_in_flight(packet_id);
+        if is_known {
             self.awaiting_pubrec.remove(&packet_id);
+        }
+        is_known
+    }
+
+    fn remove_in_flight(&mut self, packet_id: u16) -> bool {
+        let mut all = self.in_flight.iter();
+        let index = all.position(|sent| sent.packet_id == packet_id);
+        let removed = index.and_then(|index| self.in_flight.remove(index));
+        let needed = self.in_flight.len().max(SEND_WINDOW_OWN);
+        if self.in_flight.capacity() >= 4 * needed {
+            self.in_flight.shrink_to(needed);
         }
         removed.is_some()
     }
@@ -229,7 +264,7 @@ impl Outbound {
 #[cfg(test)]
 mod tests {
     use super::Outbound;
-    use crate::limits::SEND_WINDOW_MAX;
+    use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN};
     use crate::session::{InFlight, PartitionName};
 
     const NAME: PartitionName = PartitionName {
@@ -282,5 +317,32 @@ mod tests {
         outbound.handle_passed(NAME, 5);
         outbound.last_id = u16::MAX;
         assert_eq!(outbound.handle_delivery(NAME, 6), (4, false));
+    }
+
+    #[test]
+    fn identifiers_in_use_are_skipped_in_every_round() {
+        let (mut outbound, mut held) = (Outbound::new(100, []), Vec::new());
+        for offset in 0..140_000 {
+            let (packet_id, _) = outbound.handle_delivery(NAME, offset);
+            assert!(packet_id != 0 && !held.contains(&packet_id));
+            match offset % 13_107 {
+                0 => held.push(packet_id),
+                _ => assert!(outbound.handle_acknowledged(packet_id)),
+            }
+        }
+    }
+
+    #[test]
+    fn subscribers_that_never_acknowledge_stay_within_the_shared_window() {
+        let mut shared_free = 20_000;
+        let counts = [(); 100].map(|()| {
+            let mut outbound = Outbound::new(u16::MAX, []);
+            while outbound.has_room_within(shared_free - outbound.shared_count()) {
+                outbound.handle_delivery(NAME, 0);
+            }
+            shared_free -= outbound.shared_count();
+            outbound.unacknowledged_count()
+        });
+        assert_eq!([counts[0], counts[99]], [SEND_WINDOW_MAX, SEND_WINDOW_OWN]);
     }
 }

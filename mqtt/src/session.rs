@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use thiserror::Error;
 
 use crate::filter::is_shared;
+use crate::limits::SEND_WINDOW_OWN;
 use crate::message::Qos;
 
 /// First byte of every value.
@@ -75,8 +76,8 @@ pub struct ExactDeliveries {
     pub awaiting_pubrec: Vec<u16>,
     /// Identifiers for which PUBREL is sent until PUBCOMP arrives.
     pub awaiting_pubcomp: Vec<u16>,
-    /// Per partition, the offset after the last delivery with QoS 2. Below it only messages in
-    /// flight are sent again, even if the cursor is lower.
+    /// Per partition, an offset below which only messages in flight are sent again, even if the
+    /// cursor is lower. It is at least the offset after the last delivery with QoS 2.
     pub sent: Vec<Cursor>,
 }
 
@@ -121,6 +122,12 @@ pub struct Subscription {
 }
 
 impl Subscription {
+    /// The memory in bytes of a subscription to this filter, in a session.
+    #[must_use]
+    pub fn size_bytes(filter: &str) -> usize {
+        size_of::<Self>() + filter.len()
+    }
+
     /// Granted quality.
     #[must_use]
     pub fn quality(&self) -> Qos {
@@ -361,11 +368,26 @@ impl Session {
         self.exact = window.exact;
     }
 
+    /// The places that it takes of the send window that subscribers share.
+    #[must_use]
+    pub fn shared_window_count(&self) -> usize {
+        (self.in_flight.len() + self.exact.awaiting_pubcomp.len()).saturating_sub(SEND_WINDOW_OWN)
+    }
+
+    /// Forgets the identifiers of all but the first messages in flight, unless QoS 2 needs them.
+    /// The cursors are not above those messages, so they are sent again as new ones.
+    pub fn release_shared_window(&mut self) {
+        if self.exact.sent.is_empty() && self.exact.awaiting_pubrec.is_empty() {
+            self.in_flight.truncate(SEND_WINDOW_OWN);
+            self.in_flight.shrink_to_fit();
+        }
+    }
+
     /// Bytes of memory that its lists take.
     #[must_use]
     pub fn list_bytes(&self) -> usize {
         let subscriptions = self.subscriptions.iter();
-        let filters = subscriptions.map(|one| size_of_val(one) + one.filter.len());
+        let filters = subscriptions.map(|one| Subscription::size_bytes(&one.filter));
         let retained = self.retained.iter();
         let retained = retained.map(|one| size_of_val(one) + one.0.len() + one.1.len());
         let places = size_of_val(&self.cursors[..]) + size_of_val(&self.begins[..]);

@@ -54,6 +54,12 @@ impl Subscriptions {
         &self.list
     }
 
+    /// Those that are not active yet.
+    #[must_use]
+    pub fn inactive(&self) -> &[Subscription] {
+        self.list.get(self.active..).unwrap_or_default()
+    }
+
     /// The subscription to a filter.
     #[must_use]
     pub fn get(&self, filter: &str) -> Option<&Subscription> {

@@ -75,7 +75,7 @@ use security::kafka::publish::SubscribedTopic;
 use storage::disk::Clock as _;
 
 use self::connection::MqttConnection;
-use self::deliver::{Deliveries, Unsaved};
+use self::deliver::{Deliveries, SharedWindow, Unsaved};
 use self::home::Home;
 use self::leader_reads::Watches;
 use self::login::Login;
@@ -89,8 +89,8 @@ use self::shares::Shares;
 use self::timers::Timers;
 use self::wills::WillService;
 use crate::limits::{
-    MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_RELAY_OPENINGS_MAX,
-    MQTT_SUBSCRIPTIONS_MAX,
+    MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX,
+    MQTT_RELAY_OPENINGS_MAX, MQTT_SUBSCRIPTIONS_MAX,
 };
 
 pub use self::reader::{Framing, serve};
@@ -125,6 +125,7 @@ pub struct MqttService {
     shares: Shares,
     router: Rc<Router>,
     unsaved: Unsaved,
+    shared_window: SharedWindow,
     reads: SharedReads,
     wills: WillService,
     bridge_cursors: Rc<dyn bridging::CursorStore>,
@@ -174,6 +175,7 @@ impl MqttService {
             shares: Shares::default(),
             router: Rc::default(),
             unsaved: Unsaved::default(),
+            shared_window: SharedWindow::new(shard),
             reads: SharedReads::default(),
             wills: WillService::default(),
             bridge_cursors,
@@ -191,6 +193,7 @@ impl MqttService {
     pub fn begin_stop(&self, shard: &Rc<Shard>) {
         self.stopping.set(true);
         wills::delete_published(shard);
+        router::offline::save_cursors(shard, true);
         for connection in self.connections() {
             connection.end_when_idle(shard);
         }
@@ -232,7 +235,7 @@ impl MqttService {
 
     /// How many subscriptions a client may have that wants `new_count` more: some in any case, and
     /// as many as the clients of the shard have left of those that they share.
-    fn subscriptions_max(&self, client: &Deliveries, new_count: usize) -> usize {
+    fn subscriptions_max(&self, shard: &Shard, client: &Deliveries, new_count: usize) -> usize {
         let beyond = |count: usize| count.saturating_sub(MQTT_SUBSCRIPTIONS_MAX);
         let own_count = client.counts().0;
         if own_count + new_count <= MQTT_SUBSCRIPTIONS_MAX {
@@ -243,9 +246,11 @@ impl MqttService {
             .values()
             .filter_map(|one| one.deliveries_if_any());
         let taken: usize = all.map(|one| beyond(one.counts().0)).sum();
-        let own_and_left =
-            (MQTT_FURTHER_SUBSCRIPTIONS_MAX + beyond(own_count)).saturating_sub(taken);
-        MQTT_SUBSCRIPTIONS_MAX + own_and_left
+        let plan_bytes = shard.budgets().plan.mqtt_bytes;
+        let shared = usize::try_from(plan_bytes.div_euclid(MQTT_FURTHER_SUBSCRIPTION_BYTES));
+        let shared = shared.unwrap_or(0).max(MQTT_FURTHER_SUBSCRIPTIONS_MAX);
+        let own_and_left = (shared + beyond(own_count)).saturating_sub(taken);
+        MQTT_SUBSCRIPTIONS_MAX + own_and_left.min(MQTT_FURTHER_SUBSCRIPTIONS_MAX)
     }
 
     fn connections(&self) -> Vec<Rc<MqttConnection>> {
@@ -275,6 +280,7 @@ impl Service for MqttService {
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
         facts.contested_ids = self.takeovers.borrow().contested(shard.clock().now());
         facts.mqtt_intake.drops = self.drops.borrow().recent(shard.clock().now());
+        facts.mqtt_intake.slow_subscribers = router::lagging::slow_subscribers(shard);
         rules::report_health(shard, &mut facts.mqtt_intake);
     }
 
@@ -376,6 +382,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         sessions::expire(&shard).await;
         users::sweep(&shard).await;
         router::offline::sweep(&shard);
+        router::offline::save_cursors(&shard, false);
         Box::pin(shares::open_loaded(&shard)).await;
         Box::pin(router::misses::check_offline_sessions(&shard)).await;
     }

@@ -45,6 +45,13 @@ pub(crate) const MQTT_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// was acknowledged meanwhile again.
 pub const MQTT_CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time between two samples of the backlog of a subscriber that lags.
+pub(crate) const MQTT_LAG_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Memory in bytes of an unacknowledged delivery, at its connection and in its session. The shared
+/// send window has as many places as fit a shard's plan for MQTT.
+pub(crate) const MQTT_IN_FLIGHT_BYTES: u64 = 128;
+
 /// Bytes of messages that a shard has read for others, and they have not routed yet. Beyond it the
 /// next read waits.
 pub(crate) const MQTT_DISPATCHED_BYTES_MAX: usize = 1024 * 1024;
@@ -82,8 +89,16 @@ pub(crate) const MQTT_OFFLINE_SCAN_DELAY: Duration = Duration::from_secs(1);
 /// Memory in bytes of an offline session in the router, and of each filter, beside the text.
 pub(crate) const MQTT_OFFLINE_ENTRY_BYTES: u64 = 200;
 
-/// Memory in bytes of each partition of an offline session in the router, with all its ranges.
-pub(crate) const MQTT_OFFLINE_PARTITION_BYTES: u64 = 800;
+/// Memory in bytes of each partition of a subscriber or an offline session, with all its ranges.
+pub(crate) const MQTT_PARTITION_READER_BYTES: u64 = 800;
+
+/// Records by which the cursor of an offline session moves before it is stored again. After a
+/// crash they are matched again, which takes some ten milliseconds.
+pub(crate) const MQTT_OFFLINE_SAVE_RECORDS_MIN: i64 = 16 * 1024;
+
+/// The same for each offline session of the shard, so that the writes of many stay a small part of
+/// those of the records.
+pub(crate) const MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION: i64 = 64;
 
 /// Bytes of messages to one subscriber that are collected for one write.
 pub(crate) const MQTT_COALESCED_BYTES_MAX: usize = 16 * 1024;
@@ -91,9 +106,16 @@ pub(crate) const MQTT_COALESCED_BYTES_MAX: usize = 16 * 1024;
 /// Subscriptions that each MQTT client may have, some 100 bytes each. Further ones are shared.
 pub(crate) const MQTT_SUBSCRIPTIONS_MAX: usize = 100;
 
-/// Further subscriptions of all MQTT clients of one shard together: Home Assistant has one or more
-/// for each entity, a sensor has none. 6 MB with the longest filters. More are refused in SUBACK.
+/// Further subscriptions of one client: Home Assistant has one or more for each entity, a sensor
+/// has none. Each new one is compared with all others. More are refused in SUBACK.
 pub(crate) const MQTT_FURTHER_SUBSCRIPTIONS_MAX: usize = 10_000;
+
+/// Memory in bytes of such a subscription with a usual filter. All clients of a shard together have
+/// as many as fit its plan for MQTT, and at least those of one client.
+pub(crate) const MQTT_FURTHER_SUBSCRIPTION_BYTES: u64 = 300;
+
+/// Filters of a SUBSCRIBE that are taken before other tasks run.
+pub(crate) const MQTT_FILTERS_PER_TURN: usize = 256;
 
 /// Bytes of session records that are sent to their owner shards at once during start-up.
 pub(crate) const MQTT_LOADED_BYTES_PER_MESSAGE: usize = 64 * 1024;

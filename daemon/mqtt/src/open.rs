@@ -208,17 +208,17 @@ async fn resume(
     })
 }
 
-/// Whether the session may have more subscriptions, as far as what is kept of it has room.
-pub(super) async fn has_room(shard: &Rc<Shard>, connection: &MqttConnection) -> bool {
+/// The bytes of further subscriptions that can be stored for the session.
+pub(super) async fn free_bytes(shard: &Rc<Shard>, connection: &MqttConnection) -> usize {
     if connection.expiry_seconds.get() == 0 {
-        return true;
+        return usize::MAX;
     }
     let owner = owner_of(shard, &connection.client_id());
-    let have_room = shard.call(owner, |there| {
+    let free_bytes = shard.call(owner, |there| {
         let store = &there.service::<MqttService>().sessions.store;
-        store.borrow().accepts_subscriptions()
+        store.borrow().free_bytes()
     });
-    have_room.await
+    free_bytes.await
 }
 
 /// Keeps the session as it is now; false when it could not be stored. At the end of the connection
@@ -268,11 +268,16 @@ async fn save(
 async fn save_session(
     shard: &Rc<Shard>,
     client_id: &Arc<str>,
-    session: Session,
+    mut session: Session,
     urgency: Urgency,
 ) -> bool {
     let client_id = Arc::clone(client_id);
-    sessions::change_with(shard, client_id, urgency, |store, client_id| {
+    let stored_max = shard.service::<MqttService>().shared_window.stored_max();
+    sessions::change_with(shard, client_id, urgency, move |store, client_id| {
+        // Otherwise clients that never return would keep the shared window from all others.
+        if store.shared_window_count() > stored_max {
+            session.release_shared_window();
+        }
         store.save(client_id, session)
     })
     .await

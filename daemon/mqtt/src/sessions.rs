@@ -320,6 +320,7 @@ pub(super) fn commit(
         write_with(shard, &change.records, urgency),
         Rc::clone(shard),
     );
+    let saved_sessions = change.saved_sessions();
     let (deleted_intents, left_groups) = (change.deleted_intents(), change.left_groups);
     async move {
         for (group, client_id) in left_groups {
@@ -329,6 +330,7 @@ pub(super) fn commit(
             if home::is_loaded(&shard) {
                 let mut store = sessions(&shard).store.borrow_mut();
                 store.deletion_failed(&deleted_intents);
+                store.save_failed(&saved_sessions);
             }
         })
     }

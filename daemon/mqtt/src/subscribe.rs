@@ -22,6 +22,7 @@ use super::deliver::{self, Deliveries};
 use super::router::offline::{self, Known};
 use super::{home, member, open, owed, refusals, retained, sessions, sys};
 use crate::MqttService;
+use crate::limits::MQTT_FILTERS_PER_TURN;
 
 /// Takes the filters of a SUBSCRIBE; SUBACK leaves, then what is retained.
 pub(super) async fn subscribe(
@@ -37,56 +38,47 @@ pub(super) async fn subscribe(
     if connection.unless_closed(ready).await != Some(true) {
         return;
     }
-    let deliveries = connection.deliveries();
+    let deliveries = connection.deliveries(shard);
     let service = shard.service::<MqttService>();
-    let fits = open::has_room(shard, connection).await;
-    let count_max = match fits && service.router.accepts_subscriptions(shard) {
-        true => service.subscriptions_max(&deliveries, subscribe.filters.len()),
-        false => 0,
+    let mut request = Request {
+        shard,
+        connection,
+        deliveries: &deliveries,
+        identifier: subscribe.identifier,
+        free_bytes: open::free_bytes(shard, connection).await,
+        count_max: service.subscriptions_max(shard, &deliveries, subscribe.filters.len()),
+        is_changed: false,
+        retained_filters: Vec::new(),
     };
     let mut reasons = Vec::new();
-    let mut retained_filters = Vec::new();
-    for request in &subscribe.filters {
-        let detail = || {
-            let (client_id, filter) = (connection.client_id(), &request.filter);
-            format!("client {client_id:?}, filter {filter:?}")
-        };
-        let reason = if let Some(refusal) = request.refusal() {
-            let rule = "a filter has at most 512 bytes and 32 levels, and no control characters";
-            refusals::FILTER.reached(format_args!("{rule}: {}", detail()));
-            refusal
-        } else if !connection.may_subscribe(shard, &request.filter) {
-            ReasonCode::NotAuthorized
-        } else if is_shared(&request.filter) {
-            let wanted = (request, subscribe.identifier);
-            take_shared(shard, connection, wanted, count_max).await
-        } else if !deliver::has_room_for(shard, &deliveries, &request.filter) {
-            refusals::SUBSCRIBED_PARTITIONS.reached(detail());
-            ReasonCode::QuotaExceeded
-        } else {
-            let wants_retained = wants_retained(&deliveries, request);
-            let reason = take(connection, (request, subscribe.identifier), count_max);
-            if !reason.is_error() && !deliveries.has_ended() {
-                let registration = deliveries.register(shard, connection);
-                registration.subscribe(&request.filter);
-            }
-            if wants_retained && !reason.is_error() {
-                retained_filters.push(Arc::clone(&request.filter));
-            }
-            reason
-        };
-        reasons.push(reason);
+    for filters in subscribe.filters.chunks(MQTT_FILTERS_PER_TURN) {
+        if !reasons.is_empty() {
+            shard.yield_now().await;
+        }
+        for filter in filters {
+            reasons.push(request.take(filter).await);
+        }
     }
-    deliver::open_sources(shard, connection, &deliveries, Known::new()).await;
+    if subscribe.excess_count > 0 {
+        refusals::PACKET_FIELDS.reached(format_args!("client {:?}", connection.client_id()));
+        reasons.resize(
+            reasons.len() + subscribe.excess_count,
+            ReasonCode::QuotaExceeded,
+        );
+    }
+    if request.is_changed {
+        deliver::open_sources(shard, connection, &deliveries, Known::new()).await;
+    }
     if deliveries.has_ended() || connection.sequence.is_aborted() {
         return;
     }
     // Looked up before SUBACK leaves: what is published behind it comes once, and not as retained.
-    for filter in &retained_filters {
+    for filter in &request.retained_filters {
         deliveries.owed.look_up(shard, filter, "").await;
     }
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
-    if !open::save_now(shard, connection).await {
+    // Most clients repeat their subscriptions at each connect, and those are stored already.
+    if request.is_changed && !open::save_now(shard, connection).await {
         let reason = home::failure_reason(shard, ReasonCode::QuotaExceeded);
         return connection.end(shard, reason);
     }
@@ -97,7 +89,98 @@ pub(super) async fn subscribe(
     connection.flush(shard);
     member::start(shard, connection, &deliveries);
     owed::start(shard, connection, &deliveries);
-    sys::start(shard, connection, &deliveries, &retained_filters);
+    sys::start(shard, connection, &deliveries, &request.retained_filters);
+}
+
+/// A SUBSCRIBE whose filters are being taken.
+struct Request<'a> {
+    shard: &'a Rc<Shard>,
+    connection: &'a Rc<MqttConnection>,
+    deliveries: &'a Rc<Deliveries>,
+    identifier: Option<u32>,
+    /// What the session may still store.
+    free_bytes: usize,
+    /// The subscriptions that the client may have.
+    count_max: usize,
+    /// A subscription was added, or has other options now.
+    is_changed: bool,
+    /// The filters whose retained messages are to be sent.
+    retained_filters: Vec<Arc<str>>,
+}
+
+impl Request<'_> {
+    /// Takes one filter, and returns its reason code.
+    async fn take(&mut self, request: &FilterRequest) -> ReasonCode {
+        let (shard, connection, deliveries) = (self.shard, self.connection, self.deliveries);
+        let filter = &request.filter;
+        let detail = || format!("client {:?}, filter {filter:?}", connection.client_id());
+        if let Some(refusal) = request.refusal() {
+            let rule = "a filter has at most 1024 bytes and 201 levels, and no control characters";
+            refusals::FILTER.reached(format_args!("{rule}: {}", detail()));
+            return refusal;
+        }
+        if !connection.may_subscribe(shard, filter) {
+            return ReasonCode::NotAuthorized;
+        }
+        let earlier = deliveries.subscription(filter);
+        let is_new = earlier.is_none();
+        if is_new && !is_shared(filter) && !deliver::has_room_for(shard, deliveries, filter) {
+            refusals::SUBSCRIBED_PARTITIONS.reached(detail());
+            return ReasonCode::QuotaExceeded;
+        }
+        if !self.put(request, earlier.as_ref()) {
+            refusals::SUBSCRIPTIONS.reached(detail());
+            return ReasonCode::QuotaExceeded;
+        }
+        if is_shared(filter) {
+            if let Err(refusal) = member::join(shard, connection, deliveries, filter).await {
+                deliveries.drop_subscription(filter);
+                return refusal;
+            }
+        } else if !deliveries.has_ended() {
+            deliveries.register(shard, connection).subscribe(filter);
+            let wants_retained = match request.retain_handling {
+                RetainHandling::Send => true,
+                RetainHandling::SendIfNew => is_new,
+                RetainHandling::Never => false,
+            };
+            self.retained_filters
+                .extend(wants_retained.then(|| Arc::clone(filter)));
+        }
+        match request.qos {
+            Qos::AtMostOnce => ReasonCode::Success,
+            Qos::AtLeastOnce => ReasonCode::GrantedQos1,
+            Qos::ExactlyOnce => ReasonCode::GrantedQos2,
+        }
+    }
+
+    /// Adds a subscription, or replaces the earlier one to its filter. False at a limit.
+    fn put(&mut self, request: &FilterRequest, earlier: Option<&Subscription>) -> bool {
+        let subscription = Subscription {
+            filter: request.filter.to_string(),
+            qos: request.qos.level(),
+            no_local: request.no_local,
+            retain_as_published: request.retain_as_published,
+            identifier: self.identifier,
+        };
+        if earlier == Some(&subscription) {
+            return true;
+        }
+        let bytes = earlier.map_or_else(|| Subscription::size_bytes(&request.filter), |_| 0);
+        let router = &self.shard.service::<MqttService>().router;
+        let fits = bytes <= self.free_bytes && router.accepts_subscriptions(self.shard);
+        let count_max = if fits { self.count_max } else { 0 };
+        let is_taken = self
+            .deliveries
+            .subscriptions
+            .borrow_mut()
+            .put(subscription, count_max);
+        if is_taken {
+            self.free_bytes -= bytes;
+            self.is_changed = true;
+        }
+        is_taken
+    }
 }
 
 /// Waits until the retained messages here are all loaded and known to be the cluster's latest. If
@@ -110,71 +193,13 @@ async fn is_retained_current(shard: &Rc<Shard>, connection: &Rc<MqttConnection>)
     !connection.is_closed() && is_current
 }
 
-fn wants_retained(deliveries: &Deliveries, request: &FilterRequest) -> bool {
-    match request.retain_handling {
-        RetainHandling::Send => true,
-        RetainHandling::SendIfNew => deliveries.subscription(&request.filter).is_none(),
-        RetainHandling::Never => false,
-    }
-}
-
-/// Takes one filter; what it says replaces an earlier subscription to the same filter.
-fn take(
-    connection: &MqttConnection,
-    (request, identifier): (&FilterRequest, Option<u32>),
-    count_max: usize,
-) -> ReasonCode {
-    let subscription = Subscription {
-        filter: request.filter.to_string(),
-        qos: request.qos.level(),
-        no_local: request.no_local,
-        retain_as_published: request.retain_as_published,
-        identifier,
-    };
-    let deliveries = connection.deliveries();
-    if !deliveries
-        .subscriptions
-        .borrow_mut()
-        .put(subscription, count_max)
-    {
-        let (client_id, filter) = (connection.client_id(), &request.filter);
-        refusals::SUBSCRIPTIONS.reached(format_args!("client {client_id:?}, filter {filter:?}"));
-        return ReasonCode::QuotaExceeded;
-    }
-    match request.qos {
-        Qos::AtMostOnce => ReasonCode::Success,
-        Qos::AtLeastOnce => ReasonCode::GrantedQos1,
-        Qos::ExactlyOnce => ReasonCode::GrantedQos2,
-    }
-}
-
-async fn take_shared(
-    shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
-    (request, identifier): (&FilterRequest, Option<u32>),
-    count_max: usize,
-) -> ReasonCode {
-    let deliveries = connection.deliveries();
-    let reason = take(connection, (request, identifier), count_max);
-    if reason.is_error() {
-        return reason;
-    }
-    match member::join(shard, connection, &deliveries, &request.filter).await {
-        Ok(()) => reason,
-        Err(refused) => {
-            deliveries.drop_subscription(&request.filter);
-            refused
-        }
-    }
-}
-
 /// Drops the filters of an UNSUBSCRIBE; UNSUBACK leaves.
 pub(super) async fn unsubscribe(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     unsubscribe: Unsubscribe,
 ) {
-    let deliveries = connection.deliveries();
+    let deliveries = connection.deliveries(shard);
     let mut reasons = Vec::new();
     for filter in &unsubscribe.filters {
         reasons.push(if deliveries.drop_subscription(filter) {
@@ -198,7 +223,7 @@ pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     if !session.retained.is_empty() && !is_retained_current(shard, connection).await {
         return;
     }
-    let deliveries = connection.deliveries();
+    let deliveries = connection.deliveries(shard);
     let known = offline::take(shard, connection.client_id(), session).await;
     deliver::open_sources(shard, connection, &deliveries, known).await;
     sys::start(shard, connection, &deliveries, &[]);

@@ -22,6 +22,7 @@
 mod backpressure;
 mod dispatch;
 mod index;
+mod lag;
 mod partition;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 pub use self::backpressure::{Backpressure, ReadKind};
 pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead, passes_checkpoint};
 pub(crate) use self::index::FilterIndex;
+pub use self::lag::Lag;
 use self::partition::Partition;
 use crate::limits::{MATCHED_DENSE_RECORDS, SUBSCRIPTION_BYTES};
 use crate::session::PartitionName;
@@ -122,7 +124,7 @@ fn subscription_bytes(filter: &str) -> usize {
 }
 
 impl Router {
-    /// Adds a subscriber. One that is not online is never notified, and causes no long catch-up.
+    /// Adds a subscriber. One that is not online is never notified, and catches up after the others.
     pub fn add(&mut self, is_online: bool) -> SubscriberId {
         self.last_id += 1;
         let subscriber = Subscriber {
@@ -305,8 +307,23 @@ impl Router {
     }
 
     /// Where to read next for subscribers from `lowest` up to the head; `None` if none needs it.
-    pub fn next_catch_up(&mut self, name: PartitionName, lowest: i64) -> Option<i64> {
-        self.partitions.get_mut(&name)?.next_catch_up(lowest)
+    /// Offline sessions need it up to `offline_max` records below the head.
+    pub fn next_catch_up(
+        &mut self,
+        name: PartitionName,
+        lowest: i64,
+        offline_max: i64,
+    ) -> Option<i64> {
+        self.partitions
+            .get_mut(&name)?
+            .next_catch_up(lowest, offline_max)
+    }
+
+    /// Whether a connected subscriber waits for a catch-up.
+    #[must_use]
+    pub fn is_catch_up_awaited(&self, name: PartitionName) -> bool {
+        let partition = self.partitions.get(&name);
+        partition.is_some_and(|partition| partition.is_awaited(0))
     }
 
     /// Takes the offsets and topics of all messages in `span`, in ascending order. Reads may
@@ -342,6 +359,19 @@ impl Router {
             offsets: first.start..last.end,
             is_dense: first.end - first.start > 2 || matched.get(2).is_some_and(is_near),
         })
+    }
+
+    /// The offsets from a subscriber's first pending record to the head, where it has any.
+    #[must_use]
+    pub fn backlog(&self, id: SubscriberId) -> Vec<(PartitionName, Range<i64>)> {
+        let of_partition = |&name: &PartitionName| {
+            let Range { start, end } = self.pending(id, name)?.offsets;
+            Some((name, start..self.head(name).unwrap_or(end).max(end)))
+        };
+        self.partitions(id)
+            .iter()
+            .filter_map(of_partition)
+            .collect()
     }
 
     /// What a subscriber misses because the offsets `gone` cannot be read any more.

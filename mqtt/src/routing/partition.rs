@@ -5,7 +5,7 @@ use std::ops::{Range, RangeInclusive};
 
 use super::index::FilterIndex;
 use super::{Missed, Progress, SubscriberId};
-use crate::limits::{MATCHED_GAP_MAX, MATCHED_RANGES_MAX, OFFLINE_CATCH_UP_RECORDS_MAX};
+use crate::limits::{MATCHED_GAP_MAX, MATCHED_RANGES_MAX};
 
 /// Of so many catch-up reads, one is for the highest scan and the others are for the lowest.
 const READS_PER_ROUND: u8 = 4;
@@ -251,16 +251,26 @@ impl Partition {
         moved
     }
 
+    /// Whether a connected subscriber is in a scan from `lowest` up to the head.
+    pub(super) fn is_awaited(&self, lowest: i64) -> bool {
+        let head = self.head.unwrap_or(0);
+        let mut scans = self.scans.range(lowest.min(head)..head);
+        scans.any(|(_, scan)| scan.online_count > 0)
+    }
+
     /// The lowest scan collects the others on its way, so it gets most reads. The highest gets the
-    /// rest, so that a short lag does not wait for a long one.
-    pub(super) fn next_catch_up(&mut self, lowest: i64) -> Option<i64> {
+    /// rest, so that a short lag does not wait for a long one. Offline sessions come last.
+    pub(super) fn next_catch_up(&mut self, lowest: i64, offline_max: i64) -> Option<i64> {
         let head = self.head?;
+        let offline_max = if self.is_awaited(lowest) {
+            0
+        } else {
+            offline_max
+        };
         let mut needed = self
             .scans
             .range(lowest.min(head)..head)
-            .filter(|(position, scan)| {
-                scan.online_count > 0 || head - **position <= OFFLINE_CATCH_UP_RECORDS_MAX
-            });
+            .filter(|(position, scan)| scan.online_count > 0 || head - **position <= offline_max);
         self.catch_up_turn = (self.catch_up_turn + 1) % READS_PER_ROUND;
         let (&position, _) = match self.catch_up_turn {
             0 => needed.next_back(),

@@ -13,6 +13,8 @@ use crate::limits::{CHECKPOINT_RECORDS, MATCHED_RANGES_MAX, ROUTING_LAG_RECORDS_
 use crate::session::PartitionName;
 use crate::simulation::{Random, offset, partition, random_filter, random_topic};
 
+const OFFLINE_MAX: i64 = 32 * 1024;
+
 /// One partition and the reads that a daemon would make.
 struct World {
     router: Router,
@@ -156,7 +158,7 @@ impl World {
     }
 
     fn catch_up_once(&mut self) -> bool {
-        let from = self.router.next_catch_up(self.name, 0);
+        let from = self.router.next_catch_up(self.name, 0, OFFLINE_MAX);
         from.inspect(|from| self.read(*from, 1000)).is_some()
     }
 
@@ -252,7 +254,7 @@ fn run(seed: u64, dispatcher: Option<Dispatcher>) -> bool {
                 });
             }
             2 if world.dispatcher.is_none() => reads.extend(world.router.head(world.name)),
-            3 => reads.extend(world.router.next_catch_up(world.name, 0)),
+            3 => reads.extend(world.router.next_catch_up(world.name, 0, OFFLINE_MAX)),
             4 | 5 if !reads.is_empty() => {
                 let from = reads.swap_remove(random.below(reads.len()));
                 world.read(from, 1 + random.below(120));
@@ -424,6 +426,21 @@ fn sessions_that_return_one_by_one_after_a_restart_share_one_pass() {
         assert_eq!(world.router.cursor(id, world.name), Some(100_000));
     }
     assert_eq!(world.records_read, 100_000);
+}
+
+#[test]
+fn an_offline_session_catches_up_after_the_connected_ones() {
+    let mut world = World::new();
+    world.publish("other", 20_000);
+    world.publish("cmd/0", 1);
+    let (offline, online) = (world.device(0, false, 0), world.device(1, true, 15_000));
+    while world.router.is_catch_up_awaited(world.name) {
+        assert!(world.catch_up_once());
+    }
+    let cursors = [offline, online].map(|id| world.router.cursor(id, world.name));
+    assert_eq!(cursors, [Some(0), Some(20_001)]);
+    world.settle();
+    assert_eq!(world.router.cursor(offline, world.name), Some(20_000));
 }
 
 #[test]

@@ -17,12 +17,13 @@
 //! Source: MQTT 5.0 §4.1, §4.3.3.
 
 mod intents;
+mod progress;
 mod registry;
 #[cfg(test)]
 mod tests;
 mod wills;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use self::intents::Intents;
@@ -31,7 +32,7 @@ pub use self::wills::{Attempt, WillTask, Wills};
 use kafka_lite::wall_clock::ExpiryClock;
 
 use crate::limits::{SESSION_ABANDONED_MS, SESSION_BYTES_MAX, SESSIONS_MAX};
-use crate::session::{Intent, SendWindow, Session, SessionFormatError, SessionKey};
+use crate::session::{Intent, PartitionName, SendWindow, Session, SessionFormatError, SessionKey};
 
 /// What the caller has to do after a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +79,7 @@ pub struct SessionStore {
     clients: BTreeMap<Arc<str>, Client>,
     count: usize,
     list_bytes: usize,
+    shared_window_count: usize,
 }
 
 #[derive(Debug, Default)]
@@ -85,6 +87,10 @@ struct Client {
     session: Option<Session>,
     /// The log has a [`SendWindow`] record, which needs a tombstone of its own.
     has_window: bool,
+    /// The partitions whose cursors have moved since the session record. See [`progress`].
+    moved: BTreeSet<PartitionName>,
+    /// The commit of its last session record has failed.
+    is_unstored: bool,
     /// The end of its connection was set at the load, and the log does not have it.
     is_end_unstored: bool,
     /// An intent is kept only while it is unsettled, since a client may have many.
@@ -142,6 +148,18 @@ impl SessionStore {
         self.list_bytes < SESSION_BYTES_MAX
     }
 
+    /// The part of [`SESSION_BYTES_MAX`] that is left for further subscriptions.
+    #[must_use]
+    pub fn free_bytes(&self) -> usize {
+        SESSION_BYTES_MAX.saturating_sub(self.list_bytes)
+    }
+
+    /// The places of the shared send window that the sessions take.
+    #[must_use]
+    pub fn shared_window_count(&self) -> usize {
+        self.shared_window_count
+    }
+
     /// Applies a record at start-up.
     ///
     /// # Errors
@@ -155,11 +173,11 @@ impl SessionStore {
             SessionKey::Group(_) | SessionKey::Will(_) | SessionKey::Forward(..) => {}
             SessionKey::Session(name) => {
                 let session = value.map(Session::decode).transpose()?;
-                self.update(name, |client| client.session = session);
+                self.update(name, |client| client.set_session(session));
             }
             SessionKey::Window(name) => {
                 let window = value.map(SendWindow::decode).transpose()?;
-                self.update(name, |client| client.set_window(window));
+                self.update(name, |client| client.load_window(window));
             }
             SessionKey::Intent(name, packet_id) => {
                 let intent = value.map(Intent::decode).transpose()?;
@@ -269,15 +287,22 @@ impl SessionStore {
         if session.expiry_seconds == 0 {
             return self.discard(client_id);
         }
+        if self.update(client_id, |client| client.take_progress(&session)) {
+            let (in_flight, exact) = (session.in_flight, session.exact);
+            return self.save_window(client_id, SendWindow { in_flight, exact });
+        }
         let value = session.encode();
-        self.update(client_id, |client| client.session = Some(session));
+        self.update(client_id, |client| client.set_session(Some(session)));
         Change::of(SessionKey::Session(client_id.to_owned()), Some(value))
     }
 
     /// Stores only the send window of a session, which is small however many subscriptions it has.
     pub fn save_window(&mut self, client_id: &str, window: SendWindow) -> Change {
-        let value = window.encode();
-        self.update(client_id, |client| client.set_window(Some(window)));
+        let value = self.update(client_id, |client| {
+            let value = client.with_moved_cursors(window.clone()).encode();
+            client.set_window(Some(window));
+            value
+        });
         Change::of(SessionKey::Window(client_id.to_owned()), Some(value))
     }
 
@@ -352,7 +377,9 @@ impl SessionStore {
         let (name, mut client) = known.unwrap_or_else(|| (client_id.into(), Client::default()));
         self.count -= usize::from(client.session.is_some());
         self.list_bytes -= client.session.as_ref().map_or(0, Session::list_bytes);
+        self.shared_window_count -= client.shared_window_count();
         let result = change(&mut client);
+        self.shared_window_count += client.shared_window_count();
         self.count += usize::from(client.session.is_some());
         self.list_bytes += client.session.as_ref().map_or(0, Session::list_bytes);
         let has_intents = !client.intents.is_empty() || !client.undeleted.is_empty();
@@ -364,6 +391,17 @@ impl SessionStore {
 }
 
 impl Client {
+    fn set_session(&mut self, session: Option<Session>) {
+        (self.session, self.is_unstored) = (session, false);
+        self.moved.clear();
+    }
+
+    fn shared_window_count(&self) -> usize {
+        self.session
+            .as_ref()
+            .map_or(0, Session::shared_window_count)
+    }
+
     /// A window replaces that of the session record before it. A later session record has its own.
     fn set_window(&mut self, window: Option<SendWindow>) {
         self.has_window = window.is_some();

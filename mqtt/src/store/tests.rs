@@ -218,6 +218,8 @@ struct Subscribing {
     broker: Broker,
     outbound: Outbound,
     next: usize,
+    /// With many, the moved cursor is stored in the window's record.
+    filter_count: usize,
     /// Packets that wait until the log has committed so many records.
     outbox: VecDeque<(usize, Packet)>,
     /// The client's PUBACK (0), PUBREC (1) and PUBCOMP (2), on their way.
@@ -313,6 +315,7 @@ impl Subscribing {
         let offset = oldest.min(offset(self.next));
         let mut session = Session {
             expiry_seconds: 60,
+            subscriptions: subscriptions(self.filter_count),
             cursors: vec![Cursor { name, offset }],
             ..Session::default()
         };
@@ -337,6 +340,7 @@ impl Subscribing {
 fn a_delivery_with_qos_2_arrives_once_and_in_order_over_crashes() {
     for seed in test_seeds::shifted(0..300) {
         let (mut random, mut world) = (Random(seed), Subscribing::default());
+        world.filter_count = [0, 30][random.below(2)];
         world.connect();
         for step in 0..3_000 {
             match random.below(50) {
@@ -366,6 +370,55 @@ fn a_delivery_with_qos_2_arrives_once_and_in_order_over_crashes() {
             "seed {seed}"
         );
         assert!(world.held.is_empty(), "seed {seed}");
+    }
+}
+
+fn subscriptions(count: usize) -> Vec<Subscription> {
+    let subscription = |number| Subscription {
+        filter: format!("sensor/{number}"),
+        qos: 1,
+        no_local: false,
+        retain_as_published: false,
+        identifier: None,
+    };
+    (0..count).map(subscription).collect()
+}
+
+#[test]
+fn moved_cursors_of_a_large_session_are_small_records_and_survive_compaction() {
+    for seed in test_seeds::shifted(0..20) {
+        let (mut random, mut broker) = (Random(seed), Broker::default());
+        let cursor = |index| Cursor {
+            name: partition(index),
+            offset: 0,
+        };
+        let mut session = Session {
+            expiry_seconds: 60,
+            ended_at_ms: Some(0),
+            subscriptions: subscriptions(100),
+            cursors: (0..3).map(cursor).collect(),
+            ..Session::default()
+        };
+        broker.append(|store| store.save(CLIENT, session.clone()));
+        for _ in 0..30 {
+            session.cursors[random.below(3)].offset += 1;
+            broker.append(|store| store.save(CLIENT, session.clone()));
+            assert!(broker.log.last().unwrap().1.as_ref().unwrap().len() < 100);
+            if random.one_in(2) {
+                broker.append(|store| store.save_window(CLIENT, Outbound::default().window()));
+            }
+            if random.one_in(3) {
+                broker.commit();
+                broker.crash(&mut random, 0);
+                let loaded = broker.store.session(CLIENT).unwrap();
+                assert_eq!(loaded.cursors, session.cursors, "seed {seed}");
+            }
+        }
+        broker.store.save_failed(&[CLIENT.to_owned()]);
+        assert_eq!(
+            broker.store.save(CLIENT, session).saved_sessions(),
+            [CLIENT]
+        );
     }
 }
 

@@ -414,10 +414,10 @@ impl MqttConnection {
     }
 
     /// What is sent to this subscriber; made with its first subscription.
-    pub(super) fn deliveries(&self) -> Rc<Deliveries> {
+    pub(super) fn deliveries(&self, shard: &Shard) -> Rc<Deliveries> {
         let maximum = self.core.borrow().client_receive_maximum();
         let mut deliveries = self.deliveries.borrow_mut();
-        let made = || Deliveries::new(maximum, &Session::default());
+        let made = || Deliveries::new(shard, maximum, &Session::default());
         Rc::clone(deliveries.get_or_insert_with(made))
     }
 
@@ -475,7 +475,7 @@ impl MqttConnection {
             .handle_opened(now_ms(shard), connect, opened.opened);
         if session.has_deliveries() {
             let maximum = self.core.borrow().client_receive_maximum();
-            let deliveries = Deliveries::new(maximum, &session);
+            let deliveries = Deliveries::new(shard, maximum, &session);
             deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
             *self.deliveries.borrow_mut() = Some(deliveries);
             self.carry_out_later(shard, async move |shard, this| {

@@ -13,12 +13,14 @@ mod pending;
 mod quota;
 mod saving;
 mod sources;
+mod window;
 
 pub(super) use self::outbox::{release, send};
 pub(super) use self::saving::{Unsaved, schedule_save};
 pub(super) use self::sources::{
     handle_rules_changed, handle_topic_created, has_room_for, open_sources,
 };
+pub(super) use self::window::SharedWindow;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 
 use self::outbox::Outbox;
+use self::window::Window;
 use super::connection::MqttConnection;
 use super::member::Memberships;
 use super::owed::Owed;
@@ -49,7 +52,7 @@ use super::sys::SysFeed;
 /// What a connection with subscriptions keeps.
 pub(super) struct Deliveries {
     pub(super) subscriptions: RefCell<Subscriptions>,
-    outbound: RefCell<Outbound>,
+    outbound: Window,
     outbox: Outbox,
     pub(super) sys: OnceCell<Rc<SysFeed>>,
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
@@ -86,11 +89,11 @@ struct Source {
 }
 
 impl Deliveries {
-    pub(super) fn new(receive_maximum: u16, session: &Session) -> Rc<Self> {
+    pub(super) fn new(shard: &Shard, receive_maximum: u16, session: &Session) -> Rc<Self> {
         let is_new = session.subscriptions.is_empty();
         Rc::new(Self {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
-            outbound: RefCell::new(Outbound::resume(receive_maximum, session)),
+            outbound: Window::new(shard, Outbound::resume(receive_maximum, session)),
             outbox: Outbox::default(),
             sys: OnceCell::new(),
             sources: RefCell::default(),
@@ -131,13 +134,16 @@ impl Deliveries {
 
     /// How many subscriptions there are, and messages that were not acknowledged.
     pub(super) fn counts(&self) -> (usize, usize) {
-        let unacknowledged = self.outbound.borrow().unacknowledged().len();
+        let unacknowledged = self.outbound.borrow().unacknowledged_count();
         (self.subscriptions.borrow().all().len(), unacknowledged)
     }
 
     /// The client has a message.
     pub(super) fn handle_acknowledged(&self, shard: &Rc<Shard>, packet_id: u16) {
-        if self.outbound.borrow_mut().handle_acknowledged(packet_id) {
+        if self
+            .outbound
+            .update(|window| window.handle_acknowledged(packet_id))
+        {
             self.memberships.handle_acknowledged(shard, packet_id);
             self.owed
                 .backlog
@@ -160,7 +166,8 @@ impl Deliveries {
 
     /// PUBCOMP: the identifier of a delivery with QoS 2 is free.
     pub(super) fn handle_pubcomp(&self, packet_id: u16) {
-        self.outbound.borrow_mut().handle_pubcomp(packet_id);
+        self.outbound
+            .update(|window| window.handle_pubcomp(packet_id));
         self.give_room();
     }
 
@@ -197,7 +204,7 @@ impl Deliveries {
 
     fn has_window(&self, needs_window: bool) -> bool {
         let is_free = self.outbox.has_capacity() && !self.is_throttled.get();
-        is_free && (!needs_window || self.outbound.borrow().has_room())
+        is_free && (!needs_window || self.outbound.has_room())
     }
 
     /// Sets the QoS of a delivery. Above 0 it enters the window, and its identifier is returned.
@@ -208,7 +215,9 @@ impl Deliveries {
         (name, offset): (PartitionName, i64),
     ) -> Option<u16> {
         (qos != Qos::AtMostOnce).then(|| {
-            let sent = self.outbound.borrow_mut().handle_send(name, offset, qos);
+            let sent = self
+                .outbound
+                .update(|window| window.handle_send(name, offset, qos));
             (delivery.qos, delivery.packet_id, delivery.dup) = sent;
             delivery.packet_id
         })
@@ -290,6 +299,17 @@ impl Deliveries {
         visit(&Vec::from_iter(own.map(|one| one.filter.as_str())))
     }
 
+    /// The filters, not shared, whose partitions are not read yet: all while the session resumes.
+    fn unopened_filters(&self) -> Vec<String> {
+        let subscriptions = self.subscriptions.borrow();
+        let unopened = match self.made_behind.get() {
+            u64::MAX => subscriptions.inactive(),
+            _ => subscriptions.all(),
+        };
+        let own = unopened.iter().filter(|it| !it.is_shared());
+        own.map(|it| it.filter.clone()).collect()
+    }
+
     /// How the message at an offset is delivered; `None` when no subscription matches.
     pub(super) fn matching(
         &self,
@@ -318,15 +338,13 @@ impl Deliveries {
 
 /// PUBREC: the client has a message with QoS 2.
 pub(super) fn handle_pubrec(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet_id: u16) {
-    let deliveries = connection.deliveries();
-    let mut outbound = deliveries.outbound.borrow_mut();
-    if outbound.awaiting_pubcomp().contains(&packet_id) {
+    let deliveries = connection.deliveries(shard);
+    let outbound = &deliveries.outbound;
+    if outbound.borrow().awaiting_pubcomp().contains(&packet_id) {
         // Its PUBREL is queued or sent on this connection.
         return;
     }
-    let is_known = outbound.handle_pubrec(packet_id);
-    drop(outbound);
-    if !is_known {
+    if !outbound.update(|window| window.handle_pubrec(packet_id)) {
         let mut core = connection.core.borrow_mut();
         return core.send_pubrel(packet_id, ReasonCode::PacketIdentifierNotFound);
     }

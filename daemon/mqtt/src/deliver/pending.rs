@@ -22,7 +22,7 @@ use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_r
 use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, wait_until_retry};
 use crate::messages::{self, Messages, Read};
-use crate::router::Subscriber;
+use crate::router::{Subscriber, lagging};
 use crate::sessions::name_of;
 
 /// Why a message cannot be sent yet.
@@ -51,7 +51,7 @@ impl Subscriber for MqttConnection {
         name: PartitionName,
         read: Option<&Messages>,
     ) -> usize {
-        let deliveries = self.deliveries();
+        let deliveries = self.deliveries(shard);
         let source = deliveries.sources.borrow().get(&name).cloned();
         source.map_or(0, |source| serve(shard, &self, &deliveries, &source, read))
     }
@@ -60,12 +60,18 @@ impl Subscriber for MqttConnection {
         (self.expiry_seconds.get() > 0).then(|| self.client_id())
     }
 
+    fn connected_name(&self) -> Option<Arc<str>> {
+        Some(self.client_id())
+    }
+
     fn handle_deleted(&self, name: PartitionName) {
-        self.deliveries().sources.borrow_mut().remove(&name);
+        if let Some(deliveries) = self.deliveries_if_any() {
+            deliveries.sources.borrow_mut().remove(&name);
+        }
     }
 
     fn handle_checkpoint(self: Rc<Self>, shard: &Rc<Shard>) {
-        schedule_save(shard, &self.deliveries());
+        schedule_save(shard, &self.deliveries(shard));
     }
 }
 
@@ -113,6 +119,9 @@ fn start_reading(
     source: &Rc<Source>,
 ) {
     source.is_reading.set(true);
+    if let Some(registration) = deliveries.registration.get() {
+        lagging::watch(shard, registration.id);
+    }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let (deliveries, source) = (Rc::clone(deliveries), Rc::clone(source));
     task::spawn_unboxed(async move {
@@ -157,7 +166,9 @@ impl Context<'_> {
         if deliveries.outbound.borrow().has_resends()
             && let Some(cursor) = registration.cursor(name)
         {
-            let gone = deliveries.outbound.borrow_mut().handle_passed(name, cursor);
+            let gone = deliveries
+                .outbound
+                .update(|window| window.handle_passed(name, cursor));
             release(self.shard, self.connection, deliveries, &gone);
         }
     }

@@ -41,7 +41,7 @@ async fn save_later(shard: Rc<Shard>) {
     for connection in unsaved.iter().filter_map(Weak::upgrade) {
         let shard = Rc::clone(&shard);
         task::spawn(async move {
-            let deliveries = connection.deliveries();
+            let deliveries = connection.deliveries(&shard);
             deliveries.is_unsaved.set(false);
             if !open::save_with(&shard, &connection, Urgency::POSITION).await {
                 schedule_save(&shard, &deliveries);

@@ -19,7 +19,7 @@ use node::shard::Shard;
 use super::{Deliveries, Source, pending, quota};
 use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, end_offset, start_offset};
-use crate::limits::MQTT_OWN_SOURCES_MAX;
+use crate::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
 use crate::router::offline::{self, Known};
 use crate::router::remote::confirm_filters;
 use crate::rules::order::{self, Opening};
@@ -29,14 +29,29 @@ use crate::{MqttService, messages, refusals, rules};
 /// Whether there is memory for the partitions that a further filter would have read.
 pub(crate) fn has_room_for(shard: &Rc<Shard>, deliveries: &Deliveries, filter: &str) -> bool {
     let (budget, sources) = (&shard.budgets().mqtt_sources, deliveries.sources.borrow());
-    let shared = (budget.limit_bytes() - budget.used_bytes()).div_euclid(MQTT_SOURCE_BYTES);
-    let own = MQTT_OWN_SOURCES_MAX.saturating_sub(sources.len());
-    let room = own.saturating_add(usize::try_from(shared).unwrap_or(usize::MAX));
-    let catalog = shard.catalog();
+    let (free_bytes, catalog) = (budget.limit_bytes() - budget.used_bytes(), shard.catalog());
+    if catalog.partitions_count() as u64 * MQTT_SOURCE_BYTES <= free_bytes {
+        return true;
+    }
     let of_topic = |topic| messages::places(shard, topic, std::iter::once(filter));
-    let places = catalog.topics().flat_map(of_topic);
-    let new = places.filter(|(_, name)| !sources.contains_key(name));
-    catalog.partitions_count() <= room || new.count() <= room
+    let names = catalog.topics().flat_map(of_topic).map(|(_, name)| name);
+    let new = names.filter(|name| !sources.contains_key(name));
+    let bytes = (sources.len()..)
+        .zip(new)
+        .map(|(count, name)| source_bytes(shard, count, name));
+    bytes.sum::<u64>() <= free_bytes
+}
+
+/// The memory of a further partition for a subscriber that reads `count` others. Most of it belongs
+/// to the partition's feed, and is charged to its first subscriber.
+fn source_bytes(shard: &Shard, count: usize, name: PartitionName) -> u64 {
+    if count < MQTT_OWN_SOURCES_MAX {
+        0
+    } else if shard.service::<MqttService>().router.is_read(name) {
+        MQTT_PARTITION_READER_BYTES
+    } else {
+        MQTT_SOURCE_BYTES
+    }
 }
 
 /// A topic was made: subscribers whose messages it may hold read it from its beginning.
@@ -113,11 +128,11 @@ pub(crate) async fn open_sources(
     let topics: Vec<Arc<Topic>> = catalog.topics().cloned().collect();
     let last_cut = |name| rules::history(shard).last_cut(name);
     begin_filters(shard, deliveries).await;
+    let filters = deliveries.unopened_filters();
+    let filters = Vec::from_iter(filters.iter().map(String::as_str));
     for topic in topics {
         let (since, cursor) = (deliveries.made_behind.get(), |name| deliveries.cursor(name));
-        let openings =
-            deliveries.with_filters(|all| order::openings(shard, &topic, (all, since), cursor));
-        for opening in openings {
+        for opening in order::openings(shard, &topic, (&filters, since), cursor) {
             let Opening {
                 place,
                 start: known,
@@ -178,7 +193,7 @@ fn add_source(
     if deliveries.sources.borrow().contains_key(&name) {
         return;
     }
-    let bytes = u64::from(count >= MQTT_OWN_SOURCES_MAX) * MQTT_SOURCE_BYTES;
+    let bytes = source_bytes(shard, count, name);
     let is_open = !connection.is_closed() && !deliveries.has_ended();
     let memory = shard.budgets().mqtt_sources.try_reserve(bytes);
     let Some(memory) = memory.filter(|_| is_open) else {

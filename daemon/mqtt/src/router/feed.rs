@@ -6,6 +6,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use kafka_lite::topic_config::is_tiered;
+use mqtt::limits::{OFFLINE_CATCH_UP_RECORDS_MAX, OFFLINE_TIERED_CATCH_UP_RECORDS_MAX};
 use mqtt::routing::{ReadKind, passes_checkpoint};
 use mqtt::session::PartitionName;
 use node::append::Location;
@@ -124,7 +126,8 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
     let (shard, feed) = (Rc::clone(shard), Rc::clone(feed));
     task::spawn(async move {
         let core = &router(&shard).core;
-        let next = |lowest| core.borrow_mut().next_catch_up(name_of(feed.place), lowest);
+        let (name, offline_max) = (name_of(feed.place), offline_records_max(&shard, feed.place));
+        let next = |lowest| core.borrow_mut().next_catch_up(name, lowest, offline_max);
         let (mut lowest, mut pause) = (0, DownloadPause::default());
         while !feed.stopped.is_taken() {
             match next(lowest) {
@@ -144,6 +147,13 @@ pub(super) fn catch_up(shard: &Rc<Shard>, feed: &Rc<Feed>) {
         report_idle(&shard, &feed, ReadKind::CatchUp);
         feed.is_catching_up.set(false);
     });
+}
+
+fn offline_records_max(shard: &Shard, place: Location) -> i64 {
+    match shard.catalog().topic_by_id(&place.topic_id.0) {
+        Some(topic) if is_tiered(&topic.configs) => OFFLINE_TIERED_CATCH_UP_RECORDS_MAX,
+        Some(_) | None => OFFLINE_CATCH_UP_RECORDS_MAX,
+    }
 }
 
 /// Reads once and calls the subscribers that match. Returns the high watermark, or `from` if
@@ -167,7 +177,10 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
     };
     let (end, high_watermark) = (read.end, read.high_watermark);
     route(shard, feed, read, from, kind).await;
-    if kind == ReadKind::CatchUp {
+    if kind == ReadKind::CatchUp && !router.core.borrow().is_catch_up_awaited(name) {
+        // Publishers are not paused for offline sessions.
+        report_idle(shard, feed, kind);
+    } else if kind == ReadKind::CatchUp {
         let head = router.core.borrow().head(name).filter(|head| *head > end);
         let appended = head.map_or(0, |head| head - earlier_head);
         router.report(|backpressure| backpressure.handle_catch_up_read(name, end - from, appended));

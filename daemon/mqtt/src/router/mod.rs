@@ -10,6 +10,7 @@
 
 mod dispatch;
 mod feed;
+pub(super) mod lagging;
 pub(super) mod misses;
 pub(super) mod offline;
 pub(super) mod remote;
@@ -28,6 +29,7 @@ use runtime::task;
 
 use self::dispatch::Dispatchers;
 use self::feed::Feed;
+use self::lagging::Lagging;
 use self::offline::OfflineSessions;
 use self::remote::Announcements;
 use crate::MqttService;
@@ -49,6 +51,9 @@ pub(super) trait Subscriber {
     /// Its name in the loss list; `None` if its position ends with its connections.
     fn persistent_name(&self) -> Option<Arc<str>>;
 
+    /// Its name in the verdict; `None` for a shared subscription without a connected member.
+    fn connected_name(&self) -> Option<Arc<str>>;
+
     /// Offsets below its cursor that it has to send again.
     fn returned(&self, _name: PartitionName) -> Vec<i64> {
         Vec::new()
@@ -67,6 +72,7 @@ pub(super) struct Router {
     core: RefCell<mqtt::routing::Router>,
     online: RefCell<BTreeMap<SubscriberId, Rc<dyn Subscriber>>>,
     offline: OfflineSessions,
+    lagging: Lagging,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
     dispatchers: Dispatchers,
     announcements: Announcements,
@@ -106,6 +112,11 @@ impl Router {
         let used_bytes = u64::try_from(self.core.borrow().subscription_bytes());
         let all_shards = |bytes| 2 * bytes * u64::from(shard.shard_count());
         used_bytes.is_ok_and(|bytes| all_shards(bytes) < shard.process().memory_bytes)
+    }
+
+    /// Whether a partition has a feed on this shard.
+    pub(super) fn is_read(&self, name: PartitionName) -> bool {
+        self.core.borrow().is_read(name)
     }
 
     /// Counts records routed or messages sent. True if it is time to yield.

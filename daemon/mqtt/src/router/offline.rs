@@ -3,7 +3,8 @@
 //!
 //! This is a cache. An entry says which records match its filters from a cursor on, and that stays
 //! true whatever becomes of the session. It is checked against the session when it is taken. A
-//! session without an entry catches up from its cursors.
+//! session without an entry catches up from its cursors. Those are moved to the first match now
+//! and then, so that a client which returns after a restart does not wait for a long scan.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,14 +20,16 @@ use node::append::Location;
 use node::losses::Cause;
 use node::shard::Shard;
 use runtime::task;
+use storage::Urgency;
 
 use super::{Registration, misses, router};
 use crate::limits::{
-    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_PARTITION_BYTES, MQTT_OFFLINE_SCAN_DELAY,
+    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SAVE_RECORDS_MIN, MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION,
+    MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
 };
 use crate::registry::owner_of;
 use crate::sessions::name_of;
-use crate::{MqttService, home, messages, shares};
+use crate::{MqttService, home, messages, rules, sessions, shares};
 
 /// What is known of a session's records, by partition.
 pub(crate) type Known = BTreeMap<PartitionName, Progress>;
@@ -78,7 +81,7 @@ impl Entry {
     fn attach(&mut self, shard: &Rc<Shard>, place: Location, offset: i64) {
         let (router, name) = (router(shard), name_of(place));
         let needs_feed = !router.core.borrow().is_read(name);
-        let bytes = MQTT_OFFLINE_PARTITION_BYTES + u64::from(needs_feed) * MQTT_SOURCE_BYTES;
+        let bytes = MQTT_PARTITION_READER_BYTES + u64::from(needs_feed) * MQTT_SOURCE_BYTES;
         if self.registration.cursor(name).is_none() && router.offline.reserve(shard, bytes) {
             self.bytes += bytes;
             self.starts.push(Cursor { name, offset });
@@ -89,6 +92,42 @@ impl Entry {
     fn filters(&self) -> Vec<Arc<str>> {
         let Registration { router, id } = &self.registration;
         router.core.borrow().filters(*id).to_vec()
+    }
+
+    /// The offline session with its cursors at its first matches, if one moves by `distance_min`.
+    fn advanced(&self, shard: &Shard, session: &Session, distance_min: i64) -> Option<Session> {
+        let is_current = self
+            .filters()
+            .iter()
+            .map(|it| &**it)
+            .eq(own_filters(session));
+        if !is_current || session.ended_at_ms.is_none() {
+            return None;
+        }
+        let cursors = session.cursors.iter().map(|it| (it.name, it.offset));
+        let mut cursors: BTreeMap<_, _> = cursors.collect_by_insert();
+        let (history, mut distance) = (rules::history(shard), 0);
+        for &Cursor {
+            name,
+            offset: start,
+        } in &self.starts
+        {
+            // Without a cursor, a partition is read from 0 unless its rules have changed.
+            let unchanged_start = (!history.has_spans(&name.topic_id)).then_some(0);
+            let stored = cursors.get(&name).copied().or(unchanged_start);
+            let in_flight = session.in_flight.iter().filter(|it| it.name == name);
+            let offset = self.registration.cursor(name).unwrap_or(0);
+            let offset = in_flight.fold(offset, |offset, it| offset.min(it.offset));
+            if let Some(stored) = stored.filter(|stored| (start..offset).contains(stored)) {
+                distance = distance.max(offset - stored);
+                cursors.insert(name, offset);
+            }
+        }
+        let cursor = |(name, offset)| Cursor { name, offset };
+        (distance >= distance_min).then(|| Session {
+            cursors: cursors.into_iter().map(cursor).collect(),
+            ..session.clone()
+        })
     }
 
     fn attach_new_topic(&mut self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
@@ -232,6 +271,34 @@ fn add_all(shard: &Rc<Shard>) {
             add(shard, client_id, session);
         }
     }
+}
+
+/// Stores the cursors of the offline sessions that have moved far.
+pub(crate) fn save_cursors(shard: &Rc<Shard>, is_stopping: bool) {
+    if !home::is_loaded(shard) {
+        return;
+    }
+    let entries = router(shard).offline.entries.borrow();
+    let count = i64::try_from(entries.len()).unwrap_or(0) * i64::from(!is_stopping);
+    let distance_min =
+        MQTT_OFFLINE_SAVE_RECORDS_MIN.max(count * MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION);
+    let mut changes = Vec::new();
+    let mut store = shard.service::<MqttService>().sessions.store.borrow_mut();
+    for (client_id, entry) in entries.iter() {
+        let session = store.session(client_id);
+        if let Some(session) = session.and_then(|it| entry.advanced(shard, it, distance_min)) {
+            changes.push(store.save(client_id, session));
+        }
+    }
+    drop((store, entries));
+    let commit = |change| sessions::commit(shard, change, Urgency::POSITION);
+    let commits = Vec::from_iter(changes.into_iter().map(commit));
+    task::spawn(async move {
+        for committed in commits {
+            // After a failure, the records are only matched again.
+            let _reported: Result<(), _> = committed.await;
+        }
+    });
 }
 
 /// Removes the entries of sessions that have ended, or whose home is another node now.

@@ -24,7 +24,7 @@ use runtime::task;
 
 use super::super::fetch::{start_offset, wait_until_retry};
 use super::super::messages::{self, Deliverable, Messages};
-use super::super::router::{Registration, Subscriber, misses};
+use super::super::router::{Registration, Subscriber, lagging, misses};
 use super::super::rules::order::{self, Opening};
 use super::super::sessions::name_of;
 use super::{Group, kept};
@@ -157,6 +157,10 @@ impl Subscriber for Group {
         self.is_kept.get().then(|| Arc::clone(&self.name))
     }
 
+    fn connected_name(&self) -> Option<Arc<str>> {
+        self.has_connections().then(|| Arc::clone(&self.name))
+    }
+
     fn returned(&self, name: PartitionName) -> Vec<i64> {
         self.rules.borrow().returned_offsets(name).collect()
     }
@@ -248,6 +252,7 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
     let Some(registration) = group.registration.get() else {
         return;
     };
+    lagging::watch(shard, registration.id);
     let mut pause = DownloadPause::default();
     while registration.pending(name).is_some()
         && wait_for_question(group, &source.room, false).await
