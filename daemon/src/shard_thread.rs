@@ -52,6 +52,7 @@ use crate::limits::{
     HELPER_THREADS_EPOLL, HELPER_THREADS_RING, RING_ENTRIES_LARGE, RING_ENTRIES_SMALL,
     STOP_DRAIN_TIMEOUT,
 };
+use crate::service_manager::start_progress::ShardProgress;
 
 /// What a shard's thread needs at start.
 #[derive(Debug)]
@@ -74,6 +75,8 @@ pub(crate) struct ShardStart {
     pub abilities: Abilities,
     /// When the process started; the clocks of all shards count from here.
     pub started: Instant,
+    /// Where it publishes its progress until it is open.
+    pub progress: Arc<ShardProgress>,
     /// Gets one answer: whether the shard is open, and which way it reaches files.
     pub opened: Sender<Result<FileDriver, NotOpened>>,
 }
@@ -186,7 +189,9 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
     shard.install(services(&shard));
     task::spawn(run_inbox(Rc::clone(&shard), start.receiver, bell));
     task::spawn(node::shard::wake_ups::run(Rc::clone(&shard)));
+    task::spawn(Arc::clone(&start.progress).publish(Rc::clone(&shard)));
     ShardState::open(&shard).await?;
+    start.progress.handle_opened();
     Ok(shard)
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Every function does nothing unless `NOTIFY_SOCKET` is set. The protocol is sd_notify(3).
 
+pub(crate) mod start_progress;
 pub(crate) mod watchdog;
 
 use std::ffi::{OsStr, OsString};
@@ -90,7 +91,7 @@ pub(crate) fn report_interval() -> Duration {
 }
 
 /// Reports a running recovery, so that no timeout interrupts it: it would begin again.
-pub(crate) fn recovering(elapsed: Duration) {
+fn recovering(elapsed: Duration) {
     starting(&format!("Recovering the logs ({} s)", elapsed.as_secs()));
 }
 

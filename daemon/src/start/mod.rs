@@ -63,6 +63,7 @@ use self::reload::{ConfigFiles, Reloader};
 use self::site_settings::SiteSettings;
 use crate::acceptor;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
+use crate::service_manager::start_progress::{ShardProgress, StartProgress};
 use crate::service_manager::{self, StatusLine, watchdog};
 use crate::shard_thread::{self, ShardStart};
 
@@ -321,8 +322,10 @@ fn start_shards(
 ) -> Result<FileDriver, NotStarted> {
     let (opened, results) = mpsc::channel();
     let sizes = &prepared.sizes;
-    let shards = ends.len();
+    let (shards, mut published) = (ends.len(), Vec::new());
     for (ShardEnds { id, receiver, bell }, place) in ends.into_iter().zip(&prepared.places) {
+        let progress = Arc::new(ShardProgress::default());
+        published.push(Arc::clone(&progress));
         shard_thread::start(ShardStart {
             id,
             process: Arc::clone(process),
@@ -333,20 +336,24 @@ fn start_shards(
             data_directory: prepared.data.root().to_owned(),
             abilities: prepared.abilities,
             started,
+            progress,
             opened: opened.clone(),
         })
         .map_err(failure("failed to start the shards"))?;
     }
     let (mut driver, mut admin) = (FileDriver::Ring, None);
+    let mut progress = StartProgress::begin(published, started);
     let mut on_pause = || {
-        if let Some(reason) = reason_to_wait(process)
+        let reason = reason_to_wait(process);
+        progress.report(reason.is_some());
+        if let Some(reason) = reason
             && let Some(admin) = admin.get_or_insert_with(|| serve_during_repair(prepared))
         {
             admin.set_reason(reason);
         }
     };
     for _ in 0..shards {
-        driver = wait_for_one(&results, signals, started, &mut on_pause).map_err(|not_opened| {
+        driver = wait_for_one(&results, signals, &mut on_pause).map_err(|not_opened| {
             if not_opened.is_corrupt {
                 membership::restart_for_rebuild(&process.identity, &not_opened.line);
             }
@@ -382,15 +389,9 @@ fn reason_to_wait(process: &Process) -> Option<String> {
 fn wait_for_one(
     results: &mpsc::Receiver<Result<FileDriver, NotOpened>>,
     signals: &StopSignals,
-    started: Instant,
     on_pause: &mut impl FnMut(),
 ) -> Result<FileDriver, NotOpened> {
-    let mut next_report = Instant::now();
     loop {
-        if Instant::now() >= next_report {
-            service_manager::recovering(started.elapsed());
-            next_report = Instant::now() + service_manager::report_interval();
-        }
         match results.recv_timeout(START_SIGNAL_PAUSE) {
             Ok(result) => return result,
             Err(RecvTimeoutError::Timeout) => {

@@ -259,7 +259,7 @@ impl ShardState {
     }
 
     /// Whether all that the first catalog places here is open.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.opening.is_taken()
     }
 
