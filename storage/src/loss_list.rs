@@ -13,7 +13,8 @@ use crate::limits::LOST_RANGES_MAX;
 pub(crate) struct LossList {
     /// Total uptime of the shard at the latest loss.
     pub(crate) latest_ms: i64,
-    /// Lost offsets. Merging ranges at the limit does not raise it.
+    /// Lost offsets, or an estimate of the records in those that were skipped as a precaution.
+    /// Merging ranges at the limit does not raise it.
     pub(crate) count: u64,
     /// Ascending; no two overlap or touch.
     pub(crate) ranges: Vec<Range<i64>>,

@@ -8,7 +8,9 @@
 //! 4. a resend of any persisted batch among the last five that the log's producer sent is known;
 //! 5. the log takes appends in a new term, and rules 1 to 4 hold again after a second crash;
 //! 6. a log with `flush.messages` above 1 may have lost records that were acknowledged, but fewer
-//!    than that, and only from its end.
+//!    than that, and only from its end;
+//! 7. rules 1 to 4 also hold after a start without any free block or inode, which keeps every index
+//!    and can commit. Once there is space, the same run takes appends.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -27,8 +29,8 @@ use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
 use storage::disk::Clock;
 use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
-    Urgency,
+    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OnCorruption, Options, PartitionLog,
+    SideKind, Urgency,
 };
 use tests::sim::disk::{LOSSES, Loss, SimDisk};
 use tests::sim::executor::Executor;
@@ -164,9 +166,9 @@ fn unchanging(batch: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&batch[16..])
 }
 
-async fn open(disk: SimDisk, clock: Executor, oracle: Rc<Oracle>, seed: u64) -> SimEngine {
+async fn open(disk: SimDisk, clock: Executor, oracle: Rc<Oracle>, options: Options) -> SimEngine {
     let events: Rc<dyn LogEvents> = oracle.clone();
-    let opened = Engine::open(disk, clock.clone(), options(seed), events)
+    let opened = Engine::open(disk, clock.clone(), options, events)
         .await
         .expect("recovery succeeds");
     for log in &opened.logs {
@@ -359,7 +361,7 @@ fn live(
         story.to_owned(),
     );
     let finished = executor.block_on(async move {
-        let engine = open(handle, clock.clone(), known.clone(), seed).await;
+        let engine = open(handle, clock.clone(), known.clone(), options(seed)).await;
         check(engine.clone(), known.clone(), told).await;
         script(engine.clone(), clock, known, term, seed).await;
         engine.shutdown().await.expect("stops cleanly");
@@ -375,6 +377,45 @@ fn live(
     let failures = oracle.failures.borrow();
     assert!(failures.is_empty(), "{story}: {failures:?}");
     disk
+}
+
+/// Starts on what a crash has left of `disk`, after another program has taken all free space.
+fn start_without_space(disk: &SimDisk, loss: Loss, known: &Oracle, seed: u64, story: &str) {
+    let executor = Executor::new(seed);
+    let disk = disk.after_crash(loss, &executor);
+    let paths = disk.paths();
+    let is_ring = |path: &String| {
+        path.ends_with(".journal") && disk.contents(path).is_some_and(|bytes| !bytes.is_empty())
+    };
+    if !paths.iter().any(is_ring) {
+        // The very first start cannot do without a journal.
+        return;
+    }
+    let oracle = Rc::new(Oracle {
+        known: known.known.clone(),
+        ..Oracle::default()
+    });
+    let (clock, story) = (executor.clone(), format!("{story}, without space"));
+    let (events, description) = (oracle.clone(), story.clone());
+    let finished = executor.block_on(async move {
+        let mut options = options(seed);
+        if disk.paths().len().is_multiple_of(2) == (loss == Loss::Torn) {
+            (options.on_corruption, options.keeps_head) = (OnCorruption::Continue, true);
+        }
+        disk.set_exhausted(true);
+        let engine = open(disk.clone(), clock.clone(), events.clone(), options).await;
+        for index in paths.iter().filter(|path| path.ends_with("index")) {
+            assert!(disk.contents(index).is_some(), "{story}: {index} is gone");
+        }
+        check(engine.clone(), events.clone(), story).await;
+        engine.journal_cursor(b"k", b"v").await.expect("commits");
+        disk.set_exhausted(false);
+        script(engine.clone(), clock, events, 2, seed).await;
+        engine.shutdown().await.expect("stops cleanly");
+    });
+    assert!(finished.is_some(), "{description}: stalled");
+    let failures = oracle.failures.borrow();
+    assert!(failures.is_empty(), "{description}: {failures:?}");
 }
 
 /// How many operations the script takes when nothing happens.
@@ -393,10 +434,11 @@ fn crash_and_recover(seed: u64, at: u64, loss: Loss) -> i64 {
     let executor = Executor::new(seed);
     let disk = SimDisk::new(seed, &executor, 512);
     disk.crash_at(at);
-    let disk = live(disk, &executor, &oracle, 1, seed, &story);
+    let crashed = live(disk, &executor, &oracle, 1, seed, &story);
     // The second life crashes too, somewhere between its recovery and its last append.
     let again = Executor::new(seed + 1);
-    let disk = disk.after_crash(loss, &again);
+    let disk = crashed.after_crash(loss, &again);
+    start_without_space(&crashed, loss, &oracle, seed + 1, &story);
     disk.crash_at(1 + (at * 7 + seed) % 90);
     let story = format!("{story}, second life");
     let disk = live(disk, &again, &oracle, 2, seed + 1, &story);

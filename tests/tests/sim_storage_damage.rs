@@ -7,6 +7,8 @@
 //! 3. `[large loss]` no more is lost than the damage has touched;
 //! 4. `[reuse]` no offset that anyone has seen gets another record.
 //!
+//! The same holds if the disk has no free block or inode at the start.
+//!
 //! `DAMAGE_SEEDS=100..5000` chooses other seeds.
 #![allow(
     clippy::unwrap_used,
@@ -327,6 +329,7 @@ impl World {
         for partition in self.partitions() {
             self.check(&engine, partition).await;
         }
+        disk.set_exhausted(false);
         let created = self.next_partition.replace(self.next_partition.get() + 1);
         for partition in self.partitions().into_iter().chain([created]) {
             self.lead(&engine, partition);
@@ -344,6 +347,24 @@ impl World {
             Ending::IdleKill => self.become_idle(&clock).await,
             Ending::Kill | Ending::PowerCut => {}
         }
+    }
+
+    /// A run without any free space, which reads all logs and begins a term in each.
+    async fn run_without_space(self: Rc<Self>, disk: SimDisk, clock: Executor) {
+        let (world, timer) = (self.clone(), clock.clone());
+        clock.spawn(async move {
+            timer.sleep(RUN_TIME_MAX).await;
+            world.fail("[liveness] the run without space does not end");
+        });
+        disk.set_exhausted(true);
+        let engine = self.open(&disk, &clock).await;
+        for partition in self.partitions() {
+            self.check(&engine, partition).await;
+            self.lead(&engine, partition);
+        }
+        self.require(engine.journal_cursor(b"k", b"v").await);
+        let pause_ms = [0, 2_000][self.below(2)];
+        clock.sleep(Duration::from_millis(pause_ms)).await;
     }
 
     /// Damages one file.
@@ -436,6 +457,10 @@ fn options() -> Options {
 }
 
 fn simulate(seed: u64, options: Options) {
+    simulate_with(seed, options, false);
+}
+
+fn simulate_with(seed: u64, options: Options, fills_disk: bool) {
     let world = Rc::new(World {
         options,
         random: RefCell::new(Random::new(seed, 1)),
@@ -471,7 +496,17 @@ fn simulate(seed: u64, options: Options) {
         );
         (disk, executor) = restart(disk, executor, ending == Ending::PowerCut);
         world.damage(&disk, ending);
-        if world.below(3) == 0 {
+        if fills_disk {
+            for _ in 0..world.below(3) {
+                world.history.borrow_mut().push_str(", then a full disk");
+                let run = world
+                    .clone()
+                    .run_without_space(disk.clone(), executor.clone());
+                world.require(executor.block_on(run).ok_or("stalled"));
+                (disk, executor) = restart(disk, executor, world.below(2) == 0);
+            }
+            disk.set_exhausted(world.below(2) == 0);
+        } else if world.below(3) == 0 {
             world
                 .history
                 .borrow_mut()
@@ -488,6 +523,14 @@ fn simulate(seed: u64, options: Options) {
 fn a_single_node_continues_after_damage_and_reports_what_it_has_lost() {
     let mut failed = Vec::from_iter(test_seeds::choose("DAMAGE_SEEDS", 0..60, 2000));
     failed.retain(|seed| std::panic::catch_unwind(|| simulate(*seed, options())).is_err());
+    assert!(failed.is_empty(), "seeds {failed:?}");
+}
+
+#[test]
+fn it_also_continues_on_a_full_disk() {
+    let mut failed = Vec::from_iter(test_seeds::choose("DAMAGE_SEEDS", 0..40, 2000));
+    let simulate = |seed: u64| simulate_with(seed, options(), true);
+    failed.retain(|seed| std::panic::catch_unwind(|| simulate(*seed)).is_err());
     assert!(failed.is_empty(), "seeds {failed:?}");
 }
 

@@ -97,8 +97,10 @@ fn damage_facts(shard: &Shard) -> Damage {
         let offsets = crate::loss_metrics::describe(&one.ranges);
         format!("{}/{} at offset {offsets}", one.topic, one.partition)
     });
+    let lost_offsets = (losses.iter()).fold(0, |sum, one| one.count.saturating_add(sum));
     Damage {
-        lost_offsets: (losses.iter()).fold(0, |sum, one| one.count.saturating_add(sum)),
+        // Skipped offsets are a loss even if their records are estimated as none.
+        lost_offsets: lost_offsets.max((!losses.is_empty()).into()),
         partitions: losses.len() as u64,
         recent: recent.collect(),
         repairs: shard.state().engine().repair_count(),

@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use cluster::controller::encode_change;
-use kafka_lite::catalog::METADATA_TOPIC;
+use kafka_lite::catalog::{METADATA_TOPIC, is_internal};
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use runtime::task;
 use storage::{AppendError, DiskError, Engine, Entry, LogConfig, LogEvents, Options, SideKind};
 use tier::restore::{Restored, RestoredLog};
 
+use crate::losses::{Cause, Certainty, Loss, LostFrom, Recipient};
 use crate::partition::Log;
 use crate::route::CONTROLLER_KEY;
 
@@ -72,8 +73,22 @@ pub fn write_logs(
             engine.journal_hard_state(log.slot(), restored.term, None);
             fill(&log, wanted, restored.term).await?;
         }
+        for log in restored.logs.iter().filter(|log| !is_internal(&log.topic)) {
+            engine.add_unlisted_loss(&loss_of_old_disk(log));
+        }
         Ok(engine.shutdown().await?)
     })
+}
+
+/// The records after the last upload. Only the old disk knew their number.
+fn loss_of_old_disk(log: &RestoredLog) -> Loss {
+    let source = LostFrom {
+        key: log.key,
+        topic: log.topic.clone(),
+    };
+    let start = log.local_start();
+    let loss = Loss::new(source, Recipient::all(), start..start, Cause::Recovery);
+    loss.with_certainty(Certainty::Possible)
 }
 
 async fn fill(log: &Log, wanted: &RestoredLog, term: u32) -> Result<(), Failure> {

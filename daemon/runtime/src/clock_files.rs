@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use crate::io::blocking::sync_directory;
+use crate::io::blocking::{reserve_own_pages, sync_directory};
 
 /// The name of the first copy.
 pub const FIRST: &str = "sluice.clock";
@@ -55,6 +55,9 @@ fn overwrite(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         options.write(true).create(true).truncate(false),
     )?;
     let is_new = file.metadata()?.len() == 0;
+    if is_new {
+        reserve_own_pages(&file, bytes.len() as u64);
+    }
     // The start of a short write is valid by itself, so it is flushed too.
     let written = file.write_all_at(bytes, 0);
     file.sync_data()?;

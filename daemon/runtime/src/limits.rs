@@ -55,4 +55,11 @@ pub const READ_RETRY_TIME: Duration = Duration::from_secs(10);
 pub const READ_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The flash page that the estimate of wear assumes. A flush programs at least one.
-pub const FLASH_PAGE_BYTES: u64 = 16 * 1024;
+pub const FLASH_PAGE_BYTES: u64 = storage::limits::FLASH_PAGE_BYTES;
+
+/// A file with a second copy reserves a multiple of this many bytes. ext4 packs files of up to
+/// 64 KiB one after the other, and aligns larger ones.
+pub const OWN_PAGES_UNIT_BYTES: u64 = 128 * 1024;
+
+/// Pause before an operation is repeated that io_uring has completed with `EAGAIN`.
+pub const RING_RETRY_INTERVAL: Duration = Duration::from_millis(1);

@@ -1,4 +1,5 @@
-//! `shards=auto` follows the measured disk, once the data directory is locked.
+//! `shards=auto` follows the measured disk, once the data directory is locked. A full disk keeps
+//! its number of shards.
 //!
 //! Invariants        1. a measurement never takes shards from an existing directory: with fewer,
 //!                      its partitions might not fit.
@@ -12,6 +13,7 @@ use config::{Config, memory};
 use runtime::io::device::Device;
 use runtime::io::probe;
 use runtime::sys::process;
+use rustix::fs::statvfs;
 use tracing::{info, warn};
 
 use super::prepare::Sizes;
@@ -19,6 +21,11 @@ use super::prepare::Sizes;
 /// A disk is slow if a durable write of 256 KiB takes this long. An SD card needs 15 to 30 ms,
 /// a gateway's eMMC about 8 ms, and an SSD 1 or 2 ms.
 const SLOW_WRITE_TIME: Duration = Duration::from_millis(4);
+
+/// Free bytes and free inodes for each shard below which logs are not moved between shards. A new
+/// shard needs a file of its journal, and a few small ones.
+const SHARD_BYTES_MIN: u64 = 8 << 20;
+const SHARD_INODES_MIN: u64 = 16;
 
 /// How many shards the last start of a data directory had.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +60,28 @@ pub(super) fn revise_shards(config: &Config, root: &Path, device: Device, sizes:
     }
 }
 
+/// Leaves a change of the number of shards to a later start if the disk has no space for it.
+pub(super) fn keep_shards_if_full(config: &Config, root: &Path, sizes: &mut Sizes) {
+    let stored = journal_count(root);
+    // A change that has been decided must be completed.
+    if stored == 0 || stored == sizes.shards || root.join("journal/redistribution").exists() {
+        return;
+    }
+    let shards = u64::from(sizes.shards);
+    let is_full = statvfs(root).is_ok_and(|disk| {
+        disk.f_bavail.saturating_mul(disk.f_frsize) < SHARD_BYTES_MIN * shards
+            || disk.f_files > 0 && disk.f_favail < SHARD_INODES_MIN * shards
+    });
+    if is_full && check_memory(config, sizes.memory_bytes, stored).is_ok() {
+        warn!(
+            shards = stored,
+            "the disk is full, so the number of shards changes only at a start with free space"
+        );
+        sizes.shards = stored;
+        super::tune_allocator_for(stored);
+    }
+}
+
 /// `is_slow` measures the disk, and gives `None` if that fails.
 fn has_one_shard(stored: Stored, is_card: bool, is_slow: impl FnOnce() -> Option<bool>) -> bool {
     match stored {
@@ -64,17 +93,24 @@ fn has_one_shard(stored: Stored, is_card: bool, is_slow: impl FnOnce() -> Option
 }
 
 fn stored_shards(root: &Path) -> Stored {
-    let has_journal = |directory: &str| {
-        let entries = root.join(directory).read_dir();
-        entries.is_ok_and(|mut entries| entries.next().is_some())
-    };
-    if has_journal("journal/shard-001") {
-        Stored::Several
-    } else if has_journal("journal/shard-000") {
-        Stored::One
-    } else {
-        Stored::Nothing
+    match journal_count(root) {
+        0 => Stored::Nothing,
+        1 => Stored::One,
+        _ => Stored::Several,
     }
+}
+
+fn journal_count(root: &Path) -> u16 {
+    let has_journal = |shard: &u16| {
+        let entries = root.join(format!("journal/shard-{shard:03}")).read_dir();
+        let mut names = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.file_name());
+        names.any(|name| name == "checkpoint" || name.to_string_lossy().ends_with(".journal"))
+    };
+    (0..u16::MAX).find(|shard| !has_journal(shard)).unwrap_or(0)
 }
 
 fn measure(root: &Path) -> Option<bool> {

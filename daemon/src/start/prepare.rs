@@ -125,10 +125,12 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     choose_by_device(&mut config, device);
     let flash = find_flash(&config, data.root(), disk_bytes);
     disk_speed::revise_shards(&config, data.root(), device, &mut sizes);
+    disk_speed::keep_shards_if_full(&config, data.root(), &mut sizes);
     let places = super::layout::prepare(&config, &sizes, is_memory_locked);
     warn_if_volatile(&config);
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
+    data.separate_copies();
     resolver.store_in(data.root());
     Ok(Prepared {
         config,

@@ -21,13 +21,10 @@ const READ: OpenMode = OpenMode {
     durable: false,
     direct: false,
 };
-const WRITE: OpenMode = OpenMode {
-    write: true,
-    ..READ
-};
 const CREATE: OpenMode = OpenMode {
     create: true,
-    ..WRITE
+    write: true,
+    ..READ
 };
 
 /// Reads the intact batches of a file. A missing file has none.
@@ -132,8 +129,15 @@ impl<'a, D: Disk> Replacement<'a, D> {
         })
     }
 
+    /// See [`Disk::reserve_own_pages`]. It precedes the first append.
+    pub(crate) async fn reserve_own_pages(&self) {
+        self.disk.reserve_own_pages(&self.file, 0).await;
+    }
+
     pub(crate) async fn append(&mut self, batch: &[u8]) -> Result<(), DiskError> {
-        write(self.disk, &self.file, self.length, batch).await?;
+        let mut buffer = AlignedBuffer::with_capacity(batch.len());
+        buffer.extend_from_slice(batch);
+        self.disk.write(&self.file, self.length, buffer).await.0?;
         self.length += batch.len() as u64;
         Ok(())
     }
@@ -146,29 +150,6 @@ impl<'a, D: Disk> Replacement<'a, D> {
             .await?;
         Ok(self.length)
     }
-}
-
-/// Writes into an existing file, durably.
-pub(crate) async fn write_at(
-    disk: &impl Disk,
-    path: &str,
-    position: u64,
-    batch: &[u8],
-) -> Result<(), DiskError> {
-    let file = disk.open(path, WRITE).await?;
-    write(disk, &file, position, batch).await?;
-    disk.sync(&file).await
-}
-
-async fn write<D: Disk>(
-    disk: &D,
-    file: &D::File,
-    position: u64,
-    bytes: &[u8],
-) -> Result<(), DiskError> {
-    let mut buffer = AlignedBuffer::with_capacity(bytes.len());
-    buffer.extend_from_slice(bytes);
-    disk.write(file, position, buffer).await.0
 }
 
 /// Removes a file that may be missing.

@@ -326,6 +326,7 @@ pub(crate) async fn write_new<D: Disk>(
         direct: false,
     };
     let file = disk.open(path, mode).await?;
+    disk.reserve_own_pages(&file, buffer.len() as u64).await;
     let (written, buffer) = disk.write(&file, 0, buffer).await;
     written?;
     disk.sync(&file).await?;

@@ -10,7 +10,7 @@ use crate::checkpoint::{
     CheckpointError, Framed, decode_file, encode_file, read_framed, read_whole, temporary_path,
     write_framed, write_new,
 };
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, OVERWRITE_MODE, Resize, overwrite};
 use crate::error::Corrupt;
 use crate::options::{OnCorruption, Options};
 use crate::segment::remove_if_there;
@@ -137,20 +137,33 @@ impl<'a, D: Disk> FilePair<'a, D> {
 }
 
 impl Restore {
-    /// Replaces the file that differs, and returns its damage. A full disk is left with one file.
+    /// Replaces the file that differs, and returns its damage. On a full disk it is overwritten in
+    /// place, or else removed.
     pub async fn apply<D: Disk>(self, disk: &D) -> Result<Option<Corrupt>, DiskError> {
         if self.damage.is_some()
             && let Ok(Some(bytes)) = read_whole(disk, &self.path).await
         {
             crate::lost::keep_aside(disk, &self.path, 0, &bytes).await;
         }
-        remove_if_there(disk, &self.path).await?;
         let mut buffer = AlignedBuffer::with_capacity(self.bytes.len());
         buffer.extend_from_slice(&self.bytes);
         match replace(disk, &self.path, buffer).await {
-            Ok(()) | Err(DiskError::Full { .. }) => Ok(self.damage),
-            Err(error) => Err(error),
+            Ok(()) => {}
+            Err(DiskError::Full { .. }) => {
+                if self.apply_in_place(disk).await.is_err() {
+                    remove_if_there(disk, &self.path).await?;
+                }
+            }
+            Err(error) => return Err(error),
         }
+        Ok(self.damage)
+    }
+
+    async fn apply_in_place<D: Disk>(&self, disk: &D) -> Result<(), DiskError> {
+        let file = disk.open(&self.path, OVERWRITE_MODE).await?;
+        let length = Resize::SetLength(self.bytes.len() as u64);
+        disk.resize(&file, length).await?;
+        overwrite(disk, &self.path, 0, &self.bytes).await
     }
 }
 

@@ -211,6 +211,12 @@ pub trait Disk: Clone + 'static {
     fn resize(&self, file: &Self::File, how: Resize)
     -> impl Future<Output = Result<(), DiskError>>;
 
+    /// Places the first `bytes` of an empty file in flash pages that no other file has, as far as
+    /// free space and the file system permit. Its length does not change. Does nothing by default.
+    fn reserve_own_pages(&self, _file: &Self::File, _bytes: u64) -> impl Future<Output = ()> {
+        std::future::ready(())
+    }
+
     /// Renames a file or directory over an existing one.
     fn rename(&self, from: &str, to: &str) -> impl Future<Output = Result<(), DiskError>>;
 
@@ -220,6 +226,28 @@ pub trait Disk: Clone + 'static {
     /// Lists a directory in the order of names; a missing directory is empty.
     fn list(&self, directory: &str)
     -> impl Future<Output = Result<Vec<DirectoryEntry>, DiskError>>;
+}
+
+/// How an existing file is opened to overwrite it through the page cache.
+pub const OVERWRITE_MODE: OpenMode = OpenMode {
+    create: false,
+    write: true,
+    durable: false,
+    direct: false,
+};
+
+/// Writes `bytes` into an existing file, durably. Within the file's blocks it needs no free space.
+pub async fn overwrite<D: Disk>(
+    disk: &D,
+    path: &str,
+    position: u64,
+    bytes: &[u8],
+) -> Result<(), DiskError> {
+    let file = disk.open(path, OVERWRITE_MODE).await?;
+    let mut buffer = AlignedBuffer::with_capacity(bytes.len());
+    buffer.extend_from_slice(bytes);
+    disk.write(&file, position, buffer).await.0?;
+    disk.sync(&file).await
 }
 
 /// Time for the engine: monotonic, and a pause.

@@ -388,6 +388,9 @@ pub const HEAD_BYTES_PER_INTERVAL: usize = 4096;
 /// seconds, which this covers at 2,000 records per second.
 pub const UNRECORDED_OFFSETS: i64 = 65_536;
 
+/// The unit in which flash is written and lost, in bytes.
+pub const FLASH_PAGE_BYTES: u64 = 16 * 1024;
+
 /// Offsets that a log skips at most for damage of unknown content: one for each byte of the largest
 /// ring, and well within what one segment can span.
 pub const UNCERTAIN_OFFSETS_MAX: i64 = 1 << 28;

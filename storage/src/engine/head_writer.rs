@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::Checkpoint;
-use crate::disk::{Clock, Disk, DiskError, OpenMode, Operation};
+use crate::disk::{Clock, Disk, DiskError, OVERWRITE_MODE, OpenMode, Operation, Resize, overwrite};
 use crate::engine::{Engine, EngineState};
 use crate::journal::head::{CheckpointId, Head, LogEnd, LogSummary, Summary, head_path};
 use crate::limits;
@@ -133,11 +133,10 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         })?;
         // After a failure the file is gone from here, and the next attempt makes a new one.
         let Some(file) = self.head.file.take() else {
-            let temporary = format!("{}.tmp", path());
-            let file = self.disk.open(&temporary, HEAD_MODE).await?;
-            self.disk.write(&file, 0, buffer).await.0?;
-            self.disk.sync(&file).await?;
-            self.disk.rename(&temporary, &path()).await?;
+            let file = match self.replace_head(&path(), buffer.as_slice()).await {
+                Err(DiskError::Full { .. }) => self.overwrite_head(&path(), buffer).await?,
+                file => file?,
+            };
             self.head.keep(file, head, None);
             return Ok(());
         };
@@ -155,6 +154,27 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
         self.head.keep(file, head, Some(buffer));
         Ok(())
+    }
+
+    async fn replace_head(&self, path: &str, bytes: &[u8]) -> Result<D::File, DiskError> {
+        let temporary = format!("{path}.tmp");
+        let file = self.disk.open(&temporary, HEAD_MODE).await?;
+        overwrite(&self.disk, &temporary, 0, bytes).await?;
+        self.disk.rename(&temporary, path).await?;
+        Ok(file)
+    }
+
+    /// Continues the file of the previous run, on a disk that has no space for a new one.
+    async fn overwrite_head(&self, path: &str, bytes: AlignedBuffer) -> Result<D::File, DiskError> {
+        let file = self.disk.open(path, OVERWRITE_MODE).await?;
+        if bytes.len() > limits::SEGMENT_BLOCK_BYTES as usize {
+            // A write that needs another block could fail halfway, and corrupt the head.
+            let length = Resize::Reserve(bytes.len() as u64);
+            self.disk.resize(&file, length).await?;
+        }
+        self.disk.write(&file, 0, bytes).await.0?;
+        self.disk.sync(&file).await?;
+        Ok(file)
     }
 
     /// A checkpoint is durable, and takes over what the head said about logs.

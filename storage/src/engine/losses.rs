@@ -30,7 +30,7 @@ pub struct LogLosses {
     pub topic: Rc<str>,
     /// Partition number.
     pub partition: i32,
-    /// Number of lost offsets.
+    /// Number of lost offsets. Those skipped as a precaution count as their estimated records.
     pub count: u64,
     /// Ranges that include them all, ascending.
     pub ranges: Vec<Range<i64>>,
@@ -60,16 +60,20 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         LossList::decode(cursors.get(&name_of(key)).map_or(&[], Vec::as_slice))
     }
 
-    /// Adds offsets to the log's list, which the next journal commit stores.
+    /// Adds offsets to the log's list, which the next journal commit stores. `estimate` is the
+    /// number of records in offsets that are only skipped as a precaution.
     pub(crate) fn record_loss(
         &self,
         log: &Log<D>,
         offsets: Range<i64>,
-        certainty: Certainty,
+        estimate: Option<u64>,
         damage: &Corrupt,
     ) {
+        let certainty = estimate.map_or(Certainty::Lost, |_| Certainty::Possible);
         let mut list = self.loss_list(log.key);
+        let count_max = list.count.saturating_add(estimate.unwrap_or(u64::MAX));
         if list.add(offsets.clone(), self.producer_now_ms()) {
+            list.count = list.count.min(count_max);
             tracing::error!(
                 topic = %log.name, partition = log.key.partition,
                 first_offset = offsets.start, last_offset = offsets.end - 1, %damage,
@@ -80,12 +84,17 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
                 key: log.key,
                 topic: log.name.to_string(),
             };
-            let loss = Loss::new(source, Recipient::all(), offsets, Cause::Damage);
-            if let Some(name) = unlisted_name(&loss.with_certainty(certainty)) {
-                self.queue_cursor(&name, &[1]);
-                self.damage.unlisted.notify();
-            }
+            let mut loss = Loss::new(source, Recipient::all(), offsets, Cause::Damage);
+            loss.records = loss.records.min(estimate.unwrap_or(u64::MAX));
+            self.add_unlisted_loss(&loss.with_certainty(certainty));
             self.queue_cursor(&name_of(log.key), &list.encode());
+        }
+    }
+
+    fn add_unlisted_loss(&self, loss: &Loss) {
+        if let Some(name) = unlisted_name(loss) {
+            self.queue_cursor(&name, &[1]);
+            self.damage.unlisted.notify();
         }
     }
 
@@ -95,7 +104,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
     }
 
     pub(crate) fn clear_losses(&self, key: LogKey) {
-        if self.loss_list(key).count > 0 {
+        if !self.loss_list(key).ranges.is_empty() {
             self.queue_cursor(&name_of(key), &[]);
         }
     }
@@ -145,6 +154,11 @@ impl<D: Disk, C: Clock> Engine<D, C> {
         }
     }
 
+    /// Stores a loss that [`Self::wait_for_unlisted_losses`] returns, also in a later run.
+    pub fn add_unlisted_loss(&self, loss: &Loss) {
+        self.shared.add_unlisted_loss(loss);
+    }
+
     /// The site's list has stored these losses.
     pub fn handle_losses_listed(&self, losses: &[Loss]) {
         for name in losses.iter().filter_map(unlisted_name) {
@@ -176,7 +190,6 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Adds to [`Self::lost_ranges`], and logs what is new. The next journal commit stores it.
     pub fn record_loss(&self, offsets: Range<i64>, damage: &Corrupt) {
-        self.shared
-            .record_loss(&self.log, offsets, Certainty::Lost, damage);
+        self.shared.record_loss(&self.log, offsets, None, damage);
     }
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::producer::SnapshotError;
-use kafka_lite::record_batch::ControlRecord;
+use kafka_lite::record_batch::{BatchHeader, ControlRecord};
 
 use crate::checkpoint::{LogCheckpoint, checkpoint_path};
 use crate::disk::{Clock, Disk, DiskError};
@@ -21,7 +21,6 @@ use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::journal::format::JournalEntry;
 use crate::limits;
-use crate::losses::Certainty;
 use crate::notify::run_all;
 use crate::partition::UNREACHABLE_MARK;
 use crate::partition::append_buffer::counted_bytes;
@@ -63,12 +62,14 @@ pub(super) async fn build_logs<D: Disk, C: Clock>(
     });
     run_all(scans, limits::RECOVERY_WIDTH).await;
     let (mut logs, mut with_remnants) = (Vec::with_capacity(replayed.len()), Vec::new());
-    for (log, segments) in replayed.into_iter().zip(found.into_inner()) {
+    for (mut log, segments) in replayed.into_iter().zip(found.into_inner()) {
         if let Some(segments) = segments {
             let mut segments = segments?;
             let known_end = log.seen_end.max(log.marked_end_offset);
             let survived = segments.survived.take();
-            let lost_offsets = std::mem::take(&mut segments.producers.lost_offsets);
+            let mut lost_offsets = std::mem::take(&mut segments.producers.lost_offsets);
+            lost_offsets.extend(journal_placeholders(shared, &mut log, &segments));
+            let uncertain_records = segments.uncertain_records;
             let unchecked = shared.unchecked_bytes.get() + segments.scanned_bytes;
             shared.unchecked_bytes.set(unchecked);
             let has_remnants = segments.has_remnants;
@@ -76,7 +77,7 @@ pub(super) async fn build_logs<D: Disk, C: Clock>(
             report_damage(
                 shared,
                 &log,
-                (lost_offsets, known_end),
+                (lost_offsets, known_end, uncertain_records),
                 (replay.lost_commits.as_ref(), survived),
             );
             if has_remnants && shared.suspicion_of(log.key).is_some() {
@@ -119,12 +120,42 @@ async fn remove_obsolete<D: Disk>(disk: &D, replay: &Replay) -> Result<(), DiskE
     Ok(())
 }
 
+/// Appends the placeholders that no segment had space for to the journal, and lets them continue
+/// the log like its other batches. Returns their offsets.
+fn journal_placeholders<D: Disk, C: Clock>(
+    shared: &EngineState<D, C>,
+    log: &mut ReplayedLog,
+    found: &FoundSegments<D>,
+) -> Vec<Range<i64>> {
+    let mut offsets = Vec::new();
+    for bytes in &found.unwritten_placeholders {
+        let Ok(header) = BatchHeader::decode(bytes) else {
+            unreachable!("a placeholder is a valid batch");
+        };
+        let entry = JournalEntry::Append {
+            first_index: found.side.index_of_offset(header.base_offset),
+            batches: bytes,
+        };
+        shared.journal.end_append();
+        let _refused = shared.journal.add(log.checkpoint.slot, &entry, None, true);
+        let candidate = Candidate {
+            header,
+            // Not the commit of that entry, which the engine of a salvage never writes.
+            commit: shared.replay_from.get(),
+            bytes: bytes.clone(),
+        };
+        log.candidates.insert(header.base_offset, candidate);
+        offsets.push(header.base_offset..header.next_offset());
+    }
+    offsets
+}
+
 /// Records the placeholders in a log's tail, also those of an earlier start that crashed before it
 /// had stored its list. Damage in the tail that has left none counts as repaired.
 fn report_damage<D: Disk, C: Clock>(
     shared: &EngineState<D, C>,
     log: &Log<D>,
-    (lost_offsets, known_end): (Vec<Range<i64>>, i64),
+    (lost_offsets, known_end, mut uncertain_records): (Vec<Range<i64>>, i64, u64),
     (lost_commits, survived): (Option<&Corrupt>, Option<Corrupt>),
 ) {
     if lost_offsets.is_empty() {
@@ -152,13 +183,13 @@ fn report_damage<D: Disk, C: Clock>(
     let assigned_end = known_end.max(records_end);
     for offsets in lost_offsets {
         let (first, end) = (offsets.start.max(start), offsets.end);
-        shared.record_loss(log, first..end.min(assigned_end), Certainty::Lost, &damage);
-        shared.record_loss(
-            log,
-            first.max(assigned_end)..end,
-            Certainty::Possible,
-            &damage,
-        );
+        shared.record_loss(log, first..end.min(assigned_end), None, &damage);
+        let skipped = first.max(assigned_end)..end;
+        if !skipped.is_empty() {
+            let records = uncertain_records.min(skipped.end.abs_diff(skipped.start));
+            uncertain_records -= records;
+            shared.record_loss(log, skipped, Some(records), &damage);
+        }
     }
 }
 

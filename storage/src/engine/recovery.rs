@@ -10,26 +10,30 @@
 use std::rc::Rc;
 
 use crate::checkpoint::{Checkpoint, checkpoint_path};
-use crate::disk::{Clock, Disk, DiskError};
+use crate::disk::{Clock, Disk, DiskError, Shortage};
 use crate::engine::recovered_logs::build_logs;
 use crate::engine::redistribute::restore_layout;
 use crate::engine::replay::Replay;
-use crate::engine::salvage::{Salvaged, correct_bits, salvage};
+use crate::engine::salvage::{
+    Salvaged, correct_bits, require_no_halted_log, salvage, salvage_in_memory,
+};
 use crate::engine::suspicion::Loss;
 use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
 use crate::error::Corrupt;
-use crate::errors::OpenError;
+use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
 use crate::journal::format::FoundCommit;
 use crate::journal::head::{CheckpointId, FoundHead, Head, head_path};
 use crate::journal::ring::{Ring, RingShape};
 use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, scan_ring};
 use crate::journal::{
-    Journal, JournalShape, JournalStart, commit_capacity, create_ring_file, zero_piece,
+    Journal, JournalShape, JournalStart, commit_capacity, create_ring_file, renew_ring_file,
+    ring_path, zero_piece,
 };
 use crate::options::Options;
 use crate::partition::state::Log;
 use crate::second_copy::Restore;
+use crate::segment::remove_if_there;
 
 /// The cursor of a journal that was created on flash, by a release that reads compressed commits.
 const COMPRESSION_CURSOR: &[u8] = b"journal/compressed";
@@ -58,6 +62,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
         mut replay,
         scanned,
         lost,
+        is_damaged,
     } = read;
     let mut repairs = Vec::from_iter(restore_layout(&disk, &options).await?);
     if let Some(restore) = restore {
@@ -80,6 +85,37 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     shared.replay_from.set(start.number);
     shared.next_replay_from.set(start.number);
     shared.head.set_checkpoint(checkpoint.0, checkpoint.1);
+    report_damage(&shared, salvaged, repairs, lost);
+    *shared.cursors.borrow_mut() = std::mem::take(&mut replay.cursors);
+    // Before any other entry: the first commit overwrites the remnants.
+    shared.inherit_contacts(last_run);
+    shared.suspect_shard(suspicion);
+    choose_compression(&shared, is_new);
+    let (was_stopped, has_gaps) = (replay.is_clean, replay.lost_commits.is_some());
+    let recovered = build_logs(shared, replay).await?;
+    if has_gaps {
+        require_no_halted_log(&recovered.shared)?;
+    }
+    if is_damaged {
+        // Write-back now retries until a checkpoint has replaced the damaged commits.
+        recovered.shared.note_full(Shortage::Device);
+    }
+    recovered.shared.complete_suspicions();
+    if was_stopped && recovered.shared.options.salvages() {
+        // The old head says that no commit follows the checkpoint. The head writer reports a
+        // failure.
+        drop(recovered.shared.write_head(false).await);
+    }
+    Ok(recovered)
+}
+
+/// Logs and counts the damage in the journal's files. `lost` is a lost end that was not salvaged.
+fn report_damage<D: Disk, C: Clock>(
+    shared: &EngineState<D, C>,
+    salvaged: Option<Salvaged>,
+    mut repairs: Vec<Corrupt>,
+    lost: Option<Corrupt>,
+) {
     match salvaged {
         Some(Salvaged::Lost(damage)) => {
             tracing::error!(%damage, "the journal has lost its end or other commits; continuing");
@@ -98,20 +134,6 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
         );
         shared.lost_commits.get_or_init(|| damage);
     }
-    *shared.cursors.borrow_mut() = std::mem::take(&mut replay.cursors);
-    // Before any other entry: the first commit overwrites the remnants.
-    shared.inherit_contacts(last_run);
-    shared.suspect_shard(suspicion);
-    choose_compression(&shared, is_new);
-    let was_stopped = replay.is_clean;
-    let recovered = build_logs(shared, replay).await?;
-    recovered.shared.complete_suspicions();
-    if was_stopped && recovered.shared.options.salvages() {
-        // The old head says that no commit follows the checkpoint. The head writer reports a
-        // failure.
-        drop(recovered.shared.write_head(false).await);
-    }
-    Ok(recovered)
 }
 
 /// Only a new journal starts to compress: an upgraded gateway must be able to fall back to its
@@ -151,24 +173,34 @@ async fn read_or_salvage<D: Disk, C: Clock>(
         return Ok((read?, None));
     }
     let lost = read.ok().and_then(|read| read.lost);
-    let error = match Box::pin(salvage((disk, clock), options, lost)).await {
+    let error = match Box::pin(salvage((disk, clock), options, lost.clone())).await {
         Ok(salvaged) => return Ok((read_journal(disk, options).await?, salvaged)),
         Err(error @ (OpenError::Salvage { .. } | OpenError::Disk(DiskError::Full { .. }))) => error,
         Err(error) => return Err(error),
     };
     // Flipped bits are corrected without any free space.
-    let corrected = Box::pin(correct_bits(disk, options)).await?;
-    match read_journal(disk, options).await {
-        Ok(read) if corrected.is_some() && read.lost.is_none() => Ok((read, corrected)),
-        Ok(_) | Err(_) => Err(error),
+    if let Some(corrected) = Box::pin(correct_bits(disk, options)).await?
+        && let Ok(read) = read_journal(disk, options).await
+        && read.lost.is_none()
+    {
+        return Ok((read, Some(corrected)));
     }
+    if matches!(&error, OpenError::Salvage { cause, .. } if **cause != AppendError::DiskFull) {
+        return Err(error);
+    }
+    tracing::warn!(%error, "no space to replace the damaged journal; continuing in it");
+    let continued = Box::pin(salvage_in_memory(disk, options, lost)).await?;
+    let (read, salvaged) = continued.ok_or(error)?;
+    Ok((read, Some(salvaged)))
 }
 
 /// The head and the checkpoint of a shard.
 pub(super) struct Stored {
     pub(super) head: FoundHead,
     pub(super) checkpoint: Option<Checkpoint>,
-    restore: Option<Restore>,
+    /// The checkpoint's identity and next slot.
+    pub(super) identity: (CheckpointId, u32),
+    pub(super) restore: Option<Restore>,
 }
 
 impl Stored {
@@ -181,8 +213,10 @@ impl Stored {
         let is_current =
             |found: Option<&Checkpoint>| found.map(CheckpointId::of).unwrap_or_default() >= newest;
         let (found, restore) = Checkpoint::files(disk, options).read(is_current).await?;
+        let identity = (found.as_ref()).map(|found| (CheckpointId::of(found), found.next_slot));
         Ok(Self {
             head,
+            identity: identity.unwrap_or_default(),
             checkpoint: check_checkpoint(found, options)?,
             restore,
         })
@@ -190,16 +224,18 @@ impl Stored {
 }
 
 /// All that the head, the checkpoint and the ring say.
-struct ReadJournal<F> {
-    head: FoundHead,
+pub(super) struct ReadJournal<F> {
+    pub(super) head: FoundHead,
     /// The checkpoint's identity and next slot.
-    checkpoint: (CheckpointId, u32),
-    restore: Option<Restore>,
-    start: ReplayStart,
-    replay: Replay,
-    scanned: ScannedRing<F>,
+    pub(super) checkpoint: (CheckpointId, u32),
+    pub(super) restore: Option<Restore>,
+    pub(super) start: ReplayStart,
+    pub(super) replay: Replay,
+    pub(super) scanned: ScannedRing<F>,
     /// The lost end of a single node's journal.
-    lost: Option<Corrupt>,
+    pub(super) lost: Option<Corrupt>,
+    /// The ring has damaged commits, and the disk had no space to replace it.
+    pub(super) is_damaged: bool,
 }
 
 /// Replays the journal up to its first invalid commit; changes nothing.
@@ -211,19 +247,18 @@ async fn read_journal<D: Disk>(
     let Stored {
         head,
         checkpoint,
+        identity,
         restore,
     } = Stored::read(disk, options).await?;
     let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
-    let identity = checkpoint
-        .as_ref()
-        .map(|one| (CheckpointId::of(one), one.next_slot));
+    let has_checkpoint = checkpoint.is_some();
     let mut replay = Replay::new(checkpoint);
     let mut apply = |commit: &FoundCommit<'_>| replay.handle_commit(commit);
     let scanned = scan_ring(disk, &directory, start, &mut apply).await?;
-    if identity.is_none() {
+    if !has_checkpoint {
         check_complete(&scanned, &directory)?;
     }
-    let (checkpoint, mut lost) = (identity.unwrap_or_default(), None);
+    let (checkpoint, mut lost) = (identity, None);
     if let FoundHead::Valid(head) = &head {
         lost = evidence::lost_commits(head, (&start, &scanned), options);
         let older = || evidence::lost_checkpoint(head, checkpoint.0, options);
@@ -244,6 +279,7 @@ async fn read_journal<D: Disk>(
         replay,
         scanned,
         lost,
+        is_damaged: false,
     })
 }
 
@@ -370,18 +406,20 @@ async fn open_journal<D: Disk, C: Clock>(
     let mut end = scanned.end;
     let mut refused = Vec::new();
     if !options.store_nothing {
-        for place in 0..files.len() {
-            let unused = files.get(place).filter(|file| {
-                // A crash interrupted its creation or its first commit, or it is too short.
-                let is_short = file.bytes < ring_shape.commit_bytes;
-                let is_free = place != end.0 && file.last_commit < free_below;
-                file.first_commit.0 == 0 || is_short && is_free
-            });
-            if let Some(index) = unused.map(|file| file.index) {
-                match create_ring_file(disk, &shape, index).await {
-                    Ok(renewed) => files.splice(place..=place, [renewed]).for_each(drop),
+        for (place, file) in files.iter_mut().enumerate() {
+            // A crash interrupted its creation or its first commit, or it is too short.
+            let is_short = file.bytes < ring_shape.commit_bytes;
+            let is_free = place != end.0 && file.last_commit < free_below;
+            if file.first_commit.0 == 0 || is_short && is_free {
+                match renew_ring_file(disk, &shape, file).await {
+                    Ok(()) => {}
+                    Err(DiskError::Full { .. }) if !is_short => {}
                     // The ring does without it until there is room: what is stored can be read.
-                    Err(DiskError::Full { .. }) if place != end.0 => refused.push(index),
+                    Err(DiskError::Full { .. }) if place != end.0 => {
+                        refused.push(file.index);
+                        let path = ring_path(&shape.directory, file.index);
+                        remove_if_there(disk, &path).await?;
+                    }
                     Err(error) => return Err(error.into()),
                 }
             }

@@ -427,6 +427,9 @@ impl ReplayedLog {
             };
             batches = rest;
             self.handle_appended_at(header.base_offset);
+            if let Some(gaps) = &mut self.gaps {
+                gaps.count_records(commit, u64::try_from(header.records_count).unwrap_or(0));
+            }
             self.seen_end = self.seen_end.max(header.next_offset());
             if header.last_offset() < in_segments_end {
                 continue;

@@ -1,9 +1,10 @@
 //! Replaces the damaged journal of a single node by a checkpoint of all that has survived.
 //!
 //! What it is        a recovery of its own before the ordinary one. It replays the surviving
-//!                   commits, writes all logs back, writes a checkpoint and removes the ring.
-//! Invariant         until that checkpoint is durable the ring is unchanged, so that a crash only
-//!                   repeats the salvage.
+//!                   commits, writes all logs back, writes a checkpoint and replaces the ring. On a
+//!                   full disk it only replays them.
+//! Invariant         until that checkpoint is durable the surviving commits are unchanged, so that
+//!                   a crash only repeats the salvage.
 //! Source            docs/formats/journal.md "Salvage".
 
 use std::ops::Range;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Clock, Disk};
 use crate::engine::recovered_logs::build_logs;
-use crate::engine::recovery::{Stored, journal_shapes, replay_start};
+use crate::engine::recovery::{ReadJournal, Stored, journal_shapes, replay_start};
 use crate::engine::redistribute::Deaf;
 use crate::engine::replay::Replay;
 use crate::engine::{EngineState, evidence};
@@ -22,10 +23,11 @@ use crate::errors::{AppendError, OpenError};
 use crate::journal::head::{CheckpointId, Head, Summary};
 use crate::journal::ring::{ReplayPoint, Ring};
 use crate::journal::scan::ReplayStart;
-use crate::journal::survivors::{DamagedRing, Location, Survivor, chain};
-use crate::journal::{Journal, JournalStart};
+use crate::journal::survivors::{Chain, DamagedRing, Location, Survivor, chain};
+use crate::journal::{Journal, JournalStart, create_ring_file, ring_path};
 use crate::limits;
 use crate::options::Options;
+use crate::partition::state::Log;
 
 /// What a salvage has found.
 #[derive(Debug)]
@@ -36,6 +38,18 @@ pub(super) enum Salvaged {
     Lost(Corrupt),
 }
 
+/// A damaged journal whose surviving commits have been replayed.
+struct Survived<D: Disk> {
+    /// Without its checkpoint, which `replay` has taken.
+    stored: Stored,
+    ring: DamagedRing<D>,
+    chain: Chain,
+    /// The last commit that anything shows to have been acknowledged.
+    acknowledged: u64,
+    replay: Replay,
+    outcome: Salvaged,
+}
+
 /// Salvages the journal; `None` if it has nothing worse than a torn write, or if its checkpoint is
 /// lost. `lost_end` is damage that only the head has shown.
 pub(super) async fn salvage<D: Disk, C: Clock>(
@@ -43,11 +57,63 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
     options: &Options,
     lost_end: Option<Corrupt>,
 ) -> Result<Option<Salvaged>, OpenError> {
-    let Stored {
-        head, checkpoint, ..
-    } = Stored::read(disk, options).await?;
+    let Some(survived) = replay_damaged(disk, options, lost_end).await? else {
+        return Ok(None);
+    };
+    let next = JournalStart {
+        // Above any commit in the ring, also one that is unreadable now.
+        next_number: survived.acknowledged + 2 + (survived.ring.total_bytes() >> 9),
+        previous_crc: 0,
+        incarnation: survived.chain.incarnation.saturating_add(1),
+    };
+    let index = survived.ring.unused_index();
+    let paths = survived.ring.into_paths();
+    store((disk, clock), options, survived.replay, (next, index)).await?;
+    for path in paths {
+        disk.remove(&path).await?;
+    }
+    if index > 0 {
+        let path = |index| ring_path(&options.journal_directory(), index);
+        disk.rename(&path(index), &path(0)).await?;
+    }
+    Ok(Some(survived.outcome))
+}
+
+/// As [`salvage`], without any free space: the engine continues in the damaged ring. Each start
+/// repeats this until a checkpoint has replaced the old commits.
+pub(super) async fn salvage_in_memory<D: Disk>(
+    disk: &D,
+    options: &Options,
+    lost_end: Option<Corrupt>,
+) -> Result<Option<(ReadJournal<D::File>, Salvaged)>, OpenError> {
+    let Some(survived) = replay_damaged(disk, options, lost_end).await? else {
+        return Ok(None);
+    };
+    let (ring, chain) = (survived.ring, survived.chain);
+    let Some(scanned) = ring.into_scanned(&chain, disk.alignment_bytes()) else {
+        return Ok(None);
+    };
+    let read = ReadJournal {
+        head: survived.stored.head,
+        checkpoint: survived.stored.identity,
+        restore: survived.stored.restore,
+        start: chain.start,
+        replay: survived.replay,
+        scanned,
+        lost: None,
+        is_damaged: true,
+    };
+    Ok(Some((read, survived.outcome)))
+}
+
+async fn replay_damaged<D: Disk>(
+    disk: &D,
+    options: &Options,
+    lost_end: Option<Corrupt>,
+) -> Result<Option<Survived<D>>, OpenError> {
+    let mut stored = Stored::read(disk, options).await?;
+    let (head, checkpoint) = (stored.head.valid(), stored.checkpoint.take());
     let start = checkpoint.as_ref().map(replay_start).unwrap_or_default();
-    let head = head.valid();
     let mut ring = DamagedRing::open(disk, options.journal_directory()).await?;
     let found = ring.search(start.number).await?;
     if is_checkpoint_lost(checkpoint.as_ref(), head, &found) {
@@ -58,17 +124,8 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
         && head.is_some_and(|head| head.incarnation <= start.incarnation);
     // An older head may describe other files and slots.
     let head = head.filter(|head| head.incarnation >= start.incarnation);
-    let incarnation = (found.iter().map(|one| one.header.incarnation))
-        .chain(head.map(|head| head.incarnation))
-        .fold(start.incarnation, u64::max);
     let mut walk = Walk::new(ring, &found, (head, checkpoint), options);
-    let next = JournalStart {
-        // Above any commit in the ring, also one that is unreadable now.
-        next_number: walk.acknowledged + 2 + (walk.ring.total_bytes() >> 9),
-        previous_crc: 0,
-        incarnation: incarnation.saturating_add(1),
-    };
-    walk.run(found, has_stopped).await?;
+    let chain = walk.run(found, has_stopped).await?;
     // Without a summary, a lost end puts every log in doubt, the catalog too. The release that
     // wrote such a head kept no copy of that, and started without the end. So does this first
     // start.
@@ -85,12 +142,15 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
         (None, Some(damage)) => Salvaged::Repaired(damage),
         (None, None) => return Ok(None),
     };
-    let paths = walk.ring.into_paths();
-    store((disk, clock), options, walk.replay, next).await?;
-    for path in paths {
-        disk.remove(&path).await?;
-    }
-    Ok(Some(outcome))
+    let (ring, acknowledged, replay) = (walk.ring, walk.acknowledged, walk.replay);
+    Ok(Some(Survived {
+        stored,
+        ring,
+        chain,
+        acknowledged,
+        replay,
+        outcome,
+    }))
 }
 
 /// Replays all commits that have survived, without changing the journal or any log.
@@ -156,6 +216,8 @@ struct Walk<'a, D: Disk> {
     acknowledged: u64,
     /// The length of the longest commit.
     commit_bytes: u64,
+    /// The average length of the surviving commits.
+    average_commit_bytes: u64,
     replay: Replay,
     /// The first flipped bit.
     corrected: Option<Corrupt>,
@@ -172,7 +234,10 @@ impl<'a, D: Disk> Walk<'a, D> {
         let acknowledged = (found.iter().map(|one| one.header.acknowledged))
             .chain(head.map(|head| head.acknowledged))
             .fold(start.acknowledged, u64::max);
+        let found_bytes: u64 = found.iter().map(|commit| commit.padded_bytes).sum();
+        let average_commit_bytes = found_bytes.checked_div(found.len() as u64);
         Self {
+            average_commit_bytes: average_commit_bytes.unwrap_or(limits::COMMIT_PADDING_BYTES_MAX),
             ring,
             head,
             start,
@@ -183,8 +248,11 @@ impl<'a, D: Disk> Walk<'a, D> {
         }
     }
 
-    async fn run(&mut self, found: Vec<Survivor>, has_stopped: bool) -> Result<(), OpenError> {
+    async fn run(&mut self, found: Vec<Survivor>, has_stopped: bool) -> Result<Chain, OpenError> {
         let start = self.start;
+        let incarnation = (found.iter().map(|commit| commit.header.incarnation))
+            .chain(self.head.map(|head| head.incarnation))
+            .fold(start.incarnation, u64::max);
         let commits = chain(found, &start, self.acknowledged, |end| {
             self.hidden_bytes(end) > 0
         });
@@ -213,13 +281,22 @@ impl<'a, D: Disk> Walk<'a, D> {
         if has_lost_end {
             self.handle_gap(number..number.max(self.acknowledged + 1), end, None)
                 .await;
-            self.replay.add_uncertainty(hidden_bytes);
+            let hidden_commits = hidden_bytes.div_ceil(self.average_commit_bytes);
+            self.replay.add_uncertainty(hidden_bytes, hidden_commits);
         }
         if self.replay.lost_commits.is_some() {
             let is_end_open = has_lost_end && !has_stopped && hidden_bytes == 0;
-            self.replay.finish_gaps(self.summary(), is_end_open);
+            let page_commits = limits::FLASH_PAGE_BYTES.div_ceil(self.average_commit_bytes);
+            self.replay
+                .finish_gaps(self.summary(), is_end_open.then_some(page_commits));
         }
-        Ok(())
+        let lost_max = last.max(self.acknowledged) + 1 + (hidden_bytes >> 9);
+        Ok(Chain {
+            start,
+            commits,
+            number_after_loss: has_lost_end.then_some(lost_max + 1),
+            incarnation,
+        })
     }
 
     /// The head's summary of the logs, and the last commit that it covers.
@@ -256,7 +333,7 @@ impl<'a, D: Disk> Walk<'a, D> {
         self.replay
             .handle_gap(damage, count, summary.map(|(summary, _)| summary));
         if summary.is_none_or(|(_, covered)| covered + 1 < numbers.end) {
-            self.replay.add_uncertainty(bytes);
+            self.replay.add_uncertainty(bytes, count);
         }
     }
 
@@ -277,15 +354,16 @@ impl<'a, D: Disk> Walk<'a, D> {
 }
 
 /// Makes the replayed state durable without the journal, through an engine that runs no workers.
+/// `index` is the number of the file that begins the new ring.
 async fn store<D: Disk, C: Clock>(
     (disk, clock): (&D, &C),
     options: &Options,
     mut replay: Replay,
-    next: JournalStart,
+    (next, index): (JournalStart, u32),
 ) -> Result<(), OpenError> {
     let (shape, ring_shape) = journal_shapes(disk, options);
     let ring = Ring::new(Vec::new(), (0, 0), next.next_number, ring_shape);
-    let journal = Journal::new(disk.clone(), clock.clone(), shape, next, ring);
+    let journal = Journal::new(disk.clone(), clock.clone(), shape.clone(), next, ring);
     let unlimited = Options {
         disk_limit_bytes: None,
         ..options.clone()
@@ -300,7 +378,6 @@ async fn store<D: Disk, C: Clock>(
     shared.closing.set(true);
     shared.update_pacing();
     *shared.cursors.borrow_mut() = std::mem::take(&mut replay.cursors);
-    // No checkpoint could say that a halted log has yet to skip offsets.
     let has_gaps = replay.lost_commits.is_some();
     let shared = build_logs(Rc::new(shared), replay).await?.shared;
     let logs: Vec<_> = shared.logs.borrow().values().cloned().collect();
@@ -309,15 +386,15 @@ async fn store<D: Disk, C: Clock>(
         shared
             .write_to_end(std::slice::from_ref(log), Duration::MAX)
             .await;
-        let state = log.state.borrow();
-        if state.dirty_commit.is_some() || state.failure.is_some() && has_gaps {
-            return Err(OpenError::Salvage {
-                directory: options.journal_directory(),
-                log: format!("{}-{}", log.name, log.key.partition),
-                cause: Box::new(state.failure.clone().unwrap_or(AppendError::DiskFull)),
-            });
+        if log.state.borrow().dirty_commit.is_some() {
+            return Err(not_salvaged(options, log));
         }
     }
+    if has_gaps {
+        require_no_halted_log(&shared)?;
+    }
+    // Before the old ring is removed: its blocks may not be available to this process.
+    create_ring_file(disk, &shape, index).await?;
     let point = ReplayPoint {
         number: next.next_number,
         previous_crc: next.previous_crc,
@@ -328,4 +405,25 @@ async fn store<D: Disk, C: Clock>(
         .write(&shared.checkpoint_at(point, true))
         .await?;
     Ok(())
+}
+
+/// Refuses a salvage after lost commits that has left a log halted. No checkpoint could say that
+/// such a log has yet to skip offsets.
+pub(super) fn require_no_halted_log<D: Disk, C: Clock>(
+    shared: &EngineState<D, C>,
+) -> Result<(), OpenError> {
+    let logs = shared.logs.borrow();
+    let halted = logs
+        .values()
+        .find(|log| log.state.borrow().failure.is_some());
+    halted.map_or(Ok(()), |log| Err(not_salvaged(&shared.options, log)))
+}
+
+fn not_salvaged<D: Disk>(options: &Options, log: &Log<D>) -> OpenError {
+    let failure = log.state.borrow().failure.clone();
+    OpenError::Salvage {
+        directory: options.journal_directory(),
+        log: format!("{}-{}", log.name, log.key.partition),
+        cause: Box::new(failure.unwrap_or(AppendError::DiskFull)),
+    }
 }

@@ -11,11 +11,13 @@
 
 mod continuation;
 mod damage;
+mod no_space;
 mod switch;
 
 use std::ops::Range;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use kafka_lite::record_batch::BatchHeader;
 
 use crate::compaction::recover_interrupted;
@@ -54,6 +56,10 @@ pub(crate) struct FoundSegments<D: Disk> {
     pub(crate) damage: Option<Corrupt>,
     /// The first damage after which the log has continued.
     pub(crate) survived: Option<Corrupt>,
+    /// The placeholders after `end_offset` for which the disk had no space.
+    pub(crate) unwritten_placeholders: Vec<Bytes>,
+    /// An estimate of the records in the offsets that are skipped as a precaution.
+    pub(crate) uncertain_records: u64,
     /// The replayed side table, with the term starts that only the batches still show.
     pub(crate) side: SideTable,
     /// Of the closed segments that begin below, only the files know the sizes.
@@ -119,6 +125,8 @@ struct Tails<'a, D: Disk> {
     compacted_end: Option<i64>,
     /// The log continues after damage.
     salvages: bool,
+    /// The end offset of a continuation for which the disk had no space.
+    planned_end: i64,
     files: LogFiles,
     found: FoundSegments<D>,
 }
@@ -156,6 +164,7 @@ impl<'a, D: Disk> Tails<'a, D> {
             replayed,
             compacted_end,
             salvages: false,
+            planned_end: 0,
             files: LogFiles::default(),
             found: FoundSegments {
                 segments: SegmentList {
@@ -171,6 +180,8 @@ impl<'a, D: Disk> Tails<'a, D> {
                 may_be_corrupt: false,
                 damage: None,
                 survived: None,
+                unwritten_placeholders: Vec::new(),
+                uncertain_records: replayed.gaps.map_or(0, |gaps| gaps.uncertain_records),
                 side: checkpoint.side.clone(),
                 unrecorded_end: replayed.compacted_end,
                 producers,
@@ -566,6 +577,8 @@ impl<'a, D: Disk> Tails<'a, D> {
             Err(error) if self.salvages && error.damage().is_some() => {
                 active.roll_damaged().await?
             }
+            // Readers rebuild a missing index in memory.
+            Err(SegmentError::Disk(DiskError::Full { .. })) => active.roll_without_index().await?,
             closed => closed?,
         };
         self.found.segments.closed.push(closed);

@@ -228,7 +228,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         }
         let is_deleted = log.state.borrow().is_active_deleted();
         let rolled = match is_deleted {
-            true => segment.roll_deleted().await,
+            true => segment.roll_without_index().await,
             false => segment.roll().await,
         };
         match rolled {

@@ -122,6 +122,11 @@ impl SimDisk {
         world.faults.capacity_bytes = bytes.map(|bytes| used_bytes + bytes);
     }
 
+    /// Takes all free blocks and inodes, also those that are freed later, or gives them back.
+    pub fn set_exhausted(&self, is_exhausted: bool) {
+        self.world.borrow_mut().is_exhausted = is_exhausted;
+    }
+
     /// From now on each operation takes up to a second.
     pub fn set_slow(&self, is_slow: bool) {
         self.world.borrow_mut().is_slow = is_slow;
@@ -403,6 +408,7 @@ impl Disk for SimDisk {
         let inode = match known {
             Some(inode) => inode,
             None if !mode.create => return Err(not_found(Operation::Open, path)),
+            None if self.world.borrow().is_exhausted => return Err(full(Operation::Open, path)),
             None => {
                 let inode = {
                     let mut world = self.world.borrow_mut();
@@ -562,7 +568,7 @@ impl Disk for SimDisk {
             Resize::SetLength(length) => (What::Length(memory_length(length)), length),
             Resize::Reserve(length) => (What::AtLeast(memory_length(length)), length),
         };
-        let grows = matches!(how, Resize::Reserve(_));
+        let grows = matches!(how, Resize::Reserve(_)) || self.world.borrow().is_exhausted;
         if grows
             && self
                 .world

@@ -4,7 +4,7 @@
 //! Layout            docs/formats/data-directory.md
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use tracing::info;
 
 use super::{Identity, MARKER, MARKER_NEW, read_marker, replace_file};
-use crate::io::blocking::sync_directory;
+use crate::io::blocking::{is_full, sync_directory};
 
 /// Bytes that a device writes completely or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -41,10 +41,6 @@ pub(crate) fn raise_format(root: &Path) -> io::Result<()> {
     super::marker_copy::synchronise(root, &identity);
     info!("raised the format of the data directory; release 0.1.0 can no longer open it");
     Ok(())
-}
-
-fn is_full(error: &io::Error) -> bool {
-    [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&error.kind())
 }
 
 /// Needs no new block or inode.

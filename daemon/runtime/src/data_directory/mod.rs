@@ -18,6 +18,7 @@ mod identity;
 mod inspect;
 mod marker_copy;
 mod member;
+mod own_pages;
 mod progress;
 mod read_only;
 mod set_aside;
@@ -51,7 +52,7 @@ use uuid::Uuid;
 
 use self::marker_copy::read_marker;
 use self::progress::ProgressFault;
-use crate::io::blocking::sync_directory;
+use crate::io::blocking::{is_full, reserve_own_pages, sync_directory};
 use crate::io::probe::PROBE_FILE_NAME;
 
 const MARKER: &str = "sluice.meta";
@@ -219,8 +220,7 @@ impl DataDirectoryError {
 
 /// Whether an error tells of a disk that is full or has failed, not of a wrong directory.
 pub fn is_of_the_disk(error: &io::Error) -> bool {
-    let full = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
-    full.contains(&error.kind()) || error.raw_os_error() == Some(Errno::IO.raw_os_error())
+    is_full(error) || error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
 
 impl LockedDirectory {
@@ -427,6 +427,12 @@ impl DataDirectory {
         None
     }
 
+    /// Moves each file that has a second copy into flash pages of its own, unless it has them. No
+    /// shard runs yet.
+    pub fn separate_copies(&self) {
+        own_pages::separate_copies(&self.root);
+    }
+
     /// Takes the mark of a clean stop away, before the first change.
     ///
     /// # Errors
@@ -439,12 +445,16 @@ impl DataDirectory {
         }
     }
 
-    /// Leaves the mark of a clean stop, after the last change.
+    /// Leaves the mark of a clean stop, after the last change. A disk without a free inode gets
+    /// none, which costs the next start only a line in its log.
     ///
     /// # Errors
     /// What the system says; then the next start recovers as after a crash.
     pub fn mark_clean(&self) -> io::Result<()> {
-        new_file(&self.root.join(CLEAN))?.sync_all()?;
+        match new_file(&self.root.join(CLEAN)) {
+            Err(error) if is_full(&error) => return Ok(()),
+            file => file?.sync_all()?,
+        }
         sync_directory(&self.root)
     }
 }
@@ -631,6 +641,9 @@ fn replace_file_with(
     let mut file = new_file(&new)?;
     file.set_len(0)?;
     let text = text(&file);
+    if [MARKER, MARKER_COPY].contains(&name) {
+        reserve_own_pages(&file, text.len() as u64);
+    }
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&new, root.join(name))?;

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -23,7 +23,9 @@ use rustix::io::Errno;
 use storage::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
 use storage::disk::{DirectoryEntry, DiskError, OpenMode, Operation, Resize, Shortage};
 
-use crate::limits::{EARLIER_WRITERS_PAUSE, EARLIER_WRITERS_TIMEOUT};
+use crate::limits::{
+    EARLIER_WRITERS_PAUSE, EARLIER_WRITERS_TIMEOUT, FLASH_PAGE_BYTES, OWN_PAGES_UNIT_BYTES,
+};
 
 /// Mode of directories that we make: for the owner only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -248,6 +250,25 @@ pub fn resize(file: &File, how: Resize) -> io::Result<()> {
             other => Ok(other?),
         },
     }
+}
+
+/// Reserves whole flash pages for the first `bytes` of an empty file, without changing its length.
+/// Returns whether the file system has done so.
+pub fn reserve_own_pages(file: &File, bytes: u64) -> bool {
+    // The extra page keeps the next file away even if the blocks are not aligned.
+    let reserved = (bytes + FLASH_PAGE_BYTES).next_multiple_of(OWN_PAGES_UNIT_BYTES);
+    let is_reserved = fallocate(file, FallocateFlags::KEEP_SIZE, 0, reserved).is_ok()
+        && (file.metadata()).is_ok_and(|found| found.len() == 0 && found.blocks() << 9 >= reserved);
+    if !is_reserved {
+        // A nearly full disk needs those blocks for the other copy.
+        drop(file.set_len(0));
+    }
+    is_reserved
+}
+
+/// Whether an error says that the disk has no free block or no free inode.
+pub fn is_full(error: &io::Error) -> bool {
+    [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&error.kind())
 }
 
 /// Renames over an existing name.

@@ -100,6 +100,15 @@ enum FileData {
     Thread(ThreadFile),
 }
 
+impl FileData {
+    fn duplicate(&self) -> io::Result<File> {
+        match self {
+            Self::Ring(data) => data.duplicate(),
+            Self::Thread(data) => data.duplicate(),
+        }
+    }
+}
+
 /// What a shard did to its disk.
 #[derive(Debug, Default)]
 pub struct DiskCounters {
@@ -108,6 +117,7 @@ pub struct DiskCounters {
     bytes_read: Cell<u64>,
     writes: Cell<u64>,
     reads: Cell<u64>,
+    operations: Cell<u64>,
     failures: Cell<u64>,
     durable_write_seconds: Histogram,
     sync_seconds: Histogram,
@@ -175,6 +185,11 @@ impl FileDisk {
     /// What the file system can do.
     pub fn abilities(&self) -> Abilities {
         self.inner.abilities
+    }
+
+    /// The number of operations that have ended, also with an error.
+    pub fn completed_operations(&self) -> u64 {
+        self.inner.counters.operations.get()
     }
 
     /// Adds the counters of this disk.
@@ -259,6 +274,7 @@ impl FileDisk {
     }
 
     fn counted<T>(&self, result: Result<T, DiskError>) -> Result<T, DiskError> {
+        self.inner.counters.operations.update(|count| count + 1);
         if matches!(result, Err(DiskError::Full { .. } | DiskError::Io { .. })) {
             let failures = &self.inner.counters.failures;
             failures.set(failures.get() + 1);
@@ -438,16 +454,20 @@ impl Disk for FileDisk {
 
     async fn resize(&self, file: &DiskFile, how: Resize) -> Result<(), DiskError> {
         let file = &file.inner;
-        let duplicate = match &file.data {
-            FileData::Ring(data) => data.duplicate(),
-            FileData::Thread(data) => data.duplicate(),
-        };
+        let duplicate = file.data.duplicate();
         let duplicate = duplicate
             .map_err(|error| disk_error(Operation::Other("resize"), &file.path, &error))?;
         self.call(Operation::Other("resize"), &file.path, move |_root| {
             blocking::resize(&duplicate, how)
         })
         .await
+    }
+
+    async fn reserve_own_pages(&self, file: &DiskFile, bytes: u64) {
+        if let Ok(file) = file.inner.data.duplicate() {
+            let reserve = move || blocking::reserve_own_pages(&file, bytes);
+            self.inner.helper.run(reserve).await;
+        }
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {

@@ -13,7 +13,9 @@ use std::os::fd::AsRawFd;
 use storage::aligned_buffer::AlignedBuffer;
 
 use super::blocking::{Flush, ends_inside_block, offset_of};
+use crate::limits::RING_RETRY_INTERVAL;
 use crate::sys::buffer::LentBuffer;
+use crate::task;
 
 /// An open file that the ring reads and writes.
 #[derive(Debug)]
@@ -58,7 +60,7 @@ impl RingFile {
             match result {
                 Ok(0) => break,
                 Ok(count) => done += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if wait_for_retry(&error).await => {}
                 Err(error) => {
                     buffer.set_len(0);
                     return (Err(error), buffer);
@@ -90,7 +92,7 @@ impl RingFile {
             match result {
                 Ok(0) => return (Err(io::ErrorKind::WriteZero.into()), buffer),
                 Ok(count) => done += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if wait_for_retry(&error).await => {}
                 Err(error) => return (Err(error), buffer),
             }
         }
@@ -102,9 +104,26 @@ impl RingFile {
     /// # Errors
     /// What the system says.
     pub async fn sync(&self, flush: Flush) -> io::Result<()> {
-        match flush {
-            Flush::Data => self.file.sync_data().await,
-            Flush::Inode => self.file.sync_all().await,
+        loop {
+            let result = match flush {
+                Flush::Data => self.file.sync_data().await,
+                Flush::Inode => self.file.sync_all().await,
+            };
+            match result {
+                Err(error) if wait_for_retry(&error).await => {}
+                result => return result,
+            }
         }
     }
+}
+
+/// Waits for the next attempt after `error`, and returns whether there is one. Linux 5.10 completes
+/// an operation with `EAGAIN` if it has not started it, although the file is blocking.
+async fn wait_for_retry(error: &io::Error) -> bool {
+    let would_block = error.kind() == io::ErrorKind::WouldBlock;
+    if would_block {
+        // Boxed, so that it does not enlarge the future of every read and write.
+        Box::pin(task::sleep(RING_RETRY_INTERVAL)).await;
+    }
+    would_block || error.kind() == io::ErrorKind::Interrupted
 }

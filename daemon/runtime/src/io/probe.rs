@@ -1,13 +1,13 @@
 //! What the file system under the data directory can do.
 //!
 //! What it is        direct and synchronous writes are tried on a file of our own, since flags that
-//!                   a file system accepts do not tell whether a write then works. On a full disk
-//!                   nothing can be tried, and the kernel's word is taken.
+//!                   a file system accepts do not tell whether a write then works. On a full disk,
+//!                   direct reads of an existing file are tried instead.
 //! Source            open(2) O_DIRECT and O_DSYNC; statx(2) STATX_DIOALIGN (Linux 6.1); Linux
 //!                   commit 1308255bbf84 ("ext4: fix fsync(2) for nojournal mode", 2026-02-16).
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,11 +15,14 @@ use std::time::{Duration, Instant};
 use rustix::fs::{AtFlags, FsWord, OFlags, StatxFlags, statx};
 use storage::aligned_buffer::AlignedBuffer;
 
-use super::blocking::Flush;
+use super::blocking::{Flush, is_full};
 use super::device::block_device;
 
 /// Name of the file that is tried on; removed at once.
 pub const PROBE_FILE_NAME: &str = "sluice.probe";
+
+/// Files of the data directory that are read if the disk has no space for a new one.
+const EXISTING_FILE_NAMES: [&str; 2] = ["sluice.meta", "sluice.identity"];
 
 /// Alignments tried in bytes where the system does not tell.
 const ALIGNMENTS_BYTES: [u32; 2] = [512, 4096];
@@ -57,16 +60,16 @@ pub struct Abilities {
 pub fn probe(directory: &Path, allowed: bool) -> io::Result<Abilities> {
     let path = directory.join(PROBE_FILE_NAME);
     // A plain write first: its failure is the operator's problem, not a missing ability.
-    let written = File::create(&path)?.write_all_at(&[0; 1], 0);
-    let is_full = matches!(&written, Err(error) if error.kind() == ErrorKind::StorageFull);
-    let alignment_bytes = if allowed {
-        direct_alignment(&path, is_full)
-    } else {
-        None
+    let written = File::create(&path).and_then(|file| file.write_all_at(&[0; 1], 0));
+    let alignment_bytes = match &written {
+        _ if !allowed => None,
+        Ok(()) => direct_alignment(&path, write_works),
+        Err(_) => (EXISTING_FILE_NAMES.iter())
+            .find_map(|name| direct_alignment(&directory.join(name), read_works)),
     };
-    std::fs::remove_file(&path)?;
-    if !is_full {
-        written?;
+    let removed = std::fs::remove_file(&path);
+    if !written.as_ref().is_err_and(is_full) {
+        written.and(removed)?;
     }
     Ok(Abilities {
         direct: alignment_bytes.is_some(),
@@ -126,7 +129,7 @@ fn has_journal(path: &Path) -> bool {
 }
 
 /// The alignment with which direct I/O works; `None` when it does not.
-fn direct_alignment(path: &Path, is_full: bool) -> Option<u32> {
+fn direct_alignment(path: &Path, works: fn(&File, u32) -> bool) -> Option<u32> {
     let flags = OFlags::DIRECT | Flush::Data.flag();
     let file = OpenOptions::new()
         .read(true)
@@ -134,13 +137,10 @@ fn direct_alignment(path: &Path, is_full: bool) -> Option<u32> {
         .custom_flags(i32::try_from(flags.bits()).ok()?)
         .open(path)
         .ok()?;
-    let told = told_alignment(&file);
-    if is_full {
-        return told;
-    }
-    told.into_iter()
+    told_alignment(&file)
+        .into_iter()
         .chain(ALIGNMENTS_BYTES)
-        .find(|alignment| write_works(&file, *alignment))
+        .find(|alignment| works(&file, *alignment))
 }
 
 /// What the kernel says, if it says something usable.
@@ -154,6 +154,14 @@ fn told_alignment(file: &File) -> Option<u32> {
         .max(answer.stx_dio_mem_align)
         .max(512);
     (alignment.is_power_of_two() && alignment <= 4096).then_some(alignment)
+}
+
+/// Whether a read of this size returns the start of the file.
+fn read_works(file: &File, alignment_bytes: u32) -> bool {
+    let mut block = AlignedBuffer::with_capacity(alignment_bytes as usize);
+    block.set_len(alignment_bytes as usize);
+    file.read_at(block.as_mut_slice(), 0)
+        .is_ok_and(|count| count > 0)
 }
 
 /// Whether one block of this size, at the second such block, can be written and read back.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchView, patch_base_offset_and_leader_epoch,
 };
-use storage::disk::{Clock, Disk};
+use storage::disk::{Clock, Disk, overwrite};
 use storage::error::Corrupt;
 use storage::{DiskError, Engine, OnCorruption, PartitionLog, SideTable, join_parts};
 use tracing::warn;
@@ -145,7 +145,7 @@ impl<D: Disk> CatalogCopy<D> {
         let mut batch = batch.to_vec();
         let patched = patch_base_offset_and_leader_epoch(&mut batch, offset, 0);
         assert!(patched.is_ok(), "a committed batch has a header");
-        match batch_file::write_at(&self.disk, PATH, length, &batch).await {
+        match overwrite(&self.disk, PATH, length, &batch).await {
             Ok(()) => self.length.set(Some(length + batch.len() as u64)),
             Err(error) => self.mark_stale(&error).await,
         }
@@ -197,6 +197,7 @@ impl<D: Disk> CatalogCopy<D> {
     ) -> Result<(), RestoreError> {
         let mut merge = Merge::open(&self.disk, log).await;
         let mut file = Replacement::begin(&self.disk, PATH).await?;
+        file.reserve_own_pages().await;
         file.append(&title(term)).await?;
         while let Some(batch) = merge.next().await {
             file.append(&batch).await?;
@@ -217,7 +218,7 @@ impl<D: Disk> CatalogCopy<D> {
     }
 
     async fn write_title(&self, term: u32) -> Result<(), DiskError> {
-        batch_file::write_at(&self.disk, PATH, 0, &title(term)).await
+        overwrite(&self.disk, PATH, 0, &title(term)).await
     }
 }
 

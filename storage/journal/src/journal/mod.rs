@@ -34,7 +34,7 @@ use std::time::Duration;
 
 pub use appends::appends_in;
 pub use release::{CommitSink, Release};
-pub use ring_keeper::{RING_MODE, create_ring_file, ring_path, zero_piece};
+pub use ring_keeper::{RING_MODE, create_ring_file, renew_ring_file, ring_path, zero_piece};
 
 use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk, DiskError};

@@ -147,6 +147,21 @@ pub async fn create_ring_file<D: Disk>(
     })
 }
 
+/// Reserves the space of an existing file that holds no needed commit; the zeros follow in pieces.
+/// After a failure the file keeps its length.
+pub async fn renew_ring_file<D: Disk>(
+    disk: &D,
+    shape: &JournalShape,
+    file: &mut RingFile<D::File>,
+) -> Result<(), DiskError> {
+    (file.zeroed_end, file.last_commit) = (0, 0);
+    (file.first_commit, file.first_position) = ((0, 0), 0);
+    let length = Resize::Reserve(shape.ring_file_bytes);
+    disk.resize(&file.file, length).await?;
+    file.bytes = shape.ring_file_bytes;
+    disk.sync(&file.file).await
+}
+
 /// Writes zeros from `from`, at most one piece; returns the new end.
 pub async fn zero_piece<D: Disk>(
     disk: &D,

@@ -54,6 +54,11 @@ impl<D: Disk> SalvageReader<D> {
         &self.path
     }
 
+    /// The open file; `None` if its inode is damaged.
+    pub(super) fn file(&self) -> Option<&D::File> {
+        self.file.as_ref()
+    }
+
     pub(super) fn length_bytes(&self) -> u64 {
         self.length_bytes
     }

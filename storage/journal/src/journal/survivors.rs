@@ -16,10 +16,11 @@ use crate::error::Corrupt;
 use crate::flipped_bit::flip;
 use crate::journal::correct::{correct_bit, has_near_magic};
 use crate::journal::format::{CommitHeader, FoundCommit, NotCommit, decode_commit};
+use crate::journal::ring::RingFile;
 use crate::journal::ring_keeper::RING_MODE;
 use crate::journal::ring_path;
 use crate::journal::salvage_reader::{SECTOR_BYTES, SalvageReader};
-use crate::journal::scan::{ReplayStart, ScanError, ring_index};
+use crate::journal::scan::{ReplayStart, ScanError, ScannedRing, ring_index};
 use crate::limits;
 
 /// The number of a ring file, and a position in it.
@@ -40,6 +41,18 @@ impl Survivor {
     pub fn end(&self) -> Location {
         (self.location.0, self.location.1 + self.padded_bytes)
     }
+}
+
+/// The result of replaying a damaged ring.
+#[derive(Debug)]
+pub struct Chain {
+    pub start: ReplayStart,
+    /// The commits that were replayed, in order.
+    pub commits: Vec<Survivor>,
+    /// If the end of the journal is lost: a number above that of every lost commit.
+    pub number_after_loss: Option<u64>,
+    /// The highest incarnation that any file shows.
+    pub incarnation: u64,
 }
 
 /// The files of a ring, by number.
@@ -188,6 +201,64 @@ impl<D: Disk> DamagedRing<D> {
 
     pub fn total_bytes(&self) -> u64 {
         self.files.values().map(SalvageReader::length_bytes).sum()
+    }
+
+    /// The lowest number that no file has.
+    pub fn unused_index(&self) -> u32 {
+        let mut indexes = 0..u32::MAX;
+        indexes
+            .find(|index| !self.files.contains_key(index))
+            .unwrap_or(0)
+    }
+
+    /// Lets a journal continue after `chain` in these files; `None` if one cannot be opened.
+    ///
+    /// The salvage may have renumbered entries, so a replay must meet all of the old commits or
+    /// none of them. The first new commit is therefore the only point at which one can begin.
+    pub fn into_scanned(self, chain: &Chain, block_bytes: u32) -> Option<ScannedRing<D::File>> {
+        let (start, last) = (&chain.start, chain.commits.last());
+        let following = last.map_or((start.number, start.previous_crc), |commit| {
+            (commit.header.number + 1, commit.crc)
+        });
+        // A gap in the numbers shows the next start that commits are lost.
+        let next = (chain.number_after_loss).map_or(following, |number| (number, 0));
+        let (end_index, end) = last.map_or((start.file_index, start.position), Survivor::end);
+        let (mut files, mut current) = (Vec::new(), None);
+        for (index, reader) in &self.files {
+            let length = reader.length_bytes();
+            let bytes = length - length % u64::from(block_bytes);
+            if *index == end_index {
+                current = Some((files.len(), reader.hidden_end(end, length).min(bytes)));
+            }
+            let is_used = *index == start.file_index
+                || (chain.commits.iter()).any(|commit| commit.location.0 == *index);
+            files.push(RingFile {
+                index: *index,
+                file: reader.file()?.clone(),
+                bytes,
+                zeroed_end: bytes,
+                first_commit: (u64::MAX, 0),
+                first_position: 0,
+                last_commit: match is_used {
+                    true => start.number.max(following.0 - 1),
+                    false => 0,
+                },
+            });
+        }
+        // The file with the end is missing only if no commit has survived, so all others are free.
+        let (place, position) = current.unwrap_or((0, 0));
+        let file = files.get_mut(place)?;
+        (file.first_commit, file.first_position) = (next, position);
+        Some(ScannedRing {
+            files,
+            end: (place, position),
+            next_number: next.0,
+            previous_crc: next.1,
+            incarnation: chain.incarnation,
+            has_remnants: false,
+            may_be_corrupt: false,
+            chain_incarnation: chain.incarnation,
+        })
     }
 
     /// Closes the files and returns their paths.

@@ -25,7 +25,8 @@ pub enum Cause {
     Damage,
     /// In an object that the bucket has lost.
     ObjectLost,
-    /// Only on nodes that `sluice cluster recover` has given up.
+    /// Only on nodes that `sluice cluster recover` has given up, or on the disk that
+    /// `sluice tier restore` has replaced.
     Recovery,
     /// An operator has removed the reader's position.
     Forgotten,
@@ -193,7 +194,8 @@ pub struct Loss {
     pub recipient: Recipient,
     /// Includes all the lost offsets. Empty if only their start is known.
     pub offsets: Range<i64>,
-    /// How many of `offsets` are lost: all, unless ranges were merged.
+    /// How many of `offsets` are lost: all, unless ranges were merged. It is an estimate for
+    /// offsets that were skipped as a precaution after damage.
     pub records: u64,
     /// Why.
     pub cause: Cause,

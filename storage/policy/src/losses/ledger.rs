@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use kafka_lite::order::{CollectByInsert, StableSort};
 
-use super::entry::{Cause, Loss, Recipient, RecipientKind, intersection, length};
+use super::entry::{Cause, Certainty, Loss, Recipient, RecipientKind, intersection, length};
 use super::list::{List, sort};
 use crate::limits::{LOSS_LISTS_MAX, LOSS_NAME_BYTES_MAX};
 use crate::log_key::LogKey;
@@ -131,8 +131,11 @@ impl Ledger {
             if let Some(key) = loss.key().filter(|_| is_confirmed) {
                 self.withdraw(key, &loss.recipient, &offsets);
             }
+            // Offsets that were skipped as a precaution have few records, or none.
+            let is_skipped = other.cause == Cause::Damage && other.certainty == Certainty::Possible;
+            let records_max = if is_skipped { other.records } else { u64::MAX };
             let part = Loss {
-                records: length(&offsets),
+                records: length(&offsets).min(records_max),
                 offsets,
                 recipient: loss.recipient.clone(),
                 certainty,

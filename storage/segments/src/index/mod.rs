@@ -31,6 +31,8 @@ pub struct SegmentIndex {
     pub times: TimeIndex,
     /// The index files were found to be corrupt or missing, and this index replaces them.
     pub(crate) has_bad_files: bool,
+    /// Nothing of the index files was usable, so they may be unreadable.
+    pub(crate) is_rebuilt: bool,
     interval_bytes: u32,
     bytes_since_entry: u64,
     /// Largest timestamp of all batches noted so far with the last offset of the first batch that
@@ -46,6 +48,7 @@ impl SegmentIndex {
             offsets: OffsetIndex::default(),
             times: TimeIndex::default(),
             has_bad_files: false,
+            is_rebuilt: false,
             interval_bytes: interval_bytes.max(1),
             bytes_since_entry: 0,
             largest: None,

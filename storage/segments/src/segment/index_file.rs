@@ -24,8 +24,6 @@ pub(crate) struct LoadedIndex {
     pub(crate) index: SegmentIndex,
     /// Offset after the last batch.
     pub(crate) next_offset: i64,
-    /// The files were missing or wrong; the whole log was walked.
-    pub(crate) rebuilt: bool,
 }
 
 /// Loads the index of the log up to `end_position` from its files, walks the rest, or walks
@@ -39,17 +37,12 @@ pub(crate) async fn load_index<D: Disk>(
     if source.holes.is_some() {
         // The stored index may point into a hole, or be lost with the footer.
         let next_offset = note_batches(source, &mut index, 0, end_position).await?;
-        return Ok(LoadedIndex {
-            index,
-            next_offset,
-            rebuilt: false,
-        });
+        return Ok(LoadedIndex { index, next_offset });
     }
     if let Some(packed) = &source.packed {
         return Ok(LoadedIndex {
             index: packed.index.clone(),
             next_offset: packed.next_offset(),
-            rebuilt: false,
         });
     }
     let offsets = read_file(source, FileKind::OffsetIndex).await?;
@@ -81,11 +74,7 @@ pub(crate) async fn load_index<D: Disk>(
     }
     let from = last.map_or(0, |entry| entry.position);
     let next_offset = note_batches(source, &mut index, from, end_position).await?;
-    Ok(LoadedIndex {
-        index,
-        next_offset,
-        rebuilt: false,
-    })
+    Ok(LoadedIndex { index, next_offset })
 }
 
 async fn rebuild<D: Disk>(
@@ -94,12 +83,8 @@ async fn rebuild<D: Disk>(
     end_position: u32,
 ) -> Result<LoadedIndex, SegmentError> {
     let next_offset = note_batches(source, &mut index, 0, end_position).await?;
-    index.has_bad_files = true;
-    Ok(LoadedIndex {
-        index,
-        next_offset,
-        rebuilt: true,
-    })
+    (index.has_bad_files, index.is_rebuilt) = (true, true);
+    Ok(LoadedIndex { index, next_offset })
 }
 
 /// Walks the headers of the batches in `from..end` into `index`; returns the offset after the last
@@ -128,13 +113,14 @@ pub(crate) async fn note_batches<D: Disk>(
     Ok(next_offset)
 }
 
-/// Writes both index files durably.
+/// Writes both index files durably. Usable files are overwritten in place, because a full disk
+/// could not create them again.
 pub async fn write_index_files<D: Disk>(
     disk: &D,
     directory: &str,
     index: &SegmentIndex,
 ) -> Result<(), DiskError> {
-    if index.has_bad_files {
+    if index.is_rebuilt {
         // Writing a part of an unreadable block fails.
         remove_index_files(disk, directory, index.base_offset).await?;
     }

@@ -330,7 +330,7 @@ impl<D: Disk> SegmentReader<D> {
             "index is corrupt; rebuilding it"
         );
         let mut rebuilt = self.walk_index().await?;
-        rebuilt.has_bad_files = true;
+        (rebuilt.has_bad_files, rebuilt.is_rebuilt) = (true, true);
         self.index
             .borrow_mut()
             .replace_before(self.end_position, rebuilt);

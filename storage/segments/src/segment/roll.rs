@@ -30,12 +30,12 @@ impl<D: Disk> Segment<D> {
         Ok(self.close())
     }
 
-    /// Closes a segment whose records are all deleted: without index files, and without reading it,
-    /// so that damage does not keep it from going.
+    /// Closes the segment without writing index files and without reading it. That works on a full
+    /// disk, and on a damaged segment whose records are all deleted.
     ///
     /// # Errors
     /// [`SegmentError::Disk`], which poisons the segment.
-    pub async fn roll_deleted(&self) -> Result<ClosedSegment, SegmentError> {
+    pub async fn roll_without_index(&self) -> Result<ClosedSegment, SegmentError> {
         let _turn = self.writing.acquire().await;
         self.end_file().await?;
         Ok(self.close())

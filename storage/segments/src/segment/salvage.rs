@@ -113,8 +113,9 @@ impl<D: Disk> Survey<D> {
     }
 
     /// How many offsets the damaged bytes at the end of a file may have held: what the header says
-    /// if they are one batch, and otherwise one for each byte.
-    pub async fn offsets_max(&self, positions: Range<u32>) -> i64 {
+    /// if they are one batch, and otherwise one for each byte. Also returns an estimate of their
+    /// records, if a record takes `record_bytes`.
+    pub async fn offsets_max(&self, positions: Range<u32>, record_bytes: u64) -> (i64, u64) {
         let mut end = positions.start as usize;
         for block in blocks(positions.clone()) {
             match self.read(block.clone()).await {
@@ -129,9 +130,13 @@ impl<D: Disk> Survey<D> {
         let header = self.stated_header(positions.start).await;
         match header.filter(|header| header.size_bytes >= bytes) {
             Some(one) if one.last_offset_delta.checked_add(1) == Some(one.records_count) => {
-                one.records_count.into()
+                let count = one.records_count;
+                (count.into(), u64::try_from(count).unwrap_or(0))
             }
-            Some(_) | None => i64::try_from(bytes).unwrap_or(i64::MAX),
+            Some(_) | None => (
+                i64::try_from(bytes).unwrap_or(i64::MAX),
+                (bytes as u64).div_ceil(record_bytes.max(1)),
+            ),
         }
     }
 

@@ -257,10 +257,13 @@ impl<D: Disk> SegmentStore<D> {
         let source = self.open_source(directory, base_offset).await?;
         let interval = self.0.options.index_interval_bytes;
         let mut loaded = load_index(&source, size_bytes, interval).await?;
-        if loaded.rebuilt {
+        if loaded.index.is_rebuilt {
             loaded.index.note_largest_timestamp();
-            remove_index_files(&self.0.disk, directory, base_offset).await?;
-            write_index_files(&self.0.disk, directory, &loaded.index).await?;
+            match write_index_files(&self.0.disk, directory, &loaded.index).await {
+                // Readers rebuild a missing index in memory.
+                Ok(()) | Err(DiskError::Full { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         self.0.budget.adopt(u64::from(size_bytes));
         Ok(ClosedSegment {

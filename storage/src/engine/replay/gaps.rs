@@ -16,6 +16,24 @@ use crate::limits;
 pub(crate) struct Gaps {
     /// So many offsets after its known end may have been assigned.
     pub(crate) uncertain_offsets: i64,
+    /// An estimate of the commits that may have assigned them.
+    uncertain_commits: u64,
+    /// An estimate of the records among them, once the replay has finished.
+    pub(crate) uncertain_records: u64,
+    /// The number of the last commit with records of the log, and how many it has.
+    last_commit: (u64, u64),
+    /// The most records of the log in one commit.
+    commit_records_max: u64,
+}
+
+impl Gaps {
+    pub(super) fn count_records(&mut self, commit: u64, records: u64) {
+        if self.last_commit.0 != commit {
+            self.last_commit = (commit, 0);
+        }
+        self.last_commit.1 += records;
+        self.commit_records_max = self.commit_records_max.max(self.last_commit.1);
+    }
 }
 
 impl Replay {
@@ -42,17 +60,18 @@ impl Replay {
         }
     }
 
-    /// Nothing says what the last `bytes` of the journal held. Each counts as a record of every
-    /// log, until a later entry shows where that log ended.
-    pub(crate) fn add_uncertainty(&mut self, bytes: u64) {
+    /// Nothing says what the last `bytes` of the journal held, in about `commits`. Each byte counts
+    /// as an offset of every log, until a later entry shows where that log ended.
+    pub(crate) fn add_uncertainty(&mut self, bytes: u64, commits: u64) {
         for log in self.logs.values_mut() {
-            log.add_uncertainty(i64::try_from(bytes).unwrap_or(i64::MAX));
+            log.add_uncertainty(i64::try_from(bytes).unwrap_or(i64::MAX), commits);
         }
     }
 
     /// Completes the logs after the last commit. `summary` is the head's, with the last commit that
-    /// it covers. If `is_end_open`, commits after that one may be lost without a trace.
-    pub(crate) fn finish_gaps(&mut self, summary: Option<(&Summary, u64)>, is_end_open: bool) {
+    /// it covers. `untraced` estimates the commits after that one, if they may be lost without a
+    /// trace.
+    pub(crate) fn finish_gaps(&mut self, summary: Option<(&Summary, u64)>, untraced: Option<u64>) {
         if let Some((summary, covered)) = summary {
             self.apply_summary(summary, covered);
         }
@@ -66,9 +85,18 @@ impl Replay {
             .retain(|slot, log| newest.get(&log.checkpoint.key) == Some(slot));
         // Each lost commit may have begun a term.
         let lost_terms = u16::try_from(self.lost_count).unwrap_or(u16::MAX);
+        let has_grown = |log: &ReplayedLog| log.seen_end > log.checkpoint.segments_end_offset;
+        let has_any_grown = self.logs.values().any(has_grown);
         for log in self.logs.values_mut() {
-            if is_end_open && log.seen_end > log.checkpoint.segments_end_offset {
-                log.add_uncertainty(limits::UNRECORDED_OFFSETS);
+            let is_active = has_grown(log);
+            if let Some(commits) = untraced.filter(|_| is_active) {
+                log.add_uncertainty(limits::UNRECORDED_OFFSETS, commits);
+            }
+            if let Some(gaps) = &mut log.gaps {
+                // The commits were probably those of the logs that have grown, if there are any.
+                let records_min = u64::from(is_active || !has_any_grown);
+                let records = gaps.commit_records_max.max(records_min);
+                gaps.uncertain_records = gaps.uncertain_commits.saturating_mul(records);
             }
             log.finish_gaps(lost_terms.into());
         }
@@ -96,8 +124,9 @@ impl Replay {
 }
 
 impl ReplayedLog {
-    fn add_uncertainty(&mut self, offsets: i64) {
+    fn add_uncertainty(&mut self, offsets: i64, commits: u64) {
         let gaps = self.gaps.get_or_insert_default();
+        gaps.uncertain_commits = gaps.uncertain_commits.saturating_add(commits);
         let sum = gaps.uncertain_offsets.saturating_add(offsets);
         gaps.uncertain_offsets = sum.min(limits::UNCERTAIN_OFFSETS_MAX);
     }
@@ -105,7 +134,7 @@ impl ReplayedLog {
     /// An entry was appended at `offset`. Unless it was only carried forward, the log ended there.
     pub(super) fn handle_appended_at(&mut self, offset: i64) {
         if let Some(gaps) = self.gaps.as_mut().filter(|_| offset >= self.seen_end) {
-            gaps.uncertain_offsets = 0;
+            (gaps.uncertain_offsets, gaps.uncertain_commits) = (0, 0);
         }
     }
 

@@ -11,7 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::aligned_buffer::AlignedBuffer;
-use crate::disk::{Disk, DiskError, OpenMode};
+use crate::disk::{Disk, DiskError, OpenMode, overwrite};
 use crate::engine::replay::Candidate;
 use crate::limits::SCAN_WINDOW_BYTES;
 use crate::lost::placeholder;
@@ -23,7 +23,8 @@ use crate::side_table::SideTable;
 enum Piece {
     /// These positions of the damaged segment.
     Stored(Range<u32>),
-    Journaled(Bytes),
+    /// A batch from the journal, with its position in the damaged segment if that is known.
+    Journaled(Bytes, Option<u32>),
     Placeholder(Bytes),
 }
 
@@ -132,9 +133,11 @@ impl<'a> Continuation<'a> {
                 .filter(|one| one.header.base_offset == next)
             {
                 let size = u32::try_from(one.bytes.len()).unwrap_or(u32::MAX);
-                self.position = self.position.and_then(|at| at.checked_add(size));
+                // A placeholder does not have the size of the batches that it replaces.
+                let position = self.position.filter(|_| !one.header.is_placeholder());
+                self.position = position.and_then(|at| at.checked_add(size));
                 self.pieces.push((
-                    Piece::Journaled(one.bytes.clone()),
+                    Piece::Journaled(one.bytes.clone(), position),
                     one.header.next_offset(),
                 ));
             } else {
@@ -156,9 +159,45 @@ impl<'a> Continuation<'a> {
     }
 
     pub(super) fn has_placeholders(&self) -> bool {
-        self.pieces
-            .iter()
-            .any(|(piece, _)| matches!(piece, Piece::Placeholder(_)))
+        self.placeholders().next().is_some()
+    }
+
+    pub(super) fn placeholders(&self) -> impl Iterator<Item = &Bytes> {
+        self.pieces.iter().filter_map(|(piece, _)| match piece {
+            Piece::Placeholder(bytes) => Some(bytes),
+            Piece::Stored(_) | Piece::Journaled(..) => None,
+        })
+    }
+
+    /// Writes the journal's batches over the invalid bytes of the damaged segment at `path`, which
+    /// needs no new block. Returns the offset after the last batch that the file then has.
+    pub(super) async fn fill_holes<D: Disk>(
+        &self,
+        disk: &D,
+        path: &str,
+        file_bytes: u32,
+    ) -> Result<i64, DiskError> {
+        let mut stored_end = self.base_offset;
+        // The end of the last hole is known only if another segment follows.
+        let mut hole_end = self.limit.map_or(0, |_| u64::from(file_bytes));
+        for (piece, end_offset) in self.pieces.iter().rev() {
+            match piece {
+                Piece::Stored(positions) => hole_end = positions.start.into(),
+                Piece::Journaled(bytes, Some(position))
+                    if u64::from(*position) + bytes.len() as u64 <= hole_end =>
+                {
+                    match overwrite(disk, path, (*position).into(), bytes).await {
+                        Ok(()) => {}
+                        // Writing a part of an unreadable block fails, and the hole remains.
+                        Err(DiskError::Io { .. }) => continue,
+                        Err(error) => return Err(error),
+                    }
+                }
+                Piece::Journaled(..) | Piece::Placeholder(_) => continue,
+            }
+            stored_end = stored_end.max(*end_offset);
+        }
+        Ok(stored_end)
     }
 
     /// Writes the segment and returns its length; `None` if the journal alone continues the log.
@@ -168,7 +207,7 @@ impl<'a> Continuation<'a> {
         damaged: Option<&Survey<D>>,
     ) -> Result<Option<u64>, SegmentError> {
         let is_optional =
-            |piece: &Piece| matches!(piece, Piece::Journaled(_)) && self.limit.is_none();
+            |piece: &Piece| matches!(piece, Piece::Journaled(..)) && self.limit.is_none();
         if self.pieces.iter().all(|(piece, _)| is_optional(piece)) {
             return Ok(None);
         }
@@ -196,7 +235,7 @@ impl<'a> Continuation<'a> {
         let mut output = Output::create(disk, path).await?;
         for (piece, _) in &self.pieces {
             match (piece, damaged) {
-                (Piece::Journaled(bytes) | Piece::Placeholder(bytes), _) => {
+                (Piece::Journaled(bytes, _) | Piece::Placeholder(bytes), _) => {
                     output.append(bytes).await?
                 }
                 (Piece::Stored(positions), Some(damaged)) => {

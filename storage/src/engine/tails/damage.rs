@@ -12,7 +12,7 @@ use super::{Tails, accept_term};
 use crate::disk::{Disk, DiskError};
 use crate::engine::recovered_logs::first_end;
 use crate::error::Corrupt;
-use crate::limits::{KEPT_FILE_BYTES_MAX, UNCERTAIN_OFFSETS_MAX};
+use crate::limits::{BATCH_BYTES_MIN, KEPT_FILE_BYTES_MAX, UNCERTAIN_OFFSETS_MAX};
 use crate::lost::keep_aside;
 use crate::segment::{ClosedSegment, Extent, Segment, SegmentError, Survey, remove_log_files};
 
@@ -51,7 +51,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         closed
     }
 
-    fn push_closed(&mut self, closed: ClosedSegment) {
+    pub(super) fn push_closed(&mut self, closed: ClosedSegment) {
         (self.found.end_offset, self.found.end_position) = (closed.next_offset, 0);
         self.found.segments.closed.push(closed);
     }
@@ -95,6 +95,7 @@ impl<'a, D: Disk> Tails<'a, D> {
         self.replayed
             .marked_end_offset
             .max(snapshot_end.unwrap_or(0))
+            .max(self.planned_end)
     }
 
     /// Continues the log after the end of `segment`. Returns whether it has closed the segment.
@@ -115,15 +116,18 @@ impl<'a, D: Disk> Tails<'a, D> {
             .store
             .survey(&self.directory, segment.base_offset(), extent.clone());
         let survey = survey.await?;
-        let runs = self.valid_runs(&survey, extent, limit).await?;
-        let intact_end = runs.last().map(|run| run.positions.end);
+        let runs = self.valid_runs(&survey, extent.clone(), limit).await?;
         let mut plan = self.plan((offset, Some(position)), limit, runs);
         let first_end = survey
             .holes()
             .first()
             .map_or(file_bytes, |hole| hole.positions.end);
         let is_torn = survey.is_torn(position..first_end, file_bytes).await;
-        self.plan_gaps(&mut plan, Some((&survey, file_bytes))).await;
+        let records = offset.abs_diff(segment.base_offset());
+        let record_bytes = u64::from(position).checked_div(records);
+        let record_bytes = record_bytes.unwrap_or_else(|| BATCH_BYTES_MIN.into());
+        self.plan_gaps(&mut plan, Some((&survey, file_bytes, record_bytes)))
+            .await;
         let must_close = unreadable.is_some();
         if must_close || !is_torn || plan.has_placeholders() {
             self.keep_holes(&survey).await;
@@ -140,9 +144,8 @@ impl<'a, D: Disk> Tails<'a, D> {
         let written = plan
             .write((self.store.disk(), &self.directory), Some(&survey))
             .await;
-        if let (Err(SegmentError::Disk(DiskError::Full { .. })), Some(end)) = (&written, intact_end)
-            && self.close_with_holes(segment, &survey, limit, end).await?
-        {
+        if matches!(written, Err(SegmentError::Disk(DiskError::Full { .. }))) {
+            Box::pin(self.close_in_place(segment, &plan, extent)).await?;
             return Ok(true);
         }
         let written = written?;
@@ -157,28 +160,6 @@ impl<'a, D: Disk> Tails<'a, D> {
             _ => self.push_closed(segment.roll_damaged().await?),
         }
         self.take_continuation(&plan, written).await.map(|()| true)
-    }
-
-    /// Without space for a continuation: closes the segment at `intact_end`, with its holes, which
-    /// readers step over. Returns whether the scan has come that far.
-    async fn close_with_holes(
-        &mut self,
-        segment: &Segment<D>,
-        survey: &Survey<D>,
-        limit: Option<i64>,
-        intact_end: u32,
-    ) -> Result<bool, SegmentError> {
-        self.store.apply_survey(survey);
-        let tail = super::unknown_tail(segment.base_offset(), intact_end.into());
-        let scanned = self.take_tail(segment, tail, limit).await;
-        self.store.forget(&self.directory, segment.base_offset());
-        scanned?;
-        if segment.end_position() < intact_end {
-            return Ok(false);
-        }
-        self.found.has_remnants = false;
-        self.push_closed(segment.roll_damaged().await?);
-        Ok(true)
     }
 
     /// The valid batches of `extent` that can belong to this log.
@@ -227,21 +208,27 @@ impl<'a, D: Disk> Tails<'a, D> {
         )
     }
 
-    /// Steps over each gap up to the first one that a crash can explain.
-    async fn plan_gaps(&self, plan: &mut Continuation<'a>, file: Option<(&Survey<D>, u32)>) {
+    /// Steps over each gap up to the first one that a crash can explain. `file` is the damaged
+    /// segment, with its length and the average size of its records.
+    async fn plan_gaps(
+        &mut self,
+        plan: &mut Continuation<'a>,
+        file: Option<(&Survey<D>, u32, u64)>,
+    ) {
         let mut required = plan.limit.unwrap_or_else(|| self.required_end());
         // Otherwise the journal has every batch that was acknowledged.
         let file = file.filter(|_| self.replayed.may_have_large_batches);
         while !plan.is_complete() {
             let (next, mut damaged_offsets) = (plan.end_offset(), 0);
-            if let Some((survey, file_bytes)) = file
+            if let Some((survey, file_bytes, record_bytes)) = file
                 && let Some(positions) = plan.gap_positions(file_bytes)
                 && !survey.is_torn(positions.clone(), file_bytes).await
             {
-                damaged_offsets = survey
-                    .offsets_max(positions)
-                    .await
-                    .clamp(1, UNCERTAIN_OFFSETS_MAX);
+                let (offsets, records) = survey.offsets_max(positions, record_bytes).await;
+                damaged_offsets = offsets.clamp(1, UNCERTAIN_OFFSETS_MAX);
+                if plan.next_stored().is_none() {
+                    self.found.uncertain_records += records;
+                }
             }
             if damaged_offsets > 0 {
                 // The journal may fill a part of the gap, after which the damage goes on.
@@ -279,8 +266,12 @@ impl<'a, D: Disk> Tails<'a, D> {
         let damage = missing(self.files.path(&self.directory, offset), offset);
         self.found.survived.get_or_insert(damage);
         self.close_active().await?;
-        let written = Box::pin(plan.write((self.store.disk(), &self.directory), None)).await?;
-        Box::pin(self.take_continuation(&plan, written)).await
+        let written = Box::pin(plan.write((self.store.disk(), &self.directory), None)).await;
+        if matches!(written, Err(SegmentError::Disk(DiskError::Full { .. }))) {
+            self.continue_without_file(&plan);
+            return Ok(());
+        }
+        Box::pin(self.take_continuation(&plan, written?)).await
     }
 
     async fn take_continuation(
@@ -342,7 +333,7 @@ impl<'a, D: Disk> Tails<'a, D> {
     }
 }
 
-fn missing(file: String, offset: i64) -> Corrupt {
+pub(super) fn missing(file: String, offset: i64) -> Corrupt {
     Corrupt {
         file,
         position: 0,

@@ -171,6 +171,23 @@ fn a_lost_commit_with_the_last_records_of_a_log_costs_exactly_those() {
 }
 
 #[test]
+fn offsets_that_are_skipped_as_a_precaution_count_as_few_records() {
+    let mut node = Node::new();
+    node.write([small(), small()]);
+    node.losing(|node| node.write([small()]));
+    node.start(options());
+    let end = node.log.log_end_offset();
+    assert_eq!(end, 3 + crate::limits::UNRECORDED_OFFSETS);
+    let engine = node.harness.engine.clone();
+    let mut losses = node.harness.run(engine.wait_for_unlisted_losses());
+    losses.sort_by_key(|loss| loss.offsets.start);
+    let listed = Vec::from_iter(losses.into_iter().map(|loss| (loss.offsets, loss.records)));
+    // A flash page holds 32 such commits.
+    assert_eq!(listed, [(2..3, 1), (3..end, 32)]);
+    assert_eq!(engine.losses()[0].count, 33);
+}
+
+#[test]
 fn a_reuse_of_lost_offsets_is_found() {
     let test = a_lost_commit_with_the_last_records_of_a_log_costs_exactly_those;
     assert_found(Bug::LostEndReused, "[reuse]", test);

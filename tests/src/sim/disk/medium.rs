@@ -22,6 +22,8 @@ pub(super) struct World {
     pub(super) counts: Counts,
     pub(super) faults: Faults,
     pub(super) is_slow: bool,
+    /// No file can be created or grow, whatever is removed.
+    pub(super) is_exhausted: bool,
     /// Inodes whose reads fail.
     pub(super) unreadable: BTreeSet<u64>,
     /// Inode and number of the blocks of 4 KiB that fail each read until they are written.
@@ -76,6 +78,7 @@ impl World {
             counts: Counts::default(),
             faults: Faults::default(),
             is_slow: false,
+            is_exhausted: false,
             unreadable: BTreeSet::new(),
             bad_blocks: BTreeSet::new(),
             is_format_raised: false,
@@ -124,7 +127,8 @@ impl World {
     }
 
     pub(super) fn is_over_capacity(&self, inode: u64, length: usize) -> bool {
-        let Some(capacity_bytes) = self.faults.capacity_bytes else {
+        let capacity_bytes = self.is_exhausted.then_some(0);
+        let Some(capacity_bytes) = capacity_bytes.or(self.faults.capacity_bytes) else {
             return false;
         };
         let now = self.inodes.get(&inode).map_or(0, |inode| inode.seen.len());
