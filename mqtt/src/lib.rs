@@ -35,6 +35,7 @@ pub mod activity;
 pub mod connection;
 pub mod encode;
 pub mod filter;
+pub mod filter_set;
 pub mod forward;
 pub mod framing;
 pub mod history;

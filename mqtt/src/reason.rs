@@ -54,6 +54,8 @@ pub enum ReasonCode {
     PacketTooLarge = 0x95,
     /// A limit is reached, or the disk is full.
     QuotaExceeded = 0x97,
+    /// An operator has closed the connection.
+    AdministrativeAction = 0x98,
     /// The payload is not the UTF-8 that it says.
     PayloadFormatInvalid = 0x99,
     /// The quality of service is not served.
@@ -100,6 +102,7 @@ impl ReasonCode {
             | Self::ReceiveMaximumExceeded
             | Self::TopicAliasInvalid
             | Self::PacketTooLarge
+            | Self::AdministrativeAction
             | Self::PayloadFormatInvalid
             | Self::QosNotSupported => None,
         }

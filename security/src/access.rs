@@ -8,6 +8,8 @@
 //!                   3. they reach subjects only as [`Access::allows_subject`] lists.
 //! Source            Kafka's `StandardAuthorizer`; Mosquitto's `acl_file` for `%u` and `%c`.
 
+mod readable;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -18,6 +20,7 @@ use kafka_lite::order::CollectByInsert;
 use mqtt::filter::{matches, overlap, split_shared};
 use smallvec::SmallVec;
 
+pub use self::readable::ReadableTopics;
 use crate::acl::{
     self, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
     WILDCARD,

@@ -26,6 +26,7 @@ pub mod mosquitto;
 pub mod penalty;
 pub mod principal;
 pub mod quota;
+pub mod refused_logins;
 pub mod revocation;
 pub mod sasl;
 pub mod user;

@@ -311,6 +311,14 @@ pub(crate) fn encode(credentials: &[Credential]) -> Vec<u8> {
     bytes
 }
 
+/// The kinds of password that a stored user has, such as `SCRAM-SHA-256`.
+#[must_use]
+pub fn password_kinds(stored: &[u8]) -> Vec<&'static str> {
+    let scram = split(stored).map(|(hash, _)| hash.mechanism());
+    let is_imported = stored.first() == Some(&IMPORTED_FORMAT);
+    scram.chain(is_imported.then_some("imported")).collect()
+}
+
 /// The imported hash of a stored user.
 pub(crate) fn imported(stored: &[u8]) -> Option<ImportedHash> {
     let text = std::str::from_utf8(stored.strip_prefix(&[IMPORTED_FORMAT])?).ok()?;

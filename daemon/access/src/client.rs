@@ -25,6 +25,8 @@ pub struct Client {
     /// From where.
     pub peer: SocketAddr,
     user: OnceLock<Arc<str>>,
+    /// The client id of its CONNECT, for the list of refused logins.
+    pub mqtt_client_id: OnceLock<Arc<str>>,
     /// What its login depends on.
     pub(super) grant: OnceLock<Grant>,
     /// The certificates that it has presented.
@@ -48,6 +50,7 @@ impl Client {
             listener,
             peer,
             user,
+            mqtt_client_id: OnceLock::new(),
             grant: OnceLock::new(),
             chain: OnceLock::new(),
             revoked_elsewhere: OnceLock::new(),
@@ -60,6 +63,7 @@ impl Client {
             listener,
             peer,
             user: OnceLock::from(Arc::<str>::from(user)),
+            mqtt_client_id: OnceLock::new(),
             grant: OnceLock::new(),
             chain: OnceLock::new(),
             revoked_elsewhere: OnceLock::new(),
@@ -170,6 +174,7 @@ impl Client {
         LOGIN_FAILED.reached(format_args!(
             "client {peer} on {listener}: {reason}; user {name:?}"
         ));
+        self.list_refusal(shard, user, reason);
         self.record(
             shard,
             Kind::LoginFailed,
@@ -187,6 +192,7 @@ impl Client {
         };
         let (peer, listener) = (self.peer, &self.listener.config.name);
         TLS_HANDSHAKE.reached(format_args!("client {peer} on {listener}: {reason}"));
+        self.list_refusal(shard, None, &format!("TLS: {reason}"));
         self.record(
             shard,
             Kind::LoginFailed,

@@ -14,6 +14,7 @@ pub mod entrance;
 pub mod limits;
 pub mod listener;
 mod password;
+pub mod refused_logins;
 mod session;
 pub mod ticket;
 mod users;

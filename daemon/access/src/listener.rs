@@ -172,6 +172,25 @@ pub fn is_any_revoked(fingerprints: &[[u8; 32]]) -> bool {
     listeners.any(|one| one.revocations().contains_any(&ids))
 }
 
+/// The name and the advertised address of each Kafka `[[listener]]` of a node.
+pub fn kafka_addresses(shard: &Shard, node_id: i32) -> Vec<(String, HostPort)> {
+    if node_id == shard.node_id() {
+        let tables = Vec::from_iter(lock(&TABLES).iter().filter_map(Weak::upgrade));
+        let kafka = tables
+            .iter()
+            .filter(|table| table.config.protocol == ListenerProtocol::Kafka);
+        return kafka
+            .filter_map(|table| Some((table.config.name.clone(), table.advertised.clone()?)))
+            .collect();
+    }
+    let (catalog, prefix) = (shard.catalog(), format!("{node_id}/"));
+    let published = catalog.entries(SPACE).filter_map(|(key, address)| {
+        let name = key.strip_prefix(&prefix)?.to_owned();
+        Some((name, std::str::from_utf8(address).ok()?.parse().ok()?))
+    });
+    published.collect()
+}
+
 /// Tells the other nodes of a cluster the addresses of this node's Kafka listeners.
 pub async fn publish_addresses(shard: Rc<Shard>, listeners: Vec<Arc<Listener>>) {
     let prefix = format!("{}/", shard.node_id());

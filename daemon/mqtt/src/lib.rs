@@ -18,6 +18,7 @@ pub mod activity;
 mod appender;
 mod batcher;
 pub mod bridging;
+pub mod clients;
 mod connection;
 mod deliver;
 mod exact;

@@ -74,12 +74,15 @@ async fn abandon(
     .await;
 }
 
-async fn open(
+/// Checks the user name and the password, and reports a refusal.
+async fn check_login(
     shard: &Rc<Shard>,
     connection: &MqttConnection,
     connect: &Connect,
-) -> Result<Opened, ReasonCode> {
+) -> Result<(), ReasonCode> {
     let service = shard.service::<MqttService>();
+    let claimed_id = &connection.session.mqtt_client_id;
+    claimed_id.get_or_init(|| Arc::clone(&connect.client_id));
     let checked = match connection.session.listener.is_table() {
         true => connection.log_in(shard, connect).await,
         false => service.login.check(shard, connection, connect).await,
@@ -93,9 +96,24 @@ async fn open(
         if reason != ReasonCode::Unspecified && !connection.session.listener.is_table() {
             let (client_id, peer) = (&connect.client_id, connection.peer());
             refusals::LOGIN.reached(format_args!("client {client_id:?} at {peer}: {reason:?}"));
+            let user = connect.user_name.as_deref();
+            let cause = match user {
+                None => "no user name",
+                Some(_) if reason == ReasonCode::ServerUnavailable => "the check is unavailable",
+                Some(_) => "wrong user name or password",
+            };
+            connection.session.list_refusal(shard, user, cause);
         }
-        return Err(reason);
     }
+    checked
+}
+
+async fn open(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    connect: &Connect,
+) -> Result<Opened, ReasonCode> {
+    check_login(shard, connection, connect).await?;
     connection.user.replace(connect.user_name.clone());
     let is_assigned = connect.client_id.is_empty();
     let client_id: Arc<str> = if is_assigned {
@@ -103,9 +121,16 @@ async fn open(
     } else {
         Arc::clone(&connect.client_id)
     };
+    let deny = |cause| {
+        let user = connection.user();
+        connection
+            .session
+            .list_refusal(shard, user.as_deref(), cause);
+        Err(ReasonCode::NotAuthorized)
+    };
     let will = connect.will.as_ref().map(|will| &will.message.topic);
     if will.is_some_and(|topic| !connection.may_publish(shard, "CONNECT will", &client_id, topic)) {
-        return Err(ReasonCode::NotAuthorized);
+        return deny("no ACL allows the topic of its will");
     }
     users::check_client(shard, connection, &client_id, connect).await?;
     if let Some(user) = connection.session.user().filter(|_| !is_assigned)
@@ -115,7 +140,7 @@ async fn open(
         connection
             .session
             .report_denial(shard, "CONNECT", Operation::Read, resource);
-        return Err(ReasonCode::NotAuthorized);
+        return deny("its client id belongs to another user");
     }
     connection
         .wait_for_quota(shard, &client_id, connect)

@@ -79,7 +79,7 @@ impl MqttService {
 }
 
 impl MqttConnection {
-    fn status(&self, now_ms: u64) -> ClientStatus {
+    pub(super) fn status(&self, now_ms: u64) -> ClientStatus {
         let deliveries = self.deliveries_if_any();
         let (subscriptions, unacknowledged) =
             deliveries.map_or((0, 0), |deliveries| deliveries.counts());

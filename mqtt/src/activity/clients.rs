@@ -64,6 +64,10 @@ impl Departure {
                 ReasonCode::ImplementationSpecific,
                 "its message was refused",
             ),
+            (
+                ReasonCode::AdministrativeAction,
+                "disconnected by an operator",
+            ),
             (ReasonCode::PacketTooLarge, "packet too large"),
             (ReasonCode::TopicNameInvalid, "invalid topic name"),
             (
@@ -82,6 +86,16 @@ impl Departure {
 impl From<ReasonCode> for Departure {
     fn from(reason: ReasonCode) -> Self {
         Self(reason.code())
+    }
+}
+
+impl Client {
+    /// Puts the latest departure first, and the clients that disconnected normally last.
+    pub fn sort_by_departure(clients: &mut [(&str, &Self)]) {
+        let normal = Some(ReasonCode::Success.into());
+        clients.stable_sort_by_key(|(_, client)| {
+            (client.departure == normal, client.time_ms.saturating_neg())
+        });
     }
 }
 
@@ -141,7 +155,7 @@ impl Activity {
         Some(&self.clients.entries.get(client_id)?.value)
     }
 
-    /// The clients that have left, the latest first, and those that did so normally last.
+    /// The clients that have left, in the order of [`Client::sort_by_departure`].
     #[must_use]
     pub fn offline_clients(&self) -> Vec<(&str, &Client)> {
         let all = self
@@ -150,9 +164,7 @@ impl Activity {
             .iter()
             .map(|(id, one)| (&**id, &one.value));
         let mut offline = Vec::from_iter(all.filter(|(_, one)| one.departure.is_some()));
-        let normal = Some(ReasonCode::Success.into());
-        offline
-            .stable_sort_by_key(|(_, one)| (one.departure == normal, one.time_ms.saturating_neg()));
+        Client::sort_by_departure(&mut offline);
         offline
     }
 }

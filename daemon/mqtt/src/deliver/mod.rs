@@ -40,6 +40,7 @@ use runtime::notify::Notify;
 
 use self::outbox::Outbox;
 use self::window::Window;
+use super::clients::Backlog;
 use super::connection::MqttConnection;
 use super::member::Memberships;
 use super::owed::Owed;
@@ -136,6 +137,12 @@ impl Deliveries {
     pub(super) fn counts(&self) -> (usize, usize) {
         let unacknowledged = self.outbound.borrow().unacknowledged_count();
         (self.subscriptions.borrow().all().len(), unacknowledged)
+    }
+
+    /// The records that wait in the log and have not been sent yet.
+    pub(super) fn waiting_records(&self) -> Backlog {
+        let registration = self.registration.get();
+        registration.map_or_else(Backlog::default, Registration::waiting_records)
     }
 
     /// The client has a message.

@@ -33,6 +33,7 @@ use self::lagging::Lagging;
 use self::offline::OfflineSessions;
 use self::remote::Announcements;
 use crate::MqttService;
+use crate::clients::Backlog;
 use crate::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
 use crate::messages::Messages;
 use crate::sessions::name_of;
@@ -200,6 +201,18 @@ impl Registration {
     pub(super) fn cursor(&self, name: PartitionName) -> Option<i64> {
         self.router.refresh(name);
         self.router.core.borrow().cursor(self.id, name)
+    }
+
+    /// The records that wait for the subscriber in all its partitions.
+    pub(super) fn waiting_records(&self) -> Backlog {
+        let (core, mut backlog) = (self.router.core.borrow(), Backlog::default());
+        let missed = |name: &PartitionName| core.missed(self.id, *name, &(0..core.head(*name)?));
+        for waiting in core.partitions(self.id).iter().filter_map(missed) {
+            let matched = waiting.matched.iter().map(|range| range.end - range.start);
+            backlog.matched += matched.sum::<i64>();
+            backlog.unscanned += (waiting.unscanned.end - waiting.unscanned.start).max(0);
+        }
+        backlog
     }
 
     /// The pending records below `end` are sent or skipped.

@@ -23,6 +23,7 @@ use runtime::task;
 use storage::Urgency;
 
 use super::{Registration, misses, router};
+use crate::clients::Backlog;
 use crate::limits::{
     MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SAVE_RECORDS_MIN, MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION,
     MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
@@ -209,6 +210,12 @@ pub(crate) fn record_backlog(shard: &Rc<Shard>, client_id: &str, session: &Sessi
     let reading = (&filters[..], session.catalog_version);
     misses::record_backlog(shard, (client_id, id), reading, &session.cursors, cause);
     offline.remove(client_id);
+}
+
+/// The records that wait for an offline session; `None` if it has no entry.
+pub(crate) fn waiting_records(shard: &Shard, client_id: &str) -> Option<Backlog> {
+    let entries = router(shard).offline.entries.borrow();
+    Some(entries.get(client_id)?.registration.waiting_records())
 }
 
 /// A topic was created, or has more partitions.
