@@ -1,9 +1,11 @@
-// Keeps the page current, and posts actions without leaving it. Every page works without this.
+// Keeps the page current, shows times in the browser's time zone, and posts actions and folds the
+// topic tree without leaving the page. Every page works without this, in UTC.
 //
 // An update fetches the same URL and replaces the elements that have `data-live`. The server has
 // escaped everything in them, and a parsed document runs no script.
 
 const FOCUSABLE = "a, button, [tabindex]";
+const TIME_INPUTS = "input[type=datetime-local]";
 const TIMEOUT_MS = 20000;
 const toggle = document.getElementById("live");
 const offline = document.getElementById("offline");
@@ -13,10 +15,48 @@ let isPaused = false;
 let updatedAt = new Date();
 let timer;
 let resultTimer;
+let latestUpdate = 0;
 
 // Relative URLs would inherit a user name and password from the address, which fetch refuses.
 function request(path, options) {
   return fetch(location.origin + path, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
+}
+
+// Such as 2026-05-01T14:30:00.000, with the offset that the browser's zone had at that time.
+function localText(date) {
+  return new Date(date - date.getTimezoneOffset() * 60000).toISOString().slice(0, -1);
+}
+
+// Each element keeps the precision that the server gave it.
+function localizeTimes(root) {
+  for (const element of root.querySelectorAll("time")) {
+    if (element.dateTime.endsWith("Z")) {
+      const text = localText(new Date(element.dateTime)).replace("T", " ");
+      element.textContent = text.slice(0, element.textContent.length);
+    }
+  }
+}
+
+function localizeForms() {
+  for (const element of document.querySelectorAll(".zone")) {
+    element.textContent = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  }
+  for (const input of document.querySelectorAll(TIME_INPUTS)) {
+    const date = new Date(`${input.defaultValue}Z`);
+    if (!Number.isNaN(date.getTime())) {
+      input.defaultValue = localText(date).slice(0, 19);
+    }
+  }
+}
+
+// Last night lasts from 18:00 yesterday to 06:00 today.
+function linkLastNight(link) {
+  const now = new Date();
+  const at = (days, hour) => new Date(now.getFullYear(), now.getMonth(), now.getDate() + days, hour);
+  const parameters = new URLSearchParams(link.search);
+  parameters.set("start", at(-1, 18).toISOString());
+  parameters.set("end", at(0, 6).toISOString());
+  link.search = parameters;
 }
 
 // Keeps the keyboard focus and the scroll positions, and leaves selected text alone.
@@ -34,19 +74,26 @@ function replace(old, fresh) {
   });
   if (before.includes(focused)) {
     const after = [...fresh.querySelectorAll(FOCUSABLE)];
-    const same = focused.href && after.find((one) => one.href === focused.href);
+    // The target of a branch changes with each click, and its title does not.
+    const name = (element) => element.title || element.href;
+    const same = name(focused) && after.find((element) => name(element) === name(focused));
     (same || after[before.indexOf(focused)])?.focus({ preventScroll: true });
   }
 }
 
 async function update() {
   clearTimeout(timer);
+  const number = ++latestUpdate;
   try {
     const response = await request(location.pathname + location.search);
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (number !== latestUpdate) {
+      return;
+    }
     if (!response.ok) {
       throw new Error((page.querySelector("main .banner") ?? page.body).textContent);
     }
+    localizeTimes(page);
     for (const old of document.querySelectorAll("[data-live]")) {
       const fresh = page.getElementById(old.id);
       if (fresh) {
@@ -59,7 +106,7 @@ async function update() {
   } catch (error) {
     const server = document.body.dataset.server ?? "The gateway";
     const reason = error.name === "Error" ? error.message : `${server} does not respond.`;
-    offline.textContent = `Not updated since ${updatedAt.toISOString().slice(11, 19)} UTC. ${reason}`;
+    offline.textContent = `Not updated since ${localText(updatedAt).slice(11, 19)}. ${reason}`;
     offline.hidden = false;
   }
   schedule();
@@ -110,4 +157,25 @@ document.addEventListener("submit", (event) => {
     post(event.target);
   }
 });
+document.addEventListener("formdata", (event) => {
+  for (const input of event.target.querySelectorAll(TIME_INPUTS)) {
+    const date = new Date(input.value);
+    if (!Number.isNaN(date.getTime())) {
+      event.formData.set(input.name, date.toISOString());
+    }
+  }
+}, true);
+document.addEventListener("click", (event) => {
+  const branch = event.target.closest("a.fold");
+  if (branch && !event.ctrlKey && !event.metaKey) {
+    event.preventDefault();
+    getSelection().removeAllRanges();
+    branch.setAttribute("aria-busy", "true");
+    history.replaceState(null, "", branch.search || location.pathname);
+    update();
+  }
+});
+localizeTimes(document);
+localizeForms();
+document.querySelectorAll("a[data-night]").forEach(linkLastNight);
 schedule();

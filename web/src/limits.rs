@@ -23,13 +23,31 @@ pub const WARM_UP_SECONDS: f64 = 60.0;
 /// Rows of a table; the rest is on further pages.
 pub const ROWS_MAX: usize = 100;
 
+/// Rows of each list of clients on the MQTT pages, which have several lists.
+pub const CLIENT_ROWS_MAX: usize = 25;
+
+/// Lines of the topic tree after which each open branch ends with a link to its other topics.
+pub const TREE_LINES_MAX: usize = 400;
+
+/// Open branches that the URL of the tree remembers, and as many closed ones. Older ones fold.
+pub const TREE_STATES_MAX: usize = 16;
+
+/// Topics up to which a tree starts with all its branches open.
+pub const UNFOLDED_TOPICS_MAX: usize = 30;
+
 /// Characters of a name or message that are shown.
 pub const TEXT_CHARACTERS_MAX: usize = 400;
 
 /// Records on one page.
 pub const RECORDS_MAX: usize = 50;
 
-/// Records in the plot of a field.
+/// Intervals into which a plot cuts its time axis. Each keeps two points of each line.
+pub const PLOT_BUCKETS: i64 = 600;
+
+/// Records that one search for the plot of a time range returns at most.
+pub const PLOT_STEP_RECORDS: usize = 2000;
+
+/// Records in the plot of a field for which no time range is chosen.
 pub const PLOTTED_RECORDS_MAX: usize = 500;
 
 /// Keys that get a line of their own in that plot; each needs a colour that can be told apart.

@@ -1,4 +1,4 @@
-//! Plots as inline SVG.
+//! The plots of the overview as inline SVG.
 //!
 //! Both axes run from 0 to 1 and get three labels, so no value of a record reaches the arithmetic
 //! of the plotting library. The colours here only mark elements for the style sheet, which has a
@@ -18,7 +18,6 @@ const BAND_COLOURS: u8 = 0x20;
 /// What one plot shows, in coordinates from 0 to 1.
 #[derive(Debug, Default)]
 pub(crate) struct Plot {
-    pub(crate) is_wide: bool,
     pub(crate) x_labels: [String; 3],
     pub(crate) y_labels: [String; 3],
     /// Lines, each in the next colour.
@@ -42,17 +41,12 @@ impl Plot {
     }
 
     fn draw(&self, svg: &mut String) -> Option<()> {
-        let (size, label_width) = if self.is_wide {
-            ((900, 280), 84)
-        } else {
-            ((360, 140), 56)
-        };
-        let area = SVGBackend::with_string(svg, size).into_drawing_area();
+        let area = SVGBackend::with_string(svg, (360, 140)).into_drawing_area();
         let mut chart = ChartBuilder::on(&area)
             .margin_top(10)
-            .margin_right(if self.is_wide { 56 } else { 16 })
-            .x_label_area_size(if self.is_wide { 32 } else { 22 })
-            .y_label_area_size(label_width)
+            .margin_right(16)
+            .x_label_area_size(22)
+            .y_label_area_size(56)
             .build_cartesian_2d(0.0_f64..1.0, 0.0_f64..1.0)
             .ok()?;
         chart

@@ -5,10 +5,36 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use serde::{Deserialize, Serialize};
 
 /// Names and values. An empty value counts as absent, as browsers send every field of a form.
 #[derive(Clone, Debug, Default)]
 pub struct Query(Vec<(String, String)>);
+
+/// The text of a search field. It finds any text that contains it, in upper or lower case.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TextSearch(String);
+
+impl TextSearch {
+    /// An empty text finds everything.
+    #[must_use]
+    pub fn new(text: &str) -> Self {
+        Self(text.trim().to_lowercase())
+    }
+
+    /// Whether it finds everything.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether any of these texts contains it.
+    #[must_use]
+    pub fn finds(&self, texts: &[&str]) -> bool {
+        let contains = |text: &&str| text.to_lowercase().contains(&self.0);
+        self.is_empty() || texts.iter().any(contains)
+    }
+}
 
 impl Query {
     /// Reads `application/x-www-form-urlencoded`.
@@ -23,6 +49,12 @@ impl Query {
     pub fn get(&self, name: &str) -> Option<&str> {
         let pair = self.0.iter().find(|(known, _)| known == name);
         pair.map(|(_, value)| value.as_str())
+    }
+
+    /// All values of a parameter that may be repeated.
+    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let pairs = self.0.iter().filter(move |(known, _)| known == name);
+        pairs.map(|(_, value)| value.as_str())
     }
 
     /// The value of a parameter, or the empty text.

@@ -35,7 +35,7 @@ pub enum Start {
 }
 
 /// What is searched.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
     /// Text that the key contains.
     pub key: Option<String>,
@@ -120,6 +120,20 @@ pub struct Found {
     pub searched: Range<i64>,
     /// The first batch that could not be read, and why.
     pub fault: Option<String>,
+    /// Between nodes it follows the whole result, where older releases ignore it.
+    #[serde(skip)]
+    pub coverage: Coverage,
+}
+
+/// What a search has seen of all examined records, whether they match or not.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Coverage {
+    /// Their lowest timestamp.
+    pub earliest_ms: Option<i64>,
+    /// The first offset that is [`Uncommitted::Pending`].
+    pub first_pending_offset: Option<i64>,
+    /// Batches that were skipped because they are corrupt or too large.
+    pub skipped_batches: u64,
 }
 
 /// A search in progress.
@@ -346,7 +360,12 @@ impl Search {
         }
         self.window_bytes += batch.bytes().len();
         self.examined_bytes += batch.bytes().len();
+        if uncommitted == Some(Uncommitted::Pending) {
+            let pending = &mut self.found.coverage.first_pending_offset;
+            pending.get_or_insert(header.base_offset);
+        }
         if let Err(reason) = self.collect(batch, uncommitted) {
+            self.found.coverage.skipped_batches += 1;
             let fault = format!(
                 "the batch at offset {} is not shown: {reason}",
                 header.base_offset
@@ -372,6 +391,10 @@ impl Search {
                 record.value = value.as_ref().map(String::as_bytes).or(record.value);
             }
             let is_wanted = self.window.contains(&record.offset) && self.missing() > 0;
+            let earliest_ms = &mut self.found.coverage.earliest_ms;
+            if is_wanted && earliest_ms.is_none_or(|known_ms| record.timestamp < known_ms) {
+                *earliest_ms = Some(record.timestamp);
+            }
             match is_wanted
                 .then(|| self.filter.select(&record, uncommitted))
                 .flatten()

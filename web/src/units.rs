@@ -82,9 +82,61 @@ pub(crate) fn time(time_ms: i64, pattern: &str) -> String {
 /// The pattern of [`time`] for records and log lines.
 pub(crate) const FULL_TIME: &str = "%Y-%m-%d %H:%M:%S%.3f";
 
+/// The pattern of [`time`] for events.
+pub(crate) const SECONDS_TIME: &str = "%Y-%m-%d %H:%M:%S";
+
+/// The value of a topic's setting with its unit; `None` unless it is a duration or a size.
+pub(crate) fn setting(name: &str, value: &str) -> Option<String> {
+    let units: &[(i64, &str)] = match name.rsplit('.').next()? {
+        "ms" => &[
+            (86_400_000, "day"),
+            (3_600_000, "h"),
+            (60_000, "min"),
+            (1000, "s"),
+            (1, "ms"),
+        ],
+        "bytes" => &[
+            (1 << 30, "GiB"),
+            (1 << 20, "MiB"),
+            (1 << 10, "KiB"),
+            (1, "B"),
+        ],
+        _ => return None,
+    };
+    let number: i64 = value.parse().ok()?;
+    if number == -1 || number == i64::MAX {
+        return Some("unlimited".to_owned());
+    }
+    let (size, unit) = units
+        .iter()
+        .find(|(size, _)| number >= *size || *size == 1)?;
+    let about = if number % size == 0 { "" } else { "about " };
+    let ending = if *unit == "day" && number != *size {
+        "s"
+    } else {
+        ""
+    };
+    let amount = rounded(number as f64 / *size as f64);
+    Some(format!("{about}{amount} {unit}{ending}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{FULL_TIME, bytes, count, short, time};
+    use super::{FULL_TIME, bytes, count, setting, short, time};
+
+    #[test]
+    fn settings_have_units() {
+        for (name, value, expected) in [
+            ("retention.ms", "2592000000", Some("30 days")),
+            ("retention.ms", "-1", Some("unlimited")),
+            ("segment.ms", "5400000", Some("about 1.5 h")),
+            ("flush.ms", "0", Some("0 ms")),
+            ("segment.bytes", "16777216", Some("16 MiB")),
+            ("flush.messages", "1000", None),
+        ] {
+            assert_eq!(setting(name, value).as_deref(), expected);
+        }
+    }
 
     #[test]
     fn numbers_are_short_and_keep_their_meaning() {

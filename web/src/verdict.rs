@@ -1,6 +1,11 @@
-//! The headline of the overview: the verdict of `sluice status` in one sentence.
+//! The banner of the overview: the verdict of `sluice status` in a few words, and details below.
 
 use health::{Finding, Status};
+use maud::{Markup, html};
+
+use crate::display::visible;
+
+const DOCTOR_COMMAND: &str = "sluice doctor";
 
 /// The advice, with the page's own means in place of commands.
 fn remedy(finding: &Finding) -> &str {
@@ -10,55 +15,101 @@ fn remedy(finding: &Finding) -> &str {
         Some(one) if one.starts_with("sluice transform resume") => "resume it under Transforms",
         Some(one) if one.starts_with("sluice transform logs") => "read its logs under Transforms",
         Some(advice) => advice,
-        None => "Doctor looks for the cause",
+        None => "`sluice doctor` looks for the cause",
     }
 }
 
-/// The worst status, and one sentence with the worst finding and its remedy.
-pub(crate) fn sentence(findings: &[Finding], records_per_second: f64) -> (Status, String) {
-    if let Some(worst) = Finding::headline(findings) {
-        let (detail, remedy) = (&worst.detail, remedy(worst));
-        let opening = match worst.status == Status::Failed {
-            true => "Not well",
-            false => "Needs attention",
-        };
-        return (worst.status, format!("{opening}: {detail} – {remedy}."));
+/// The text without the numbers of system errors, which follow their descriptions.
+fn without_error_numbers(text: &str) -> String {
+    let mut pieces = text.split(" (os error ");
+    let first = pieces.next().unwrap_or_default();
+    let rest = pieces.map(|piece| piece.split_once(')').map_or(piece, |(_, after)| after));
+    std::iter::once(first).chain(rest).collect()
+}
+
+/// A text that was written for a terminal. Commands in backticks become code, and `sluice doctor`
+/// at the start of a clause becomes a link to its page.
+pub(crate) fn prose(text: &str) -> Markup {
+    let text = visible(&without_error_numbers(text));
+    let pieces = Vec::from_iter(text.split('`'));
+    html! {
+        @for pair in pieces.chunks(2) {
+            @let before = pair.first().copied().unwrap_or_default();
+            (before)
+            @if let Some(command) = pair.get(1) {
+                @if *command == DOCTOR_COMMAND && (before.is_empty() || before.ends_with("; ")) {
+                    a href="/ui/doctor" { "Doctor" }
+                } @else {
+                    code { (command) }
+                }
+            }
+        }
     }
-    let arrival = match records_per_second > 0.0 {
-        true => "records are arriving",
-        false => "the broker is ready, and no records are arriving just now",
+}
+
+/// The advice for the Doctor page, which must not send its reader to the doctor.
+pub(crate) fn without_doctor(advice: &str) -> String {
+    let reference = format!("`{DOCTOR_COMMAND}`");
+    let clauses = advice.split("; ");
+    Vec::from_iter(clauses.filter(|clause| !clause.starts_with(&reference))).join("; ")
+}
+
+/// The banner names the first of the worst findings. Its detail and its remedy follow.
+pub(crate) fn banner(findings: &[Finding], records_per_second: f64) -> Markup {
+    let Some(worst) = Finding::headline(findings) else {
+        return html! {
+            div.verdict.ok {
+                @if records_per_second > 0.0 {
+                    h1 { "All is well: records are arriving." }
+                } @else {
+                    h1 { "All is well: the broker is ready." }
+                    p { "No records are arriving just now." }
+                }
+            }
+        };
     };
-    (Status::Ok, format!("All is well: {arrival}."))
+    let opening = match worst.status == Status::Failed {
+        true => "Unhealthy",
+        false => "Needs attention",
+    };
+    let problems = findings.iter().filter(|finding| finding.needs_attention());
+    let other_count = problems.count() - 1;
+    html! {
+        div class={ "verdict " (worst.status.word()) } {
+            h1 { (opening) ": " (visible(&worst.name)) "." }
+            p.sentence { (prose(&worst.detail)) "." }
+            p { b { "What to do: " } (prose(remedy(worst))) }
+            @if other_count > 0 {
+                p { a href="#checks" { (other_count) @if other_count == 1 { " more problem" } @else { " more problems" } } }
+            }
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Finding, Status, sentence};
+    use super::{Finding, banner, prose, without_doctor};
 
-    fn finding(name: &str, status: Status) -> Finding {
-        Finding {
-            name: name.to_owned(),
-            status,
-            detail: format!("{name} is down"),
-            advice: None,
-        }
+    #[test]
+    fn the_banner_names_the_first_of_the_worst_findings_and_has_the_details_below() {
+        let mut findings = vec![Finding::skipped("clock", ""), Finding::ok("kafka", "")];
+        let shown = |findings: &[Finding]| banner(findings, 1.0).into_string();
+        assert!(shown(&findings).contains("<h1>All is well: records are arriving.</h1>"));
+        findings.extend(["mirror hq", "mirror b"].map(|name| Finding::warning(name, "it is down")));
+        let text = shown(&findings);
+        assert!(text.contains("<h1>Needs attention: mirror hq.</h1>"));
+        assert!(text.contains("it is down.") && text.contains("1 more problem<"));
+        findings.push(Finding::failed("storage", "it is full"));
+        assert!(shown(&findings).contains("<h1>Unhealthy: storage.</h1>"));
     }
 
     #[test]
-    fn the_sentence_names_the_first_of_the_worst_findings_and_a_remedy() {
-        let mut findings = vec![
-            finding("clock", Status::Skipped),
-            finding("kafka", Status::Ok),
-        ];
+    fn text_for_a_terminal_loses_its_backticks_and_error_numbers() {
+        let text = "no route (os error 113) to `<b>`; `sluice doctor` tests both";
         assert_eq!(
-            sentence(&findings, 1.0).1,
-            "All is well: records are arriving."
+            prose(text).into_string(),
+            "no route to <code>&lt;b&gt;</code>; <a href=\"/ui/doctor\">Doctor</a> tests both"
         );
-        findings.extend(["mirror hq", "mirror b"].map(|name| finding(name, Status::Warning)));
-        let (status, text) = sentence(&findings, 1.0);
-        assert_eq!(status, Status::Warning);
-        assert!(text.contains("mirror hq is down – Doctor looks"), "{text}");
-        findings.push(finding("storage", Status::Failed));
-        assert!(sentence(&findings, 1.0).1.starts_with("Not well: storage"));
+        assert_eq!(without_doctor(text), "no route (os error 113) to `<b>`");
     }
 }

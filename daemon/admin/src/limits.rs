@@ -32,7 +32,10 @@ pub(crate) const GROUP_LAG_COMMITS_MAX: usize = 50_000;
 /// Topics in one response of `GET /mqtt/topics`. The parameter `after` asks for the next ones.
 pub(crate) const MQTT_TOPICS_MAX: usize = 1_000;
 
-/// Time for that response, with the wait for other such requests; then it is a 503.
+/// Topics that the shard copies from its table at once. It serves its clients between two slices.
+pub(crate) const MQTT_TOPICS_PER_TURN: usize = 512;
+
+/// Time for a list of topics, with the wait for other such requests; then it is a 503.
 pub(crate) const MQTT_TOPICS_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Time in which a download must make a step, or it is closed. A thin link needs minutes to empty

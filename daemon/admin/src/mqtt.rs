@@ -23,6 +23,8 @@ use node::shard::control::NoAnswer;
 use node::shard::{Shard, ShardId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use web::limits::ROWS_MAX;
+use web::query::TextSearch;
 
 use super::Admin;
 use super::mirrors::{axum_json, failed};
@@ -111,7 +113,7 @@ async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
         true => readers::of_cluster(shard).await,
         false => Report::default(),
     };
-    let offline = super::mqtt_topics::offline_clients(shard).await;
+    let offline = super::mqtt_topics::offline_clients(shard, TextSearch::default(), ROWS_MAX).await;
     let mut status = status_json(parts, bridges, &readers);
     if let Some(fields) = status.as_object_mut() {
         fields.insert("offline".to_owned(), json!(offline));

@@ -1,32 +1,58 @@
-//! `GET /mqtt/topics`: the last message of each MQTT topic, and the clients that have left.
+//! `GET /mqtt/topics` and the page's topic tree: the last message of each MQTT topic.
+//!
+//! The shard only copies a slice of its table at a time. The control thread filters and orders the
+//! topics, and the shard then reads the last messages of those that are shown.
 //!
 //! Invariant         a topic is listed or counted only if the caller may subscribe to it.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use mqtt::activity::{Activity, Departure, Listed, Part, Selection};
+use kafka_lite::order::CollectByInsert;
+use mqtt::activity::{Activity, Client, Departure, Listed, Part, Topic};
+use mqtt::filter::{is_topic_filter, matches};
 use mqtt_server::activity::{self, age_ms};
 use node::shard::Shard;
-use security::access::Access;
-use security::acl::Operation;
+use security::access::ReadableTopics;
 use tokio::sync::Semaphore;
-use web::limits::ROWS_MAX;
-use web::mqtt_tree::{OfflineClient, OfflineClients, Report, TopicRow};
-use web::query::Query;
+use web::limits::{CLIENT_ROWS_MAX, ROWS_MAX};
+use web::mqtt_tree::fold::{self, Line, Summary};
+use web::mqtt_tree::{OfflineClient, OfflineClients, Report, TopicRow, first_in_order};
+use web::query::{Query, TextSearch};
 
 use super::Admin;
 use super::access::Caller;
 use super::page::{Refusal, Site};
-use crate::limits::{MQTT_STATUS_CLIENTS_MAX, MQTT_TOPICS_MAX, MQTT_TOPICS_TIMEOUT};
+use crate::limits::{
+    MQTT_STATUS_CLIENTS_MAX, MQTT_TOPICS_MAX, MQTT_TOPICS_PER_TURN, MQTT_TOPICS_TIMEOUT,
+};
 
 /// One list is built at a time.
 static TURN: Semaphore = Semaphore::const_new(1);
 
+/// Which offline clients come with a list of topics.
+#[derive(Clone, Copy)]
+enum Offline {
+    /// The first ones, up to this number.
+    First(usize),
+    /// Those that last published to the listed topics.
+    Publishers,
+}
+
+/// One request for a list.
+struct Listing {
+    admin: Arc<Admin>,
+    query: Query,
+    readable: ReadableTopics,
+}
+
+/// With `unsorted`, the pages follow the order of the table, so that each costs only its own
+/// topics. `topics_left_out` then says only whether more follow.
 pub(super) async fn list(
     State(admin): State<Arc<Admin>>,
     Extension(site): Extension<Arc<Site>>,
@@ -36,60 +62,198 @@ pub(super) async fn list(
 ) -> Result<Response, Refusal> {
     site.allow_contents(&headers)?;
     let query = Query::parse(uri.query().unwrap_or_default().as_bytes());
-    let report = report(&admin, &caller, &query, MQTT_TOPICS_MAX).await?;
+    if let Some(filter) = query.get("filter") {
+        check_filter(filter)?;
+    }
+    let listing = Listing::new(admin, &caller, query)?;
+    let report = in_turn(listing.json_page()).await?;
     let json = serde_json::to_string(&report).unwrap_or_default();
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
-/// The list that the parameters `filter`, `after` and `order` ask for.
-pub(super) async fn report(
-    admin: &Admin,
+/// The lines of the page's tree, which are none in the order `quiet`, and the topics on the page.
+pub(super) async fn tree(
+    admin: Arc<Admin>,
     caller: &Caller,
-    query: &Query,
-    count_max: usize,
-) -> Result<Report, Refusal> {
-    let (filter, order) = (query.get("filter"), query.get("order"));
-    if let Some(filter) = filter.filter(|one| !mqtt::filter::is_topic_filter(one)) {
+    query: Query,
+) -> Result<(Vec<Line>, Report), Refusal> {
+    if let Some(filter) = query.get("filter").filter(|text| has_wildcard(text)) {
+        check_filter(filter)?;
+    }
+    in_turn(Listing::new(admin, caller, query)?.tree()).await
+}
+
+fn has_wildcard(text: &str) -> bool {
+    text.contains(['+', '#'])
+}
+
+fn check_filter(filter: &str) -> Result<(), Refusal> {
+    is_topic_filter(filter).then_some(()).ok_or_else(|| {
         let reason = format!("“{filter}” is not an MQTT topic filter such as plant/+/temperature.");
-        return Err((StatusCode::BAD_REQUEST, reason));
-    }
-    if let Some(order) = order.filter(|order| *order != "quiet") {
-        return Err((
-            StatusCode::BAD_REQUEST,
-            format!("The order must be “quiet”, not “{order}”."),
-        ));
-    }
-    let selection = Selection {
-        filter: filter.map(str::to_owned),
-        after: query.get("after").map(str::to_owned),
-        is_quiet_first: order.is_some(),
-        count_max,
-    };
-    let access = caller.access().clone();
-    let gathered = async {
+        (StatusCode::BAD_REQUEST, reason)
+    })
+}
+
+/// Builds a list in a task of its own, so that a client that leaves frees the turn no earlier.
+async fn in_turn<T: Send + 'static>(
+    build: impl Future<Output = Option<T>> + Send + 'static,
+) -> Result<T, Refusal> {
+    let built = async {
         let turn = TURN.acquire().await;
-        let task = move |shard: Rc<Shard>| async move {
+        let task = tokio::spawn(async move {
             let _turn = turn;
-            Box::pin(gather(&shard, &selection, &access)).await
-        };
-        admin.control.run(activity::SHARD, task).await.ok()
+            build.await
+        });
+        task.await.ok()?
     };
-    let gathered = tokio::time::timeout(MQTT_TOPICS_TIMEOUT, gathered).await;
-    gathered.ok().flatten().ok_or_else(|| {
+    let built = tokio::time::timeout(MQTT_TOPICS_TIMEOUT, built).await;
+    built.ok().flatten().ok_or_else(|| {
         let reason = "The broker is too busy to list the topics. Try again, or check its disk.";
         (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
     })
 }
 
-async fn gather(shard: &Rc<Shard>, selection: &Selection, access: &Access) -> Report {
-    let freshness = activity::refresh(shard).await;
-    let is_visible = |topic: &str| access.allows_mqtt(Operation::Read, "", topic);
-    let list = |tables: &Activity| {
-        let listed = tables.list(selection, &is_visible, &|time_ms| age_ms(shard, time_ms));
-        (listed, tables.unread_records())
+/// The methods return `None` if the shard has stopped.
+impl Listing {
+    fn new(admin: Arc<Admin>, caller: &Caller, query: Query) -> Result<Self, Refusal> {
+        if let Some(order) = query.get("order").filter(|order| *order != "quiet") {
+            let reason = format!("The order must be “quiet”, not “{order}”.");
+            return Err((StatusCode::BAD_REQUEST, reason));
+        }
+        Ok(Self {
+            admin,
+            query,
+            readable: ReadableTopics::of(caller.access()),
+        })
+    }
+
+    async fn json_page(self) -> Option<Report> {
+        let (filter, after) = (self.query.get("filter"), self.query.text("after"));
+        let is_wanted = |name: &str| filter.is_none_or(|filter| matches(filter, name));
+        let is_unsorted = self.query.get("unsorted").is_some();
+        let is_continued = is_unsorted && !after.is_empty();
+        let mut report = match is_continued {
+            true => Report::default(),
+            false => self.refresh().await?,
+        };
+        let mut topics = match is_unsorted {
+            true => self.select(after, MQTT_TOPICS_MAX + 1, &is_wanted).await?,
+            false => self.select("", usize::MAX, &is_wanted).await?,
+        };
+        if !is_unsorted {
+            let is_quiet_first = self.query.get("order").is_some();
+            first_in_order(&mut topics, after, is_quiet_first, MQTT_TOPICS_MAX);
+        }
+        report.topics_left_out = topics.len().saturating_sub(MQTT_TOPICS_MAX);
+        let first = topics.into_iter().take(MQTT_TOPICS_MAX);
+        let names = first.map(|topic| topic.name).collect();
+        let offline = match filter {
+            None if !is_continued => Offline::First(MQTT_STATUS_CLIENTS_MAX),
+            None => Offline::First(0),
+            Some(_) => Offline::Publishers,
+        };
+        self.complete(report, names, offline).await
+    }
+
+    async fn tree(self) -> Option<(Vec<Line>, Report)> {
+        let (filter, branch) = (self.query.text("filter"), self.query.text("branch"));
+        let (search, is_filter) = (TextSearch::new(filter), has_wildcard(filter));
+        let is_wanted = |name: &str| match is_filter {
+            _ if !name.starts_with(branch) => false,
+            true => matches(filter, name),
+            false => search.finds(&[name]),
+        };
+        let mut report = self.refresh().await?;
+        let mut topics = self.select("", usize::MAX, &is_wanted).await?;
+        let (mut lines, mut names) = (Vec::new(), Vec::<Box<str>>::new());
+        if self.query.get("order").is_some() {
+            first_in_order(&mut topics, "", true, ROWS_MAX);
+            report.topics_left_out = topics.len().saturating_sub(ROWS_MAX);
+            names.extend(topics.into_iter().take(ROWS_MAX).map(|topic| topic.name));
+        } else {
+            lines = fold::lines(&topics, &self.query);
+            names.extend(lines.iter().filter_map(Line::topic).map(Box::from));
+            drop(topics);
+        }
+        let offline = match filter.is_empty() && branch.is_empty() {
+            true => Offline::First(CLIENT_ROWS_MAX),
+            false => Offline::Publishers,
+        };
+        Some((lines, self.complete(report, names, offline).await?))
+    }
+
+    /// Brings the table up to date, and returns an empty report that says how far that worked.
+    async fn refresh(&self) -> Option<Report> {
+        let task = |shard: Rc<Shard>| async move { Box::pin(activity::refresh(&shard)).await };
+        let freshness = self.admin.control.run(activity::SHARD, task).await.ok()?;
+        Some(Report {
+            silent_nodes: freshness.silent_nodes,
+            leaderless_partitions: freshness.leaderless_partitions,
+            ..Report::default()
+        })
+    }
+
+    /// The first wanted and readable topics after a name, in the order of their bytes.
+    async fn select(
+        &self,
+        after: &str,
+        count_max: usize,
+        is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Option<Vec<Summary>> {
+        let (mut selected, mut next) = (Vec::new(), Some(Box::<str>::from(after)));
+        while selected.len() < count_max {
+            let Some(after) = next.take() else { break };
+            let task = move |shard: Rc<Shard>| async move { summaries(&shard, &after).await };
+            let mut slice = self.admin.control.run(activity::SHARD, task).await.ok()?;
+            next = slice.last().map(|last| last.name.clone());
+            slice.retain(|topic| is_wanted(&topic.name) && self.readable.contains(&topic.name));
+            selected.append(&mut slice);
+        }
+        selected.truncate(count_max);
+        Some(selected)
+    }
+
+    /// Adds the topics with these names, and the offline clients.
+    async fn complete(
+        &self,
+        mut report: Report,
+        names: Vec<Box<str>>,
+        offline: Offline,
+    ) -> Option<Report> {
+        let task = move |shard: Rc<Shard>| async move {
+            report.topics = Box::pin(read_rows(&shard, &names)).await;
+            let add = |tables: &Activity| add_clients(&shard, tables, &mut report, offline);
+            activity::inspect(&shard, add).await;
+            report
+        };
+        self.admin.control.run(activity::SHARD, task).await.ok()
+    }
+}
+
+/// The next slice of the table.
+async fn summaries(shard: &Rc<Shard>, after: &str) -> Vec<Summary> {
+    let summarize = |(name, topic): (&str, &Topic)| {
+        let age_ms = age_ms(shard, topic.time_ms);
+        Summary {
+            name: name.into(),
+            age_ms,
+            is_quiet: topic.cadence.is_quiet(age_ms),
+        }
     };
-    let ((listed, topics_left_out), unread_records) = activity::inspect(shard, list).await;
-    let mut topics = Vec::from_iter(listed.iter().map(|one| row(shard, one)));
+    let slice = |tables: &Activity| {
+        let topics = tables.topics_after(after).take(MQTT_TOPICS_PER_TURN);
+        Vec::from_iter(topics.map(summarize))
+    };
+    activity::inspect_topics(shard, slice).await
+}
+
+async fn read_rows(shard: &Rc<Shard>, names: &[Box<str>]) -> Vec<TopicRow> {
+    let look_up = |tables: &Activity| {
+        let age = |time_ms| age_ms(shard, time_ms);
+        Vec::from_iter(names.iter().filter_map(|name| tables.listed(name, &age)))
+    };
+    let listed = activity::inspect_topics(shard, look_up).await;
+    let mut topics = Vec::from_iter(listed.iter().map(|topic| row(shard, topic)));
     activity::read_last_messages(shard, &listed, &mut |index, record| match (
         topics.get_mut(index),
         record,
@@ -99,25 +263,33 @@ async fn gather(shard: &Rc<Shard>, selection: &Selection, access: &Access) -> Re
         (None, _) => {}
     })
     .await;
-    let complete = |tables: &Activity| {
-        for row in &mut topics {
-            let client = row.client_id.as_ref().and_then(|id| tables.client(id));
-            row.client_left = client.and_then(|one| Some(one.departure?.text().to_owned()));
-        }
-        let publishers =
-            BTreeSet::from_iter(topics.iter().filter_map(|row| row.client_id.as_deref()));
-        let is_wanted = |id: &str| selection.filter.is_none() || publishers.contains(id);
-        Report {
-            offline: offline(shard, tables, &is_wanted, MQTT_STATUS_CLIENTS_MAX),
-            topics,
-            topics_left_out,
-            topics_full_at_ms: tables.full_at_ms(Part::Topics),
-            unread_records,
-            silent_nodes: freshness.silent_nodes,
-            leaderless_partitions: freshness.leaderless_partitions,
+    topics
+}
+
+fn add_clients(shard: &Shard, tables: &Activity, report: &mut Report, offline: Offline) {
+    for row in &mut report.topics {
+        let client = row.client_id.as_ref().and_then(|id| tables.client(id));
+        row.client_left = client.and_then(|client| Some(client.departure?.text().to_owned()));
+    }
+    let (clients, count_max) = match offline {
+        Offline::First(0) => (Vec::new(), 0),
+        Offline::First(count_max) => (tables.offline_clients(), count_max),
+        Offline::Publishers => {
+            let left = report.topics.iter().filter(|row| row.client_left.is_some());
+            let ids: BTreeSet<&str> = left
+                .filter_map(|row| row.client_id.as_deref())
+                .collect_by_insert();
+            let clients = ids
+                .into_iter()
+                .filter_map(|id| Some((id, tables.client(id)?)));
+            let mut clients = Vec::from_iter(clients);
+            Client::sort_by_departure(&mut clients);
+            (clients, MQTT_STATUS_CLIENTS_MAX)
         }
     };
-    activity::inspect(shard, complete).await
+    report.offline = describe_offline(shard, tables, &clients, count_max);
+    report.topics_full_at_ms = tables.full_at_ms(Part::Topics);
+    report.unread_records = tables.unread_records();
 }
 
 fn row(shard: &Shard, listed: &Listed) -> TopicRow {
@@ -144,39 +316,61 @@ fn row(shard: &Shard, listed: &Listed) -> TopicRow {
     }
 }
 
-/// The offline clients for `GET /mqtt`, from any shard. They are few, because every verdict asks.
-pub(super) async fn offline_clients(shard: &Rc<Shard>) -> OfflineClients {
-    let listed = shard.call_async(activity::SHARD, |there| async move {
+/// The first offline clients that a search finds. Any shard may ask.
+pub(super) async fn offline_clients(
+    shard: &Rc<Shard>,
+    search: TextSearch,
+    count_max: usize,
+) -> OfflineClients {
+    let listed = shard.call_async(activity::SHARD, move |there| async move {
         activity::inspect(&there, |tables| {
-            offline(&there, tables, &|_| true, ROWS_MAX)
+            let mut clients = tables.offline_clients();
+            clients.retain(|(id, client)| {
+                let user = client.user.as_deref().unwrap_or_default();
+                search.is_empty() || search.finds(&[*id, user, &address_text(client.address)])
+            });
+            describe_offline(&there, tables, &clients, count_max)
         })
         .await
     });
     listed.await
 }
 
-fn offline(
+/// The last departure of a client that is offline; to be called on the shard of the tables.
+pub(super) async fn departure(shard: &Rc<Shard>, client_id: &str) -> Option<OfflineClient> {
+    activity::inspect(shard, |tables| {
+        let client = tables.client(client_id)?;
+        (client.departure).map(|_| offline_client(shard, client_id, client))
+    })
+    .await
+}
+
+/// An IPv4 client of an IPv6 socket is shown with its IPv4 address.
+pub(super) fn address_text(address: SocketAddr) -> String {
+    SocketAddr::new(address.ip().to_canonical(), address.port()).to_string()
+}
+
+fn offline_client(shard: &Shard, client_id: &str, client: &Client) -> OfflineClient {
+    OfflineClient {
+        client_id: client_id.to_owned(),
+        user: client.user.as_deref().map(str::to_owned),
+        address: address_text(client.address),
+        left_at_ms: client.time_ms,
+        age_ms: age_ms(shard, client.time_ms),
+        reason: client.departure.map_or("", Departure::text).to_owned(),
+    }
+}
+
+fn describe_offline(
     shard: &Shard,
     tables: &Activity,
-    is_wanted: &dyn Fn(&str) -> bool,
+    clients: &[(&str, &Client)],
     count_max: usize,
 ) -> OfflineClients {
-    let mut all = tables.offline_clients();
-    all.retain(|(id, _)| is_wanted(id));
-    let clients = all
-        .iter()
-        .take(count_max)
-        .map(|(id, client)| OfflineClient {
-            client_id: (*id).to_owned(),
-            user: client.user.as_deref().map(str::to_owned),
-            address: client.address.to_string(),
-            left_at_ms: client.time_ms,
-            age_ms: age_ms(shard, client.time_ms),
-            reason: client.departure.map_or("", Departure::text).to_owned(),
-        });
+    let first = clients.iter().take(count_max);
     OfflineClients {
-        clients: clients.collect(),
-        left_out: all.len().saturating_sub(count_max),
+        clients: Vec::from_iter(first.map(|(id, client)| offline_client(shard, id, client))),
+        left_out: clients.len().saturating_sub(count_max),
         full_at_ms: tables.full_at_ms(Part::Clients),
     }
 }

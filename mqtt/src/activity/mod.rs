@@ -29,7 +29,7 @@ use self::cursor::Cursor;
 pub use self::cursor::Extent;
 pub use self::stored::Saver;
 use self::table::{Dropped, Table, Versioned};
-pub use self::topics::{Listed, Selection, Topic};
+pub use self::topics::{Listed, Topic};
 use crate::session::PartitionName;
 
 const DAY_MS: i64 = 86_400_000;

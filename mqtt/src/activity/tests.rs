@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Part, Saver, Selection};
+use super::{Activity, Client, Cursors, DAY_MS, Departure, Extent, Listed, Part, Saver};
 use crate::reason::ReasonCode;
 use crate::session::PartitionName;
 
@@ -42,16 +42,13 @@ fn read(activity: &mut Activity, end: i64, reads: usize, name: impl Fn(i64) -> S
 }
 
 fn quiet_first(activity: &Activity, second: i64) -> Vec<Listed> {
-    let selection = Selection {
-        is_quiet_first: true,
-        count_max: usize::MAX,
-        ..Selection::default()
-    };
-    activity
-        .list(&selection, &|_| true, &|time_ms| {
-            Some(START_MS + second * 1000 - time_ms)
-        })
-        .0
+    let age = |time_ms| Some(START_MS + second * 1000 - time_ms);
+    let topics = activity.topics_after("");
+    let mut all = Vec::from_iter(topics.filter_map(|(name, _)| activity.listed(name, &age)));
+    all.sort_by_key(|listed| {
+        std::cmp::Reverse((listed.topic.cadence.is_quiet(listed.age_ms), listed.age_ms))
+    });
+    all
 }
 
 fn copy(from: &Activity, to: &mut Activity, part: Part, pages_max: usize) {

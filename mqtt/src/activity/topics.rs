@@ -1,14 +1,12 @@
 //! The last message and the rate of each topic, and lists of topics.
 
-use std::cmp::Reverse;
+use std::ops::Bound;
 
-use kafka_lite::order::StableSort;
 use kafka_lite::wall_clock::elapsed_ms;
 use serde::{Deserialize, Serialize};
 
 use super::table::{Value, Version};
 use super::{Activity, Age, Cadence, Extent};
-use crate::filter::matches;
 use crate::session::PartitionName;
 
 /// A timestamp further ahead of the clock is wrong, and does not keep later messages out.
@@ -25,19 +23,6 @@ pub struct Topic {
     pub time_ms: i64,
     /// The gaps between its messages.
     pub cadence: Cadence,
-}
-
-/// Which topics are listed.
-#[derive(Clone, Debug, Default)]
-pub struct Selection {
-    /// An MQTT topic filter; `None` also matches topics that begin with `$`.
-    pub filter: Option<String>,
-    /// Only those that follow this name in the tree.
-    pub after: Option<String>,
-    /// The quiet ones first and then by age, instead of as a tree.
-    pub is_quiet_first: bool,
-    /// How many at most.
-    pub count_max: usize,
 }
 
 /// A topic in a list.
@@ -117,46 +102,26 @@ impl Activity {
         }
     }
 
-    /// The selected topics that `is_visible` accepts, and how many further ones there are.
+    /// The topics after a name, in the order of their bytes.
+    pub fn topics_after<'a>(
+        &'a self,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Topic)> + use<'a> {
+        let bounds = (Bound::Excluded(after), Bound::Unbounded);
+        let rest = self.topics.entries.range::<str, _>(bounds);
+        rest.map(|(name, entry)| (&**name, &entry.value))
+    }
+
+    /// One topic, with what is needed to read its last message.
     #[must_use]
-    pub fn list(
-        &self,
-        selection: &Selection,
-        is_visible: &dyn Fn(&str) -> bool,
-        age: Age<'_>,
-    ) -> (Vec<Listed>, usize) {
-        let (filter, after) = (selection.filter.as_deref(), selection.after.as_deref());
-        let by_levels = |left: &str, right: &str| left.split('/').cmp(right.split('/'));
-        let selected = self.topics.entries.iter().filter(|(name, _)| {
-            filter.is_none_or(|filter| matches(filter, name))
-                && after.is_none_or(|after| by_levels(name, after).is_gt())
-                && is_visible(name)
-        });
-        let mut found = Vec::from_iter(selected.map(|(name, entry)| {
-            let (topic, age_ms) = (
-                &entry.value,
-                selection.is_quiet_first.then(|| age(entry.value.time_ms)),
-            );
-            let rank =
-                age_ms.map(|age_ms| (topic.cadence.is_quiet(age_ms), age_ms.unwrap_or(i64::MAX)));
-            (Reverse(rank), &**name, topic)
-        }));
-        found.stable_sort_by(|left, right| {
-            left.0
-                .cmp(&right.0)
-                .then_with(|| by_levels(left.1, right.1))
-        });
-        let left_out = found.len().saturating_sub(selection.count_max);
-        let first = found.into_iter().take(selection.count_max);
-        let listed = first.map(|(_, name, topic)| {
-            let cursor = self.cursors.get(&topic.partition);
-            Listed {
-                name: name.to_owned(),
-                topic: *topic,
-                age_ms: age(topic.time_ms),
-                extent: cursor.map(|one| one.value.extent).unwrap_or_default(),
-            }
-        });
-        (listed.collect(), left_out)
+    pub fn listed(&self, name: &str, age: Age<'_>) -> Option<Listed> {
+        let topic = self.topics.entries.get(name)?.value;
+        let cursor = self.cursors.get(&topic.partition);
+        Some(Listed {
+            name: name.to_owned(),
+            topic,
+            age_ms: age(topic.time_ms),
+            extent: cursor.map(|cursor| cursor.value.extent).unwrap_or_default(),
+        })
     }
 }

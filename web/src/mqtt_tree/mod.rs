@@ -1,11 +1,15 @@
 //! The list of MQTT topics and offline clients, as the page and `sluice mqtt topics` show it.
 
-use std::cmp::Reverse;
+pub mod fold;
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeSet;
 
 use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
+use self::fold::Summary;
 use crate::display::{as_text, show};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::pages::records::first_reading;
@@ -98,7 +102,7 @@ pub struct TopicRow {
     pub plot_field: Option<String>,
 }
 
-/// A line of the tree.
+/// A line of the command's tree.
 #[derive(Debug)]
 pub struct Line<'a> {
     /// The number of branches above it.
@@ -118,10 +122,42 @@ pub fn age_text(age_ms: Option<i64>) -> String {
     )
 }
 
-/// The path of the request for one page of the JSON.
+/// The path of the request for one page of the JSON. Releases before 0.4.0 ignore `unsorted`.
 #[must_use]
 pub fn request_path(filter: &str, after: &str) -> String {
-    link("/mqtt/topics", &[("filter", filter), ("after", after)])
+    let parameters = [("filter", filter), ("after", after), ("unsorted", "true")];
+    link("/mqtt/topics", &parameters)
+}
+
+/// The path of the page with the tree.
+#[must_use]
+pub fn page_path(filter: &str) -> String {
+    link("/ui/mqtt/topics", &[("filter", filter)])
+}
+
+fn compare_levels(left: &str, right: &str) -> Ordering {
+    left.split('/').cmp(right.split('/'))
+}
+
+/// Quiet topics come first, and the oldest first among those and among the others.
+fn quiet_rank(is_quiet: bool, age_ms: Option<i64>) -> Reverse<(bool, i64)> {
+    Reverse((is_quiet, age_ms.unwrap_or(i64::MAX)))
+}
+
+/// Removes the topics up to the name `after`, and moves the first `count` of the others to the
+/// front, in order. The rest stays unsorted, so the cost is linear.
+pub fn first_in_order(topics: &mut Vec<Summary>, after: &str, is_quiet_first: bool, count: usize) {
+    topics.retain(|topic| compare_levels(&topic.name, after).is_gt());
+    let rank = |topic: &Summary| is_quiet_first.then(|| quiet_rank(topic.is_quiet, topic.age_ms));
+    let compare = |left: &Summary, right: &Summary| {
+        let by_rank = rank(left).cmp(&rank(right));
+        by_rank.then_with(|| compare_levels(&left.name, &right.name))
+    };
+    let first = match count < topics.len() {
+        true => topics.select_nth_unstable_by(count, compare).0,
+        false => topics.as_mut_slice(),
+    };
+    first.stable_sort_by(compare);
 }
 
 fn full_notice(kind: &str, full_at_ms: Option<i64>) -> Option<String> {
@@ -242,16 +278,20 @@ impl Report {
     pub fn extend(&mut self, mut next: Self) {
         self.topics.append(&mut next.topics);
         self.topics_left_out = next.topics_left_out;
-        let known = &mut self.offline.clients;
-        let mut added = next.offline.clients;
-        added.retain(|new| known.iter().all(|one| one.client_id != new.client_id));
-        known.append(&mut added);
+        self.offline.clients.append(&mut next.offline.clients);
     }
 
-    /// Puts the quiet topics first, and the oldest first among those and among the others.
-    pub fn sort_quiet_first(&mut self) {
-        self.topics
-            .stable_sort_by_key(|row| Reverse((row.quiet, row.age_ms.unwrap_or(i64::MAX))));
+    /// Sorts the topics of all pages as a tree or with the quiet ones first, and removes the
+    /// clients that several pages have listed.
+    pub fn finish(&mut self, is_quiet_first: bool) {
+        let rank = |row: &TopicRow| is_quiet_first.then(|| quiet_rank(row.quiet, row.age_ms));
+        self.topics.stable_sort_by(|left, right| {
+            let by_rank = rank(left).cmp(&rank(right));
+            by_rank.then_with(|| compare_levels(&left.topic, &right.topic))
+        });
+        let mut seen = BTreeSet::new();
+        let clients = &mut self.offline.clients;
+        clients.retain(|client| seen.insert(client.client_id.clone()));
     }
 
     /// The topics. As a tree, they stand below a line for each branch that several of them share.

@@ -1,13 +1,27 @@
 //! The nodes of the cluster.
 
-use maud::html;
+use maud::{Markup, html};
 use serde_json::Value;
 
 use super::{Context, Fields, REFRESH_SECONDS, badge, figure, table};
+use crate::verdict::prose;
+
+/// An address at which Kafka clients reach a node.
+#[derive(Clone, Debug)]
+pub struct KafkaAddress {
+    /// The id of the node.
+    pub node_id: i32,
+    /// The name of the listener.
+    pub listener: String,
+    /// The address that the listener advertises.
+    pub address: String,
+    /// Whether only programs on the node's own machine can use it.
+    pub is_loopback: bool,
+}
 
 /// The page, from the JSON of `GET /cluster`.
 #[must_use]
-pub fn render(context: &Context, report: &Value) -> String {
+pub fn render(context: &Context, report: &Value, addresses: &[KafkaAddress]) -> String {
     let (health, members) = (
         report.get("health").unwrap_or(&Value::Null),
         report.items("members"),
@@ -24,7 +38,7 @@ pub fn render(context: &Context, report: &Value) -> String {
                 td { @if id == report.get("controller") { "controller" } @else if member.is("voter") { "voter" }
                     @if !["", "data"].contains(&member.text("role")) { small { (member.text("role")) } }
                 }
-                td { (member.text("kafka")) }
+                td { (kafka_addresses(addresses, id.and_then(Value::as_i64))) }
                 td { (member.text("rack")) }
                 (member.cell("leaders")) (member.cell("replicas"))
             }
@@ -34,7 +48,7 @@ pub fn render(context: &Context, report: &Value) -> String {
         div.heading { h1 { "Cluster" } span.note { (report.text("cluster_id")) } }
         div #cluster data-live {
             @for problem in health.items("problems").iter().filter_map(Value::as_str) {
-                p.banner.warning { (problem) }
+                p.banner.warning { (prose(problem)) }
             }
             dl.figures.cards {
                 (figure("Nodes up", &format!("{up} of {}", members.len()), if health.is("has_quorum") { "with a quorum" } else { "no quorum" }))
@@ -50,6 +64,23 @@ pub fn render(context: &Context, report: &Value) -> String {
         }
     };
     context.page("Cluster", "Cluster", REFRESH_SECONDS, &content)
+}
+
+/// The addresses of a node. Those on loopback are shown only if it has no others.
+fn kafka_addresses(all: &[KafkaAddress], node_id: Option<i64>) -> Markup {
+    let own = || {
+        all.iter()
+            .filter(|entry| Some(i64::from(entry.node_id)) == node_id)
+    };
+    let is_local_only = own().all(|entry| entry.is_loopback);
+    html! {
+        @for entry in own().filter(|entry| entry.is_loopback == is_local_only) {
+            div {
+                (entry.address)
+                small { (entry.listener) @if is_local_only { ", only from that machine" } }
+            }
+        }
+    }
 }
 
 fn state(member: &Value) -> &str {

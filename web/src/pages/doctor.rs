@@ -6,6 +6,15 @@ use maud::html;
 use super::{Context, empty, findings};
 use crate::guard::OPEN_LISTENER;
 use crate::units::duration;
+use crate::verdict::without_doctor;
+
+fn for_this_page(finding: &Finding) -> Finding {
+    let advice = finding.advice.as_deref().map(without_doctor);
+    Finding {
+        advice: advice.filter(|advice| !advice.is_empty()),
+        ..finding.clone()
+    }
+}
 
 /// The page. `last` has the age in seconds and the findings of the last run.
 #[must_use]
@@ -24,7 +33,7 @@ pub fn render(context: &Context, last: Option<(f64, &[Finding])>, is_running: bo
                 }
             }
             @if let Some((_, all)) = last {
-                (findings(all))
+                (findings(&Vec::from_iter(all.iter().map(for_this_page))))
             } @else if context.is_open {
                 p.banner.warning { (OPEN_LISTENER) }
             } @else {

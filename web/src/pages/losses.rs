@@ -23,7 +23,7 @@ const TITLES: [&str; 7] = [
 /// The page, with the latest loss first.
 #[must_use]
 pub fn render(context: &Context, report: &Report) -> String {
-    let time = |time_ms| units::time(time_ms, "%Y-%m-%d %H:%M:%S");
+    let time = |time_ms| super::local_time(time_ms, units::SECONDS_TIME);
     let rows = html! {
         @for row in report.losses.iter().rev().take(ROWS_MAX) {
             tr {

@@ -6,8 +6,11 @@
 //!                   3. the script replaces only elements with `data-live`, so a form that is being
 //!                      filled in stays outside of them.
 
+pub mod access;
+pub mod clients;
 pub mod cluster;
 pub mod doctor;
+mod field_plot;
 pub mod fleet;
 pub mod groups;
 pub mod losses;
@@ -24,11 +27,12 @@ use kafka_lite::order::StableSort;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde_json::Value;
 
-use crate::display::{shortened, visible};
+use crate::display::shortened;
 use crate::query::{Query, link};
 use crate::units;
+use crate::verdict::prose;
 
-const SECTIONS: [(&str, &str); 9] = [
+const SECTIONS: [(&str, &str); 10] = [
     ("Overview", "/"),
     ("Topics", "/ui/topics"),
     ("Groups", "/ui/groups"),
@@ -37,6 +41,7 @@ const SECTIONS: [(&str, &str); 9] = [
     ("Transforms", "/ui/transforms"),
     ("Losses", "/ui/losses"),
     ("Cluster", "/ui/cluster"),
+    ("Access", "/ui/users"),
     ("Doctor", "/ui/doctor"),
 ];
 
@@ -85,7 +90,7 @@ impl Context {
                         div #silent data-live {
                             @for node in &self.silent_nodes {
                                 p.banner.warning {
-                                    "Node " (node) " did not respond, so its part is missing here."
+                                    "Node " (node) " did not respond or runs an older release, so its part is missing here."
                                 }
                             }
                         }
@@ -93,7 +98,7 @@ impl Context {
                     }
                     p #result role="status" {}
                     footer {
-                        "Sluice " (env!("CARGO_PKG_VERSION")) " · times are UTC · "
+                        "Sluice " (env!("CARGO_PKG_VERSION")) " · times are in " span.zone { "UTC" } " · "
                         a href="/metrics" { "metrics" }
                         @if self.is_open { " · read-only: this listener has no login" }
                     }
@@ -200,6 +205,24 @@ fn cell<T: Into<i128>>(number: Option<T>) -> Markup {
     html! { td.number { (number.map_or_else(|| "–".to_owned(), units::count)) } }
 }
 
+/// A time in UTC, which the script shows in the browser's time zone. `pattern` is a start of
+/// [`units::FULL_TIME`].
+fn local_time(time_ms: i64, pattern: &str) -> Markup {
+    let instant = units::time(time_ms, "%Y-%m-%dT%H:%M:%S%.3fZ");
+    html! { time datetime=(instant) { (units::time(time_ms, pattern)) } }
+}
+
+/// A field for a time in UTC. The script converts it to the browser's time zone, and back.
+fn time_field(label: &str, name: &str, time_ms: Option<i64>) -> Markup {
+    let value = time_ms.map(|time_ms| units::time(time_ms, "%Y-%m-%dT%H:%M:%S"));
+    html! {
+        label.wide {
+            span { (label) " (" span.zone { "UTC" } ")" }
+            input type="datetime-local" step="1" name=(name) value=[value];
+        }
+    }
+}
+
 /// A labelled figure.
 fn figure(label: &str, value: &str, remark: &str) -> Markup {
     html! { div { dt { (label) } dd { b { (value) } small { (remark) } } } }
@@ -208,9 +231,9 @@ fn figure(label: &str, value: &str, remark: &str) -> Markup {
 /// A state as a word with a colour.
 fn badge(state: &str) -> Markup {
     let colour = match state {
-        "ok" | "up" | "running" | "Stable" | "in sync" => "ok",
-        "failed" | "down" | "stalled" | "no leader" => "failed",
-        "idle" | "skipped" | "Empty" | "internal" => "plain",
+        "ok" | "up" | "running" | "Stable" | "in sync" | "connected" | "allow" => "ok",
+        "failed" | "down" | "stalled" | "no leader" | "deny" => "failed",
+        "idle" | "skipped" | "Empty" => "plain",
         _ => "warning",
     };
     html! { span class={ "badge " (colour) } { (state) } }
@@ -235,8 +258,8 @@ fn findings(findings: &[Finding]) -> Markup {
                     (badge(one.status.word()))
                     b { (one.name) }
                     span {
-                        (visible(&one.detail))
-                        @if let Some(advice) = &one.advice { small { "→ " (advice) } }
+                        (prose(&one.detail))
+                        @if let Some(advice) = &one.advice { small { "→ " (prose(advice)) } }
                     }
                 }
             }

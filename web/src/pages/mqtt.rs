@@ -1,16 +1,20 @@
 //! MQTT clients, bridges and retained topics.
 
-use kafka_lite::order::StableSort;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::access::{REFUSED_PATH, RefusedLogin, refused_table};
+use super::clients::{self, ClientList};
 use super::{Context, Fields, REFRESH_SECONDS, badge, empty, figure, mqtt_topics, table};
 use crate::display::{shortened, show};
-use crate::limits::ROWS_MAX;
 use crate::mqtt_tree::OfflineClients;
+use crate::query::link;
 use crate::search::Excerpt;
-use crate::units::{age, bytes, count, duration};
+use crate::units::{age, bytes, count};
+
+/// Refused logins on this page. The page Access has the others.
+const REFUSED_ROWS_MAX: usize = 5;
 
 /// A retained message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,6 +33,8 @@ pub struct Retained {
 pub fn render(
     context: &Context,
     status: &Value,
+    (connected, offline): &(ClientList, OfflineClients),
+    refused: &[RefusedLogin],
     retained: &Result<(Vec<Retained>, Option<String>), String>,
 ) -> String {
     let published = ["publishes_qos_0", "publishes_qos_1", "publishes_qos_2"];
@@ -40,7 +46,7 @@ pub fn render(
     );
     let content = html! {
         (mqtt_topics::heading("/ui/mqtt"))
-        div #clients data-live {
+        div #figures data-live {
             dl.figures.cards {
                 (figure("Clients", &status.count("connections"), &format!("{} logins refused", status.count("logins_refused"))))
                 (figure("Published", &count(published), &lost))
@@ -48,9 +54,18 @@ pub fn render(
                 (figure("Sessions", &status.count("sessions"), "persistent"))
                 (figure("Retained", &status.count("retained_messages"), "topics"))
             }
-            h2 { "Clients" }
-            (clients(status))
-            (mqtt_topics::offline(&OfflineClients::of_status(status)))
+        }
+        (clients::search_form(&context.query))
+        div #clients data-live {
+            @if !refused.is_empty() {
+                div.heading {
+                    h2 { "Refused logins" }
+                    a href=(link(REFUSED_PATH, &[("filter", context.query.text("client"))])) { "Show all" }
+                }
+                (refused_table(context, refused.get(..REFUSED_ROWS_MAX).unwrap_or(refused)))
+            }
+            (clients::connected(&context.query, connected))
+            (clients::offline(offline))
             (bridges(status.items("bridges")))
         }
         div.heading {
@@ -68,34 +83,6 @@ pub fn render(
         }
     };
     context.page("MQTT", "MQTT", REFRESH_SECONDS, &content)
-}
-
-fn clients(status: &Value) -> Markup {
-    let mut clients = Vec::from_iter(status.items("clients"));
-    if clients.is_empty() {
-        return empty(
-            "No client is connected",
-            &html! { "Sensors that connect only to publish may not be seen here." },
-        );
-    }
-    clients.stable_sort_by_key(|client| client.text("client_id"));
-    html! {
-        (table(&["Client id", "User", "Address", "Version", "Connected", "#Subscriptions", "#Unacknowledged"], &html! {
-            @for client in clients.iter().take(ROWS_MAX) {
-                tr {
-                    td.name { (shortened(client.text("client_id"))) }
-                    td { (shortened(client.text("user"))) }
-                    td { (client.text("address")) }
-                    td { (client.text("version")) }
-                    td { (duration(client.number("connected_seconds") as f64)) }
-                    (client.cell("subscriptions")) (client.cell("unacknowledged"))
-                }
-            }
-        }))
-        @if clients.len() > ROWS_MAX {
-            p.note { (ROWS_MAX) " of " (status.count("connections")) "; " code { "sluice mqtt status" } " lists more." }
-        }
-    }
 }
 
 fn bridges(bridges: &[Value]) -> Markup {

@@ -1,20 +1,24 @@
 //! The tree of MQTT topics, and the clients that have left.
 
+use std::collections::BTreeMap;
+
+use kafka_lite::order::CollectByInsert;
 use maud::{Markup, html};
 
+use super::clients::{client_link, offline};
 use super::{Context, REFRESH_SECONDS, badge, empty, table};
 use crate::display::shortened;
-use crate::limits::ROWS_MAX;
-use crate::mqtt_tree::{Line, OfflineClients, Report, age_text};
-use crate::query::link;
-use crate::units;
+use crate::mqtt_tree::fold::{Folds, Kind, Line};
+use crate::mqtt_tree::{Report, TopicRow, age_text};
+use crate::query::Query;
+use crate::units::count;
 
 const PATH: &str = "/ui/mqtt/topics";
 
-/// Levels that are indented.
-const DEPTH_MAX: usize = 6;
+/// Levels that the style sheet indents.
+const DEPTH_MAX: usize = 8;
 
-const TIME: &str = "%Y-%m-%d %H:%M:%S";
+const TITLES: [&str; 6] = ["Topic", "Last value", "Age", "#Rate", "Client", "History"];
 
 /// The heading of the MQTT pages, of which `current` is one.
 pub(super) fn heading(current: &str) -> Markup {
@@ -30,9 +34,9 @@ pub(super) fn heading(current: &str) -> Markup {
     }
 }
 
-/// The page, with the topics or with why there are none to show.
+/// The page, with the lines of the tree and their topics, or with why there are none to show.
 #[must_use]
-pub fn render(context: &Context, report: Result<&Report, &str>) -> String {
+pub fn render(context: &Context, tree: Result<&(Vec<Line>, Report), &str>) -> String {
     let query = &context.query;
     let order = query.text("order");
     let content = html! {
@@ -41,8 +45,8 @@ pub fn render(context: &Context, report: Result<&Report, &str>) -> String {
             form.fields role="search" {
                 input type="hidden" name="order" value=(order);
                 input type="search" name="filter" value=(query.text("filter"))
-                    aria-label="MQTT topic filter" placeholder="plant/+/temperature";
-                button { "Filter" }
+                    aria-label="Part of a name, or an MQTT topic filter" placeholder="pump, or plant/+/level";
+                button { "Search" }
             }
             nav.tabs aria-label="Order" {
                 @for (value, name) in [("", "By name"), ("quiet", "Quiet first")] {
@@ -51,96 +55,114 @@ pub fn render(context: &Context, report: Result<&Report, &str>) -> String {
                 }
             }
         }
-        div #tree data-live {
-            @match report {
-                Err(reason) => p.banner.warning { (shortened(reason)) },
-                Ok(report) => (topics(context, report, order.is_empty())),
+        @if let Some(branch) = query.get("branch") {
+            p.pager {
+                span { "Topics below " b { (shortened(branch)) } }
+                a href=(query.link(PATH, &[("branch", ""), ("after", ""), ("order", "")])) { "Whole tree" }
             }
         }
-        div #departed data-live { @if let Ok(report) = report { (offline(&report.offline)) } }
+        div #tree .tree data-live {
+            @match tree {
+                Err(reason) => p.banner.warning { (shortened(reason)) },
+                Ok((lines, report)) => (topics(query, lines, report)),
+            }
+        }
+        div #departed data-live { @if let Ok((_, report)) = tree { (offline(&report.offline)) } }
     };
     context.page("MQTT", "MQTT topics", REFRESH_SECONDS, &content)
 }
 
-fn topics(context: &Context, report: &Report, is_tree: bool) -> Markup {
-    let last = report
-        .topics
-        .last()
-        .filter(|_| is_tree && report.topics_left_out > 0);
+fn topics(query: &Query, lines: &[Line], report: &Report) -> Markup {
+    let by_name = report.topics.iter().map(|row| (row.topic.as_str(), row));
+    let rows: BTreeMap<&str, &TopicRow> = by_name.collect_by_insert();
     html! {
         @for notice in report.notices() { p.banner.warning { (notice) } }
-        @if report.topics.is_empty() {
-            (empty("No topics", &html! {
-                "None has had a message, or none that you may read matches the filter."
+        @if !lines.is_empty() {
+            (table(&TITLES, &html! { @for line in lines { (tree_line(query, line, &rows)) } }))
+        } @else if !report.topics.is_empty() {
+            (table(&TITLES, &html! {
+                @for row in &report.topics {
+                    tr { td.name { (shortened(&row.topic)) } (cells(row)) }
+                }
             }))
         } @else {
-            (table(&["Topic", "Last value", "Age", "#Rate", "Client", "History"], &html! {
-                @for one in report.lines(is_tree) { (line(&one)) }
+            (empty("No topics", &html! {
+                "None has had a message, or none that you may read matches the search."
             }))
         }
         @if report.topics_left_out > 0 {
             p.note {
-                (report.topics_left_out) " more; " code { "sluice mqtt topics" } " lists all."
+                (count(report.topics_left_out as u64)) " more; "
+                code { "sluice mqtt topics --quiet-first" } " lists all."
             }
         }
-        (context.pager(PATH, last.map(|row| row.topic.as_str())))
     }
 }
 
-fn line(line: &Line<'_>) -> Markup {
-    let indent = html! { @for _ in 0..line.depth.min(DEPTH_MAX) { span.indent {} } };
-    let Some(row) = line.row else {
-        let branch = link(PATH, &[("filter", &format!("{}#", line.name))]);
-        return html! {
-            tr {
-                td.name { (indent) a href=(branch) { (shortened(line.name)) } }
-                @for _ in 0..5 { td {} }
-            }
-        };
+fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Markup {
+    let level = html! {
+        @if line.level().is_empty() { i { "(empty)" } } @else { (shortened(line.level())) }
     };
-    html! {
-        tr {
-            td.name { (indent) (shortened(line.name)) }
-            td.name { pre { (shortened(&row.value_text())) } }
-            td title=(units::time(row.time_ms, TIME)) {
-                (age_text(row.age_ms)) @if row.quiet { " " (badge("quiet")) }
-            }
-            td.number { (row.rate_text().unwrap_or_default()) }
+    let only_branch = |after: &str, order: &str| {
+        let branch = line.path.as_str();
+        query.link(
+            PATH,
+            &[("branch", branch), ("after", after), ("order", order)],
+        )
+    };
+    let topics = |number: &usize| match number {
+        1 => "1 topic".to_owned(),
+        _ => format!("{} topics", count(*number as u64)),
+    };
+    let blanks = |number: usize| html! { @for _ in 0..number { td {} } };
+    let content = match &line.kind {
+        Kind::Topic => html! {
+            td.name { span title=(shortened(&line.path)) { (level) } }
+            // The table of topics may have dropped it meanwhile.
+            @if let Some(row) = rows.get(line.path.as_str()) { (cells(row)) } @else { (blanks(5)) }
+        },
+        Kind::Branch {
+            is_open,
+            topic_count,
+            quiet_count,
+            age_ms,
+        } => html! {
             td.name {
-                (shortened(row.client_id.as_deref().unwrap_or_default()))
-                @if let Some(reason) = &row.client_left { small { "offline: " (reason) } }
+                a.fold href=(query.link(PATH, &Folds::of(query).toggled(&line.path, *is_open)))
+                    title=(shortened(&line.path)) aria-expanded=(is_open.to_string()) { (level) }
             }
             td {
-                @if let Some(link) = &row.link {
-                    a href=(link) { @if row.plot_field.is_some() { "Plot" } @else { "Records" } }
+                span.note { (topics(topic_count)) }
+                @if *quiet_count > 0 {
+                    " " a.badge.warning href=(only_branch("", "quiet")) { (count(*quiet_count as u64)) " quiet" }
                 }
             }
-        }
-    }
+            td.note { (age_text(*age_ms)) }
+            (blanks(3))
+        },
+        Kind::More { topic_count, after } => html! {
+            td.name { a href=(only_branch(after.as_str(), "")) { "Next page" } }
+            td.note { (topics(topic_count)) " more" }
+            (blanks(4))
+        },
+    };
+    html! { tr data-depth=(line.depth.min(DEPTH_MAX)) { (content) } }
 }
 
-pub(super) fn offline(offline: &OfflineClients) -> Markup {
-    let shown = OfflineClients {
-        clients: offline.clients.iter().take(ROWS_MAX).cloned().collect(),
-        left_out: offline.left_out + offline.clients.len().saturating_sub(ROWS_MAX),
-        full_at_ms: offline.full_at_ms,
-    };
+/// The cells of a topic after its name.
+fn cells(row: &TopicRow) -> Markup {
     html! {
-        @if !shown.clients.is_empty() {
-            h2 { "Offline clients" }
-            (table(&["Client id", "User", "Address", "Left", "Offline for", "Reason"], &html! {
-                @for client in &shown.clients {
-                    tr {
-                        td.name { (shortened(&client.client_id)) }
-                        td { (shortened(client.user.as_deref().unwrap_or_default())) }
-                        td { (client.address) }
-                        td.time { (units::time(client.left_at_ms, TIME)) }
-                        td { (age_text(client.age_ms)) }
-                        td.name { (client.reason) }
-                    }
-                }
-            }))
+        td.name { pre { (shortened(&row.value_text())) } }
+        td { (age_text(row.age_ms)) @if row.quiet { " " (badge("quiet")) } }
+        td.number { (row.rate_text().unwrap_or_default()) }
+        td.name {
+            (client_link(row.client_id.as_deref().unwrap_or_default()))
+            @if let Some(reason) = &row.client_left { small { "offline: " (reason) } }
         }
-        @for notice in shown.notices() { p.note { (notice) } }
+        td {
+            @if let Some(link) = &row.link {
+                a href=(link) { @if row.plot_field.is_some() { "Plot" } @else { "Records" } }
+            }
+        }
     }
 }

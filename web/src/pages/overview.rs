@@ -10,7 +10,7 @@ use super::{Context, Fields, REFRESH_SECONDS, figure, findings};
 use crate::history::{History, Intake, Link, Point, Share};
 use crate::plot::{Plot, round_up};
 use crate::units::{bytes, duration, rounded, short};
-use crate::verdict::sentence;
+use crate::verdict::banner;
 
 /// The time axis grows in these steps, in seconds, until the history covers the hour or the day.
 const SPANS: [f64; 8] = [
@@ -52,11 +52,10 @@ struct Period {
 #[must_use]
 pub fn render(context: &Context, overview: &Overview) -> String {
     let is_day = context.query.text("range") == "day";
-    let (status, sentence) = sentence(&overview.findings, overview.intake.records_per_second);
     let period = Period::new(overview.history.points(is_day));
     let content = html! {
         div #summary data-live {
-            h1 class={ "verdict " (status.word()) } { (sentence) }
+            (banner(&overview.findings, overview.intake.records_per_second))
             dl.figures.cards { (figures(overview)) }
         }
         div.heading {
@@ -75,7 +74,7 @@ pub fn render(context: &Context, overview: &Overview) -> String {
                 p.note { "Each point has the highest lag and the worst link state of five minutes." }
             }
             div.heading {
-                h2 { "Checks" }
+                h2 #checks { "Checks" }
                 span.note { "up " (duration(overview.uptime_seconds as f64)) }
             }
             @if !overview.findings.is_empty() { (findings(&overview.findings)) }

@@ -1,24 +1,21 @@
 //! The record browser: search, live tail, one record, and the plot of a field.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use kafka_lite::order::{CollectByInsert, StableSort};
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, empty, table, topics};
+use super::{Context, REFRESH_SECONDS, empty, field_plot, local_time, table, time_field, topics};
 use crate::csv::Selection;
 use crate::display::{as_text, shortened, show};
-use crate::limits::{
-    PLOTTED_KEYS_MAX, PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX,
-};
-use crate::plot::{Plot, round_up};
+use crate::limits::{PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX};
 use crate::query::{Query, link};
+use crate::range_plot::RangePlot;
 use crate::search::{Excerpt, Filter, Found, Row, Start, Uncommitted, WHOLE_VALUE};
 use crate::sparkplug;
 use crate::units::{self, FULL_TIME};
 
-const PATH: &str = "/ui/records";
+pub(super) const PATH: &str = "/ui/records";
 
 /// Seconds between two updates of the live tail.
 const TAIL_SECONDS: u32 = 2;
@@ -173,10 +170,14 @@ pub fn browser(
             Err(reason) => p.banner.warning { (reason) },
             Ok((list, plotted)) => {
                 (search_form(&context.query))
-                (download_form(context))
+                (download_form(context, None))
                 @if may_produce { (produce_form(topic)) }
+                @if plotted.is_some() { (field_plot::range_controls(&context.query)) }
                 div #records data-live {
-                    @if let Some(plotted) = plotted { (plot(context.query.text("field"), plotted)) }
+                    @if let Some(plotted) = plotted {
+                        @let rows = plotted.rows.iter().map(|(_, row)| row);
+                        (field_plot::of_rows(&context.query, rows))
+                    }
                     (fields(&context.query, list))
                     @for note in &list.notes { p.banner.warning { (note) } }
                     (records(context, list))
@@ -184,6 +185,25 @@ pub fn browser(
                 }
             }
         }
+    };
+    context.page("Topics", topic, seconds, &content)
+}
+
+/// The page with the plot of a time range. It is updated quickly while the range is being read.
+#[must_use]
+pub fn range_page(context: &Context, plot: &RangePlot) -> String {
+    let (query, topic) = (&context.query, context.query.text("topic"));
+    let seconds = match plot.progress() {
+        Some(_) => 1,
+        None if *plot.times.end() >= context.now_ms => REFRESH_SECONDS,
+        None => 0,
+    };
+    let content = html! {
+        (topics::heading(topic, PATH))
+        (search_form(query))
+        (download_form(context, Some((*plot.times.start(), *plot.times.end()))))
+        (field_plot::range_controls(query))
+        div #records data-live { (field_plot::of_range(query, plot)) }
     };
     context.page("Topics", topic, seconds, &content)
 }
@@ -198,9 +218,7 @@ fn search_form(query: &Query) -> Markup {
             label { "From offset"
                 input type="number" min="0" name="offset" value=(query.text("offset")) placeholder="newest";
             }
-            label.wide { "From time (UTC)"
-                input type="datetime-local" step="1" name="time" value=(query.text("time"));
-            }
+            (time_field("From time", "time", query.time_ms("time").ok().flatten()))
             label { "Key contains" input name="key" value=(query.text("key")); }
             (mqtt_field(query))
             label { "Plot field" input name="field" value=(query.text("field")); }
@@ -225,22 +243,22 @@ fn mqtt_field(query: &Query) -> Markup {
     }
 }
 
-fn download_form(context: &Context) -> Markup {
+/// The form starts with the range of the plot, if there is one.
+fn download_form(context: &Context, range: Option<(i64, i64)>) -> Markup {
     let query = &context.query;
     let from_ms = query
         .time_ms("time")
         .ok()
         .flatten()
         .unwrap_or(context.now_ms - 86_400_000);
+    let (start_ms, end_ms) = range.unzip();
     html! {
         details #download {
             summary { "Download as CSV" }
             form.fields action="/ui/records.csv" {
                 input type="hidden" name="topic" value=(query.text("topic"));
-                label.wide { "Start (UTC)"
-                    input type="datetime-local" step="1" name="start" value=(units::time(from_ms, "%Y-%m-%dT%H:%M:%S"));
-                }
-                label.wide { "End (UTC)" input type="datetime-local" step="1" name="end"; }
+                (time_field("Start", "start", start_ms.or(Some(from_ms))))
+                (time_field("End", "end", end_ms))
                 label.wide { "Whole key" input name="key" value=(query.text("key")) placeholder="all"; }
                 (mqtt_field(query))
                 button.primary { "Download" }
@@ -322,7 +340,7 @@ fn records(context: &Context, results: &Results) -> Markup {
             @let place = [("topic", topic), ("partition", &partition), ("offset", &offset)];
             tr {
                 td { a href=(link("/ui/record", &place)) { (partition) " / " (offset) } (transaction_label(row)) }
-                td.time { (units::time(row.time_ms, FULL_TIME)) }
+                td.time { (local_time(row.time_ms, FULL_TIME)) }
                 td.key { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
                 td.value { (value(row, format)) }
             }
@@ -420,84 +438,6 @@ fn collect_paths(json: &Value, path: &str, paths: &mut BTreeSet<String>) {
     }
 }
 
-/// One line for each key, or a single one if there are too many keys.
-fn plot(field: &str, results: &Results) -> Markup {
-    let mut points = Vec::from_iter(results.rows.iter().filter_map(|(_, row)| {
-        // No difference of two such numbers overflows.
-        Some((
-            row.time_ms,
-            row.number?.clamp(-1e300, 1e300),
-            row.key.as_ref(),
-        ))
-    }));
-    points.stable_sort_by_key(|(time_ms, ..)| *time_ms);
-    let Some(((first, ..), (last, ..))) = points.first().zip(points.last()) else {
-        return html! { p.banner.warning { "No record that was searched has a number in “" (shortened(field)) "”." } };
-    };
-    let numbers = || points.iter().map(|(_, number, _)| *number);
-    let (low, high) = (
-        numbers().fold(f64::MAX, f64::min),
-        numbers().fold(f64::MIN, f64::max),
-    );
-    let spread = if high > low {
-        high - low
-    } else {
-        high.abs().max(1.0)
-    };
-    let step = round_up(spread.max(1e-300)) / 10.0;
-    let bottom = (low / step).floor() * step;
-    let height = 2.0 * step * ((high - bottom) / step / 2.0).ceil().max(1.0);
-    let span_ms = last.saturating_sub(*first).max(1);
-    let keys: BTreeSet<_> = points
-        .iter()
-        .map(|(.., key)| key.map(|key| &key.bytes))
-        .collect_by_insert();
-    let mut lines: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
-    for (time_ms, number, key) in &points {
-        let name = match key {
-            _ if keys.len() > PLOTTED_KEYS_MAX => format!("{} keys; search for one", keys.len()),
-            Some(key) => show(key, ""),
-            None => "no key".to_owned(),
-        };
-        let x = time_ms.saturating_sub(*first) as f64 / span_ms as f64;
-        lines
-            .entry(name)
-            .or_default()
-            .push((x, ((number - bottom) / height).clamp(0.0, 1.0)));
-    }
-    let pattern = if span_ms > 86_400_000 {
-        "%m-%d %H:%M"
-    } else {
-        "%H:%M:%S"
-    };
-    let plot = Plot {
-        is_wide: true,
-        x_labels: [0, span_ms >> 1, span_ms]
-            .map(|past| units::time(first.saturating_add(past), pattern)),
-        y_labels: [0.0, 0.5, 1.0].map(|share| axis_label(bottom + share * height, step)),
-        lines: lines.values().cloned().collect(),
-        ..Plot::default()
-    };
-    html! {
-        figure.wide {
-            figcaption {
-                (shortened(field)) " in " (points.len()) " records"
-                span.legend.series { @for name in lines.keys() { i { (name) } } }
-            }
-            (plot.render(&format!("Values from {} to {}", axis_label(low, step), axis_label(high, step))))
-        }
-    }
-}
-
-/// With as many decimals as tell two steps apart.
-fn axis_label(number: f64, step: f64) -> String {
-    let decimals = (0..7_u8).find(|decimals| step * 10_f64.powi(i32::from(*decimals)) >= 0.999);
-    match decimals.map(usize::from) {
-        Some(decimals) if number.abs() < 1e9 => format!("{number:.decimals$}"),
-        Some(_) | None => format!("{number:.3e}"),
-    }
-}
-
 /// The page of one record; `None` if the search did not find it.
 #[must_use]
 pub fn single(context: &Context, request: &Request, results: &Results) -> Option<String> {
@@ -519,7 +459,7 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
     });
     let content = html! {
         (topics::heading(topic, ""))
-        p { "Partition " (partition) ", offset " (row.offset) ", " (units::time(row.time_ms, FULL_TIME)) (transaction_label(row)) }
+        p { "Partition " (partition) ", offset " (row.offset) ", " (local_time(row.time_ms, FULL_TIME)) (transaction_label(row)) }
         h2 { "Key" }
         div.card { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }
         div.heading {
@@ -559,7 +499,7 @@ fn transaction_label(row: &Row) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::{Found, Query, Request, Results, Row, plot};
+    use super::{Found, Query, Request, Results, Row};
 
     fn results(partitions: &[&[(i64, f64)]]) -> Results {
         let (request, mut results) = (
@@ -594,19 +534,5 @@ mod tests {
         let merged = results(&[&[(1, 0.0), (9, 0.0), (5, 0.0)], &[(3, 0.0), (7, 0.0)]]);
         let times = Vec::from_iter(merged.rows.iter().map(|(_, row)| row.time_ms));
         assert_eq!(times, [7, 5, 9, 3, 1]);
-    }
-
-    #[test]
-    fn any_numbers_and_times_can_be_plotted() {
-        let extremes: [&[(i64, f64)]; 4] = [
-            &[(0, 0.0)],
-            &[(i64::MIN, f64::MIN), (i64::MAX, f64::MAX)],
-            &[(1, 5e-324), (1, 0.0)],
-            &[(1, 1e18), (2, 1e18 + 256.0)],
-        ];
-        for records in extremes {
-            let html = plot("x", &results(&[records])).into_string();
-            assert!(html.contains("<circle") && !html.contains("NaN"), "{html}");
-        }
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Context, REFRESH_SECONDS, badge, cell, empty, table, topic_link};
 use crate::query::link;
-use crate::units::{age, bytes};
+use crate::units::{age, bytes, setting};
 
 /// What the leader of a partition knows about it.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -25,8 +25,6 @@ pub struct Extent {
 pub struct TopicRow {
     /// Its name.
     pub name: String,
-    /// Whether it belongs to the broker.
-    pub is_internal: bool,
     /// The number of its partitions.
     pub partitions: usize,
     /// The replicas of its first partition.
@@ -68,15 +66,13 @@ impl TopicRow {
     }
 }
 
-/// The list. `next` is the name after which the next page starts.
-#[must_use]
-pub fn list(context: &Context, topics: &[TopicRow], next: Option<&str>) -> String {
+fn topics_table(context: &Context, topics: &[TopicRow]) -> Markup {
     let rows = html! {
         @for topic in topics {
             @let extents = || topic.extents.iter();
             @let newest = extents().filter_map(|one| one.newest_ms).max();
             tr {
-                td.name { (topic_link(&topic.name)) @if topic.is_internal { " " (badge("internal")) } }
+                td.name { (topic_link(&topic.name)) }
                 td { (newest.map_or_else(|| "–".to_owned(), |time| age(context.now_ms, time))) }
                 (cell(Some(topic.offsets())))
                 td.number { (bytes(extents().map(|one| one.bytes as f64).fold(0.0, |a, b| a + b))) }
@@ -88,19 +84,46 @@ pub fn list(context: &Context, topics: &[TopicRow], next: Option<&str>) -> Strin
             }
         }
     };
+    let titles = [
+        "Topic",
+        "Last arrival",
+        "#Offsets",
+        "#Size",
+        "#Partitions",
+        "#Replicas",
+    ];
+    table(&titles, &rows)
+}
+
+/// One page of the list, with the broker's own topics folded below it. `next` is the name after
+/// which the next page starts.
+#[must_use]
+pub fn list(
+    context: &Context,
+    topics: &[TopicRow],
+    next: Option<&str>,
+    internal: &[TopicRow],
+) -> String {
+    let is_filtered = context.query.get("filter").is_some();
     let content = html! {
         div.heading { h1 { "Topics" } (context.filter("Part of a topic's name", "Name contains")) }
         div #topics data-live {
             @if !topics.is_empty() {
-                (table(&["Topic", "Last arrival", "#Offsets", "#Size", "#Partitions", "#Replicas"], &rows))
-            } @else if context.query.get("filter").is_some() {
-                (empty("No topic matches", &html! { "Try a shorter filter." }))
-            } @else {
+                (topics_table(context, topics))
+            } @else if !is_filtered {
                 (empty("No topics yet", &html! {
                     "Publish an MQTT message, or run " code { "echo hello | sluice produce greetings" }
                 }))
+            } @else if internal.is_empty() {
+                (empty("No topic matches", &html! { "Try a shorter filter." }))
             }
             (context.pager("/ui/topics", next))
+        }
+        @if !internal.is_empty() {
+            details.folded open[is_filtered && topics.is_empty()] {
+                summary { "Internal topics (" (internal.len()) ")" }
+                div #internal data-live { (topics_table(context, internal)) }
+            }
         }
     };
     context.page("Topics", "Topics", REFRESH_SECONDS, &content)
@@ -159,7 +182,13 @@ pub fn detail(
                     @for one in settings {
                         tr {
                             td { (one.name) }
-                            td { code { (one.value) } }
+                            td {
+                                @if let Some(text) = setting(one.name, &one.value) {
+                                    span title=(one.value) { (text) }
+                                } @else {
+                                    code { (one.value) }
+                                }
+                            }
                             td { @if one.is_own { b { "this topic" } } @else { "broker" } }
                         }
                     }

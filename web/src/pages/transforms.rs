@@ -3,11 +3,13 @@
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Context, Fields, REFRESH_SECONDS, badge, empty, figure, table, topic_link};
+use super::{
+    Context, Fields, REFRESH_SECONDS, badge, empty, figure, local_time, table, topic_link,
+};
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::query::link;
-use crate::units::{FULL_TIME, time};
+use crate::units::FULL_TIME;
 
 /// The list, from the JSON of `GET /transforms`.
 #[must_use]
@@ -69,7 +71,7 @@ pub fn logs(context: &Context, logs: &Value) -> String {
     let rows = html! {
         @for line in lines.iter().rev().take(ROWS_MAX) {
             tr {
-                td.time { (time(line.get("time_ms").and_then(Value::as_i64).unwrap_or(0), FULL_TIME)) }
+                td.time { (local_time(line.get("time_ms").and_then(Value::as_i64).unwrap_or(0), FULL_TIME)) }
                 td { (line.text("level")) }
                 td { (line.number("node")) }
                 td.value { pre { (shortened(line.text("text"))) } }

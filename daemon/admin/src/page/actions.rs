@@ -1,6 +1,6 @@
 //! What the buttons of the page do. The response is one sentence in plain text.
 //!
-//! The name of the mirror, transform or topic is in the URL, so that the audit trail has it.
+//! The URL names the mirror, transform, client or topic, so that the audit trail has the name.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use web::limits::FORM_BYTES_MAX;
 use web::query::Query;
 
 use super::questions::Asker;
-use super::{Admin, Caller, Refusal, Site, Visit, health, invalid, not_found};
+use super::{Admin, Caller, Refusal, Site, Visit, clients, health, invalid, not_found};
 use crate::{mirrors, transforms};
 
 /// `POST /ui/actions/ACTION`. The guard has checked the right to alter the cluster.
@@ -63,6 +63,7 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
                 .sum();
             return Ok(format!("Dead letters queued for {name}: {count}."));
         }
+        "disconnect-client" => return clients::disconnect(visit, &name).await,
         "produce" => return produce(visit, body).await,
         "doctor" => {
             return health::run_doctor(&visit.admin)

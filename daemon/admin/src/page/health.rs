@@ -1,5 +1,6 @@
 //! The overview and the doctor.
 
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -33,6 +34,18 @@ fn doctor_state() -> MutexGuard<'static, Doctor> {
     DOCTOR.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// No client can connect to `0.0.0.0`, so the page shows the name of the machine in its place.
+fn use_client_addresses(process: &mut health::Process) {
+    for (key, value) in &mut process.settings {
+        if key.ends_with(".listen")
+            && let Ok(address) = value.parse::<SocketAddr>()
+            && address.ip().is_unspecified()
+        {
+            *value = format!("{}:{}", process.host, address.port());
+        }
+    }
+}
+
 pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
     let (mut facts, mirrors) = verdict::gather(&visit.admin, Scope::Site).await;
     if let Some(site) = &facts.site {
@@ -46,6 +59,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         .await?;
     let process = &visit.admin.process;
     let shows_settings = verdict::restrict(&mut facts, &visit.caller);
+    use_client_addresses(&mut facts.process);
     let mut findings = health::examine(&facts);
     findings.retain(|one| shows_settings || one.needs_attention());
     let overview = Overview {
@@ -101,7 +115,8 @@ pub(super) async fn run_doctor(admin: &Admin) -> Result<(), Refusal> {
     if doctor_state().is_running {
         return Ok(());
     }
-    let (facts, mirrors) = verdict::gather(admin, Scope::Site).await;
+    let (mut facts, mirrors) = verdict::gather(admin, Scope::Site).await;
+    use_client_addresses(&mut facts.process);
     let mirrors = Vec::from_iter(mirrors.into_iter().map(|(status, _)| status));
     let (verdict, mirrors) = (health::examine(&facts), json!({ "mirrors": mirrors }));
     let (config, probe) = (

@@ -14,6 +14,16 @@ pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Reads of a partition before the time of a search counts: enough for the newest records.
 pub(super) const SEARCH_READS_MIN: usize = 4;
 
+/// Plots of time ranges that are kept for their next request; then the oldest is dropped. A plot
+/// takes up to 100 kB for each of its lines.
+pub(super) const PLOTS_MAX: usize = 8;
+
+/// Time without a request after which such a plot is read again from the log.
+pub(super) const PLOT_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// Bytes of batches after which one search for such a plot ends.
+pub(super) const PLOT_STEP_BYTES: usize = 2 * 1024 * 1024;
+
 /// Lists of retained topics that one page examines for those that its user may read.
 pub(super) const RETAINED_ROUNDS_MAX: usize = 20;
 

@@ -5,10 +5,13 @@
 //! Reading order     [`views`], [`questions`], [`verdict`], [`health`], [`records`], [`actions`].
 
 mod actions;
+mod clients;
 mod download;
 mod health;
 mod history;
 mod limits;
+mod logins;
+mod plots;
 mod questions;
 mod records;
 mod verdict;
@@ -26,6 +29,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
+use kafka_lite::catalog::CatalogSnapshot;
 use node::shard::control::NoAnswer;
 use node::shard::{Process, Shard};
 use security::access::Resource;
@@ -74,7 +78,11 @@ enum View {
     Groups,
     Group,
     Mqtt,
+    MqttClient,
     MqttTopics,
+    Users,
+    Acls,
+    RefusedLogins,
     Mirrors,
     Transforms,
     Logs,
@@ -83,7 +91,7 @@ enum View {
     Doctor,
 }
 
-const VIEWS: [(&str, View); 15] = [
+const VIEWS: [(&str, View); 19] = [
     ("/", View::Overview),
     ("/ui/topics", View::Topics),
     ("/ui/topic", View::Topic),
@@ -93,6 +101,10 @@ const VIEWS: [(&str, View); 15] = [
     ("/ui/group", View::Group),
     ("/ui/mqtt", View::Mqtt),
     ("/ui/mqtt/topics", View::MqttTopics),
+    ("/ui/mqtt/client", View::MqttClient),
+    ("/ui/users", View::Users),
+    ("/ui/acls", View::Acls),
+    ("/ui/refused-logins", View::RefusedLogins),
     ("/ui/mirrors", View::Mirrors),
     ("/ui/transforms", View::Transforms),
     ("/ui/logs", View::Logs),
@@ -293,6 +305,10 @@ impl Visit {
             View::Group => views::group(self).await,
             View::Mqtt => views::mqtt(self).await,
             View::MqttTopics => Ok(views::mqtt_topics(self).await),
+            View::MqttClient => clients::client(self).await,
+            View::Users => logins::users(self).await,
+            View::Acls => logins::acls(self).await,
+            View::RefusedLogins => logins::refused(self).await,
             View::Mirrors => views::mirrors(self).await,
             View::Transforms => views::transforms(self).await,
             View::Logs => views::logs(self).await,
@@ -323,6 +339,11 @@ impl Visit {
         let (result, silent) = asked.await.map_err(unavailable)?;
         self.context.silent_nodes = silent;
         Ok(result)
+    }
+
+    async fn catalog(&self) -> Result<Arc<CatalogSnapshot>, Refusal> {
+        let asked = self.admin.control.ask(0, |shard| shard.catalog());
+        asked.await.map_err(unavailable)
     }
 
     /// The topic of the URL, if the user may apply `operation` to it.

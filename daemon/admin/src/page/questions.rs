@@ -21,13 +21,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use web::history::{Intake, Share};
 use web::limits::{COMMITS_MAX, ROWS_MAX};
+use web::pages::clients::ClientSearch;
 use web::pages::groups::{Commit, Group};
 use web::pages::mqtt::Retained;
 use web::pages::topics::Extent;
 use web::search::Excerpt;
 
+use super::clients::{Describe, Disconnect};
 use super::history::{handle_visit, history};
 use super::limits::{NODE_TIMEOUT, RETAINED_PREVIEW_BYTES};
+use super::logins::RefusedLogins;
 use super::records::SearchCall;
 
 /// A request that any shard of a node can answer for the whole node.
@@ -80,6 +83,10 @@ pub(crate) fn serve(shard: &Shard) {
     one::<Rates>(shard);
     one::<NodeChecks>(shard);
     one::<Shares>(shard);
+    one::<ClientSearch>(shard);
+    one::<Describe>(shard);
+    one::<Disconnect>(shard);
+    one::<RefusedLogins>(shard);
 }
 
 impl Asker {

@@ -21,11 +21,12 @@ use storage::disk::Clock;
 use storage::{LogKey, ReadError};
 use web::limits::{READ_BYTES, SEARCH_BYTES_MAX, SEARCH_TIME_MAX, SEARCHED_PARTITIONS_MAX};
 use web::pages::records::{self, Request, Results};
+use web::range_plot::TimeRange;
 use web::search::{Filter, Found, Search, Start, Transactions, Uncommitted};
 
 use super::limits::{DOWNLOAD_STEP, NODE_TIMEOUT, SEARCH_READS_MIN};
 use super::questions::Asker;
-use super::{Refusal, Visit, invalid, not_found};
+use super::{Refusal, Visit, invalid, not_found, plots};
 
 const NOT_LEADER: &str = "it has no leader just now";
 
@@ -80,7 +81,8 @@ impl LeaderCall for SearchCall {
         };
         let rows = found.iter().flat_map(|found| &found.rows);
         let labels = Vec::from_iter(rows.map(|row| row.uncommitted));
-        let encoded = postcard::to_allocvec(&(found, labels)).unwrap_or_default();
+        let coverage = found.as_ref().map(|found| found.coverage).ok();
+        let encoded = postcard::to_allocvec(&(found, labels, coverage)).unwrap_or_default();
         ((), vec![encoded.into()])
     }
 
@@ -107,7 +109,12 @@ impl FindRecords {
         let (mut found, rest): (Result<Found, String>, _) =
             postcard::take_from_bytes(&payload).ok()?;
         // A node without transactions sends none.
-        let labels: Vec<Option<Uncommitted>> = postcard::from_bytes(rest).unwrap_or_default();
+        let (labels, rest): (Vec<Option<Uncommitted>>, _) =
+            postcard::take_from_bytes(rest).unwrap_or_default();
+        // Releases before 0.4.0 send no coverage.
+        if let (Ok(found), Ok(Some(coverage))) = (&mut found, postcard::from_bytes(rest)) {
+            found.coverage = coverage;
+        }
         for (row, label) in found
             .iter_mut()
             .flat_map(|found| &mut found.rows)
@@ -271,21 +278,16 @@ async fn find(asker: Rc<Asker>, name: String, request: Request) -> Result<Result
     Ok(results)
 }
 
-/// The next records of a partition with their whole values: one step of a download.
-pub(super) async fn read_whole(
+/// One search in one partition, as a step of a longer read.
+pub(super) async fn step(
     asker: &Asker,
-    topic: String,
-    partition: i32,
+    (topic, partition): (String, i32),
     start: Start,
+    filter: Filter,
+    bytes_max: usize,
 ) -> Result<Found, String> {
     let catalog = asker.shard.catalog();
     let known = catalog.topic(&topic).ok_or("its topic was deleted")?;
-    let (count, bytes_max) = DOWNLOAD_STEP;
-    let filter = Filter {
-        count,
-        value_bytes: u32::MAX as usize,
-        ..Filter::default()
-    };
     let question = FindRecords {
         topic,
         partition,
@@ -294,7 +296,23 @@ pub(super) async fn read_whole(
         bytes_max,
         time_max: SEARCH_TIME_MAX,
     };
-    let mut found = question.ask(asker, known).await.ok_or(NOT_LEADER)??;
+    question.ask(asker, known).await.ok_or(NOT_LEADER)?
+}
+
+/// The next records of a partition with their whole values: one step of a download.
+pub(super) async fn read_whole(
+    asker: &Asker,
+    topic: String,
+    partition: i32,
+    start: Start,
+) -> Result<Found, String> {
+    let (count, bytes_max) = DOWNLOAD_STEP;
+    let filter = Filter {
+        count,
+        value_bytes: u32::MAX as usize,
+        ..Filter::default()
+    };
+    let mut found = step(asker, (topic, partition), start, filter, bytes_max).await?;
     found.fault.take().map_or(Ok(found), Err)
 }
 
@@ -316,12 +334,14 @@ pub(super) async fn browser(visit: &mut Visit) -> Result<String, Refusal> {
             false,
         ));
     }
+    let query = &visit.context.query;
+    let plot = query.get("field").map(|field| request.clone().plot(field));
+    let range = TimeRange::of(query, visit.context.now_ms).map_err(invalid)?;
+    if let Some((plot, range)) = plot.clone().zip(range) {
+        let plot = plots::advance(visit, &topic, plot, range).await?;
+        return Ok(records::range_page(&visit.context, &plot));
+    }
     let list = search(visit, &topic, &request).await?;
-    let plot = visit
-        .context
-        .query
-        .get("field")
-        .map(|field| request.clone().plot(field));
     let plotted = match plot {
         Some(plot) => Some(search(visit, &topic, &plot).await?),
         None => None,

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use config::HostPort;
+use kafka_lite::catalog::is_internal;
 use kafka_lite::order::{CollectByInsert, StableSort};
 use mirror::DEAD_LETTER_SUFFIX;
 use mirror_service::report;
@@ -16,16 +19,19 @@ use transform_service::{manage, status};
 use web::guard::OPEN_LISTENER;
 use web::limits::ROWS_MAX;
 use web::pages;
+use web::pages::cluster::KafkaAddress;
 use web::pages::groups::Group;
 use web::pages::mqtt::Retained;
 use web::pages::topics::{Extent, PartitionRow, Setting, TopicRow};
+use web::query::TextSearch;
 
 use super::limits::RETAINED_ROUNDS_MAX;
+use super::logins::{self, RefusedLogins};
 use super::questions::{Asker, Extents, Groups, Mirrors, RetainedTopics, StableEnds};
-use super::{Refusal, Visit, invalid, not_found, unavailable};
+use super::{Refusal, Visit, clients, invalid, not_found, unavailable};
 
 /// Cuts a list to one page, and returns the name after which the next one starts.
-fn paginate<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> String) -> Option<String> {
+pub(super) fn paginate<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> String) -> Option<String> {
     let has_more = rows.len() > ROWS_MAX;
     rows.truncate(ROWS_MAX);
     rows.last().filter(|_| has_more).map(name)
@@ -63,7 +69,7 @@ async fn stable_ends(asker: &Asker, topics: &[String]) -> BTreeMap<(usize, i32),
     ends
 }
 
-/// One page of topics and one more, with the broker's own topics last.
+/// One page of topics and one more.
 async fn topic_rows(
     asker: Rc<Asker>,
     access: Access,
@@ -71,21 +77,15 @@ async fn topic_rows(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Vec<TopicRow> {
     let catalog = asker.shard.catalog();
-    let start = (kafka_lite::catalog::is_internal(&after), after.as_str());
-    let mut topics = Vec::from_iter(
-        catalog
-            .topics()
-            .filter(|one| is_wanted(&one.name) && (one.is_internal(), &*one.name) > start),
-    );
-    topics.stable_sort_by(|one, other| {
-        (one.is_internal(), &one.name).cmp(&(other.is_internal(), &other.name))
-    });
+    let all = catalog.topics();
+    let mut topics =
+        Vec::from_iter(all.filter(|topic| is_wanted(&topic.name) && *topic.name > *after));
+    topics.stable_sort_by(|left, right| left.name.cmp(&right.name));
     let visible = topics
         .into_iter()
         .filter(|one| access.allows(Operation::Describe, Resource::topic(&one.name)));
     let mut rows = Vec::from_iter(visible.take(ROWS_MAX + 1).map(|topic| TopicRow {
         name: topic.name.to_string(),
-        is_internal: topic.is_internal(),
         partitions: topic.partitions.len(),
         replicas: topic.partition(0).map_or(0, |first| first.replicas.len()),
         extents: Vec::new(),
@@ -105,12 +105,20 @@ async fn topic_rows(
 pub(super) async fn topics(visit: &mut Visit) -> Result<String, Refusal> {
     let [filter, after] = ["filter", "after"].map(|name| visit.context.query.text(name).to_owned());
     let access = visit.caller.access().clone();
-    let is_wanted = move |name: &str| name.contains(&filter);
-    let mut rows = visit
-        .gather(move |asker| topic_rows(asker, access, after, is_wanted))
-        .await?;
+    let found = visit.gather(move |asker| async move {
+        let is_own = |name: &str| name.contains(&filter) && is_internal(name);
+        let own = topic_rows(Rc::clone(&asker), access.clone(), String::new(), is_own).await;
+        let is_other = |name: &str| name.contains(&filter) && !is_internal(name);
+        (topic_rows(asker, access, after, is_other).await, own)
+    });
+    let (mut rows, internal) = found.await?;
     let next = paginate(&mut rows, |row| row.name.clone());
-    Ok(pages::topics::list(&visit.context, &rows, next.as_deref()))
+    Ok(pages::topics::list(
+        &visit.context,
+        &rows,
+        next.as_deref(),
+        &internal,
+    ))
 }
 
 pub(super) async fn topic(visit: &mut Visit) -> Result<String, Refusal> {
@@ -254,7 +262,16 @@ pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
     let status = crate::mqtt::report(&visit.admin)
         .await
         .map_err(unavailable)?;
-    Ok(pages::mqtt::render(&visit.context, &status, &retained))
+    let clients = clients::search(visit, &status).await?;
+    let search = TextSearch::new(visit.context.query.text("client"));
+    let refused = logins::find_refused(visit, RefusedLogins::Matching(search)).await?;
+    Ok(pages::mqtt::render(
+        &visit.context,
+        &status,
+        &clients,
+        &refused,
+        &retained,
+    ))
 }
 
 pub(super) async fn mqtt_topics(visit: &Visit) -> String {
@@ -266,10 +283,10 @@ pub(super) async fn mqtt_topics(visit: &Visit) -> String {
     if context.is_open {
         return pages::mqtt_topics::render(context, Err(OPEN_LISTENER));
     }
-    let report = crate::mqtt_topics::report(admin, caller, &context.query, ROWS_MAX).await;
+    let tree = crate::mqtt_topics::tree(Arc::clone(admin), caller, context.query.clone()).await;
     pages::mqtt_topics::render(
         context,
-        report.as_ref().map_err(|(_, reason)| reason.as_str()),
+        tree.as_ref().map_err(|(_, reason)| reason.as_str()),
     )
 }
 
@@ -391,7 +408,32 @@ pub(super) async fn find_nodes(asker: Rc<Asker>) -> Value {
     serde_json::to_value(node::peers::status::report(&asker.shard)).unwrap_or_default()
 }
 
+/// The addresses that the Kafka listeners of all nodes advertise.
+async fn find_kafka_addresses(asker: Rc<Asker>) -> Vec<KafkaAddress> {
+    let (catalog, mut all) = (asker.shard.catalog(), Vec::new());
+    for (node_id, node) in catalog.nodes() {
+        let keyed = HostPort {
+            host: node.kafka_host.clone(),
+            port: node.kafka_port,
+        };
+        let mut listeners = access::listener::kafka_addresses(&asker.shard, *node_id);
+        listeners.push(("kafka.listen".to_owned(), keyed));
+        all.extend(
+            listeners
+                .into_iter()
+                .map(|(listener, address)| KafkaAddress {
+                    node_id: *node_id,
+                    listener,
+                    address: address.to_string(),
+                    is_loopback: address.is_loopback(),
+                }),
+        );
+    }
+    all
+}
+
 pub(super) async fn cluster(visit: &mut Visit) -> Result<String, Refusal> {
     let report = visit.gather(find_nodes).await?;
-    Ok(pages::cluster::render(&visit.context, &report))
+    let addresses = visit.gather(find_kafka_addresses).await?;
+    Ok(pages::cluster::render(&visit.context, &report, &addresses))
 }

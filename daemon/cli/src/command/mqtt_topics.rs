@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
-use web::mqtt_tree::{OfflineClients, Report, age_text, request_path};
+use web::mqtt_tree::{OfflineClients, Report, age_text, page_path, request_path};
 
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
@@ -61,9 +61,7 @@ impl TopicsArguments {
             let next = self.page(&last.topic)?;
             report.extend(next);
         }
-        if self.quiet_first {
-            report.sort_quiet_first();
-        }
+        report.finish(self.quiet_first);
         match self.output {
             Format::Json => show(format_args!("{}\n", json!(report))),
             Format::Text => self.print(&report)?,
@@ -113,13 +111,7 @@ impl TopicsArguments {
                 return Ok(());
             }
             [only] if only.plot_field.is_some() => ("Plot", only.link.clone().unwrap_or_default()),
-            _ => (
-                "Plots",
-                format!(
-                    "/ui{}",
-                    request_path(self.filter.as_deref().unwrap_or(""), "")
-                ),
-            ),
+            _ => ("Plots", page_path(self.filter.as_deref().unwrap_or(""))),
         };
         show(format_args!("\n{label}: {}\n", self.admin.url(&path)));
         Ok(())

@@ -56,12 +56,18 @@ pub async fn refresh(shard: &Rc<Shard>) -> Freshness {
     }
 }
 
-/// Reads the tables as they are.
+/// Reads the tables as they are. It first visits every client.
 pub async fn inspect<T>(shard: &Rc<Shard>, read: impl FnOnce(&Activity) -> T) -> T {
+    inspect_topics(shard, |_| ()).await;
+    end_earlier_connections(shard);
+    read(&state(shard).tables.borrow())
+}
+
+/// Reads the tables for their topics. Clients of an earlier home may still seem connected.
+pub async fn inspect_topics<T>(shard: &Rc<Shard>, read: impl FnOnce(&Activity) -> T) -> T {
     if state(shard).is_started.get() {
         wait_until_loaded(shard).await;
     }
-    end_earlier_connections(shard);
     read(&state(shard).tables.borrow())
 }
 

@@ -23,7 +23,7 @@ use storage::disk::Clock as _;
 use tracing::warn;
 
 pub(crate) use self::exchange::register;
-pub use self::list::{Freshness, inspect, read_last_messages, refresh};
+pub use self::list::{Freshness, inspect, inspect_topics, read_last_messages, refresh};
 use crate::connection::MqttConnection;
 use crate::{MqttService, home};
 

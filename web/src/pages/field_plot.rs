@@ -1,0 +1,228 @@
+//! The plot of a field, and the choice of its time range.
+//!
+//! The SVG has only the lines and stretches to any width. The labels are HTML, so that they stay
+//! readable on a phone and the script can show their times in the browser's time zone.
+
+use std::ops::RangeInclusive;
+
+use maud::{Markup, html};
+
+use super::records::PATH;
+use super::{local_time, time_field};
+use crate::display::shortened;
+use crate::plot::round_up;
+use crate::query::Query;
+use crate::range_plot::RangePlot;
+use crate::search::Row;
+use crate::series::{Line, Point, Series};
+use crate::units::{SECONDS_TIME, count};
+
+/// The width and the height of the SVG's coordinates.
+const SIZE: f64 = 1000.0;
+
+/// The axis of the values.
+struct Scale {
+    bottom: f64,
+    height: f64,
+    step: f64,
+}
+
+impl Scale {
+    fn new(low: f64, high: f64) -> Self {
+        let spread = match high > low {
+            true => high - low,
+            false => high.abs().max(1.0),
+        };
+        let step = round_up(spread.max(1e-300)) / 10.0;
+        let bottom = (low / step).floor() * step;
+        let height = 2.0 * step * ((high - bottom) / step / 2.0).ceil().max(1.0);
+        Self {
+            bottom,
+            height,
+            step,
+        }
+    }
+
+    /// A value with as many decimals as tell two steps apart.
+    fn label(&self, number: f64) -> String {
+        let is_enough = |decimals: &u8| self.step * 10_f64.powi(i32::from(*decimals)) >= 0.999;
+        match (0..7_u8).find(is_enough).map(usize::from) {
+            Some(decimals) if number.abs() < 1e9 => format!("{number:.decimals$}"),
+            Some(_) | None => format!("{number:.3e}"),
+        }
+    }
+}
+
+/// The links and the form that choose the range.
+pub(super) fn range_controls(query: &Query) -> Markup {
+    let ranges = [
+        ("", "Latest"),
+        ("hour", "Hour"),
+        ("night", "Last night"),
+        ("day", "Day"),
+        ("week", "Week"),
+    ];
+    let is_custom = query.get("start").is_some() && query.get("range").is_none();
+    let time = |name: &str| query.time_ms(name).ok().flatten();
+    html! {
+        div.heading.range {
+            nav.tabs aria-label="Range of the plot" {
+                @for (value, name) in ranges {
+                    a href=(query.link(PATH, &[("range", value), ("start", ""), ("end", "")]))
+                        data-night[value == "night"]
+                        aria-current=[(value == query.text("range") && !is_custom).then_some("page")] { (name) }
+                }
+            }
+            form.fields action=(PATH) {
+                @for name in ["topic", "partition", "key", "mqtt", "field"] {
+                    input type="hidden" name=(name) value=(query.text(name));
+                }
+                (time_field("From", "start", time("start")))
+                (time_field("To", "end", time("end")))
+                button { "Show range" }
+            }
+        }
+    }
+}
+
+/// The plot of the records that one search has found.
+pub(super) fn of_rows<'a>(query: &Query, rows: impl Iterator<Item = &'a Row> + Clone) -> Markup {
+    let times = || rows.clone().map(|row| row.time_ms);
+    let (first_ms, last_ms) = (times().min().unwrap_or(0), times().max().unwrap_or(0));
+    let key = query.get("key").map(str::to_owned);
+    let mut series = Series::new(last_ms.saturating_sub(first_ms), key);
+    rows.for_each(|row| series.add(row));
+    let field = query.text("field");
+    figure(field, &series, &(first_ms..=last_ms)).unwrap_or_else(|| html! {
+        p.banner.warning { "No record that was searched has a number in “" (shortened(field)) "”." }
+    })
+}
+
+/// The plot of a range, as far as it has been read.
+pub(super) fn of_range(query: &Query, plot: &RangePlot) -> Markup {
+    let (field, progress) = (query.text("field"), plot.progress());
+    let start = plot.times.start().to_string();
+    let changes = [
+        ("time", start.as_str()),
+        ("range", ""),
+        ("start", ""),
+        ("end", ""),
+    ];
+    let records = query.link(
+        PATH,
+        &[&changes[..], &[("before", ""), ("offset", "")]].concat(),
+    );
+    html! {
+        @for note in plot.notes() { p.banner.warning { (note) } }
+        @if let Some(share) = progress {
+            p.banner.plain.reading {
+                "Reading the range: " (format!("{:.0}", (share * 100.0).min(99.0))) " %. "
+                a href=(query.link(PATH, &[])) { "Continue" }
+            }
+        }
+        @if let Some(figure) = figure(field, &plot.series, &plot.times) {
+            (figure)
+        } @else if progress.is_none() {
+            p.banner.warning { "No record in this range has a number in “" (shortened(field)) "”." }
+        }
+        p.pager { a href=(records) { "Records from the start of this range" } }
+    }
+}
+
+/// `None` without any points.
+fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<Markup> {
+    let lines = series.lines(times);
+    let points = || lines.iter().flat_map(|line| &line.segments).flatten();
+    let by_value = |left: &&Point, right: &&Point| left.1.total_cmp(&right.1);
+    let (lowest, highest) = (*points().min_by(by_value)?, *points().max_by(by_value)?);
+    let scale = Scale::new(lowest.1, highest.1);
+    let record_count: u64 = lines.iter().map(|line| line.record_count).sum();
+    let (start_ms, span_ms) = (*times.start(), times.end().saturating_sub(*times.start()));
+    let tick_ms = |quarter: i64| start_ms.saturating_add((span_ms >> 2) * quarter);
+    let pattern = if span_ms > 3_600_000 {
+        "%Y-%m-%d %H:%M"
+    } else {
+        SECONDS_TIME
+    };
+    let range = format!(
+        "Values from {} to {}",
+        scale.label(lowest.1),
+        scale.label(highest.1)
+    );
+    let position = |(time_ms, number): Point| {
+        let x = time_ms.saturating_sub(start_ms) as f64 / span_ms.max(1) as f64;
+        let y = ((number - scale.bottom) / scale.height).clamp(0.0, 1.0);
+        format!("{:.1},{:.0} ", x * SIZE, (1.0 - y) * SIZE)
+    };
+    Some(html! {
+        figure.wide {
+            figcaption {
+                (shortened(field)) " in " (count(record_count)) " records"
+                span.legend.series { @for line in &lines { i { (line.name) } } }
+            }
+            div.chart {
+                div.values {
+                    @for share in [1.0_f64, 0.5, 0.0] {
+                        span { (scale.label(scale.bottom + share * scale.height)) }
+                    }
+                }
+                svg viewBox="0 0 1000 1000" preserveAspectRatio="none" role="img" aria-label=(range) {
+                    path d="M0 0H1000M0 500H1000M0 1000H1000M250 0V1000M500 0V1000M750 0V1000" {}
+                    @for line in &lines { (draw(line, &position)) }
+                }
+                div.times { @for quarter in 0..5 { (local_time(tick_ms(quarter), pattern)) } }
+            }
+            p.extremes {
+                @for (label, (time_ms, number)) in [("Highest ", highest), ("Lowest ", lowest)] {
+                    span { (label) b { (number_text(number)) } " at " (local_time(time_ms, SECONDS_TIME)) }
+                }
+            }
+        }
+    })
+}
+
+/// The exact value, in scientific notation if it would be long otherwise.
+fn number_text(number: f64) -> String {
+    let plain = number.to_string();
+    match plain.len() > 24 {
+        true => format!("{number:e}"),
+        false => plain,
+    }
+}
+
+/// A single record has two equal points, which the round ends of a line show as a dot.
+fn draw(line: &Line, position: &dyn Fn(Point) -> String) -> Markup {
+    html! {
+        g {
+            @for segment in &line.segments {
+                polyline points=(String::from_iter(segment.iter().copied().map(position))) {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Query, of_rows};
+    use crate::series::tests::row;
+
+    #[test]
+    fn any_numbers_and_times_can_be_plotted() {
+        let extremes: [&[(i64, f64)]; 4] = [
+            &[(0, 0.0)],
+            &[(i64::MIN, f64::MIN), (i64::MAX, f64::MAX)],
+            &[(1, 5e-324), (1, 0.0)],
+            &[(1, 1e18), (2, 1e18 + 256.0)],
+        ];
+        for records in extremes {
+            let rows = records
+                .iter()
+                .map(|(time_ms, number)| row("a", *time_ms, *number));
+            let html = of_rows(&Query::default(), Vec::from_iter(rows).iter()).into_string();
+            assert!(
+                html.contains("<polyline") && !html.contains("NaN"),
+                "{html}"
+            );
+        }
+    }
+}
