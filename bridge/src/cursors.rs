@@ -15,7 +15,7 @@ use mirror::{Outcome, Outcomes};
 use serde::{Deserialize, Serialize};
 
 use super::Chunk;
-use super::deferred::{Deferred, TopicKey};
+use super::deferred::{ANY_TOPIC, Deferred, TopicKey};
 use super::stored::{RETRY_PARTITION, StateRecord, StoredCursor, deferred_key};
 
 /// A partition as its leader has it.
@@ -56,6 +56,8 @@ struct Source {
     stable_offset: i64,
     /// First offset that was not examined.
     read_offset: i64,
+    /// The stable offset at the start, or when a resend was last requested.
+    backlog_end: i64,
     /// Its messages in the queue.
     queued: usize,
     /// First offset that may still have to be sent, apart from deferred topics.
@@ -168,6 +170,7 @@ impl Cursors {
             topic,
             stable_offset: cursor,
             read_offset: cursor,
+            backlog_end: bounds.stable_offset,
             queued: 0,
             cursor,
             deferred,
@@ -284,6 +287,55 @@ impl Cursors {
             self.outcomes
                 .push(key, Outcome::Delivered, offset..offset + 1);
         }
+    }
+
+    /// The copy of a topic's first deferred message, at `offset`, needs no more sending.
+    pub(super) fn pass_deferred(&mut self, key: SourceKey, topic: TopicKey, offset: i64) {
+        if let Some(source) = self.sources.get_mut(&key) {
+            source.deferred.pass(topic, offset);
+            self.unsaved.insert(key);
+        }
+    }
+
+    /// Whether a message that is deferred now is the first of its topic, or directly follows the
+    /// previous one. `is_same_run`: both are read for the first time, or both are read again.
+    pub(super) fn is_next_deferred(
+        &self,
+        key: SourceKey,
+        topic: TopicKey,
+        is_same_run: bool,
+    ) -> bool {
+        self.sources
+            .get(&key)
+            .is_some_and(|Source { deferred, .. }| {
+                // A cursor that goes back for all topics may start in the middle of this one.
+                !deferred.is_left_out(topic) || is_same_run && !deferred.contains(ANY_TOPIC)
+            })
+    }
+
+    pub(super) fn mark_unsaved(&mut self, key: SourceKey) {
+        self.unsaved.insert(key);
+    }
+
+    /// The records that exist now become the backlog.
+    pub(super) fn mark_backlog(&mut self) {
+        for source in self.sources.values_mut() {
+            source.backlog_end = source.stable_offset;
+        }
+    }
+
+    /// Whether a readable partition has not been read to the end of its backlog.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.sources.iter().any(|(key, source)| {
+            let is_read = source.read_offset.max(source.deferred.front) >= source.backlog_end;
+            !is_read && key.partition != RETRY_PARTITION && !self.faults.contains_key(key)
+        })
+    }
+
+    /// Whether a partition has messages that are neither accepted nor dead letters.
+    pub(super) fn is_pending(&self, key: SourceKey) -> bool {
+        let source = self.sources.get(&key);
+        source.is_some_and(|source| source.deferred.first_or(source.cursor) < source.stable_offset)
     }
 
     /// Whether a message that was read has yet to be sent.

@@ -1,4 +1,4 @@
-//! The MQTT topics that a cursor has left out of one partition, because the broker denies them.
+//! The MQTT topics that a cursor has left out of a partition, which the broker denies or throttles.
 //!
 //! Their messages stay in the log. To send them, the cursor goes back and skips all others.
 //!
@@ -65,6 +65,21 @@ impl Deferred {
             false => span.start.min(offset),
         };
         span.end = span.end.max(offset + 1);
+    }
+
+    /// The first message that was left out of a topic, at `offset`, needs no more sending.
+    pub(super) fn pass(&mut self, topic: TopicKey, offset: i64) {
+        if let Some(span) = self.topics.get_mut(&topic) {
+            span.start = span.start.max(offset + 1);
+            if span.start >= span.end {
+                self.topics.remove(&topic);
+            }
+        }
+    }
+
+    /// Whether the cursor has passed messages of a topic that it has not gone back for.
+    pub(super) fn is_left_out(&self, topic: TopicKey) -> bool {
+        self.topics.get(&topic).is_some_and(|span| !span.is_resumed)
     }
 
     /// Drops what the cursor has sent.

@@ -214,7 +214,7 @@ impl Denials {
         message: &Message,
         refusal: Refusal,
     ) -> TopicKey {
-        let fits = self.topics.len() < BRIDGE_DENIED_TOPICS_MAX || self.topics.contains_key(&topic);
+        let fits = self.has_space() || self.topics.contains_key(&topic);
         let key = if fits { topic } else { ANY_TOPIC };
         let is_large = |one: &&Denial| one.trial.bytes > LARGE_BATCH_BYTES;
         let is_secondary = message.content_bytes() > LARGE_BATCH_BYTES
@@ -251,8 +251,17 @@ impl Denials {
         self.topics.get(&topic).is_some_and(|one| one.has_closed)
     }
 
-    pub(super) fn handle_accepted(&mut self, now: &Now, topic: TopicKey, has_overtaken: bool) {
+    pub(super) fn has_space(&self) -> bool {
+        self.topics.len() < BRIDGE_DENIED_TOPICS_MAX
+    }
+
+    /// The broker accepts messages, so a denial is no outage.
+    pub(super) fn note_acceptance(&mut self, now: &Now) {
         self.accepted_at = now.monotonic;
+    }
+
+    pub(super) fn handle_accepted(&mut self, now: &Now, topic: TopicKey, has_overtaken: bool) {
+        self.note_acceptance(now);
         let Some(ended) = self.topics.remove(&topic) else {
             return;
         };
@@ -313,7 +322,7 @@ impl Denials {
     }
 
     pub(super) fn is_any_due(&self, now: &Now) -> bool {
-        let has_space = self.topics.len() < BRIDGE_DENIED_TOPICS_MAX;
+        let has_space = self.has_space();
         self.topics
             .iter()
             .any(|(key, one)| is_due(now, (*key, one), has_space))
@@ -322,7 +331,7 @@ impl Denials {
     /// Unblocks the topics that are due. A broker that accepts nothing counts as an outage, so
     /// nothing expires then.
     pub(super) fn release(&mut self, now: &Now) -> Vec<TopicKey> {
-        let (mut released, has_space) = (Vec::new(), self.topics.len() < BRIDGE_DENIED_TOPICS_MAX);
+        let (mut released, has_space) = (Vec::new(), self.has_space());
         let is_accepting = now.monotonic < self.accepted_at + BRIDGE_DENIAL_TIME.0;
         for (key, denial) in &mut self.topics {
             if is_due(now, (*key, denial), has_space) {

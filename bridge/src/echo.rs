@@ -22,6 +22,12 @@ pub fn origin(client_id: &str, topic: &str, payload: &[u8]) -> String {
     )
 }
 
+/// Whether a user property has the form of an [`origin`].
+#[must_use]
+pub fn is_origin(name: &str, value: &str) -> bool {
+    name == ORIGIN && value.len() == 8 && value.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 fn hash(topic: &str, payload: &[u8]) -> u64 {
     u64::from(crc32c(topic.as_bytes())) << 32 | u64::from(crc32c(payload))
 }

@@ -14,7 +14,10 @@ impl Forwarder {
     /// If an invariant is broken, with its name.
     pub fn check_invariants(&self) {
         for key in self.cursors.keys() {
-            let queued = self.queue.iter().filter(|entry| entry.source == key);
+            let queued = self
+                .queue
+                .iter()
+                .filter(|entry| entry.source == key && !entry.is_copy);
             let offsets = Vec::from_iter(queued.map(|entry| entry.message.offset));
             self.cursors.check_invariants(key, &offsets);
         }

@@ -5,9 +5,10 @@
 //! What it is not    MQTT's codec, the connection, or the choice of messages (`mqtt::forward`).
 //! Invariants        1. a stored cursor passes a message only if the broker has accepted it or its
 //!                      dead letter is durable. 2. retention keeps all from the stored cursor on.
-//!                   3. memory is bounded by the partitions, [`BRIDGE_QUEUE_BYTES`] and one read.
-//! Reading order     here, then `cursors`, `window`, `refusal`, `denials`, `deferred`.
-//!                   The other direction is [`inbound`].
+//!                   3. memory is bounded by the partitions, one read, and [`BRIDGE_QUEUE_BYTES`]
+//!                      for the queue and twice that for paced topics.
+//! Reading order     here, then `cursors`, `window`, `refusal`, `denials`, `deferred`,
+//!                   `throttles`, `resend`. The other direction is [`inbound`].
 #![forbid(unsafe_code)]
 
 mod cursors;
@@ -18,36 +19,43 @@ pub mod history;
 pub mod inbound;
 mod invariants;
 pub mod limits;
+mod message;
 mod refusal;
+mod resend;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod throttles;
 mod window;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use kafka_lite::wall_clock::Corrections;
 use mirror::Now;
 use mirror::SourceKey;
+use mqtt::forward::Selection;
 
 use self::cursors::Cursors;
 pub use self::cursors::{Hold, LogBounds, Save};
 use self::deferred::{TopicKey, topic_key};
 use self::denials::Denials;
+pub use self::message::Message;
 use self::refusal::Refusals;
+use self::resend::Resend;
 pub use self::stored::{RETRY_PARTITION, StateRecord, StoredCursor};
+use self::throttles::Throttles;
 use self::window::Window;
 pub use self::window::{BrokerLimits, Publish};
-use crate::limits::{BRIDGE_LETTERS_BYTES, BRIDGE_MESSAGE_OVERHEAD_BYTES, BRIDGE_QUEUE_BYTES};
+use crate::limits::{BRIDGE_LETTERS_BYTES, BRIDGE_QUEUE_BYTES};
 
 /// What the operator chose for the forwarding of one bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardOptions {
     /// Messages per second; `None` is unlimited.
     pub rate_messages_per_second: Option<u64>,
-    /// Bytes of topics and payloads per second; `None` is unlimited.
+    /// Bytes of topics, properties and payloads per second; `None` is unlimited.
     pub rate_bytes_per_second: Option<u64>,
     /// Messages without a PUBACK.
     pub in_flight_max: usize,
@@ -63,35 +71,6 @@ impl Default for ForwardOptions {
             in_flight_max: 100,
             keep: mirror::limits::KEEP_DEFAULT,
         }
-    }
-}
-
-/// A message for the broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
-    /// Offset of its record.
-    pub offset: i64,
-    /// Timestamp of its record, ms.
-    pub timestamp_ms: i64,
-    /// Its topic at the broker.
-    pub topic: Arc<str>,
-    /// Its payload.
-    pub payload: Bytes,
-    /// The retain flag.
-    pub is_retained: bool,
-}
-
-impl Message {
-    /// Bytes of its topic and payload.
-    #[must_use]
-    pub fn content_bytes(&self) -> usize {
-        self.topic.len() + self.payload.len()
-    }
-
-    /// Bytes of memory that it takes, roughly.
-    #[must_use]
-    pub fn size_bytes(&self) -> usize {
-        self.content_bytes() + BRIDGE_MESSAGE_OVERHEAD_BYTES
     }
 }
 
@@ -128,7 +107,7 @@ pub struct DeadLetters {
 pub struct ForwardCounts {
     /// Messages that the broker acknowledged.
     pub messages: u64,
-    /// Their topics and payloads.
+    /// Their topics, properties and payloads.
     pub bytes: u64,
     /// Messages that are now in a dead-letter topic.
     pub dead_letters: u64,
@@ -138,6 +117,8 @@ pub struct ForwardCounts {
     pub loops: u64,
     /// See [`Chunk::expired`].
     pub expired: u64,
+    /// Messages whose properties were left out, since the last connection in MQTT 5.
+    pub without_properties: u64,
 }
 
 /// How far the forwarding is.
@@ -149,11 +130,13 @@ pub struct ForwardStatus {
     pub in_flight: usize,
     /// MQTT topics whose messages wait because the broker denies them.
     pub denied_topics: usize,
+    /// MQTT topics that are paced because of the broker's quota.
+    pub throttled_topics: usize,
     /// What keeps messages from leaving, beside the connection.
     pub fault: Option<String>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     source: SourceKey,
     topic: Arc<str>,
@@ -166,6 +149,8 @@ struct Entry {
     late_attempts: Option<u32>,
     /// The broker has refused this very message.
     was_refused: bool,
+    /// It stands for a deferred message of a paced topic, which the cursor has already passed.
+    is_copy: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,6 +165,8 @@ enum State {
     /// It waits for its dead letter.
     Refused,
     DeadLetter,
+    /// It has expired, or it is a copy whose outcome is known.
+    Skipped,
     Done,
 }
 
@@ -198,17 +185,19 @@ pub struct Forwarder {
     window: Window,
     refusals: Refusals,
     denials: Denials,
-    /// Denied topics were due at this time. Nothing is read until the queue is empty.
+    throttles: Throttles,
+    resend: Resend,
+    /// Deferred topics were due at this time. Nothing is read until the queue is empty.
     release_at: Option<Now>,
-    prefix_bytes: usize,
+    selection: Selection,
+    corrections: Corrections,
     counts: ForwardCounts,
 }
 
 impl Forwarder {
-    /// A forwarder without partitions. Each topic begins with a prefix of `prefix_bytes`, which
-    /// may change between starts.
+    /// A forwarder without partitions. The prefix of `selection` may change between starts.
     #[must_use]
-    pub fn new(options: ForwardOptions, prefix_bytes: usize) -> Self {
+    pub fn new(options: ForwardOptions, selection: Selection) -> Self {
         Self {
             options,
             cursors: Cursors::new(options.keep),
@@ -219,18 +208,30 @@ impl Forwarder {
             window: Window::new(&options),
             refusals: Refusals::default(),
             denials: Denials::default(),
+            throttles: Throttles::default(),
+            resend: Resend::default(),
             release_at: None,
-            prefix_bytes,
+            selection,
+            corrections: Corrections::NONE,
             counts: ForwardCounts::default(),
         }
     }
 
-    /// Another node forwards from now on: only the counters stay.
+    /// Another node forwards from now on: only the counters and a request for a resend stay.
     pub fn reset(&mut self) {
+        let is_resend_requested = self.resend.is_requested;
         *self = Self {
             counts: self.counts,
-            ..Self::new(self.options, self.prefix_bytes)
+            ..Self::new(self.options, self.selection.clone())
         };
+        if is_resend_requested {
+            self.request_resend();
+        }
+    }
+
+    /// Takes what the node now knows about the errors of its clock.
+    pub fn set_corrections(&mut self, corrections: Corrections) {
+        self.corrections = corrections;
     }
 
     /// A partition that may hold messages. `stored` is its cursor, and the offset at which the
@@ -271,7 +272,8 @@ impl Forwarder {
     /// The partition and offset to read next, one read at a time.
     pub fn poll_read(&mut self) -> Option<(SourceKey, i64)> {
         if let Some(now) = self.release_at.take_if(|_| self.queue.is_empty()) {
-            self.cursors.resume(&self.denials.release(&now));
+            let topics = [self.denials.release(&now), self.release_throttles()].concat();
+            self.cursors.resume(&topics);
         }
         let may_read = self.has_space() && self.release_at.is_none();
         may_read.then(|| self.cursors.next_read()).flatten()
@@ -285,17 +287,22 @@ impl Forwarder {
 
     /// Starts the trials of denied topics that are due; to be called about once a second.
     pub fn handle_tick(&mut self, now: &Now) {
+        self.finish_resend();
+        let needs_copies = self.review_throttles(now);
         if self.refusals.is_examining {
             return;
         }
         self.denials
             .retain(|topic| self.cursors.has_deferred(topic));
-        self.release_at = self.denials.is_any_due(now).then_some(*now);
+        self.release_at = (needs_copies || self.denials.is_any_due(now)).then_some(*now);
     }
 
     /// The messages that are read and that the broker has not accepted.
     pub fn waiting(&self) -> impl Iterator<Item = &Message> {
-        let waiting = self.queue.iter().filter(|one| one.state != State::Done);
+        let waiting = self
+            .queue
+            .iter()
+            .filter(|one| !matches!(one.state, State::Done | State::Skipped));
         waiting.map(|one| &one.message)
     }
 
@@ -309,7 +316,7 @@ impl Forwarder {
         topic_key(
             topic
                 .as_bytes()
-                .get(self.prefix_bytes..)
+                .get(self.selection.prefix.len()..)
                 .unwrap_or_default(),
         )
     }
@@ -320,37 +327,42 @@ impl Forwarder {
         let Some(topic) = self.cursors.handle_read_ended(key, offset, read.as_ref()) else {
             return;
         };
-        let Ok(mut chunk) = read else { return };
+        let Ok(chunk) = read else { return };
         if self.cursors.is_new(key, offset) {
             self.counts.loops += chunk.loops;
             self.counts.expired += chunk.expired;
         }
-        chunk.messages.retain(|(one, _)| {
-            self.cursors
-                .is_unsent(key, self.key_of(&one.topic), one.offset)
-        });
-        self.handle_source_moved(key, chunk.bounds);
-        (self.cursors).advance_read(key, chunk.end_offset, chunk.messages.len());
-        for offsets in chunk.lost {
-            self.cursors.skip(key, offsets);
-        }
-        for (message, refusal) in chunk.messages {
-            let number = self.first_number + self.queue.len() as u64;
-            self.queue_bytes += message.size_bytes();
-            let topic_key = self.key_of(&message.topic);
-            let is_new = self.cursors.is_new(key, message.offset)
-                && self.denials.refusal(topic_key).is_none();
-            self.queue.push_back(Entry {
+        let mut entries =
+            Vec::from_iter(chunk.messages.into_iter().map(|(message, defect)| Entry {
                 source: key,
                 topic: Arc::clone(&topic),
+                topic_key: self.key_of(&message.topic),
                 message,
-                topic_key,
                 state: State::Open,
                 late_attempts: None,
                 was_refused: false,
-                defect: refusal.clone(),
-            });
-            if let Some(reason) = refusal.filter(|_| is_new) {
+                is_copy: false,
+                defect,
+            }));
+        entries.retain(|entry| {
+            self.cursors
+                .is_unsent(key, entry.topic_key, entry.message.offset)
+                && self.resend.admit(entry)
+        });
+        self.handle_source_moved(key, chunk.bounds);
+        (self.cursors).advance_read(key, chunk.end_offset, entries.len());
+        for offsets in chunk.lost {
+            self.cursors.skip(key, offsets);
+        }
+        for entry in entries {
+            let number = self.first_number + self.queue.len() as u64;
+            self.queue_bytes += entry.message.size_bytes();
+            let is_new = self.cursors.is_new(key, entry.message.offset)
+                && self.denials.refusal(entry.topic_key).is_none()
+                && !self.throttles.contains(entry.topic_key);
+            let refusal = entry.defect.clone().filter(|_| is_new);
+            self.queue.push_back(entry);
+            if let Some(reason) = refusal {
                 self.refuse(number, reason);
             }
         }
@@ -452,6 +464,7 @@ impl Forwarder {
             counts: self.counts,
             in_flight: self.window.in_flight(),
             denied_topics: self.denials.count(),
+            throttled_topics: self.throttles.count(),
             fault: self.cursors.fault().or_else(|| self.denials.fault()),
         }
     }
@@ -486,15 +499,21 @@ impl Forwarder {
     fn pass_finished(&mut self) {
         while let Some(first) = self.queue.front() {
             let deferred = match first.state {
-                State::Done | State::DeadLetter => None,
+                State::Done | State::DeadLetter | State::Skipped => None,
                 State::Deferred(topic) => Some(topic),
                 State::Open | State::Sent | State::Denied | State::Refused => return,
             };
+            let Some(first) = self.queue.pop_front() else {
+                return;
+            };
             self.first_number += 1;
             self.queue_bytes -= first.message.size_bytes();
-            self.cursors
-                .pass(first.source, first.message.offset, deferred);
-            self.queue.pop_front();
+            if deferred == Some(first.topic_key) {
+                self.copy_deferred(&first);
+            }
+            if !first.is_copy {
+                (self.cursors).pass(first.source, first.message.offset, deferred);
+            }
         }
     }
 }

@@ -29,7 +29,8 @@ pub const BRIDGE_REPEATS: u32 = 8;
 /// A connection that ends this soon after a negative PUBACK was closed for that message.
 pub const BRIDGE_CLOSING_TIME: Duration = Duration::from_secs(2);
 
-/// Pause of all sending after an exceeded quota, or a refusal that is likely to end the connection.
+/// Pause of all sending after an exceeded quota for which no topic can be paced, or a refusal that
+/// is likely to end the connection.
 pub const BRIDGE_QUOTA_PAUSE: Duration = Duration::from_millis(500);
 
 /// Bytes above which messages that keep closing the connection may be too large for the broker.
@@ -57,6 +58,34 @@ pub const BRIDGE_DENIAL_TIME: (Duration, Duration) = (
 /// Denied topics that a bridge tells apart, each with 24 bytes in every stored cursor. Beyond the
 /// bound, each message is tried once, and all are sent again when a denial ends.
 pub const BRIDGE_DENIED_TOPICS_MAX: usize = 512;
+
+/// Topics that are paced at once, each with 24 bytes in a stored cursor. Beyond the bound, an
+/// exceeded quota pauses all sending and counts as a denial.
+pub const BRIDGE_THROTTLED_TOPICS_MAX: usize = 2048;
+
+/// Time between the messages of a topic after its first exceeded quota.
+pub const BRIDGE_THROTTLE_FIRST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The smallest step by which that time grows. Below it, the pacing ends.
+pub const BRIDGE_THROTTLE_INTERVAL_MIN: Duration = Duration::from_millis(5);
+
+/// The longest such time after an accepted message, so that a topic recovers from a long refusal
+/// within seconds. It is above AWS IoT Core's one second between retained messages.
+pub const BRIDGE_THROTTLE_KEPT_INTERVAL_MAX: Duration = Duration::from_millis(1500);
+
+/// A topic of which the broker has accepted nothing for this long counts as denied.
+pub const BRIDGE_THROTTLE_INTERVAL_MAX: Duration = Duration::from_secs(120);
+
+/// Time by which each resent byte delays the next resend of retained messages, at a broker that has
+/// kept no session since: about 9 MB a day, if it keeps none at all.
+pub const BRIDGE_RESEND_BYTE_TIME: Duration = Duration::from_millis(10);
+
+/// The longest such delay.
+pub const BRIDGE_RESEND_PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// Topics that a resend leaves out because the log has just supplied them, about 12 bytes each.
+/// Further ones arrive twice.
+pub const BRIDGE_RESEND_TOPICS_MAX: usize = 65_536;
 
 /// How far a bridge may catch up with its rate after a timer was late.
 pub const BRIDGE_RATE_SLACK: Duration = Duration::from_millis(10);

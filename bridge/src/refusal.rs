@@ -3,6 +3,7 @@
 //! A refused message waits in the queue while a few later ones of its topic are tried. If one of
 //! them is accepted, it is sent again. If none is, the topic is [blocked](super::denials).
 //! MQTT 3.1.1 has no negative acknowledgement, so there repeated lost connections count as one.
+//! An exceeded quota comes here only after [pacing](super::throttles) has failed.
 //!
 //! Invariants        1. a message becomes a dead letter only if the broker calls it invalid, or
 //!                      refuses it both before and after it accepts a later one of its topic. The
@@ -19,13 +20,14 @@ use mirror::limits::LARGE_BATCH_BYTES;
 
 use super::deferred::ANY_TOPIC;
 use super::denials::Turn;
+use super::throttles::Paced;
 use super::{Forwarder, Message, State};
 use crate::limits::{
     BRIDGE_LOSSES, BRIDGE_OVERSIZE_BYTES, BRIDGE_RECENT_REFUSAL, BRIDGE_REPEATS, BRIDGE_SLOW_LOSS,
     BRIDGE_TRIAL_WAIT,
 };
 
-/// Bytes of a PUBLISH beside its topic and payload, at most.
+/// Bytes of a PUBLISH beside its topic, payload and own properties, at most.
 const PACKET_OVERHEAD_BYTES: usize = 32;
 
 /// How the broker has refused a message.
@@ -40,6 +42,11 @@ pub(super) enum Refusal {
 impl Refusal {
     const NOT_AUTHORIZED: Self = Self::Code(0x87);
     pub(super) const QUOTA: Self = Self::Code(0x97);
+
+    /// Whether the broker reports an exceeded quota or message rate.
+    pub(super) const fn is_quota(self) -> bool {
+        matches!(self, Self::Code(0x96 | 0x97))
+    }
 
     /// Whether no change of rights or load can help.
     const fn is_final(self) -> bool {
@@ -90,14 +97,27 @@ impl Forwarder {
         if entry.state != State::Open {
             return Some(Next::Skip);
         }
-        let (topic, message) = (entry.topic_key, entry.message.clone());
-        let bytes_max = self.window.limits.packet_bytes;
-        let is_too_large = message.content_bytes() + PACKET_OVERHEAD_BYTES > bytes_max;
-        let too_large = || format!("the broker takes packets of at most {bytes_max} bytes");
-        let defect = entry
-            .defect
-            .clone()
-            .or_else(|| is_too_large.then(too_large));
+        let (topic, is_copy) = (entry.topic_key, entry.is_copy);
+        let message = self.outgoing(now, &entry.message);
+        let defect = entry.defect.clone().or_else(|| self.size_defect(&message));
+        let (has_expired, is_paced) = (message.has_expired(now), self.throttles.contains(topic));
+        if has_expired && !is_copy {
+            self.counts.expired += 1;
+            self.finish(number, State::Skipped);
+            return Some(Next::Skip);
+        }
+        if is_copy && is_paced && !has_expired && defect.is_none() {
+            return Some(Next::Send(message));
+        }
+        if is_copy || is_paced {
+            let outcome = if has_expired {
+                Paced::Expired
+            } else {
+                Paced::Failed
+            };
+            self.settle_paced(now, number, outcome);
+            return Some(Next::Skip);
+        }
         match self.denials.turn(topic, &message, defect.is_none()) {
             Turn::Defer => self.finish(number, State::Deferred(topic)),
             Turn::Wait => {
@@ -110,6 +130,40 @@ impl Forwarder {
             Turn::Send | Turn::SendAlone => return Some(Next::Send(message)),
         }
         Some(Next::Skip)
+    }
+
+    /// A message as it would be sent now.
+    fn outgoing(&self, now: &Now, message: &Message) -> Message {
+        let properties = (self.window.limits.takes_properties)
+            .then(|| message.outgoing_properties(now, &self.selection, &self.corrections));
+        Message {
+            properties: properties.flatten(),
+            ..message.clone()
+        }
+    }
+
+    /// Why a message is too large with the properties that it would be sent with.
+    fn size_defect(&self, message: &Message) -> Option<String> {
+        let bytes = message.payload.len() + message.property_bytes();
+        let properties = message.properties.as_deref();
+        let correlation = properties.and_then(|properties| properties.correlation_data.as_ref());
+        let packet_bytes_max = self.window.limits.packet_bytes;
+        if let Some(bytes_max) =
+            (self.selection.payload_bytes_max).filter(|max| bytes as u64 > *max)
+        {
+            Some(format!(
+                "payload and properties have {bytes} bytes, above forward.message.max.bytes \
+                 ({bytes_max})"
+            ))
+        } else if correlation.is_some_and(|data| data.len() > usize::from(u16::MAX)) {
+            Some("its correlation data is above MQTT's limit of 65535 bytes".to_owned())
+        } else if message.content_bytes() + PACKET_OVERHEAD_BYTES > packet_bytes_max {
+            Some(format!(
+                "the broker takes packets of at most {packet_bytes_max} bytes"
+            ))
+        } else {
+            None
+        }
     }
 
     fn give_up(&mut self, number: u64, refusal: Refusal) {
@@ -193,6 +247,9 @@ impl Forwarder {
 
     /// The broker has accepted a message.
     pub(super) fn accept(&mut self, now: &Now, number: u64) {
+        if self.settle_paced(now, number, Paced::Accepted) {
+            return self.denials.note_acceptance(now);
+        }
         let Some(entry) = self.entry(number) else {
             return;
         };
@@ -219,6 +276,9 @@ impl Forwarder {
 
     /// The broker has refused a message. Returns false if its topic cannot be blocked.
     pub(super) fn deny(&mut self, now: &Now, number: u64, refusal: Refusal) -> bool {
+        if self.settle_paced(now, number, Paced::Failed) {
+            return true;
+        }
         let Some(entry) = self.entry_mut(number) else {
             return false;
         };

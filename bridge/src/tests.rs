@@ -7,11 +7,15 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::random::Random;
 use mirror::Now;
 use mirror::SourceKey;
+use mqtt::forward::Selection;
 
 use super::{Chunk, ForwardOptions, Forwarder, LogBounds, Message, Publish, StoredCursor};
 use crate::limits::BRIDGE_QUEUE_BYTES;
 
 mod denials;
+mod properties;
+mod resend;
+mod throttles;
 
 const STEP: Duration = Duration::from_millis(5);
 
@@ -28,6 +32,8 @@ struct World {
     wire: VecDeque<Publish>,
     connect_at: Duration,
     accepts: fn(&Message) -> bool,
+    /// The time that must lie between two retained messages of a topic, and when each may follow.
+    quota: (Duration, BTreeMap<std::sync::Arc<str>, Duration>),
     /// The reason code for the other messages; without one the broker closes the connection.
     code: Option<u8>,
     /// What those have cost on the link.
@@ -54,7 +60,7 @@ impl World {
         let mut world = Self {
             now: Now::default(),
             random: Random::new(seed),
-            forwarder: Forwarder::new(options, 0),
+            forwarder: Forwarder::new(options, Selection::default()),
             logs: Default::default(),
             log_start: 0,
             epoch: (1, 0),
@@ -62,6 +68,7 @@ impl World {
             wire: VecDeque::new(),
             connect_at: Duration::ZERO,
             accepts: |_| true,
+            quota: Default::default(),
             code: None,
             refused_bytes: 0,
             loss: 0,
@@ -101,11 +108,16 @@ impl World {
             timestamp_ms: offset(partition),
             topic: topic.into(),
             payload: vec![0; bytes].into(),
-            is_retained: false,
+            ..Message::default()
         };
         self.logs[partition].push(message);
         let bounds = self.bounds(partition);
         self.forwarder.handle_source_moved(key(partition), bounds);
+    }
+
+    fn retain(&mut self, topic: &str) {
+        self.append(0, topic, 10);
+        self.logs[0].last_mut().unwrap().is_retained = true;
     }
 
     fn read(&mut self) {
@@ -131,7 +143,18 @@ impl World {
     fn exchange(&mut self) {
         let mut is_lost = self.random.below(1000) < self.loss;
         for publish in std::mem::take(&mut self.wire) {
-            let is_accepted = (self.accepts)(&publish.message);
+            let mut is_accepted = (self.accepts)(&publish.message);
+            if is_accepted && publish.message.is_retained {
+                let next_at = self
+                    .quota
+                    .1
+                    .entry(publish.message.topic.clone())
+                    .or_default();
+                is_accepted = *next_at <= self.now.monotonic;
+                if is_accepted {
+                    *next_at = self.now.monotonic + self.quota.0;
+                }
+            }
             if is_accepted {
                 self.received.push(publish.message);
             } else {

@@ -14,6 +14,7 @@ use mirror::rate::Rate;
 
 use super::deferred::TopicKey;
 use super::refusal::{Next, Refusal};
+use super::throttles::Paced;
 use super::{ForwardOptions, Forwarder, Message, State};
 use crate::limits::{BRIDGE_CLOSING_TIME, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK};
 
@@ -36,6 +37,8 @@ pub struct BrokerLimits {
     pub in_flight: usize,
     /// Bytes of a packet.
     pub packet_bytes: usize,
+    /// Whether the connection speaks MQTT 5.
+    pub takes_properties: bool,
 }
 
 impl BrokerLimits {
@@ -43,6 +46,7 @@ impl BrokerLimits {
     pub const NONE: Self = Self {
         in_flight: usize::MAX,
         packet_bytes: usize::MAX,
+        takes_properties: true,
     };
 }
 
@@ -50,6 +54,7 @@ impl BrokerLimits {
 struct Sent {
     packet_id: u16,
     number: u64,
+    bytes: u64,
     passage: Passage,
 }
 
@@ -139,6 +144,7 @@ impl Window {
         self.sent.push_back(Sent {
             packet_id,
             number,
+            bytes,
             passage: self.pace.handle_sent(now, bytes),
         });
         Publish { packet_id, message }
@@ -153,6 +159,7 @@ impl Forwarder {
     /// The next packet for a connection that is ready; ask until there is none.
     pub fn poll_publish(&mut self, now: &Now) -> Option<Publish> {
         while self.window.sent.len() < self.window.size {
+            self.queue_due_copies(now);
             let number = self.window.next_number.max(self.first_number);
             let entry = self.entry(number);
             let topic = entry.map(|one| one.topic_key);
@@ -176,6 +183,8 @@ impl Forwarder {
             self.window.next_number = number + 1;
             self.set_state(number, State::Sent);
             self.denials.handle_sent(topic?, &message);
+            let source = self.entry(number)?.source;
+            (self.resend).handle_sent(now, source, message.content_bytes());
             return Some(self.window.send(now, number, message));
         }
         None
@@ -184,6 +193,9 @@ impl Forwarder {
     /// The broker has accepted a connection.
     pub fn handle_connected(&mut self, limits: BrokerLimits) {
         self.window.limits = limits;
+        if limits.takes_properties {
+            self.counts.without_properties = 0;
+        }
     }
 
     /// PUBACKs cannot arrive now, so their time starts anew.
@@ -220,10 +232,16 @@ impl Forwarder {
             .min(window.limits.in_flight);
         if code >= 0x80 {
             let refusal = Refusal::Code(code);
+            if refusal.is_quota()
+                && (self.settle_paced(now, sent.number, Paced::OverQuota)
+                    || self.throttle(now, sent.number))
+            {
+                return false;
+            }
             let topic = self.entry(sent.number).map(|entry| entry.topic_key);
             // The quota of one topic must not slow the others for good.
-            let is_throttled = refusal == Refusal::QUOTA
-                && topic.and_then(|one| self.denials.refusal(one)).is_none();
+            let is_throttled =
+                refusal.is_quota() && topic.and_then(|one| self.denials.refusal(one)).is_none();
             // A message on a connection that is about to end would count as tried.
             if is_throttled || topic.is_some_and(|one| self.denials.has_closed(one)) {
                 (self.window.size, self.window.paused_until) =
@@ -234,12 +252,32 @@ impl Forwarder {
             }
             return false;
         }
-        let bytes = self
-            .entry(sent.number)
-            .map_or(0, |entry| entry.message.content_bytes());
+        let has_lost_properties = !self.window.limits.takes_properties
+            && self.entry(sent.number).is_some_and(|entry| {
+                let message = &entry.message;
+                message
+                    .outgoing_properties(now, &self.selection, &self.corrections)
+                    .is_some()
+            });
+        self.counts.without_properties += u64::from(has_lost_properties);
         self.counts.messages += 1;
-        self.counts.bytes += bytes as u64;
+        self.counts.bytes += sent.bytes;
         self.accept(now, sent.number);
+        true
+    }
+
+    /// The broker has sent a DISCONNECT. Returns whether its reason is a quota, which then counts
+    /// for the oldest message in flight.
+    pub fn handle_disconnect(&mut self, now: &Now, code: u8) -> bool {
+        let oldest = self
+            .window
+            .sent
+            .front()
+            .filter(|_| Refusal::Code(code).is_quota());
+        let Some(packet_id) = oldest.map(|sent| sent.packet_id) else {
+            return false;
+        };
+        self.handle_acknowledged(now, packet_id, code);
         true
     }
 
@@ -279,11 +317,14 @@ impl Forwarder {
         (self.window.sending_until()).is_some_and(|at| now.monotonic < at)
     }
 
-    /// When the rate allows the next message, or a PUBACK is overdue.
+    /// When the rate or a throttle allows the next message, or a PUBACK is overdue.
     #[must_use]
     pub fn poll_timeout(&self, now: &Now) -> Option<Duration> {
         let overdue_at = (self.window.sending_until()).map(|at| at + self.window.timeout);
         let clear_at = Some(self.window.clear_at()).filter(|at| *at > now.monotonic);
-        overdue_at.into_iter().chain(clear_at).min()
+        [overdue_at, clear_at, self.throttles.poll_timeout(now)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

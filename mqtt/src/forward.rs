@@ -18,10 +18,14 @@ pub struct Selection {
     pub filters: Vec<String>,
     /// Stands before each topic at the broker.
     pub prefix: String,
-    /// The largest payload that the broker takes.
+    /// The most bytes of payload and properties that the broker takes.
     pub payload_bytes_max: Option<u64>,
     /// The broker refuses the retain flag.
     pub clears_retain: bool,
+    /// The MQTT 5 properties of messages are not sent.
+    pub drops_properties: bool,
+    /// The user property that gets the time of each message.
+    pub time_property: Option<Arc<str>>,
 }
 
 /// What becomes of a stored message.
@@ -86,7 +90,7 @@ mod tests {
             filters: vec!["plant/#".to_owned()],
             prefix: "north/".to_owned(),
             payload_bytes_max: Some(3),
-            clears_retain: false,
+            ..Selection::default()
         };
         let select = |topic: &str, payload: &'static str, client_id: &str, expiry_seconds| {
             let properties = MessageProperties {

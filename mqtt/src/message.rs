@@ -70,7 +70,8 @@ pub struct MessageProperties {
 
 impl MessageProperties {
     /// Bytes of memory that they take, roughly.
-    pub(crate) fn size_bytes(&self) -> usize {
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
         let strings = self
             .user_properties
             .iter()

@@ -283,6 +283,30 @@ impl Routes {
             })
     }
 
+    /// Whether a bridge may send the retained message of an MQTT topic outside the log's order.
+    #[must_use]
+    pub fn admits_resend(&self, destination: &Destination, mqtt_topic: &str) -> bool {
+        let (site, uplink) = (&self.site, self.site.uplink(destination));
+        let mut protections = self.baseline.protections.iter();
+        !protections.any(|protection| {
+            let topic = &*protection.topic;
+            let may_be_original = [destination, &Destination::RetainedBackup]
+                .into_iter()
+                .any(|reader| protection.is_exposed(site, reader, topic));
+            may_be_original
+                && !uplink.is_some_and(|uplink| uplink.allows(topic))
+                && !self.baseline.tolerates(destination, topic, protection)
+                && site
+                    .settings
+                    .rules
+                    .targets(mqtt_topic)
+                    .iter()
+                    .any(|target| {
+                        matches_pattern(&target.topic, topic) || is_within(&target.topic, topic)
+                    })
+        })
+    }
+
     /// Whether a message for this topic may go to the catch-all topic instead.
     #[must_use]
     pub fn admits_fallback(&self, topic: &str) -> bool {

@@ -145,7 +145,7 @@ impl Bridge {
     pub fn handle_connected(&mut self, now_ms: u64, session_present: bool) {
         self.link = Link::Up { since_ms: now_ms };
         self.counts.connects += 1;
-        // A bridge that only forwards needs no session.
+        // The session of a bridge that only forwards holds no messages.
         self.counts.sessions_lost += u64::from(!session_present && self.setup.has_filters());
         self.setup.handle_connected(session_present);
         self.link_error = None;

@@ -83,9 +83,7 @@ impl Setup {
                     false => (RequestKind::Subscribe, one.clone()),
                 },
             );
-        // Without filters the session is a clean one.
-        let is_removed =
-            |old: &&String| !filters.is_empty() && filters.iter().all(|one| one.filter != **old);
+        let is_removed = |old: &&String| filters.iter().all(|one| one.filter != **old);
         let removed = subscribed
             .iter()
             .filter(is_removed)
@@ -112,7 +110,7 @@ impl Setup {
     pub(super) fn has_filters(&self) -> bool {
         self.items
             .iter()
-            .any(|one| one.kind != RequestKind::Announce)
+            .any(|one| matches!(one.kind, RequestKind::Subscribe | RequestKind::Renew))
     }
 
     /// Subscriptions are not repeated for each connection: in MQTT 3.1.1 that would bring all

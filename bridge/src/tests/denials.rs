@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{ForwardOptions, Message, World, key};
 use crate::limits::BRIDGE_DENIED_TOPICS_MAX;
 
-const CODES: [Option<u8>; 4] = [Some(0x87), Some(0x80), Some(0x97), None];
+const CODES: [Option<u8>; 4] = [Some(0x87), Some(0x80), Some(0x83), None];
 
 fn world(seed: u64, code: Option<u8>, accepts: fn(&Message) -> bool) -> World {
     World {
@@ -16,12 +16,12 @@ fn world(seed: u64, code: Option<u8>, accepts: fn(&Message) -> bool) -> World {
 }
 
 impl World {
-    fn held_from(&self) -> i64 {
+    pub(super) fn held_from(&self) -> i64 {
         self.forwarder.hold(&self.now, key(0)).unwrap().hold_from
     }
 
     /// With duplicates.
-    fn offsets_of(&self, topic: &str) -> Vec<i64> {
+    pub(super) fn offsets_of(&self, topic: &str) -> Vec<i64> {
         self.received
             .iter()
             .filter(|one| &*one.topic == topic)
@@ -29,7 +29,7 @@ impl World {
             .collect()
     }
 
-    fn pass(&mut self, seconds: u64) {
+    pub(super) fn pass(&mut self, seconds: u64) {
         self.now.monotonic += Duration::from_secs(seconds - 1);
         self.run(1);
     }

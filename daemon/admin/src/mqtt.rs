@@ -215,6 +215,7 @@ fn bridge_json(bridge: &BridgeStatus, readers: &Report) -> Value {
             "expired": forward.counts.expired,
             "unretried_dead_letters": bridge.unretried_letters,
             "denied_topics": forward.denied_topics,
+            "throttled_topics": forward.throttled_topics,
             "fault": forward.fault,
         })),
     })

@@ -24,12 +24,17 @@ use crate::limits::{
 
 const TIMEOUT: Duration = Duration::from_secs(MQTT_BRIDGE_CONNECT_SECONDS);
 
+/// AWS IoT Core takes one CONNECT a second.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What a bridge needs to connect.
 pub(super) struct Dialler<'a> {
     pub(super) config: &'a BridgeConfig,
     pub(super) security: &'a BridgeSecurity,
     pub(super) meter: &'a Meter,
     pub(super) packet_bytes_max: usize,
+    /// In MQTT 3.1.1, it first tries to connect as a bridge.
+    pub(super) tries_as_bridge: bool,
     /// Set by any CONNACK without a session, since the next one finds an empty session.
     pub(super) has_new_session: &'a AtomicBool,
 }
@@ -44,6 +49,9 @@ pub(super) struct Client {
 /// What the CONNACK has said.
 pub(super) struct Terms {
     pub(super) protocol: Protocol,
+    /// The broker speaks MQTT 3.1.1 and has accepted it as a bridge: it keeps the retain flag, and
+    /// sends no echoes.
+    pub(super) is_bridge: bool,
     pub(super) session_present: bool,
     pub(super) keep_alive: Duration,
     pub(super) limits: BrokerLimits,
@@ -148,8 +156,7 @@ impl Dialler<'_> {
     ) -> Result<(Client, bool), Failure> {
         let lesser = control.terms.protocol;
         control.disconnect().await;
-        // AWS IoT Core takes one CONNECT a second.
-        let pause = || tokio::time::sleep(Duration::from_secs(1));
+        let pause = || tokio::time::sleep(CONNECT_INTERVAL);
         pause().await;
         match self.connect(protocol, will_topic).await {
             Ok(client) => Ok((client, true)),
@@ -181,11 +188,28 @@ impl Dialler<'_> {
         protocol: Protocol,
         will_topic: Option<&str>,
     ) -> Result<Client, Failure> {
+        if protocol == Protocol::V3 && self.tries_as_bridge {
+            match Box::pin(self.exchange(protocol, true, will_topic)).await {
+                result @ (Ok(_) | Err(Failure::Unreachable(_))) => return result,
+                // The standard lets a broker refuse that protocol level, or close the connection.
+                Err(_) => tokio::time::sleep(CONNECT_INTERVAL).await,
+            }
+        }
+        Box::pin(self.exchange(protocol, false, will_topic)).await
+    }
+
+    async fn exchange(
+        &self,
+        protocol: Protocol,
+        is_bridge: bool,
+        will_topic: Option<&str>,
+    ) -> Result<Client, Failure> {
         let (mut reader, mut writer) = Box::pin(self.open()).await.map_err(Failure::Unreachable)?;
         let (config, sent_at) = (self.config, Instant::now());
         let password = self.security.password.as_deref().unwrap_or_default();
         let exchange = in_time(async {
-            codec::connect(protocol, config, password, will_topic).write(writer.buffer())?;
+            codec::connect(protocol, is_bridge, config, password, will_topic)
+                .write(writer.buffer())?;
             writer.write().await?;
             loop {
                 reader.fill().await?;
@@ -202,7 +226,8 @@ impl Dialler<'_> {
         let connack = exchange
             .await
             .map_err(|reason| Failure::Unanswered(reason + hint))?;
-        let terms = Terms::read(connack, config, sent_at.elapsed())?;
+        let mut terms = Terms::read(connack, config, sent_at.elapsed())?;
+        terms.is_bridge = is_bridge;
         self.has_new_session
             .fetch_or(!terms.session_present, Ordering::Relaxed);
         if config
@@ -246,9 +271,13 @@ impl Terms {
         }
         let mut terms = Self {
             protocol,
+            is_bridge: false,
             session_present: flags & 1 != 0,
             keep_alive: config.keep_alive,
-            limits: BrokerLimits::NONE,
+            limits: BrokerLimits {
+                takes_properties: protocol == Protocol::V5,
+                ..BrokerLimits::NONE
+            },
             takes_retained: true,
             response_time,
             fault: None,

@@ -4,7 +4,7 @@
 //! on a late PINGRESP while a large message arrives. Reason codes are read here, because it rejects
 //! a packet with one that the standard does not list, as Mosquitto's PUBACK for a large message.
 
-use bridge::echo::ORIGIN;
+use bridge::echo::is_origin;
 use bridge::inbound::{Request, RequestKind};
 use bytes::{Bytes, BytesMut};
 use config::mqtt_bridge::{BridgeConfig, Protocol};
@@ -20,6 +20,12 @@ use crate::limits::MQTT_BRIDGE_RECEIVE_MAX;
 /// The packet identifier of the one open [`Request`]. Forwarded messages have higher ones.
 const REQUEST_ID: u16 = 1;
 
+/// The packet identifier of an UNSUBSCRIBE whose response does not matter.
+const UNANSWERED_ID: u16 = u16::MAX;
+
+/// The protocol level with which Mosquitto's bridges connect in MQTT 3.1.1.
+const BRIDGE_LEVEL: u8 = 0x84;
+
 /// The payloads in `will.topic`, as those of Mosquitto's bridges.
 const CONNECTED: &str = "1";
 const GONE: &str = "0";
@@ -27,6 +33,8 @@ const GONE: &str = "0";
 /// A packet for the broker. Those without properties are the same in both versions.
 pub(super) enum Packet {
     V3(v4::Packet),
+    /// A CONNECT in MQTT 3.1.1 that says that it comes from a bridge.
+    BridgeConnect(v4::Connect),
     V5(Box<v5::Packet>),
 }
 
@@ -39,6 +47,10 @@ pub(super) enum Received {
     Acknowledged(u16, u8),
     /// PUBREL
     Released(u16),
+    /// PINGRESP
+    Pong,
+    /// DISCONNECT, with its reason code.
+    Disconnected(u8),
     /// Nothing that the bridge has to know.
     Nothing,
 }
@@ -50,7 +62,7 @@ pub(super) struct Inbound {
     pub(super) is_duplicate: bool,
     /// Only its topic and flags if there is a `defect`.
     pub(super) message: Message,
-    /// The user property [`ORIGIN`].
+    /// The user property [`bridge::echo::ORIGIN`].
     pub(super) origin: Option<String>,
     /// Why it cannot be stored.
     pub(super) defect: Option<String>,
@@ -59,6 +71,18 @@ pub(super) struct Inbound {
 impl Packet {
     pub(super) fn write(&self, buffer: &mut BytesMut) -> Result<(), String> {
         let written = match self {
+            Self::BridgeConnect(connect) => {
+                let mut bytes = BytesMut::new();
+                let written = connect.write(&mut bytes);
+                // The level follows the fixed header and the protocol name.
+                let length = bytes.get(1..).and_then(variable_integer);
+                let index = length.map(|(length_bytes, _)| 1 + length_bytes + 6);
+                if let Some(level) = index.and_then(|index| bytes.get_mut(index)) {
+                    *level = BRIDGE_LEVEL;
+                }
+                buffer.extend_from_slice(&bytes);
+                written.map_err(|error| error.to_string())
+            }
             Self::V3(packet) => packet
                 .write(buffer, usize::MAX)
                 .map_err(|error| error.to_string()),
@@ -72,25 +96,30 @@ impl Packet {
     }
 }
 
-/// With filters the session is persistent.
+/// `is_bridge` asks a broker that speaks MQTT 3.1.1 for No Local and Retain As Published.
 pub(super) fn connect(
     protocol: Protocol,
+    is_bridge: bool,
     config: &BridgeConfig,
     password: &str,
     will_topic: Option<&str>,
 ) -> Packet {
-    let (client_id, is_clean) = (config.client_identifier(), config.filters.is_empty());
+    let (client_id, is_clean) = (config.client_identifier(), !config.keeps_session());
     let keep_alive = u16::try_from(config.keep_alive.as_secs()).unwrap_or(u16::MAX);
     let (user, retain) = (config.username.as_deref(), config.retains_will);
     if protocol == Protocol::V3 {
-        return Packet::V3(v4::Packet::Connect(v4::Connect {
+        let connect = v4::Connect {
             keep_alive,
             clean_session: is_clean,
             last_will: will_topic
                 .map(|topic| v4::LastWill::new(topic, GONE, Qos3::AtLeastOnce, retain)),
             login: user.map(|user| v4::Login::new(user, password)),
             ..v4::Connect::new(client_id)
-        }));
+        };
+        return match is_bridge {
+            true => Packet::BridgeConnect(connect),
+            false => Packet::V3(v4::Packet::Connect(connect)),
+        };
     }
     // No Maximum Packet Size: the broker would drop larger messages without a trace here.
     let properties = (!is_clean).then(|| v5::ConnectProperties {
@@ -108,6 +137,15 @@ pub(super) fn connect(
         will_topic.map(|topic| v5::LastWill::new(topic, GONE, Qos5::AtLeastOnce, retain, None)),
         user.map(|user| v5::Login::new(user, password)),
     )))
+}
+
+/// An UNSUBSCRIBE in MQTT 3.1.1 that directly precedes the subscriptions of a request.
+pub(super) fn clear_subscriptions(request: &Request) -> Packet {
+    let filters = request.filters.iter();
+    Packet::V3(v4::Packet::Unsubscribe(v4::Unsubscribe {
+        pkid: UNANSWERED_ID,
+        topics: filters.map(|filter| filter.filter.clone()).collect(),
+    }))
 }
 
 pub(super) fn request(protocol: Protocol, request: &Request, retain: bool) -> Packet {
@@ -142,7 +180,7 @@ pub(super) fn request(protocol: Protocol, request: &Request, retain: bool) -> Pa
             pkid,
             (&names.concat(), CONNECTED.into()),
             retain,
-            None,
+            MessageProperties::default(),
         ),
         (RequestKind::Unsubscribe, Protocol::V3) => {
             Packet::V3(v4::Packet::Unsubscribe(v4::Unsubscribe {
@@ -179,7 +217,7 @@ pub(super) fn publish(
     pkid: u16,
     (topic, payload): (&str, Bytes),
     retain: bool,
-    origin: Option<String>,
+    properties: MessageProperties,
 ) -> Packet {
     if protocol == Protocol::V3 {
         let publish = v4::Publish::from_bytes(topic, Qos3::AtLeastOnce, payload);
@@ -189,8 +227,16 @@ pub(super) fn publish(
             ..publish
         }));
     }
-    let properties = origin.map(|origin| v5::PublishProperties {
-        user_properties: vec![(ORIGIN.to_owned(), origin)],
+    let pairs = properties.user_properties.iter();
+    let properties = Some(v5::PublishProperties {
+        payload_format_indicator: properties.payload_is_utf8.map(u8::from),
+        message_expiry_interval: properties.expiry_seconds,
+        content_type: properties.content_type.as_deref().map(str::to_owned),
+        response_topic: properties.response_topic.as_deref().map(str::to_owned),
+        correlation_data: properties.correlation_data,
+        user_properties: pairs
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect(),
         ..v5::PublishProperties::default()
     });
     let publish = v5::Publish::new(topic, Qos5::AtLeastOnce, payload, properties);
@@ -238,6 +284,7 @@ pub(super) fn decode(protocol: Protocol, frame: Frame) -> Result<Received, Strin
         (4, Some((REQUEST_ID, rest))) => Received::Response(vec![code(rest)]),
         (4, Some((packet_id, rest))) => Received::Acknowledged(packet_id, code(rest)),
         (6, Some((packet_id, _))) => Received::Released(packet_id),
+        (11, Some((UNANSWERED_ID, _))) => Received::Nothing,
         (9 | 11, Some((_, rest))) => {
             let properties = match protocol {
                 Protocol::V3 => Some(0),
@@ -246,8 +293,8 @@ pub(super) fn decode(protocol: Protocol, frame: Frame) -> Result<Received, Strin
             let codes = properties.and_then(|bytes| rest.get(bytes..));
             Received::Response(codes.ok_or_else(malformed)?.to_vec())
         }
-        (13, _) => Received::Nothing,
-        (14, _) => return Err(explain(code(body))),
+        (13, _) => Received::Pong,
+        (14, _) => Received::Disconnected(code(body)),
         _ => return Err(malformed()),
     })
 }
@@ -304,7 +351,7 @@ impl Inbound {
             let mut properties = publish.properties.unwrap_or_default();
             let origins = properties
                 .user_properties
-                .extract_if(.., |(name, _)| name == ORIGIN);
+                .extract_if(.., |(name, value)| is_origin(name, value));
             self.origin = origins.last().map(|(_, value)| value);
             let pairs = properties.user_properties.into_iter();
             let kept = MessageProperties {

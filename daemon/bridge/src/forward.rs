@@ -10,6 +10,7 @@ use bridge::echo::Echoes;
 use bridge::history::{Routes, encode};
 use bridge::{ForwardStatus, Forwarder, LogBounds, RETRY_PARTITION, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::{Now, SourceKey};
 use node::partition::DownloadPause;
@@ -24,11 +25,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::client::Terms;
 use super::history::{self, ECHOES, LETTERS, LetterCounts, ROUTES, partition_key};
-use super::letters;
 use super::reads::{self, Query, Selector};
 use super::sources::{Followed, NO_END, Sources};
 use super::state::{self, Holds, Stored, log_key};
+use super::{letters, resend};
 use crate::limits::{
     MQTT_CURSOR_SAVE_INTERVAL, MQTT_FORWARD_CURSORS_AT_ONCE, MQTT_FORWARD_RETRY_PAUSE,
     MQTT_FORWARD_SWEEP_INTERVAL, MQTT_FORWARD_WATCH_PAUSE, MQTT_WATCH_WAIT,
@@ -39,6 +41,7 @@ use crate::limits::{
 enum Task {
     State,
     DeadLetters,
+    Resend,
     Open(SourceKey),
 }
 
@@ -63,6 +66,8 @@ pub(super) struct Forward {
     readable: Notify,
     /// There may be dead letters.
     refused: Notify,
+    /// The retained messages may have to be sent again.
+    resend_requested: Notify,
     /// There may be something to send.
     pub(super) sendable: Notify,
 }
@@ -81,12 +86,13 @@ impl Forward {
             shard,
             core: Mutex::new(Forwarder::new(
                 config.forward.options,
-                config.forward.selection.prefix.len(),
+                config.forward.selection.clone(),
             )),
             faults: Mutex::default(),
             started: Instant::now(),
             readable: Notify::new(),
             refused: Notify::new(),
+            resend_requested: Notify::new(),
             sendable: Notify::new(),
         }
     }
@@ -109,8 +115,45 @@ impl Forward {
 
     /// Whether the first messages are still being read.
     pub(super) fn is_starting(&self) -> bool {
+        !self.has_opened_all() || self.core().is_reading()
+    }
+
+    fn has_opened_all(&self) -> bool {
         let core = self.core();
-        *lock(&self.source_count) != Some(core.sources().count()) || core.is_reading()
+        let sources = core.sources().filter(|key| !core.is_resend(*key));
+        *lock(&self.source_count) == Some(sources.count())
+    }
+
+    /// The broker has accepted a connection.
+    pub(super) fn handle_connected(&self, terms: &Terms) {
+        let mut core = self.core();
+        core.handle_connected(terms.limits);
+        if terms.session_present {
+            core.handle_session_present();
+        } else if terms.takes_retained {
+            core.request_resend();
+            self.resend_requested.notify_one();
+        }
+    }
+
+    /// Gives the core the node's corrections. The clock is often set when the uplink returns.
+    pub(super) async fn refresh_clock(&self, control: &Control) {
+        if self.config.forward.selection.time_property.is_some()
+            && let Ok(status) = control.ask(self.shard, |shard| shard.clock_status()).await
+        {
+            self.core().set_corrections(status.corrections.clone());
+        }
+    }
+
+    /// What a fallback to MQTT 3.1.1 has cost.
+    pub(super) fn fallback_fault(&self) -> Option<String> {
+        let count = self.core().status().counts.without_properties;
+        (count > 0 && self.config.protocol.is_none()).then(|| {
+            format!(
+                "the broker speaks only MQTT 3.1.1, so {count} of the forwarded messages lost their \
+                 properties; enable MQTT 5 there, or accept it with protocol.version = \"3.1.1\""
+            )
+        })
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<Task, String>> {
@@ -149,18 +192,29 @@ impl Forward {
 
     /// Forwards from the stored cursors on, until it is dropped.
     pub(super) async fn run(self: &Arc<Self>, control: &Arc<Control>) {
-        let ((stored, notice), mut own_clients) = loop {
+        let (adopted, mut own_clients, retained_key) = loop {
             let (config, now) = (Arc::clone(&self.config), self.now());
             let loaded = self.on_shard(control, move |shard| async move {
                 let adopted = history::adopt(&shard, &config, now).await?;
-                Ok((adopted, history::former_clients(&shard, &config).await))
+                let clients = history::former_clients(&shard, &config).await;
+                Ok((adopted, clients, resend::source_key(&shard)))
             });
             match self.note(Task::State, loaded.await) {
                 Some(stored) => break stored,
                 None => sleep(MQTT_FORWARD_RETRY_PAUSE).await,
             }
         };
-        if let Some(effect) = notice {
+        let mut stored = adopted.stored;
+        if adopted.has_new_topics {
+            self.core().request_resend();
+        }
+        let resend = retained_key.and_then(|key| {
+            Some((
+                key,
+                self.take_cursor(&mut stored, key, MQTT_RETAINED_TOPIC)?,
+            ))
+        });
+        if let Some(effect) = adopted.notice {
             warn!(bridge = %self.config.name, effect, "the settings of the bridge have changed");
             *lock(&self.notice) = Some(effect);
         }
@@ -169,13 +223,13 @@ impl Forward {
         *lock(&self.letters) = history::read(&stored, LETTERS);
         *lock(&self.stored) = (echoes, history::read(&stored, LETTERS));
         own_clients.extend_from_slice(&self.own_clients);
-        let selector = Arc::new(Selector::new(&self.config, own_clients));
+        let selector = Arc::new(Selector::new(&self.config, own_clients, self.started));
         let routes = history::read(&stored, ROUTES);
         tokio::join!(
             self.follow_catalog(control, stored),
             self.read(control, selector, routes),
             self.write_letters(control),
-            self.keep_saving(control),
+            self.keep_saving(control, resend),
             self.keep_retrying(),
         );
     }
@@ -307,12 +361,26 @@ impl Forward {
         selector: Arc<Selector>,
         next: (SourceKey, i64),
     ) -> Result<bridge::Chunk, String> {
+        if self.config.forward.selection.time_property.is_some() {
+            (self.core()).set_corrections(shard.clock_status().corrections.clone());
+        }
+        if self.core().is_resend(next.0) {
+            // A partition that cannot be opened must not hold back the retained messages.
+            let has_fault = self
+                .faults()
+                .keys()
+                .any(|task| matches!(task, Task::Open(_)));
+            if !(has_fault || self.has_opened_all()) || !self.core().may_resend(&self.now()) {
+                return Ok(bridge::Chunk::default());
+            }
+            return resend::read(&shard, &self.config, &selector, next).await;
+        }
         let routes = routes::current(&shard);
         let topic = routes.catalog().topic_by_id(&next.0.topic_id.0);
         let destination = Destination::Bridge(self.config.name.clone());
         routes.admit(&destination, &topic.ok_or("it was deleted")?.name)?;
         if next.0.partition == RETRY_PARTITION {
-            return letters::read(&shard, &self.config, next).await;
+            return letters::read(&shard, &self.config, next, self.started.elapsed()).await;
         }
         let filters = &self.config.forward.selection.filters[..];
         let end = |offset| {
@@ -432,8 +500,9 @@ impl Forward {
             let (count, bridge) = (letters.messages.len(), Arc::clone(&self.config));
             let first = letters.messages.first();
             let reason = first.map(|(message, reason)| format!("{:?}: {reason}", message.topic));
-            let written = self.on_shard(control, |shard| async move {
-                letters::write(&shard, &bridge, letters).await
+            let monotonic = self.started.elapsed();
+            let written = self.on_shard(control, move |shard| async move {
+                letters::write(&shard, &bridge, letters, monotonic).await
             });
             let Some(topic) = self.note(Task::DeadLetters, written.await) else {
                 sleep(MQTT_FORWARD_RETRY_PAUSE).await;
@@ -460,11 +529,50 @@ impl Forward {
         }
     }
 
-    async fn keep_saving(&self, control: &Control) {
+    /// Sets the cursor of a resend: the stored one at first, and a new one when that is requested.
+    /// Returns whether there is a new one.
+    async fn open_resend(
+        &self,
+        control: &Control,
+        stored: &mut Option<(SourceKey, StoredCursor)>,
+    ) -> bool {
+        let is_requested = self.core().wants_resend();
+        if !is_requested && stored.is_none() {
+            return false;
+        }
+        let epoch = stored
+            .as_ref()
+            .map_or(0, |(_, cursor)| cursor.leader_epoch());
+        let found = self.on_shard(control, move |shard| resend::find(shard, epoch));
+        let Some(found) = self.note(Task::Resend, found.await) else {
+            return false;
+        };
+        let (now, name) = (self.now(), Arc::<str>::from(MQTT_RETAINED_TOPIC));
+        match (stored.take(), found) {
+            (Some((key, cursor)), Some((_, bounds, epoch_end))) if !is_requested => {
+                (self.core()).continue_resend(&now, (key, name), (cursor, epoch_end), bounds);
+            }
+            _ => {
+                let topic = found.map(|(key, bounds, _)| ((key, name), bounds));
+                self.core().start_resend(&now, topic);
+            }
+        }
+        self.readable.notify_one();
+        is_requested && found.is_some()
+    }
+
+    async fn keep_saving(&self, control: &Control, mut resend: Option<(SourceKey, StoredCursor)>) {
         let mut swept_at: Option<Instant> = None;
         self.record_outcomes(control).await;
         loop {
-            sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+            if self.open_resend(control, &mut resend).await {
+                // The next connection finds a session, so only this cursor survives a crash.
+                self.save(control, false, Urgency::Prompt).await;
+            }
+            let requested = timeout(MQTT_CURSOR_SAVE_INTERVAL, self.resend_requested.notified());
+            if requested.await.is_ok() {
+                continue;
+            }
             let is_sweep = swept_at.is_none_or(|at| at.elapsed() >= MQTT_FORWARD_SWEEP_INTERVAL);
             self.save(control, is_sweep, Urgency::PROGRESS).await;
             if self.core().has_outcomes() {
@@ -472,6 +580,7 @@ impl Forward {
             }
             if is_sweep {
                 swept_at = Some(Instant::now());
+                self.refresh_clock(control).await;
             }
         }
     }

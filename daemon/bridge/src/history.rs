@@ -75,12 +75,20 @@ pub(super) async fn former_clients(shard: &Rc<Shard>, config: &BridgeConfig) -> 
 }
 
 /// The state of a bridge that forwards, with its cursors moved as its present settings require.
-/// Also returns a notice if these have changed.
+pub(super) struct Adopted {
+    pub(super) stored: Stored,
+    /// What a change of the settings does to the forwarded history.
+    pub(super) notice: Option<String>,
+    /// The destination gets topics that it did not get at the last start.
+    pub(super) has_new_topics: bool,
+}
+
+/// Loads the state of a bridge that forwards.
 pub(super) async fn adopt(
     shard: &Rc<Shard>,
     config: &BridgeConfig,
     now: Now,
-) -> Result<(Stored, Option<String>), String> {
+) -> Result<Adopted, String> {
     let load = || state::load(Rc::clone(shard), config.name.clone());
     let (stored, selection) = (load().await?, &config.forward.selection);
     let before: Routes = read(&stored, ROUTES);
@@ -96,7 +104,11 @@ pub(super) async fn adopt(
         &offsets.collect_by_insert(),
     );
     if routes == before {
-        return Ok((stored, None));
+        return Ok(Adopted {
+            stored,
+            notice: None,
+            has_new_topics: false,
+        });
     }
     let (mut records, mut count) = (Vec::new(), 0);
     for (key, mut cursor) in cursors(&stored) {
@@ -115,7 +127,11 @@ pub(super) async fn adopt(
     // Last, so that a crash before it only repeats messages.
     let records = vec![(ROUTES, history::encode(&routes))];
     state::save(Rc::clone(shard), config.name.clone(), records).await?;
-    Ok((load().await?, notice(config, &change, count)))
+    Ok(Adopted {
+        stored: load().await?,
+        notice: notice(config, &change, count),
+        has_new_topics: before == Routes::default() || !change.added.is_empty(),
+    })
 }
 
 fn notice(config: &BridgeConfig, change: &Change, records: i64) -> Option<String> {

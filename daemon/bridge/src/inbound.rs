@@ -3,6 +3,9 @@
 //! A subscription brings the broker's retained messages, the site's own among them. In MQTT 5 those
 //! carry their origin. Without one, a retained message is dropped if the site has the same value or
 //! is about to replace it, and in MQTT 3.1.1 if the site has any value of its own.
+//!
+//! A broker that takes a connection in MQTT 3.1.1 for a bridge also marks new messages as retained.
+//! There, the messages of a subscription have ended when a ping returns with none before it.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -28,11 +31,23 @@ use crate::limits::MQTT_BRIDGE_SNAPSHOT_TIME;
 pub(super) struct OwnMessages<'a> {
     bridge: &'a BridgeTask,
     protocol: Protocol,
+    /// See [`Terms::is_bridge`].
+    is_bridge: bool,
+    snapshot: Snapshot,
     connected_at: Instant,
     /// When retained messages were last asked for.
     subscribed_at: Option<Instant>,
     /// In MQTT 3.1.1: hashes of the topics whose retained message this connection has replaced.
     replaced: BTreeSet<u32>,
+}
+
+/// As a bridge in MQTT 3.1.1: whether the retained messages of a subscription are arriving.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Snapshot {
+    Arriving,
+    /// A ping was sent, and none has arrived since.
+    Pinged,
+    Ended,
 }
 
 /// What the retained messages of this site have to decide about a message.
@@ -43,6 +58,9 @@ pub(super) enum Check {
     /// A subscription in MQTT 3.1.1 has brought it, perhaps not for the first time. It may be any
     /// earlier value of this local topic, if one is forwarded to it.
     MayBeOld(Option<String>),
+    /// A broker that is slow to send the messages of a subscription may have brought it. It is
+    /// old if it equals the value of its topic, or of this local topic that is forwarded to it.
+    MayBeKnown(Option<String>),
     /// It may have been forwarded from this local topic without an origin.
     MayBeOwn(String),
 }
@@ -57,6 +75,8 @@ impl<'a> OwnMessages<'a> {
         Self {
             bridge,
             protocol: terms.protocol,
+            is_bridge: terms.is_bridge,
+            snapshot: Snapshot::Ended,
             connected_at: Instant::now(),
             subscribed_at: (!terms.session_present).then(Instant::now),
             replaced: BTreeSet::new(),
@@ -65,6 +85,40 @@ impl<'a> OwnMessages<'a> {
 
     pub(super) fn expect_retained(&mut self) {
         self.subscribed_at = Some(Instant::now());
+        if self.is_bridge {
+            self.snapshot = Snapshot::Arriving;
+        }
+    }
+
+    /// Whether to send a ping now that all messages are acknowledged.
+    pub(super) fn poll_snapshot_ping(&mut self) -> bool {
+        let is_due = self.snapshot == Snapshot::Arriving && self.has_just_subscribed();
+        if is_due {
+            self.snapshot = Snapshot::Pinged;
+        }
+        is_due
+    }
+
+    pub(super) fn handle_received(&mut self, message: &Message) {
+        if message.retain && self.snapshot == Snapshot::Pinged {
+            self.snapshot = Snapshot::Arriving;
+        }
+    }
+
+    pub(super) fn handle_pong(&mut self) {
+        if self.snapshot == Snapshot::Pinged {
+            self.snapshot = Snapshot::Ended;
+            self.replaced.clear();
+        }
+    }
+
+    fn has_just_subscribed(&self) -> bool {
+        (self.subscribed_at).is_some_and(|at| at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME)
+    }
+
+    /// Whether it is MQTT 3.1.1 as the standard has it, with echoes and cleared retain flags.
+    fn is_plain(&self) -> bool {
+        self.protocol == Protocol::V3 && !self.is_bridge
     }
 
     pub(super) fn handle_progress(&self) {
@@ -87,12 +141,12 @@ impl<'a> OwnMessages<'a> {
             .iter()
             .any(|one| matches(&one.filter, topic))
         {
-            bridge
-                .forward
-                .as_ref()?
-                .echoes()
-                .handle_sent(bridge.now_ms(), topic, &message.payload);
-            if message.is_retained && self.replaced.len() < BRIDGE_ECHOES_MAX {
+            if self.is_plain() {
+                let mut echoes = bridge.forward.as_ref()?.echoes();
+                echoes.handle_sent(bridge.now_ms(), topic, &message.payload);
+            }
+            let may_meet_older = self.is_plain() || self.snapshot != Snapshot::Ended;
+            if message.is_retained && may_meet_older && self.replaced.len() < BRIDGE_ECHOES_MAX {
                 self.replaced.insert(crc32c(topic.as_bytes()));
             }
         }
@@ -101,10 +155,7 @@ impl<'a> OwnMessages<'a> {
 
     /// Whether it may have been retained before the subscription.
     fn may_be_old(&self, message: &Message) -> bool {
-        let is_recent = self
-            .subscribed_at
-            .is_some_and(|at| at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME);
-        message.retain && (self.protocol == Protocol::V3 || is_recent)
+        message.retain && (self.is_plain() || self.has_just_subscribed())
     }
 
     /// Whether a message is the site's own, or an older value than the site is sending.
@@ -134,8 +185,7 @@ impl<'a> OwnMessages<'a> {
                 || waiting.any(|one| one.is_retained);
         }
         // After a crash, the session holds the echoes of messages that are sent again.
-        let is_early = self.protocol == Protocol::V3
-            && self.connected_at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME;
+        let is_early = self.is_plain() && self.connected_at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME;
         forward
             .echoes()
             .take(bridge.now_ms(), topic, payload, inbound.is_duplicate)
@@ -166,11 +216,13 @@ impl<'a> OwnMessages<'a> {
         let is_v3 = self.protocol == Protocol::V3;
         let check = |message: &Message| {
             if !self.may_be_old(message) {
-                return is_v3.then_some(Check::MayBeUpdate);
+                return self.is_plain().then_some(Check::MayBeUpdate);
             }
             let remote = self.bridge.config.renaming().remote(&message.topic)?;
             let topic = self.local_topic(&remote).map(str::to_owned);
-            Some(if is_v3 {
+            Some(if self.is_bridge && self.snapshot == Snapshot::Ended {
+                Check::MayBeKnown(topic)
+            } else if is_v3 {
                 Check::MayBeOld(topic)
             } else {
                 Check::MayBeOwn(topic?)
@@ -209,6 +261,7 @@ pub(super) async fn store(
     let (mut news, mut are_old) = (Vec::<Message>::new(), Vec::new());
     let is_bridged = |one: &Deliverable| one.stored.client_id.as_ref() == Some(client_id);
     for (mut message, check) in messages.into_iter().zip(checks) {
+        let is_any_own_old = matches!(check, Check::MayBeOld(_));
         let is_old = match check {
             Check::None => false,
             Check::MayBeUpdate => {
@@ -220,7 +273,7 @@ pub(super) async fn store(
                         .is_some_and(|one| is_bridged(&one));
                 false
             }
-            Check::MayBeOld(local) => {
+            Check::MayBeOld(local) | Check::MayBeKnown(local) => {
                 let own = match local {
                     Some(topic) => retained_of(shard, &topic).await,
                     None => None,
@@ -229,8 +282,9 @@ pub(super) async fn store(
                 // A large one cannot be compared whole.
                 let is_known = known
                     .is_some_and(|one| one.tail.is_none() && has_payload(&one, &message.payload));
-                own.is_some_and(|one| !is_bridged(&one))
-                    || is_known && news.iter().all(|one| one.topic != message.topic)
+                own.is_some_and(|one| {
+                    !is_bridged(&one) && (is_any_own_old || has_payload(&one, &message.payload))
+                }) || is_known && news.iter().all(|one| one.topic != message.topic)
             }
             Check::MayBeOwn(topic) => retained_of(shard, &topic)
                 .await

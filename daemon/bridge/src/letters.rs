@@ -2,20 +2,25 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, DeadLetters, Message};
 use config::mqtt_bridge::BridgeConfig;
+use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
+use kafka_lite::wall_clock::ClockTag;
 use mirror::limits::TOPIC_BYTES_MAX;
 use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
-use mqtt::filter::{is_topic_name, matches};
+use mqtt::filter::{is_clean, is_topic_name, matches};
 use mqtt::mapping::CATCH_ALL_TOPIC;
+use mqtt::message::MessageProperties;
 use mqtt::record::RETAIN;
 use mqtt_server::refusals;
 use node::dead_letter;
 use node::shard::Shard;
 use node::shard::control::Control;
+use serde::{Deserialize, Serialize};
 
 use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
@@ -27,6 +32,62 @@ const BRIDGE_HEADER: &[u8] = b"_bridge";
 
 /// The `forward.prefix` with which its key begins.
 const PREFIX_HEADER: &[u8] = b"_prefix";
+
+/// [`Details`] as JSON, in the place of `mqtt.retain`. They share one header because a letter has
+/// at most four, by which every release tells it from those of others.
+const DETAILS_HEADER: &[u8] = b"_mqtt";
+
+/// What a dead letter keeps of its message beside topic and payload.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Details {
+    retain: bool,
+    stored_at: Option<(ClockTag, i64)>,
+    /// What remained when the letter was written.
+    expiry_seconds: Option<u32>,
+    payload_is_utf8: Option<bool>,
+    content_type: Option<String>,
+    response_topic: Option<String>,
+    correlation_data: Option<Vec<u8>>,
+    user_properties: Vec<(String, String)>,
+}
+
+impl Details {
+    fn of(message: &Message, monotonic: Duration) -> Self {
+        let properties = message.properties_at(monotonic);
+        let pairs = properties.user_properties.iter();
+        Self {
+            retain: message.is_retained,
+            stored_at: message.stored_at,
+            expiry_seconds: properties.expiry_seconds,
+            payload_is_utf8: properties.payload_is_utf8,
+            content_type: properties.content_type.as_deref().map(str::to_owned),
+            response_topic: properties.response_topic.as_deref().map(str::to_owned),
+            correlation_data: properties.correlation_data.map(Vec::from),
+            user_properties: pairs
+                .map(|(name, value)| (name.to_string(), value.to_string()))
+                .collect(),
+        }
+    }
+
+    /// A client may have written the letter, so text that MQTT forbids is left out, as for a record.
+    fn into_properties(self) -> MessageProperties {
+        let is_valid = |text: &String| is_clean(text) && u16::try_from(text.len()).is_ok();
+        let pairs = self.user_properties.into_iter();
+        let pairs = pairs.filter(|(name, value)| is_valid(name) && is_valid(value));
+        MessageProperties {
+            expiry_seconds: self.expiry_seconds,
+            payload_is_utf8: self.payload_is_utf8,
+            content_type: self.content_type.filter(is_valid).map(Into::into),
+            response_topic: (self.response_topic.filter(|topic| is_topic_name(topic)))
+                .map(Into::into),
+            correlation_data: self.correlation_data.map(Into::into),
+            user_properties: pairs
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        }
+    }
+}
 
 fn header<'a>((key, value): (&'a [u8], &'a str)) -> RecordHeader<'a> {
     RecordHeader {
@@ -51,6 +112,7 @@ pub(super) async fn write(
     shard: &Rc<Shard>,
     bridge: &BridgeConfig,
     letters: DeadLetters,
+    monotonic: Duration,
 ) -> Result<String, String> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for (message, reason) in &letters.messages {
@@ -58,14 +120,21 @@ pub(super) async fn write(
             "{}/{}/{}",
             bridge.name, letters.source.partition, message.offset
         );
-        let retain = message.is_retained.then_some((RETAIN, "true"));
+        let has_details =
+            message.properties.is_some() || bridge.forward.selection.time_property.is_some();
+        let details = has_details.then(|| serde_json::to_string(&Details::of(message, monotonic)));
+        let details = details.transpose().map_err(|error| error.to_string())?;
+        let first = match &details {
+            Some(details) => Some((DETAILS_HEADER, details.as_str())),
+            None => message.is_retained.then_some((RETAIN, "true")),
+        };
         let prefix = bridge.forward.selection.prefix.as_str();
         let own = [
             (PREFIX_HEADER, prefix),
             (BRIDGE_HEADER, &place),
             (ERROR_HEADER, reason),
         ];
-        let headers = Vec::from_iter(retain.into_iter().chain(own).map(header));
+        let headers = Vec::from_iter(first.into_iter().chain(own).map(header));
         // Of now, so that retention does not take it at once after a long outage.
         let (key, value) = (message.topic.as_bytes(), &message.payload[..]);
         let added = builder.append(shard.wall_clock_ms(), Some(key), Some(value), &headers);
@@ -76,7 +145,11 @@ pub(super) async fn write(
         .topic
         .strip_suffix(DEAD_LETTER_SUFFIX)
         .filter(|_| letters.source.partition < 0);
-    append(shard, retried.unwrap_or(&letters.topic), builder).await
+    let source = match &*letters.topic {
+        MQTT_RETAINED_TOPIC => CATCH_ALL_TOPIC,
+        topic => retried.unwrap_or(topic),
+    };
+    append(shard, source, builder).await
 }
 
 /// The next dead letters of a bridge, as its present settings would send them.
@@ -84,6 +157,7 @@ pub(super) async fn read(
     shard: &Rc<Shard>,
     bridge: &BridgeConfig,
     (key, offset): (SourceKey, i64),
+    monotonic: Duration,
 ) -> Result<Chunk, String> {
     let (budgets, selection) = (shard.budgets(), &bridge.forward.selection);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
@@ -99,7 +173,16 @@ pub(super) async fn read(
         chunk.bounds = bounds;
         chunk.end_offset =
             reads::visit(&pieces, offset.max(bounds.log_start_offset), |_, record| {
-                if let Some(message) = message_of(bridge, record) {
+                if let Some(mut message) = message_of(bridge, record) {
+                    let properties = message.properties.as_deref();
+                    if let Some(seconds) =
+                        properties.and_then(|properties| properties.expiry_seconds)
+                    {
+                        let age_ms = shard.expiry_clock().message_age_ms(record.timestamp);
+                        let age = Duration::from_millis(age_ms.unwrap_or(0).max(0).unsigned_abs());
+                        let left = Duration::from_secs(seconds.into()).saturating_sub(age);
+                        message.expires_at = Some(monotonic + left);
+                    }
                     let refusal = selection.refusal(message.payload.len());
                     bytes += message.size_bytes();
                     chunk.messages.push((message, refusal));
@@ -141,12 +224,17 @@ fn message_of(bridge: &BridgeConfig, record: &Record<'_>) -> Option<Message> {
     let topic = topic.strip_prefix(text(PREFIX_HEADER).unwrap_or(&selection.prefix))?;
     let is_forwarded =
         is_topic_name(topic) && selection.filters.iter().any(|one| matches(one, topic));
+    let details = text(DETAILS_HEADER).and_then(|text| serde_json::from_str(text).ok());
+    let details: Details = details.unwrap_or_default();
     is_forwarded.then(|| Message {
         offset: record.offset,
         timestamp_ms: record.timestamp,
         topic: [&selection.prefix, topic].concat().into(),
         payload: record.value.unwrap_or_default().to_vec().into(),
-        is_retained: text(RETAIN).is_some() && !selection.clears_retain,
+        is_retained: (details.retain || text(RETAIN).is_some()) && !selection.clears_retain,
+        expires_at: None,
+        stored_at: details.stored_at,
+        properties: details.into_properties().boxed(),
     })
 }
 

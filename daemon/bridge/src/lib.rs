@@ -24,6 +24,7 @@ mod losses;
 mod metrics;
 mod reads;
 mod removed;
+mod resend;
 mod session;
 mod set;
 mod sources;
@@ -196,7 +197,8 @@ impl BridgeTask {
                 .error()
                 .map(str::to_owned)
                 .or_else(|| link.fault.clone())
-                .or_else(|| core.setup.fault()),
+                .or_else(|| core.setup.fault())
+                .or_else(|| self.forward.as_deref()?.fallback_fault()),
             counts: core.counts(),
             unacknowledged: core.held(),
             unretried_letters: self

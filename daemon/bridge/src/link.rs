@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bridge::history::{RemoteSession, encode};
-use bridge::inbound::Setup;
+use bridge::inbound::{BridgeState, Setup};
 use config::mqtt_bridge::Protocol;
 use config::security::BridgeSecurity;
 use kafka_lite::order::StableSort;
@@ -28,6 +28,10 @@ use crate::limits::{
 const OWN_LISTENER: &str = "mqtt.bridge.address leads to this gateway's own MQTT listener: what it \
                             stores would come again for ever; name the other broker";
 
+/// Ends the prefix of a stored session whose subscriptions were made as a bridge in MQTT 3.1.1. No
+/// topic has this character.
+const BRIDGE_SESSION_MARK: char = '+';
+
 /// What outlasts a connection.
 #[derive(Default)]
 pub(super) struct Link {
@@ -37,10 +41,26 @@ pub(super) struct Link {
     pub(super) protocol: Option<Protocol>,
     /// When the broker was found not to speak MQTT 5.
     fell_back_at: Option<Instant>,
+    /// The last connection was in MQTT 3.1.1, and the broker did not accept it as a bridge.
+    is_refused_as_bridge: bool,
+    /// The subscriptions in the session are known to have been made as a bridge in MQTT 3.1.1.
+    pub(super) has_bridge_subscriptions: bool,
+    /// The present connection is in MQTT 3.1.1, as a bridge.
+    is_bridge: bool,
     /// What does not work on the last connection.
     pub(super) fault: Option<String>,
     /// The present and former client identifiers of this site at the broker.
     pub(super) own_clients: Vec<String>,
+}
+
+impl Link {
+    /// Returns the mark for the stored session. `is_settled`: this connection has subscribed.
+    fn note_subscriptions(&mut self, is_settled: bool) -> Option<char> {
+        if is_settled {
+            self.has_bridge_subscriptions = self.is_bridge;
+        }
+        self.has_bridge_subscriptions.then_some(BRIDGE_SESSION_MARK)
+    }
 }
 
 impl BridgeTask {
@@ -64,7 +84,10 @@ impl BridgeTask {
     async fn dial(&self, will_topic: Option<&str>) -> Result<Client, String> {
         let loaded = self.link().security.clone();
         let security = loaded.map_or_else(|| self.load(), Ok)?;
+        // Forgotten if the attempt fails, like the fallback below.
+        let was_refused = std::mem::take(&mut self.link().is_refused_as_bridge);
         let dialler = Dialler {
+            tries_as_bridge: !self.config.filters.is_empty() && !was_refused,
             config: &self.config,
             security: &security,
             meter: &self.meter,
@@ -83,6 +106,7 @@ impl BridgeTask {
             .or_else(|| fell_back_at.map(|_| Protocol::V3));
         let client = Box::pin(dialler.dial(protocol, will_topic)).await?;
         if client.terms.protocol == Protocol::V3 {
+            self.link().is_refused_as_bridge = !client.terms.is_bridge;
             self.link().fell_back_at = fell_back_at.or_else(|| Some(Instant::now()));
         }
         Ok(client)
@@ -119,7 +143,12 @@ impl BridgeTask {
         );
         subscribed.stable_sort();
         subscribed.dedup();
-        let has_retained = known.is_some_and(|one| one.prefix == session.prefix);
+        let has_retained = known.is_some_and(|known| {
+            known.prefix.trim_end_matches(BRIDGE_SESSION_MARK) == session.prefix
+        });
+        self.link().has_bridge_subscriptions = known
+            .or(latest)
+            .is_some_and(|known| known.prefix.ends_with(BRIDGE_SESSION_MARK));
         let setup = Setup::new(
             &self.config.filters,
             (&subscribed, has_retained),
@@ -132,11 +161,11 @@ impl BridgeTask {
         }
     }
 
-    /// Loads what a bridge that subscribes needs to recognise its own messages, and returns its
+    /// Loads what a bridge with a session needs to recognise its own messages, and returns its
     /// sessions. Trouble with that state does not keep it from connecting.
     async fn prepare(&self, control: &Control) -> Option<Vec<RemoteSession>> {
         self.link().own_clients = self.siblings.iter().map(|(id, _)| id.clone()).collect();
-        self.config.filters.first()?;
+        self.config.keeps_session().then_some(())?;
         let config = self.config.clone();
         let loaded = control.ask_async(self.shard, |shard| async move {
             let stored = state::load(std::rc::Rc::clone(&shard), config.name.clone())
@@ -150,7 +179,9 @@ impl BridgeTask {
         let (sessions, clients) = loaded.await.ok()??;
         self.link().own_clients.extend(clients);
         let has_read = async {
-            while self.forward.as_ref().is_some_and(|one| one.is_starting()) {
+            while !self.config.filters.is_empty()
+                && self.forward.as_ref().is_some_and(|one| one.is_starting())
+            {
                 sleep(MQTT_FORWARD_WATCH_PAUSE).await;
             }
         };
@@ -173,8 +204,17 @@ impl BridgeTask {
                 warn!(bridge = %self.config.name, reason, "bridge request refused; retrying");
             }
             (logged, session.filters) = (fault, self.core().setup.subscribed());
+            let is_settled = matches!(
+                self.core().state(),
+                BridgeState::Running | BridgeState::Paused
+            );
+            session.prefix = self.config.renaming_text();
+            session
+                .prefix
+                .extend(self.link().note_subscriptions(is_settled));
             let is_new = |all: &&mut Vec<RemoteSession>| {
-                all.first() != Some(&*session) && !session.filters.is_empty()
+                let is_known = all.iter().any(|known| known.is_same(session));
+                all.first() != Some(&*session) && (is_known || !session.filters.is_empty())
             };
             let Some(sessions) = sessions.as_mut().filter(is_new) else {
                 continue;
@@ -259,12 +299,14 @@ impl BridgeTask {
         let terms = &client.terms;
         self.link().fault.clone_from(&terms.fault);
         let previous = self.link().protocol.replace(terms.protocol);
-        if previous != Some(terms.protocol) {
+        let was_bridge = std::mem::replace(&mut self.link().is_bridge, terms.is_bridge);
+        if previous != Some(terms.protocol) || was_bridge != terms.is_bridge {
             self.core().setup.renew();
         }
         self.core().handle_connected(self.now_ms(), session_present);
         if let Some(forward) = &self.forward {
-            forward.core().handle_connected(terms.limits);
+            forward.handle_connected(terms);
+            forward.refresh_clock(control).await;
         }
         self.handle_accepted();
         let (bridge, address, protocol) = (
@@ -272,6 +314,12 @@ impl BridgeTask {
             &self.config.address,
             terms.protocol.name(),
         );
+        if self.config.protocol.is_none()
+            && terms.protocol == Protocol::V3
+            && previous != Some(Protocol::V3)
+        {
+            warn!(%bridge, %address, "the broker lacks MQTT 5, so no properties cross the bridge");
+        }
         info!(%bridge, %address, protocol, session_present, "the bridged broker is connected");
         Session::new(self, control, client).serve().await
     }

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bridge::limits::BRIDGE_CHUNK_BYTES;
 use bridge::{Chunk, LogBounds, Message};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
-use kafka_lite::wall_clock::ExpiryClock;
+use kafka_lite::wall_clock::{ClockTag, ExpiryClock};
 use mirror::SourceKey;
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
@@ -159,22 +159,26 @@ pub(super) struct Selector {
     selection: Selection,
     /// The client identifiers of the bridges to the same broker.
     own_clients: Vec<String>,
+    /// The origin of the forwarder's monotonic time.
+    started: Instant,
 }
 
 impl Selector {
-    pub(super) fn new(bridge: &BridgeConfig, own_clients: Vec<String>) -> Self {
+    pub(super) fn new(bridge: &BridgeConfig, own_clients: Vec<String>, started: Instant) -> Self {
         Self {
             bridge: Recipient::new(RecipientKind::Bridge, &bridge.name),
             selection: bridge.forward.selection.clone(),
             own_clients,
+            started,
         }
     }
 
     /// Adds a message to a chunk if it is to be sent; returns the bytes that this takes.
-    fn add(
+    pub(super) fn add(
         &self,
         chunk: &mut Chunk,
         offset: i64,
+        tag: ClockTag,
         stored: StoredMessage,
         clock: &dyn ExpiryClock,
     ) -> usize {
@@ -183,7 +187,12 @@ impl Selector {
             Selected::Loop => chunk.loops += 1,
             Selected::Expired => chunk.expired += 1,
             Selected::Forward(topic, refusal) => {
+                let expiry_seconds = stored.expiry_left(clock).ok().flatten();
                 let message = Message {
+                    properties: stored.message.properties,
+                    expires_at: expiry_seconds
+                        .map(|left| self.started.elapsed() + Duration::from_secs(left.into())),
+                    stored_at: Some((tag, stored.timestamp_ms)),
                     offset,
                     timestamp_ms: stored.timestamp_ms,
                     topic,
@@ -225,7 +234,7 @@ pub(super) async fn read(
             return false;
         }
         if let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed) {
-            bytes += selector.add(&mut chunk, record.offset, stored, clock);
+            bytes += selector.add(&mut chunk, record.offset, batch.clock_tag(), stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES
     })?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bridge::echo::ORIGIN;
 use bridge::inbound::{BridgeState, KeepAlive, RequestKind};
 use mqtt::message::Qos;
 use node::shard::control::Control;
@@ -309,8 +310,19 @@ impl<'a> Session<'a> {
         }
         let request = bridge.core().setup.poll_request(now_ms);
         if let Some(request) = request {
-            if request.kind == RequestKind::Subscribe {
+            let is_subscription =
+                matches!(request.kind, RequestKind::Subscribe | RequestKind::Renew);
+            let terms = &self.client.terms;
+            if request.kind == RequestKind::Subscribe || is_subscription && terms.is_bridge {
                 self.own.expect_retained();
+            }
+            // Mosquitto keeps the options of a subscription that exists, so it is made anew, once.
+            if is_subscription
+                && terms.is_bridge
+                && terms.session_present
+                && !bridge.link().has_bridge_subscriptions
+            {
+                self.ask(&codec::clear_subscriptions(&request))?;
             }
             self.requested_at = Instant::now();
             self.ask(&codec::request(
@@ -319,6 +331,21 @@ impl<'a> Session<'a> {
                 bridge.config.retains_will && takes_retained,
             ))?;
         }
+        let is_quiet = {
+            let core = bridge.core();
+            !core.setup.is_open() && core.held() == 0
+        };
+        if is_quiet && self.own.poll_snapshot_ping() {
+            self.ask(&Packet::V3(v4::Packet::PingReq))?;
+        }
+        self.queue_messages()
+    }
+
+    /// Returns the time until more may be forwarded, or a PUBACK is overdue.
+    fn queue_messages(&mut self) -> Result<Duration, String> {
+        let bridge = self.bridge;
+        let (protocol, takes_retained) =
+            (self.client.terms.protocol, self.client.terms.takes_retained);
         // Not before the subscriptions, or an echo would be expected in vain.
         let is_ready = bridge.core().state() != BridgeState::Connecting
             && self.client.terms.limits.in_flight > 0;
@@ -328,12 +355,15 @@ impl<'a> Session<'a> {
         let now = forward.now();
         for publish in std::iter::from_fn(|| forward.core().poll_publish(&now)) {
             let (origin, message) = (self.own.handle_sent(&publish.message), publish.message);
+            let bytes = message.payload.len() + message.property_bytes();
+            let mut properties = *message.properties.unwrap_or_default();
+            (properties.user_properties)
+                .extend(origin.map(|origin| (ORIGIN.into(), origin.into())));
             let (content, retain) = (
                 (&*message.topic, message.payload),
                 message.is_retained && takes_retained,
             );
-            let bytes = content.1.len();
-            let packet = codec::publish(protocol, publish.packet_id, content, retain, origin);
+            let packet = codec::publish(protocol, publish.packet_id, content, retain, properties);
             self.publish(packet, bytes)?;
         }
         forward.wake();
@@ -360,6 +390,13 @@ impl<'a> Session<'a> {
                 Packet::V3(v4::Packet::PubComp(v4::PubComp::new(packet_id)))
                     .write(self.client.writer.buffer())?;
             }
+            Received::Pong => self.own.handle_pong(),
+            Received::Disconnected(code) => {
+                let is_quota =
+                    |forward: &Forward| forward.core().handle_disconnect(&forward.now(), code);
+                self.has_other_cause |= bridge.forward.as_deref().is_some_and(is_quota);
+                return Err(codec::explain(code));
+            }
             Received::Nothing => {}
         }
         Ok(())
@@ -371,6 +408,7 @@ impl<'a> Session<'a> {
             // The next connection gets it.
             return;
         }
+        self.own.handle_received(&inbound.message);
         self.exact_ids
             .extend(packet_id.filter(|_| inbound.message.qos == Qos::ExactlyOnce));
         if let Some(defect) = inbound.defect.take() {

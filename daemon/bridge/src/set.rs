@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use config::Config;
 use config::mqtt_bridge::BridgeConfig;
+use config::mqtt_forward::ForwardConfig;
 use futures_util::future::join_all;
 use node::shard::control::Control;
 use runtime::lock::lock;
@@ -122,6 +123,7 @@ impl Bridges {
         let aside = BridgeConfig {
             client_id,
             filters: Vec::new(),
+            forward: ForwardConfig::default(),
             ..config.clone()
         };
         if checker(&aside).check().await.is_ok() {
@@ -136,6 +138,9 @@ impl Bridges {
             .filter(|one| *one.client_id == config.client_identifier())
         {
             same.filters.extend(bridge.config.filters.iter().cloned());
+            if !same.keeps_session() {
+                same.forward = bridge.config.forward.clone();
+            }
         }
         checker(&same).check().await
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bridge::{Hold, RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
 use config::mqtt_bridge::BridgeConfig;
-use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use kafka_lite::primitive::Uuid;
 use mirror::SourceKey;
 use mqtt::session::{Cursor, PartitionName, SessionKey};
@@ -173,6 +173,10 @@ impl PositionStore for BridgeService {
     }
 
     fn local_holds(&self, shard: &Shard, partition: &Partition) -> Vec<LocalHold> {
+        // A resend needs only the current values, which compaction keeps.
+        if &**partition.topic() == MQTT_RETAINED_TOPIC {
+            return Vec::new();
+        }
         let retries = self.retries.borrow();
         let hold = |bridge: &BridgeConfig| {
             let first_offset = retries

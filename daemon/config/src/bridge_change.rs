@@ -93,7 +93,7 @@ fn inbound(old: &BridgeConfig, new: Option<&BridgeConfig>) -> Vec<String> {
              connects with that client.id again."
         )];
     };
-    if new.filters.is_empty() {
+    if !new.keeps_session() {
         return vec![format!(
             "Its session at {address} ends, with the messages queued in it."
         )];

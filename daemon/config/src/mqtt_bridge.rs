@@ -256,6 +256,10 @@ impl Table for BridgeConfig {
             of_no_use("ssl.alpn")
         } else if self.tls_files.server_name.is_some() && !self.has_tls {
             of_no_use("ssl.server.name")
+        } else if self.forward.selection.time_property.is_some()
+            && self.protocol == Some(Protocol::V3)
+        {
+            Err("forward.time.property needs MQTT 5, but protocol.version is 3.1.1".to_owned())
         } else if !self.retains_will && self.will_topic.is_none() {
             missing("will.topic")
         } else {
@@ -320,6 +324,13 @@ impl BridgeConfig {
     pub fn client_identifier(&self) -> String {
         let made = || default_client_id(&machine_name(), &self.name);
         self.client_id.clone().unwrap_or_else(made)
+    }
+
+    /// Whether it asks the broker for a persistent session. That holds its subscriptions, and its
+    /// absence shows that the broker may have lost the site's retained messages.
+    pub fn keeps_session(&self) -> bool {
+        !self.filters.is_empty()
+            || self.forward.is_enabled() && !self.forward.selection.clears_retain
     }
 
     /// How it names the topics that it receives.
@@ -571,6 +582,15 @@ mod tests {
             (&[("forward", "$SYS/#")], "not stored"),
             (&[("forward.prefix", "a/+/")], "beginning of a topic"),
             (&[("forward.in.flight.max", "0")], "1"),
+            (&[("forward.time.property", "mqtt.time")], "does not begin"),
+            (
+                &[
+                    ("forward", "a"),
+                    ("forward.time.property", "t"),
+                    ("protocol.version", "3.1.1"),
+                ],
+                "needs MQTT 5",
+            ),
         ] {
             let error = check(rows).unwrap_err();
             assert!(error.contains(cause), "{rows:?}: {error}");

@@ -1,17 +1,23 @@
 //! The keys `forward` and `forward.*` of a `[[mqtt.bridge]]`.
 
+use std::sync::Arc;
+
 use bridge::ForwardOptions;
+use bridge::echo::ORIGIN;
 use bridge::limits::{BRIDGE_FILTERS_MAX, BRIDGE_PREFIX_BYTES_MAX};
-use mqtt::filter::{is_topic_filter, is_topic_name};
+use mqtt::filter::{is_clean, is_topic_filter, is_topic_name};
 use mqtt::forward::Selection;
 
-use super::keys::{UNSET, set};
+use super::keys::{UNSET, set, set_some};
 use super::mirror::{byte_rate, drops_oldest, filled_in, keep_time};
 use super::mqtt_bridge::Key;
 use super::value::{boolean, clean, expected, list, number, size, unless};
 
 /// The most messages in flight that can be configured; Mosquitto queues as many by default.
 const IN_FLIGHT_MAX: usize = 1_000;
+
+/// The longest name of a user property that can be configured; every message carries it.
+const PROPERTY_NAME_BYTES_MAX: usize = 128;
 
 /// In the order of the reference.
 #[rustfmt::skip]
@@ -25,8 +31,15 @@ pub(super) const KEYS: &[Key] = &[
     Key::new("forward.retain", "true", "true|false",
         "Keep the retain flag of forwarded messages",
         |bridge, text| set(&mut bridge.forward.selection.clears_retain, Ok(!boolean(text)?))),
+    Key::new("forward.properties", "true", "true|false",
+        "Send the MQTT 5 properties of forwarded messages; false saves their bytes",
+        |bridge, text| set(&mut bridge.forward.selection.drops_properties, Ok(!boolean(text)?))),
+    Key::new("forward.time.property", UNSET, "NAME",
+        "MQTT 5 user property that gets the time of each forwarded message, in ms since 1970, \
+         unless its sender has set it",
+        |bridge, text| set_some(&mut bridge.forward.selection.time_property, property_name(text))),
     Key::new("forward.message.max.bytes", "off", "SIZE|off",
-        "A larger payload becomes a dead letter",
+        "A message whose payload and properties are larger becomes a dead letter",
         |bridge, text| {
             let parsed = unless("off", text, |text| size(text, 1, u64::MAX));
             set(&mut bridge.forward.selection.payload_bytes_max, parsed)
@@ -58,7 +71,7 @@ pub(super) const KEYS: &[Key] = &[
 /// What a bridge forwards, and how.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardConfig {
-    /// `forward`, `forward.prefix`, `forward.retain` and `forward.message.max.bytes`
+    /// `forward`, and the keys that decide what is sent of each message.
     pub selection: Selection,
     /// The rates, `forward.in.flight.max` and `forward.keep.ms`
     pub options: ForwardOptions,
@@ -108,4 +121,18 @@ fn prefix(value: &str) -> Result<String, String> {
     }
     let wanted = format!("the beginning of a topic, at most {BRIDGE_PREFIX_BYTES_MAX} bytes");
     Err(expected(&wanted, value))
+}
+
+/// A gateway further on would not store a name that begins with `mqtt.`.
+fn property_name(text: &str) -> Result<Arc<str>, String> {
+    let name = filled_in(clean(text))?;
+    let is_reserved = name.starts_with("mqtt.") || name == ORIGIN;
+    if is_clean(name) && name.len() <= PROPERTY_NAME_BYTES_MAX && !is_reserved {
+        return Ok(name.into());
+    }
+    let wanted = format!(
+        "a name of at most {PROPERTY_NAME_BYTES_MAX} bytes that is not `{ORIGIN}` and does not \
+         begin with `mqtt.`"
+    );
+    Err(expected(&wanted, text))
 }
