@@ -95,9 +95,14 @@ impl Setting {
     }
 
     pub(crate) fn new(key: impl std::fmt::Display, value: &str, origin: &str) -> Self {
+        let key = key.to_string();
+        let value = match crate::value::is_address_key(&key) {
+            true => crate::value::without_secrets(value),
+            false => value.to_owned(),
+        };
         Self {
-            key: key.to_string(),
-            value: value.to_owned(),
+            key,
+            value,
             origin: origin.to_owned(),
             effective: None,
         }

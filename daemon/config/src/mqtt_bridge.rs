@@ -394,7 +394,12 @@ fn split_path(text: &str) -> Result<(&str, Option<String>), String> {
     let Some((_, path)) = rest.find('/').map(|index| rest.split_at(index)) else {
         return Ok((text, Some("/mqtt".to_owned())));
     };
-    if !filled_in(path)?.bytes().all(|byte| byte.is_ascii_graphic()) {
+    filled_in(text)?;
+    if rest.contains('@') && value::url(text.strip_suffix(path).unwrap_or(text), &SCHEMES).is_err()
+    {
+        return Err("an address cannot contain a user name or password".to_owned());
+    }
+    if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("the path must be percent-encoded ASCII without blanks".to_owned());
     }
     Ok((

@@ -109,7 +109,10 @@ impl Endpoint {
         if !is_known || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(invalid());
         }
-        let address = value::url(authority, &[])?.remote(if has_tls { 443 } else { 80 })?;
+        // A password with a slash would be taken for a port, and be repeated.
+        let url = value::url(authority, &[]);
+        let url = url.map_err(|error| if path.contains('@') { invalid() } else { error });
+        let address = url?.remote(if has_tls { 443 } else { 80 })?;
         if !has_tls && !address.is_loopback() {
             return Err(
                 "the client secret must not cross the network in clear text; use https".into(),

@@ -67,7 +67,7 @@ impl Url {
         let invalid = || "expected a URL such as https://registry.example.com".to_owned();
         let (scheme, rest) = clean(text).split_once("://").ok_or_else(invalid)?;
         let (authority, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        if authority.contains('@') {
+        if value::without_secrets(rest) == value::HIDDEN {
             return Err("put the login into schemas.username and schemas.password.file".to_owned());
         }
         let has_tls = scheme.eq_ignore_ascii_case("https");

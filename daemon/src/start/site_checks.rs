@@ -34,9 +34,9 @@ pub(super) fn read_file(
     own: &Config,
 ) -> Result<Config, String> {
     let mut proposed = load::parse_site(name, text.as_bytes())?;
+    proposed.reveal_variables(current)?;
     let trusted = [&current.site_text, &own.site_text];
     confine::check(&proposed.site_text, &trusted, &current.site_files_dir)?;
-    proposed.reveal_variables(current)?;
     // Every node will read this form.
     load::parse_site(name, proposed.site_text.to_stored().as_bytes())?;
     Ok(proposed)

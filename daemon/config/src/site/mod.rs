@@ -14,11 +14,13 @@ mod text;
 
 use transform::ModuleHash;
 
-use self::text::HIDDEN;
+use self::text::{BRIDGE, MIRROR, Section};
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
 use crate::mqtt_bridge::check_bridges;
+use crate::tables::Table;
 use crate::transform::{check_declared, read_module};
+use crate::value::{HIDDEN, is_address_key};
 use crate::{Config, cluster, load};
 
 /// The largest text that can be applied. It fits into one entry of the catalog.
@@ -36,6 +38,23 @@ pub fn parse_stored(text: &str, revision: u64) -> Result<Config, String> {
     let mut parsed = load::parse_site(&format!("`{origin}`"), text.as_bytes())?;
     parsed.site_text.set_origin(&origin);
     Ok(parsed)
+}
+
+/// Gives the table of a section that section's addresses.
+fn apply_addresses<T: Table>(section: &Section, tables: &mut [T]) -> Result<(), String> {
+    for table in tables
+        .iter_mut()
+        .filter(|table| table.name() == section.name())
+    {
+        for entry in section
+            .entries
+            .iter()
+            .filter(|entry| is_address_key(&entry.key))
+        {
+            (table.apply(&entry.key, &entry.values)).map_err(Option::unwrap_or_default)?;
+        }
+    }
+    Ok(())
 }
 
 impl Config {
@@ -106,11 +125,18 @@ impl Config {
         checked.map_err(|error| self.site_text.locate(error))
     }
 
-    /// Gives each variable that an export has hidden the value that it has in `current`.
+    /// Gives each variable and address that an export has hidden its value in `current`.
     ///
     /// # Errors
     /// It has none there.
     pub fn reveal_variables(&mut self, current: &Self) -> Result<(), String> {
+        for section in self.site_text.reveal_addresses(&current.site_text)? {
+            match section.table {
+                MIRROR => apply_addresses(&section, &mut self.mirrors)?,
+                BRIDGE => apply_addresses(&section, &mut self.mqtt_bridges)?,
+                _ => {}
+            }
+        }
         for definition in self.transforms.iter_mut().map(|one| &mut one.definition) {
             let name = &definition.name;
             let mut known = current.transforms.iter().map(|one| &one.definition);

@@ -6,15 +6,12 @@ use toml::de::{DeTable, DeValue};
 use crate::keys::{self, Change};
 use crate::load::{Setting, single_value};
 use crate::tables::{Source, find};
-use crate::value::printable;
+use crate::value::{HIDDEN, is_address_key, printable, without_secrets};
 
 pub(super) const MIRROR: &str = "mirror";
 pub(super) const BRIDGE: &str = "mqtt.bridge";
 pub(super) const TRANSFORM: &str = "transform";
 const TABLES: [&str; 3] = [MIRROR, BRIDGE, TRANSFORM];
-
-/// Stands for the value of a module's variable, which may be a key or a salt.
-pub(crate) const HIDDEN: &str = "(hidden)";
 
 /// The site settings as they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,6 +89,41 @@ impl SiteText {
         }
     }
 
+    /// Completes each address that an export has shortened, from one of `current` that is shown
+    /// the same. So a secret never goes to another host. Returns the tables that have changed.
+    pub(super) fn reveal_addresses(&mut self, current: &Self) -> Result<Vec<Section>, String> {
+        let mut changed = Vec::new();
+        for section in &mut self.sections {
+            let (table, name) = (section.table, section.name().to_owned());
+            let is_hidden = |entry: &&mut Entry| {
+                let mut values = entry.values.iter();
+                !entry.is_variable()
+                    && is_address_key(&entry.key)
+                    && values.any(|value| value.contains(HIDDEN))
+            };
+            let mut has_changed = false;
+            for entry in section.entries.iter_mut().filter(is_hidden) {
+                // A table that was renamed has its secret under the former name.
+                let others = current.sections.iter().filter(|other| other.table == table);
+                let candidates = current.section(table, &name).into_iter().chain(others);
+                let mut known = candidates.filter_map(|other| other.entry(&entry.key));
+                let Some(known) =
+                    known.find(|known| known.without_secrets().values == entry.values)
+                else {
+                    return Err(format!(
+                        "{table}.{} in {}: {HIDDEN} stands for a secret that an export has left \
+                         out; write the whole address",
+                        entry.key, entry.place
+                    ));
+                };
+                entry.values.clone_from(&known.values);
+                has_changed = true;
+            }
+            changed.extend(has_changed.then(|| section.clone()));
+        }
+        Ok(changed)
+    }
+
     pub(super) fn section(&self, table: &str, name: &str) -> Option<&Section> {
         let mut all = self.sections.iter();
         all.find(|one| one.table == table && one.name() == name)
@@ -107,7 +139,7 @@ impl SiteText {
         crc32c::crc32c(self.to_exported().as_bytes()).to_be_bytes()
     }
 
-    /// As TOML, without the values of modules' variables.
+    /// As TOML, without the values of modules' variables and the secrets in addresses.
     pub fn to_exported(&self) -> String {
         self.render(Section::shown)
     }
@@ -197,7 +229,7 @@ impl Section {
     pub(super) fn shown(&self, entry: &Entry) -> String {
         match entry.is_variable() && self.entry("builtin").is_none() {
             true => quoted(HIDDEN),
-            false => entry.value_text(),
+            false => entry.without_secrets().value_text(),
         }
     }
 
@@ -223,6 +255,18 @@ impl Entry {
 
     pub(super) fn is_variable(&self) -> bool {
         self.key.starts_with("var.")
+    }
+
+    fn without_secrets(&self) -> Self {
+        let mut entry = self.clone();
+        for value in entry
+            .values
+            .iter_mut()
+            .filter(|_| is_address_key(&self.key))
+        {
+            *value = without_secrets(value);
+        }
+        entry
     }
 
     fn value_text(&self) -> String {

@@ -55,6 +55,40 @@ pub struct Url {
     pub port: Option<u16>,
 }
 
+/// Stands for a secret in an export or a message.
+pub const HIDDEN: &str = "(hidden)";
+
+/// An address as it may be shown. A login, a query and parameters of the path may hold a secret.
+pub fn without_secrets(address: &str) -> String {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let scheme = address.strip_suffix(rest).unwrap_or_default();
+    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    // A password may itself contain a slash or a question mark.
+    let has_login = authority.contains('@') || path.contains('@') && !has_valid_port(authority);
+    match path
+        .find(['?', '#', ';'])
+        .and_then(|index| path.split_at_checked(index + 1))
+    {
+        _ if has_login => format!("{scheme}{HIDDEN}"),
+        Some((start, secret)) if !secret.is_empty() => {
+            format!("{scheme}{authority}{start}{HIDDEN}")
+        }
+        Some(_) | None => address.to_owned(),
+    }
+}
+
+fn has_valid_port(authority: &str) -> bool {
+    split_port(authority).is_ok_and(|(_, port)| port.is_none_or(|port| port.parse::<u16>().is_ok()))
+}
+
+/// Whether the values of a key, such as `mirror[hq].proxy.url`, are addresses of other systems.
+pub fn is_address_key(key: &str) -> bool {
+    matches!(
+        key.rsplit('.').next(),
+        Some("address" | "bootstrap" | "endpoint" | "url")
+    )
+}
+
 /// Splits one address whose scheme, if it has one, is one of `schemes`. Only HTTP and WebSocket
 /// addresses may have a path, which is ignored.
 ///
@@ -66,12 +100,17 @@ pub fn url(text: &str, schemes: &[&str]) -> Result<Url, String> {
     }
     let mut items = list(text);
     let (Some(one), None) = (items.next(), items.next()) else {
-        return Err(expected("one address, HOST:PORT", text));
+        return Err(expected("one address, HOST:PORT", &without_secrets(text)));
     };
     if placeholder(one).is_some() || one.contains(is_blank) {
-        return Err(expected("HOST:PORT", one));
+        return Err(expected("HOST:PORT", &without_secrets(one)));
     }
-    let invalid = |cause: &str| format!("invalid address `{}`: {cause}", printable(one));
+    let invalid = |cause: &str| {
+        format!(
+            "invalid address `{}`: {cause}",
+            printable(&without_secrets(one))
+        )
+    };
     let (scheme, rest) = match one.split_once("://") {
         Some((scheme, rest)) => (Some(scheme.to_ascii_lowercase()), rest),
         None => (None, one),
@@ -221,7 +260,25 @@ pub fn broker_addresses(text: &str, schemes: &[&str]) -> Result<Vec<Url>, String
 
 #[cfg(test)]
 mod tests {
-    use super::{ADMIN, KAFKA, broker_addresses, listen_address, remote_address};
+    use super::{ADMIN, KAFKA, broker_addresses, listen_address, remote_address, without_secrets};
+
+    #[test]
+    fn an_address_is_shown_without_its_login_and_query() {
+        for (address, shown) in [
+            ("wss://a:1/mqtt", "wss://a:1/mqtt"),
+            (
+                "wss://a/mqtt?user=b@c&token=secret",
+                "wss://a/mqtt?(hidden)",
+            ),
+            ("wss://a/mqtt;token=secret", "wss://a/mqtt;(hidden)"),
+            ("a:1?secret", "a:1?(hidden)"),
+            ("https://user:secret@a/b", "https://(hidden)"),
+            ("wss://user:sec/r?et@a", "wss://(hidden)"),
+        ] {
+            assert_eq!(without_secrets(address), shown);
+            assert_eq!(without_secrets(shown), shown);
+        }
+    }
 
     #[test]
     fn an_address_may_have_a_scheme_and_may_lack_its_port() {

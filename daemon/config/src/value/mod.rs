@@ -13,8 +13,8 @@ use security::acl::USER_PREFIX;
 use security::principal;
 
 pub use address::{
-    ADMIN, KAFKA, MQTT, Protocol, RPC, Url, WEBSOCKET, broker_addresses, listen_address,
-    remote_address, url,
+    ADMIN, HIDDEN, KAFKA, MQTT, Protocol, RPC, Url, WEBSOCKET, broker_addresses, is_address_key,
+    listen_address, remote_address, url, without_secrets,
 };
 pub use health::text::{is_blank, is_terminal_control, printable};
 pub use kafka::kafka_value;
@@ -75,7 +75,10 @@ pub fn expected(what: &str, text: &str) -> String {
     if clean(text).is_empty() {
         return format!("expected {what}, got an empty value");
     }
-    let shown = printable(text);
+    let shown = match text.contains("://") {
+        true => printable(&without_secrets(text)),
+        false => printable(text),
+    };
     match placeholder(text) {
         Some(cause) => format!("expected {what}, got `{shown}`: {cause}"),
         None => format!("expected {what}, got `{shown}`"),
