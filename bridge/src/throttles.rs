@@ -1,8 +1,8 @@
 //! Paces the topics for which the broker reports an exceeded quota.
 //!
-//! The messages of such a topic are [deferred](super::deferred), so that they neither fill the queue
-//! nor stand before other topics. Copies of the first ones wait here, and re-enter the queue one by
-//! one. When the copies run out, the cursor goes back for more.
+//! The messages of such a topic are [deferred](super::deferred), so that they neither fill the
+//! queue nor stand before other topics. Copies of the first ones wait here, and re-enter the queue
+//! one by one. When the copies run out, the cursor goes back for more.
 //!
 //! Invariants        1. the copies from a partition are the first deferred messages of their topic
 //!                      there, without a gap, and are accepted in that order.

@@ -21,6 +21,37 @@ const TARGET_HEADER: &[u8] = b"_mirror";
 /// Header of a transform's dead letter.
 const TRANSFORM_HEADER: &[u8] = b"_transform";
 
+/// Header of a bridge's dead letter: `BRIDGE/PARTITION/OFFSET` of its record, or only `BRIDGE` for
+/// a message of the other broker.
+pub const BRIDGE_HEADER: &[u8] = b"_bridge";
+
+/// The uplink that has written a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LetterWriter {
+    /// The mirror of this name.
+    Mirror(String),
+    /// Any bridge.
+    Bridge,
+}
+
+impl LetterWriter {
+    /// `None` if the letter does not say, as those of a downlink. Only the header before the last
+    /// counts, because a client may have chosen the earlier ones.
+    #[must_use]
+    pub fn of(headers: RecordHeaders<'_>) -> Option<Self> {
+        let headers = Vec::from_iter(headers);
+        let [.., writer, _] = headers.as_slice() else {
+            return None;
+        };
+        let (name, _) = match writer.key {
+            BRIDGE_HEADER => return Some(Self::Bridge),
+            TARGET_HEADER => str::from_utf8(writer.value?).ok()?.split_once('/')?,
+            _ => return None,
+        };
+        Some(Self::Mirror(name.to_owned()))
+    }
+}
+
 /// What the headers of a dead letter say.
 pub(crate) struct Letter<'a> {
     pub(crate) origin: Origin<'a>,

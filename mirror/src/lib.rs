@@ -71,7 +71,7 @@ mod warnings;
 use kafka_lite::{backoff, random};
 
 pub use batching::{Batching, BuildFault, Built, Timestamps};
-pub use dead_letter::{DEAD_LETTER_SUFFIX, ERROR_HEADER};
+pub use dead_letter::{BRIDGE_HEADER, DEAD_LETTER_SUFFIX, ERROR_HEADER, LetterWriter};
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
 pub use link::creation::TopicSettings;
 pub use link_pool::LinkPool;

@@ -150,8 +150,9 @@ impl Forward {
         let count = self.core().status().counts.without_properties;
         (count > 0 && self.config.protocol.is_none()).then(|| {
             format!(
-                "the broker speaks only MQTT 3.1.1, so {count} of the forwarded messages lost their \
-                 properties; enable MQTT 5 there, or accept it with protocol.version = \"3.1.1\""
+                "the broker speaks only MQTT 3.1.1, so {count} of the forwarded messages lost \
+                 their properties; enable MQTT 5 there, or accept that with protocol.version = \
+                 \"3.1.1\""
             )
         })
     }

@@ -11,7 +11,7 @@ use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, Record, RecordHeader};
 use kafka_lite::wall_clock::ClockTag;
 use mirror::limits::TOPIC_BYTES_MAX;
-use mirror::{DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
+use mirror::{BRIDGE_HEADER, DEAD_LETTER_SUFFIX, ERROR_HEADER, SourceKey};
 use mqtt::filter::{is_clean, is_topic_name, matches};
 use mqtt::mapping::CATCH_ALL_TOPIC;
 use mqtt::message::MessageProperties;
@@ -26,9 +26,6 @@ use super::BridgeTask;
 use super::inbound::{has_payload, retained_of};
 use super::reads::{self, Query};
 use crate::limits::MQTT_FORWARD_READ_BYTES;
-
-/// `BRIDGE/PARTITION/OFFSET` of its record, or only `BRIDGE` for a message of the other broker.
-const BRIDGE_HEADER: &[u8] = b"_bridge";
 
 /// The `forward.prefix` with which its key begins.
 const PREFIX_HEADER: &[u8] = b"_prefix";
@@ -70,7 +67,7 @@ impl Details {
         }
     }
 
-    /// A client may have written the letter, so text that MQTT forbids is left out, as for a record.
+    /// A client may have written the letter, so text that MQTT forbids is left out.
     fn into_properties(self) -> MessageProperties {
         let is_valid = |text: &String| is_clean(text) && u16::try_from(text.len()).is_ok();
         let pairs = self.user_properties.into_iter();

@@ -4,8 +4,8 @@ use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use health::forwarding::{DeadLetters, Forwarding, HarmfulTopic, Rejected, Rejecter, Selection};
 use kafka_lite::catalog::{AUDIT_TOPIC, SCHEMAS_TOPIC, is_internal};
-use mirror::DEAD_LETTER_SUFFIX;
 use mirror::downlink::matches;
+use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
 use node::partition::Partition;
 use node::shard::Shard;
 
@@ -28,10 +28,10 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
             facts.selections.push(selection(shard, config));
             add_harmful_topics(shard, config, facts);
         }
-        add_downlink(shard, config, facts);
+        add_downlink(service, shard, config, facts);
     }
     for partition in shard.state().partitions().all() {
-        // The dead letters of transforms and bridges are not named after a topic.
+        // The dead letters of transforms are not named after a topic.
         let source = partition.topic().strip_suffix(DEAD_LETTER_SUFFIX);
         if partition.is_ready() && source.is_some_and(|one| shard.catalog().topic(one).is_some()) {
             add_dead_letters(service, &partition, facts);
@@ -39,7 +39,12 @@ pub(super) fn report(service: &MirrorService, shard: &Shard, facts: &mut Forward
     }
 }
 
-fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
+fn add_downlink(
+    service: &MirrorService,
+    shard: &Shard,
+    config: &MirrorConfig,
+    facts: &mut Forwarding,
+) {
     let Some(topics) = topics_of(config) else {
         return;
     };
@@ -59,10 +64,15 @@ fn add_downlink(shard: &Shard, config: &MirrorConfig, facts: &mut Forwarding) {
         let is_copied =
             |name: &str| topics.centre_of(name).is_some() && catalog.topic(name).is_some();
         if partition.is_ready() && source.is_some_and(is_copied) {
+            let (count, end) = (
+                service.letter_writers.count(&partition, 0, None),
+                partition.high_watermark(),
+            );
             facts.rejected.push(Rejected {
                 by: Rejecter::Downlink(config.name.clone()),
                 topic: partition.topic().to_string(),
-                offsets: partition.first_offset()..partition.high_watermark(),
+                // Only their number and their end are reported.
+                offsets: end - count..end,
             });
         }
     }
@@ -108,7 +118,7 @@ fn selection(shard: &Shard, config: &MirrorConfig) -> Selection {
 }
 
 fn add_dead_letters(service: &MirrorService, partition: &Partition, facts: &mut Forwarding) {
-    let (mut mirrors, mut first) = (Vec::new(), partition.first_offset());
+    let (mut mirrors, mut records) = (Vec::new(), 0);
     let runners = service.runners.borrow();
     for runner in runners
         .iter()
@@ -118,14 +128,21 @@ fn add_dead_letters(service: &MirrorService, partition: &Partition, facts: &mut 
         let Some(retries) = runner.retries.borrow().get(&partition.topic_id()).cloned() else {
             return facts.not_started.push(name);
         };
-        first = first.max(retries.end.get().unwrap_or(0));
-        mirrors.push(name);
+        let (first, writer) = (
+            retries.end.get().unwrap_or(0),
+            LetterWriter::Mirror(name.clone()),
+        );
+        let count = service
+            .letter_writers
+            .count(partition, first, Some(&writer));
+        mirrors.extend((count > 0).then_some(name));
+        records += count.unsigned_abs();
     }
-    if !mirrors.is_empty() && first < partition.high_watermark() {
+    if !mirrors.is_empty() {
         facts.dead_letters.push(DeadLetters {
             mirrors,
             topic: partition.topic().to_string(),
-            records: partition.high_watermark().abs_diff(first),
+            records,
         });
     }
 }

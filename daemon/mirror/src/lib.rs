@@ -18,6 +18,7 @@ mod fleet;
 mod forward;
 mod handover;
 mod held_back;
+mod letter_writers;
 mod lifecycle;
 pub(crate) mod limits;
 mod lookup;
@@ -92,6 +93,7 @@ pub struct MirrorService {
     changed: Notify,
     state: MirrorState,
     lifecycle: lifecycle::Lifecycle,
+    letter_writers: letter_writers::LetterWriters,
     /// What the nodes last reported of their months.
     months: report::Months,
 }
@@ -221,6 +223,7 @@ impl MirrorService {
             if !partition.is_ready() || self.lifecycle.is_still_used(&partition) {
                 continue;
             }
+            self.letter_writers.follow(shard, &partition);
             for runner in &runners {
                 let selection = runner.select(partition.topic());
                 if let Some(priority) = selection.priority() {

@@ -128,3 +128,7 @@ pub(crate) const UNTIMED_WARNING_TIME: Duration = Duration::from_secs(3600);
 /// How often waiting batches check whether the centre's clock is known. Another shard sends the
 /// status record.
 pub(crate) const CENTRE_TIME_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Changes of the writer that are remembered for one dead-letter topic, about 60 bytes each. Later
+/// letters count for every mirror of that topic.
+pub(crate) const LETTER_RUNS_MAX: usize = 4096;

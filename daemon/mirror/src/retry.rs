@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use config::mirror::MirrorConfig;
-use mirror::{DEAD_LETTER_SUFFIX, SourceKey, SourceStart, StateKey};
+use mirror::{DEAD_LETTER_SUFFIX, LetterWriter, SourceKey, SourceStart, StateKey};
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -76,9 +76,10 @@ impl MirrorService {
                 retries.ok_or_else(|| format!("{letters} is not loaded yet; try again"))?;
             let end = partition.high_watermark();
             let before = retries.end.get().unwrap_or(0);
-            let count = end - before.max(partition.first_offset());
             let retry_key = SourceKey::retry_of(topic_id);
             let lost = runner.inspect(|mirror, _| mirror.first_lost(retry_key));
+            let writer = LetterWriter::Mirror(retry.mirror.clone());
+            let count = self.letter_writers.count(&partition, before, Some(&writer));
             let count = lost.map_or(count, |first| end - first);
             if count <= 0 {
                 continue;

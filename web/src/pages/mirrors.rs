@@ -38,7 +38,10 @@ pub fn render(
                         }
                     }
                 }))
-                p.note { "A retry sends them again and leaves them in these topics." }
+                p.note {
+                    "A retry sends a mirror's own again and leaves them in these topics. "
+                    "Those with the header " code { "_bridge" } " belong to an MQTT bridge."
+                 }
             }
         }
     };
