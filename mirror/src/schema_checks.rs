@@ -29,6 +29,14 @@ const CHECK_AGE_MAX: Duration = Duration::from_secs(5);
 /// A read of this size is part of a backlog, so the next read does not wait.
 pub const BACKLOG_READ_BYTES: usize = 32 << 10;
 
+/// The offset after the last record in these batches.
+#[must_use]
+pub fn end_of(pieces: &[impl AsRef<[u8]>]) -> i64 {
+    let mut end = 0;
+    crate::schemas::visit(pieces, |record| end = record.offset + 1);
+    end
+}
+
 /// The checks of one mirror on one shard.
 #[derive(Debug)]
 pub struct Checks {

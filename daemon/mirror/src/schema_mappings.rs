@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mirror::schema_checks::BACKLOG_READ_BYTES;
+use mirror::schema_checks::{BACKLOG_READ_BYTES, end_of};
 use mirror::schemas::{Mapping, Part, Wanted, generation_key, ids_in};
 use mirror::{LaneKey, Mirror, StateRequest};
 use node::losses::RecipientKind;
@@ -43,8 +43,9 @@ pub(super) enum Pacing {
     /// The last read needed no check, or was part of a backlog.
     #[default]
     Immediate,
-    /// The last read needed a check for a few records.
-    Paused,
+    /// The last read needed a check for a few records, those below `end`. Reading them again, as
+    /// after a registration, does not wait.
+    Paused { end: i64 },
     /// A read has waited and then found no slot. Its records are those below `end`.
     Waited { end: i64, committed_by: Duration },
 }
@@ -249,8 +250,10 @@ impl Runner {
             Pacing::Waited { end, committed_by } if offsets.start < end && end <= offsets.end => {
                 return Some((end, committed_by));
             }
-            Pacing::Paused if now < until => {}
-            Pacing::Immediate | Pacing::Paused | Pacing::Waited { .. } => return Some((end, now)),
+            Pacing::Paused { end } if now < until && end <= offsets.start => {}
+            Pacing::Immediate | Pacing::Paused { .. } | Pacing::Waited { .. } => {
+                return Some((end, now));
+            }
         }
         self.input(Mirror::suspend_read);
         while clock.now() < until && !source.is_deposed() {
@@ -276,7 +279,8 @@ impl Runner {
             let bytes = pieces.iter().map(Bytes::len).sum();
             self.registry.checks.borrow_mut().earn(bytes);
             if bytes < BACKLOG_READ_BYTES {
-                source.pacing.set(Pacing::Paused);
+                let end = end_of(pieces);
+                source.pacing.set(Pacing::Paused { end });
             }
         }
         self.check_mappings(&used, committed_by).await;

@@ -65,7 +65,9 @@ pub fn send(
     response.map_err(|error| {
         let reason = match error {
             HttpError::Io(error) => explain(error, &address, &route).to_string(),
-            other => other.to_string(),
+            HttpError::NotHttp(_) | HttpError::Incomplete | HttpError::TooLarge(_) => {
+                error.to_string()
+            }
         };
         format!("schema registry {address}: {}", printable(&reason))
     })
