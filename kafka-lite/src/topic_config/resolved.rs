@@ -46,6 +46,8 @@ impl SchemaValidation {
 pub struct TopicConfig {
     /// `cleanup.policy`.
     pub cleanup_policy: CleanupPolicy,
+    /// `sluice.compact.undelivered`.
+    pub compacts_undelivered: bool,
     /// `compression.type` with its level; `None` is `producer`.
     pub compression: Option<TargetCompression>,
     /// `delete.retention.ms`.
@@ -131,6 +133,7 @@ impl TopicConfig {
         };
         Self {
             validation: Some(validation).filter(|one| *one != SchemaValidation::default()),
+            compacts_undelivered: is_true(&text("sluice.compact.undelivered")),
             cleanup_policy: CleanupPolicy {
                 is_delete: has_policy("delete"),
                 is_compact: has_policy("compact"),

@@ -86,7 +86,7 @@ fn every_topic_config_of_kafka_4_is_known() {
         .map(|definition| definition.name)
         .collect();
     let validation = "confluent.key.schema.validation confluent.value.schema.validation \
-        sluice.value.schema.subject";
+        sluice.value.schema.subject sluice.compact.undelivered";
     let mut expected: Vec<&str> = kafka.split_whitespace().collect();
     expected.extend(validation.split_whitespace());
     expected.sort_unstable();

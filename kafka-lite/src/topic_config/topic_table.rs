@@ -175,6 +175,8 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
     row("segment.ms", ConfigKind::Long, "604800000", at_least(1),
         &[same("log.roll.ms"), hours("log.roll.hours")],
         "Age of a segment at which the next one starts, even if it is not full."),
+    row("sluice.compact.undelivered", ConfigKind::Boolean, "false", ConfigRule::Any, &[],
+        "Whether a cluster compacts records that a mirror has not forwarded yet."),
     row("sluice.value.schema.subject", ConfigKind::String, "", ConfigRule::Any, &[],
         "A subject whose latest JSON schema a client's values must follow."),
     row("unclean.leader.election.enable", ConfigKind::Boolean, "false",

@@ -17,8 +17,8 @@ pub(crate) fn hold_from(shard: &Shard, partition: &Partition) -> Option<i64> {
         .compaction_end(|| has_space(shard, partition))
 }
 
-/// [`hold_from`], unless a node is short of space and the readers prefer a loss to refused appends.
-/// Their backlog is then compacted as on a single node, because nothing else shrinks such a log.
+/// [`hold_from`], unless a backlog is compacted as on a single node. That happens if the topic asks
+/// for it, or if a node is short of space and the readers prefer a loss to refused appends.
 pub(crate) fn compaction_end(shard: &Shard, partition: &Partition) -> Option<i64> {
     let is_short = || {
         let state = shard.state();
@@ -26,12 +26,20 @@ pub(crate) fn compaction_end(shard: &Shard, partition: &Partition) -> Option<i64
         budget.has_at_most_left(COMPACTION_SHORT_SPACE_PARTS)
             || shard.clock().now() < state.room_orders().peer_short_until.get()
     };
-    let is_large = |held| partition.log().bytes_from(held) >= COMPACTED_BACKLOG_BYTES_MIN;
-    let gives_way = partition.config().cleanup_policy.is_compact
+    let config = partition.config();
+    let has_backlog = |bytes_min: u64| {
+        local_hold_from(shard, partition)
+            .is_some_and(|held| partition.log().bytes_from(held) >= bytes_min)
+    };
+    let is_requested = || config.compacts_undelivered && has_backlog(config.segment_bytes.into());
+    let frees_space = || {
+        is_short()
+            && has_backlog(COMPACTED_BACKLOG_BYTES_MIN)
+            && when_full(shard, partition) != storage::room::Unmirrored::Stays
+    };
+    let gives_way = config.cleanup_policy.is_compact
         && partition.is_ready()
-        && is_short()
-        && local_hold_from(shard, partition).is_some_and(is_large)
-        && when_full(shard, partition) != storage::room::Unmirrored::Stays;
+        && (is_requested() || frees_space());
     hold_from(shard, partition).filter(|_| !gives_way)
 }
 
