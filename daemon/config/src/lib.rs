@@ -33,6 +33,7 @@ pub mod profile;
 pub mod proxy;
 pub mod registry;
 pub mod route;
+mod secret_mount;
 pub mod security;
 mod shared;
 pub mod site;

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::secret_mount;
 use super::value::{format_size, is_blank};
 
 /// What stands in for bytes that are not valid in the file's encoding.
@@ -64,7 +65,12 @@ pub fn open(path: &Path) -> Result<File, String> {
             "{error}; a relative path starts at the working directory, {}",
             directory.display()
         ),
-        _ => error.to_string(),
+        _ => match secret_mount::remedy(path) {
+            Some(remedy) if error.kind() == ErrorKind::PermissionDenied => {
+                format!("{error}; {remedy}")
+            }
+            _ => error.to_string(),
+        },
     })
 }
 
@@ -75,9 +81,10 @@ pub fn open(path: &Path) -> Result<File, String> {
 pub fn open_secret(path: &Path) -> Result<File, String> {
     let file = open(path)?;
     if file.metadata().map_err(|error| error.to_string())?.mode() & 0o007 != 0 {
-        let path = path.display();
+        let remedy = secret_mount::remedy(path)
+            .unwrap_or_else(|| format!("run chmod o= {}", path.display()));
         return Err(format!(
-            "insecure permissions: all users of this machine can access it; run chmod o= {path}"
+            "insecure permissions: all users of this machine can access it; {remedy}"
         ));
     }
     Ok(file)
