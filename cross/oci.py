@@ -37,7 +37,7 @@ def archive(files: dict[str, bytes], mtime: int, empty_directories: tuple[str, .
             entry.mtime = mtime
             if name in files:
                 entry.size = len(files[name])
-                entry.mode = 0o755 if name.startswith("usr/bin/") else 0o644
+                entry.mode = 0o755 if files[name].startswith(b"\x7fELF") else 0o644
                 tar.addfile(entry, io.BytesIO(files[name]))
             else:
                 entry.type = tarfile.DIRTYPE
@@ -47,10 +47,10 @@ def archive(files: dict[str, bytes], mtime: int, empty_directories: tuple[str, .
     return buffer.getvalue()
 
 
-def root_file_system(stage: Path, mtime: int) -> bytes:
+def root_files(stage: Path) -> dict[str, bytes]:
     authorities = [path.read_bytes().strip() + b"\n" for path in sorted(AUTHORITIES.iterdir())]
     notices = "share/doc/sluice/third-party-licenses.gz"
-    files = {
+    return {
         "usr/bin/sluice": (stage / "bin/sluice").read_bytes(),
         "usr/share/doc/sluice/LICENSE": (ROOT / "LICENSE").read_bytes(),
         f"usr/{notices}": (stage / notices).read_bytes(),
@@ -59,18 +59,22 @@ def root_file_system(stage: Path, mtime: int) -> bytes:
         "etc/group": f"sluice:x:{USER_ID}:\n".encode(),
         "etc/ssl/certs/ca-certificates.crt": b"".join(authorities),
     }
-    return archive(files, mtime, (DATA_DIRECTORY, "etc/sluice/conf.d", "tmp"))
 
 
-def image(stage: Path, architecture: str, version: str, mtime: int) -> bytes:
+def add_blob(files: dict[str, bytes], kind: str, content: bytes) -> dict[str, Any]:
+    """Adds a blob to the files of an archive, and returns its descriptor."""
+    digest = hashlib.sha256(content).hexdigest()
+    files[f"blobs/sha256/{digest}"] = content
+    return {"mediaType": MEDIA_TYPE + kind, "digest": f"sha256:{digest}", "size": len(content)}
+
+
+def blob_path(descriptor: dict[str, Any]) -> str:
+    return "blobs/" + str(descriptor["digest"]).replace(":", "/")
+
+
+def image(root: dict[str, bytes], architecture: str, version: str, mtime: int) -> bytes:
     files = {"oci-layout": b'{"imageLayoutVersion":"1.0.0"}'}
-
-    def add_blob(kind: str, content: bytes) -> dict[str, Any]:
-        digest = hashlib.sha256(content).hexdigest()
-        files[f"blobs/sha256/{digest}"] = content
-        return {"mediaType": MEDIA_TYPE + kind, "digest": f"sha256:{digest}", "size": len(content)}
-
-    layer = root_file_system(stage, mtime)
+    layer = archive(root, mtime, (DATA_DIRECTORY, "etc/sluice/conf.d", "tmp"))
     platform = {"architecture": architecture, "os": "linux"}
     config = {
         **platform,
@@ -91,14 +95,16 @@ def image(stage: Path, architecture: str, version: str, mtime: int) -> bytes:
         },
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
     }
+    config_blob = add_blob(files, "config.v1+json", json.dumps(config).encode())
+    layer_blob = add_blob(files, "layer.v1.tar+gzip", gzip.compress(layer, mtime=0))
     manifest = {
         "schemaVersion": 2,
         "mediaType": MEDIA_TYPE + "manifest.v1+json",
-        "config": add_blob("config.v1+json", json.dumps(config).encode()),
-        "layers": [add_blob("layer.v1.tar+gzip", gzip.compress(layer, mtime=0))],
+        "config": config_blob,
+        "layers": [layer_blob],
     }
     name = f"localhost/sluice:{version}"
-    descriptor = add_blob("manifest.v1+json", json.dumps(manifest).encode()) | {
+    descriptor = add_blob(files, "manifest.v1+json", json.dumps(manifest).encode()) | {
         "platform": platform,
         # Podman reads the first annotation and containerd the second.
         "annotations": {
@@ -107,6 +113,9 @@ def image(stage: Path, architecture: str, version: str, mtime: int) -> bytes:
         },
     }
     files["index.json"] = json.dumps({"schemaVersion": 2, "manifests": [descriptor]}).encode()
+    # Docker's classic image store reads only this file.
+    entry = {"Config": blob_path(config_blob), "Layers": [blob_path(layer_blob)], "RepoTags": [name]}
+    files["manifest.json"] = json.dumps([entry]).encode()
     return archive(files, mtime)
 
 
@@ -118,7 +127,7 @@ def main() -> None:
     parser.add_argument("output", type=Path)
     arguments = parser.parse_args()
     mtime = int(os.environ["SOURCE_DATE_EPOCH"])
-    content = image(arguments.stage, arguments.architecture, arguments.version, mtime)
+    content = image(root_files(arguments.stage), arguments.architecture, arguments.version, mtime)
     arguments.output.write_bytes(content)
 
 

@@ -41,8 +41,32 @@ jobs:
           path: target/dist/${{ matrix.target }}
           if-no-files-found: error
 
-  draft:
+  example:
     needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: x86-64
+          path: dist
+      - name: A reading of the compose example reaches the centre
+        working-directory: examples/compose
+        run: |
+          docker load --input ../../dist/*.oci.tar
+          docker compose up --detach
+          for _ in $(seq 60); do
+            sleep 2
+            docker compose exec -T centre sluice consume plant-7.mqtt -e | grep boiler && exit
+          done
+          docker compose logs
+          exit 1
+
+  draft:
+    needs: example
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
