@@ -25,6 +25,9 @@ CARGO_BUILD_FLAGS += "--package sluice"
 # The cargo class exports RUSTFLAGS, which replaces the flags in .cargo/config.toml.
 RUSTFLAGS:append:aarch64 = " -C target-feature=+crc"
 
+# ring, zstd and lz4 compile C files below CARGO_HOME, which the default flags do not remap.
+CFLAGS += "-ffile-prefix-map=${CARGO_HOME}=${TARGET_DBGSRC_DIR}/cargo_home"
+
 # Packaging splits off the debug symbols itself and rejects a stripped binary.
 export CARGO_PROFILE_RELEASE_STRIP = "false"
 
