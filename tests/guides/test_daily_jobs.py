@@ -135,3 +135,9 @@ def test_missing_data_is_traced_and_sent_again(site, centre):
     step("Send it again")
     arrives(centre, "21.5")
     assert "No losses" in step("Is it lost?")
+
+
+def test_current_values_get_a_topic_of_their_own(site, centre):
+    site.follow("current-values")
+    arrives(centre, "21.5", topic="plant-7.now")
+    arrives(centre, "21.5")
