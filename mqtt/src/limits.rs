@@ -4,6 +4,10 @@
 /// reads ahead, so a client reserves no memory before its login. More: the connection closes.
 pub const CONNECT_BYTES_MAX: usize = 16 * 1024;
 
+/// Bytes of an oversized QoS 0 message that is read and discarded, so that the messages after it
+/// arrive. A larger one closes the connection at once: its client does not repeat it.
+pub const SKIPPED_QOS_0_BYTES_MAX: usize = 64 << 20;
+
 /// Bytes of all properties of one message. Unlike a large payload they are copied for each
 /// subscriber. More: the message is refused.
 pub const PROPERTY_BYTES_MAX: usize = 256 * 1024;
@@ -44,6 +48,12 @@ pub const SESSION_BYTES_MAX: usize = 6 * 1024 * 1024;
 
 /// Memory in bytes of a session's lists above which moved cursors are stored without the rest.
 pub const SESSION_REWRITTEN_BYTES_MAX: usize = 1024;
+
+/// Subscriptions of a session above which a change of a few is stored without the rest.
+pub const SESSION_REWRITTEN_SUBSCRIPTIONS_MAX: usize = 64;
+
+/// Subscriptions that are added or removed in that way before the session is stored whole again.
+pub const SESSION_EDITED_SUBSCRIPTIONS_MAX: usize = 32;
 
 /// Start offsets that one client keeps for subscriptions made while its cursors lag, 40 bytes each.
 /// Beyond it a new subscription also gets some older messages.

@@ -230,7 +230,7 @@ pub const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the home node to send its status; below the admin API's own timeout.
 pub const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Wills that one shard publishes or deletes at once, up to 16 KiB each. The others wait their turn.
+/// Wills that one shard publishes or deletes at once, up to 16 KiB each. The others wait.
 pub(crate) const MQTT_WILLS_AT_ONCE: usize = 512;
 
 /// Searches of one shard for wills whose append had an unknown outcome; each holds a read.

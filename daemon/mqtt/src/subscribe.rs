@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::filter::is_shared;
+use mqtt::limits::SESSION_REWRITTEN_SUBSCRIPTIONS_MAX;
 use mqtt::message::Qos;
 use mqtt::packet::{FilterRequest, RetainHandling, Subscribe, Unsubscribe};
 use mqtt::reason::ReasonCode;
@@ -78,7 +79,7 @@ pub(super) async fn subscribe(
     }
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
     // Most clients repeat their subscriptions at each connect, and those are stored already.
-    if request.is_changed && !open::save_now(shard, connection).await {
+    if request.is_changed && !save(shard, connection).await {
         let reason = home::failure_reason(shard, ReasonCode::QuotaExceeded);
         return connection.end(shard, reason);
     }
@@ -90,6 +91,17 @@ pub(super) async fn subscribe(
     member::start(shard, connection, &deliveries);
     owed::start(shard, connection, &deliveries);
     sys::start(shard, connection, &deliveries, &request.retained_filters);
+}
+
+/// Stores changed subscriptions. Of a large session that is only the change, and the whole session
+/// follows a second later.
+async fn save(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    let deliveries = connection.deliveries(shard);
+    let is_saved = open::save_now(shard, connection).await;
+    if deliveries.counts().0 > SESSION_REWRITTEN_SUBSCRIPTIONS_MAX {
+        deliver::schedule_save(shard, &deliveries);
+    }
+    is_saved
 }
 
 /// A SUBSCRIBE whose filters are being taken.
@@ -209,7 +221,7 @@ pub(super) async fn unsubscribe(
         });
         member::unsubscribe(shard, &deliveries, filter).await;
     }
-    if !open::save_now(shard, connection).await {
+    if !save(shard, connection).await {
         return connection.end(shard, ReasonCode::QuotaExceeded);
     }
     connection

@@ -7,6 +7,7 @@
 
 use super::{Connection, Output, State};
 use crate::framing::{FramingError, header_bytes, poll_frame};
+use crate::limits::SKIPPED_QOS_0_BYTES_MAX;
 use crate::message::Qos;
 use crate::packet::Version;
 use crate::reason::ReasonCode;
@@ -40,7 +41,7 @@ impl Skipped {
     /// `None` for any other packet. `front` holds at least the fixed header.
     fn new(front: &[u8], total_bytes: usize, fault: FramingError) -> Option<Self> {
         let qos = match front.first()? & 0xf6 {
-            0x30 => Qos::AtMostOnce,
+            0x30 if total_bytes <= SKIPPED_QOS_0_BYTES_MAX => Qos::AtMostOnce,
             0x32 => Qos::AtLeastOnce,
             0x34 => Qos::ExactlyOnce,
             _ => return None,

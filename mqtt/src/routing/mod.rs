@@ -124,7 +124,7 @@ fn subscription_bytes(filter: &str) -> usize {
 }
 
 impl Router {
-    /// Adds a subscriber. One that is not online is never notified, and catches up after the others.
+    /// Adds a subscriber. One that is not online is never notified, and catches up last.
     pub fn add(&mut self, is_online: bool) -> SubscriberId {
         self.last_id += 1;
         let subscriber = Subscriber {

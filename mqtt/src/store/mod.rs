@@ -16,6 +16,7 @@
 //!
 //! Source: MQTT 5.0 §4.1, §4.3.3.
 
+mod edits;
 mod intents;
 mod progress;
 mod registry;
@@ -26,6 +27,7 @@ mod wills;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use self::edits::Edit;
 pub use self::intents::Intents;
 pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
@@ -89,6 +91,8 @@ struct Client {
     has_window: bool,
     /// The partitions whose cursors have moved since the session record. See [`progress`].
     moved: BTreeSet<PartitionName>,
+    /// The changes of its subscriptions since the session record. See [`edits`].
+    edits: Vec<Edit>,
     /// The commit of its last session record has failed.
     is_unstored: bool,
     /// The end of its connection was set at the load, and the log does not have it.
@@ -177,7 +181,10 @@ impl SessionStore {
             }
             SessionKey::Window(name) => {
                 let window = value.map(SendWindow::decode).transpose()?;
-                self.update(name, |client| client.load_window(window));
+                self.update(name, |client| {
+                    client.load_window(window);
+                    client.load_edits(value.unwrap_or_default());
+                });
             }
             SessionKey::Intent(name, packet_id) => {
                 let intent = value.map(Intent::decode).transpose()?;
@@ -299,7 +306,7 @@ impl SessionStore {
     /// Stores only the send window of a session, which is small however many subscriptions it has.
     pub fn save_window(&mut self, client_id: &str, window: SendWindow) -> Change {
         let value = self.update(client_id, |client| {
-            let value = client.with_moved_cursors(window.clone()).encode();
+            let value = client.encode_with_edits(&client.with_moved_cursors(window.clone()));
             client.set_window(Some(window));
             value
         });
@@ -394,6 +401,7 @@ impl Client {
     fn set_session(&mut self, session: Option<Session>) {
         (self.session, self.is_unstored) = (session, false);
         self.moved.clear();
+        self.edits = Vec::new();
     }
 
     fn shared_window_count(&self) -> usize {

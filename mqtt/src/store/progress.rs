@@ -36,14 +36,18 @@ impl SessionStore {
 }
 
 impl Client {
-    /// Takes the cursors of `next` if a window record can hold all its changes; otherwise false.
+    /// Takes `next`, except for its window, if a window record can hold all its changes.
     pub(super) fn take_progress(&mut self, next: &Session) -> bool {
-        let Some(stored) = self.session.as_mut().filter(|_| !self.is_unstored) else {
+        let is_taken = !self.is_unstored
+            && next.list_bytes() > SESSION_REWRITTEN_BYTES_MAX
+            && self
+                .session
+                .as_ref()
+                .is_some_and(|stored| has_only_advanced(stored, next))
+            && self.take_subscriptions(next);
+        let Some(stored) = self.session.as_mut().filter(|_| is_taken) else {
             return false;
         };
-        if next.list_bytes() <= SESSION_REWRITTEN_BYTES_MAX || !has_only_advanced(stored, next) {
-            return false;
-        }
         let pairs = stored.cursors.iter().zip(&next.cursors);
         let moved = pairs.filter(|(old, new)| old != new);
         self.moved.extend(moved.map(|(_, new)| new.name));
@@ -94,24 +98,23 @@ fn by_partition(cursors: &[Cursor]) -> BTreeMap<PartitionName, i64> {
     pairs.collect_by_insert()
 }
 
-/// Whether `next` differs from `stored` only in its window and in cursors that are higher.
+/// Whether `next` differs from `stored` only in higher cursors, its window and its subscriptions.
 fn has_only_advanced(stored: &Session, next: &Session) -> bool {
     let Session {
         expiry_seconds,
         ended_at_ms,
-        subscriptions,
+        subscriptions: _,
         cursors,
         in_flight: _,
-        retained,
+        retained: _,
         catalog_version,
-        begins,
+        begins: _,
         exact: _,
         user,
     } = stored;
     let mut pairs = cursors.iter().zip(&next.cursors);
     (*expiry_seconds, *ended_at_ms) == (next.expiry_seconds, next.ended_at_ms)
         && (*catalog_version, user) == (next.catalog_version, &next.user)
-        && (subscriptions, retained, begins) == (&next.subscriptions, &next.retained, &next.begins)
         && cursors.len() == next.cursors.len()
         && pairs.all(|(old, new)| old.name == new.name && old.offset <= new.offset)
 }

@@ -423,6 +423,43 @@ fn moved_cursors_of_a_large_session_are_small_records_and_survive_compaction() {
 }
 
 #[test]
+fn changes_of_single_subscriptions_write_little_and_survive_a_crash() {
+    for seed in test_seeds::shifted(0..5) {
+        let (mut random, mut broker) = (Random(seed), Broker::default());
+        let (mut unused, mut session_count) = (subscriptions(400), 0);
+        let mut session = Session {
+            expiry_seconds: 60,
+            ended_at_ms: Some(0),
+            subscriptions: unused.split_off(200),
+            ..Session::default()
+        };
+        for _ in 0..200 {
+            let (list, index) = (&mut session.subscriptions, random.below(100));
+            match random.below(3) {
+                0 => list.extend(unused.pop()),
+                1 => drop(list.remove(index)),
+                _ => list[index].no_local ^= true,
+            }
+            session.retained = vec![(list[index].filter.clone(), String::new())];
+            let change = broker.store.save(CLIENT, session.clone());
+            session_count += change.saved_sessions().len();
+            broker.append(|_| change);
+            if random.one_in(2) {
+                broker.append(|store| store.save_window(CLIENT, Outbound::default().window()));
+            }
+            if random.one_in(5) {
+                broker.commit();
+                broker.crash(&mut random, 0);
+                assert_eq!(broker.store.session(CLIENT), Some(&session), "seed {seed}");
+            }
+        }
+        assert_eq!(session_count, 7, "seed {seed}");
+        let whole = broker.store.save(CLIENT, session);
+        assert_eq!(whole.saved_sessions(), [CLIENT]);
+    }
+}
+
+#[test]
 fn an_identifier_whose_message_has_left_the_log_is_released() {
     let mut earlier = Outbound::new(4, []);
     let (_, id, _) = earlier.handle_send(partition(0), 7, Qos::ExactlyOnce);

@@ -1,0 +1,98 @@
+//! Stores a small change of a large session's subscriptions without the others.
+//!
+//! Otherwise a client that subscribes to its topics one by one would write the square of their
+//! number. Each window record ends with all edits since the session record. The next save without
+//! an edit writes the session whole, which is the form that release 0.3.0 reads.
+//!
+//! Layout: `docs/formats/mqtt-sessions.md`.
+
+use serde::{Deserialize, Serialize};
+
+use super::Client;
+use crate::limits::{SESSION_EDITED_SUBSCRIPTIONS_MAX, SESSION_REWRITTEN_SUBSCRIPTIONS_MAX};
+use crate::session::{Begin, SendWindow, Session, Subscription, decode, encode};
+
+/// A range of the list of subscriptions that is replaced.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Edit {
+    /// The length of the list that it applies to.
+    length: usize,
+    start: usize,
+    removed_count: usize,
+    inserted: Vec<Subscription>,
+}
+
+impl Edit {
+    /// The smallest edit that turns `old` into `new`.
+    fn between(old: &[Subscription], new: &[Subscription]) -> Self {
+        let is_equal = |(old, new): &(&Subscription, &Subscription)| old == new;
+        let start = old.iter().zip(new).take_while(is_equal).count();
+        let (old_rest, new_rest) = (old.split_at(start).1, new.split_at(start).1);
+        let from_end = old_rest.iter().rev().zip(new_rest.iter().rev());
+        let kept_count = from_end.take_while(is_equal).count();
+        Self {
+            length: old.len(),
+            start,
+            removed_count: old_rest.len() - kept_count,
+            inserted: new_rest.split_at(new_rest.len() - kept_count).0.to_vec(),
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.removed_count.max(self.inserted.len())
+    }
+
+    /// Does nothing to another list, as after the loss of the session record.
+    fn apply(&self, list: &mut Vec<Subscription>) {
+        let end = self.start.saturating_add(self.removed_count);
+        if list.len() == self.length && end <= list.len() {
+            list.splice(self.start..end, self.inserted.iter().cloned());
+        }
+    }
+}
+
+impl Client {
+    /// Takes the subscriptions of `next` if a window record can hold their change; otherwise false.
+    pub(super) fn take_subscriptions(&mut self, next: &Session) -> bool {
+        let Some(stored) = &mut self.session else {
+            return false;
+        };
+        let edit = Edit::between(&stored.subscriptions, &next.subscriptions);
+        if edit.count() == 0 {
+            return self.edits.is_empty()
+                && (&stored.retained, &stored.begins) == (&next.retained, &next.begins);
+        }
+        let edited_count: usize = self.edits.iter().chain([&edit]).map(Edit::count).sum();
+        if next.subscriptions.len() <= SESSION_REWRITTEN_SUBSCRIPTIONS_MAX
+            || edited_count > SESSION_EDITED_SUBSCRIPTIONS_MAX
+        {
+            return false;
+        }
+        edit.apply(&mut stored.subscriptions);
+        stored.retained.clone_from(&next.retained);
+        stored.begins.clone_from(&next.begins);
+        self.edits.push(edit);
+        true
+    }
+
+    /// The value of a window record.
+    pub(super) fn encode_with_edits(&self, window: &SendWindow) -> Vec<u8> {
+        match self.session.as_ref().filter(|_| !self.edits.is_empty()) {
+            Some(session) => encode(&(window, &self.edits, &session.retained, &session.begins)),
+            None => window.encode(),
+        }
+    }
+
+    /// Applies the edits of a window record that no earlier one had.
+    pub(super) fn load_edits(&mut self, value: &[u8]) {
+        type Value = (SendWindow, Vec<Edit>, Vec<(String, String)>, Vec<Begin>);
+        if let Some(session) = &mut self.session
+            && let Ok((_, edits, retained, begins)) = decode::<Value>(value)
+        {
+            for edit in edits.iter().skip(self.edits.len()) {
+                edit.apply(&mut session.subscriptions);
+            }
+            (session.retained, session.begins, self.edits) = (retained, begins, edits);
+        }
+    }
+}
