@@ -17,10 +17,11 @@ pub struct MirrorSummary {
     pub name: String,
     /// The state of its worst link.
     pub link: Option<String>,
-    /// The records that the centre does not have yet.
-    pub lag_records: u64,
-    /// The records that it has forwarded since the start.
-    pub records: u64,
+    /// The records that the centre does not have yet; `None` if only nodes that are down have the
+    /// mirror.
+    pub lag_records: Option<u64>,
+    /// The records that it has forwarded since the start; `None` likewise.
+    pub records: Option<u64>,
 }
 
 /// The response to `pause` and `resume`.

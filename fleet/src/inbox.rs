@@ -84,6 +84,12 @@ impl Inbox {
             .max(self.interval)
     }
 
+    /// Whether there is neither an order nor a result to publish, so that no poll is needed.
+    pub fn is_empty(&self) -> bool {
+        let mut slots = [&self.settings, &self.request].into_iter();
+        slots.all(|state| state.order.is_none() && state.unsent.is_none())
+    }
+
     /// The number of records that were rejected for this reason.
     pub fn rejected(&self, reason: Rejection) -> u64 {
         self.rejected.get(&reason).copied().unwrap_or(0)

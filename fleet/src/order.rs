@@ -172,8 +172,12 @@ impl Order {
 
     /// The value of its record.
     pub fn sign(&self, key: &SigningKey) -> Vec<u8> {
-        let payload = serde_json::to_vec(self).unwrap_or_default();
-        [vec![FORMAT], key.sign(&payload), payload].concat()
+        Self::sign_payload(&serde_json::to_vec(self).unwrap_or_default(), key)
+    }
+
+    /// The value of a record with any payload, so that a fuzzer gets past the signature.
+    pub fn sign_payload(payload: &[u8], key: &SigningKey) -> Vec<u8> {
+        [[FORMAT].as_slice(), key.sign(payload).as_slice(), payload].concat()
     }
 
     /// Reads the value of a record in the topic of `site`, and returns the order with its signer.

@@ -22,6 +22,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         None => findings.extend(shared.into_iter().map(on_host)),
     }
     findings.extend(forwarding::examine(facts).into_iter().map(on_host));
+    findings.extend(facts.process.orders.clone().map(on_host));
     findings.extend(facts.watch.examine(facts).into_iter().map(on_host));
     findings
 }

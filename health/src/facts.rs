@@ -55,6 +55,8 @@ pub struct Process {
     pub settings: Vec<(String, String)>,
     /// Why the site settings in force are not the intended ones, with advice.
     pub settings_problem: Option<(&'static str, &'static str)>,
+    /// How the node takes orders from the centre, if it does.
+    pub orders: Option<crate::Finding>,
     /// The keys of the listeners whose address the machine lacks.
     pub absent_listeners: Vec<String>,
     /// `storage.discard`

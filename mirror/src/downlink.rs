@@ -43,7 +43,7 @@ mod status;
 mod waking;
 
 use inlet::Inlet;
-pub use options::{DownlinkOptions, DownlinkTopics, Start, TopicPatterns, matches};
+pub use options::{DownlinkOptions, DownlinkTopics, ORDER_TOPIC, Start, TopicPatterns, matches};
 pub use returned::{Returned, fingerprints};
 pub use status::{DownlinkCounters, DownlinkStatus, InletStatus};
 

@@ -52,8 +52,10 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "daemon-config",
         &[
+            "admin-api",
             "bridge",
             "daemon-runtime",
+            "fleet",
             "health",
             "kafka-lite",
             "mirror",
@@ -69,6 +71,7 @@ const ARROWS: [(&str, &[&str]); 39] = [
         &[
             "daemon-config",
             "daemon-runtime",
+            "fleet",
             "kafka-lite",
             "mirror",
             "schema",
@@ -88,10 +91,12 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "daemon-cli",
         &[
+            "admin-api",
             "daemon-client",
             "daemon-config",
             "daemon-outbound",
             "daemon-runtime",
+            "fleet",
             "health",
             "kafka-lite",
             "mirror",
@@ -107,9 +112,11 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "daemon-node",
         &[
+            "admin-api",
             "cluster",
             "daemon-config",
             "daemon-runtime",
+            "fleet",
             "health",
             "kafka-lite",
             "replication",
@@ -163,6 +170,7 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "daemon-bridge",
         &[
+            "admin-api",
             "bridge",
             "daemon-config",
             "daemon-mqtt",
@@ -255,6 +263,7 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "daemon-admin",
         &[
+            "admin-api",
             "cluster",
             "daemon-access",
             "daemon-bridge",
@@ -264,10 +273,12 @@ const ARROWS: [(&str, &[&str]); 39] = [
             "daemon-mirror",
             "daemon-mqtt",
             "daemon-node",
+            "daemon-outbound",
             "daemon-runtime",
             "daemon-schema",
             "daemon-tier",
             "daemon-transform",
+            "fleet",
             "health",
             "kafka-coordinator",
             "kafka-lite",

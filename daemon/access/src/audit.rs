@@ -1,7 +1,7 @@
 //! Takes the audit events of all threads and stores them in the audit topic, from shard 0.
 //!
-//! Invariants        1. there is an audit trail only if some listener authenticates, here or on a
-//!                      node that relays clients to this one.
+//! Invariants        1. there is an audit trail only if the node takes orders, or if some listener
+//!                      authenticates, here or on a node that relays clients to this one.
 //!                   2. a record leaves memory when it is committed. A batch whose outcome is
 //!                      unknown is sent again, so a record may be stored twice.
 
@@ -55,7 +55,7 @@ pub fn record_omitted(shard: &Rc<Shard>, kind: Kind, count: usize) {
 }
 
 fn update(shard: &Rc<Shard>, change: impl FnOnce(&mut AuditLog)) {
-    if !shard.config().has_authentication() && !HAS_RELAYED_LOGINS.load(Ordering::Relaxed) {
+    if !shard.config().has_audit_trail() && !HAS_RELAYED_LOGINS.load(Ordering::Relaxed) {
         return;
     }
     with_log(shard, change);

@@ -112,12 +112,13 @@ impl Service for AccessService {
     fn start(&self, shard: &Rc<Shard>) {
         self.shard.get_or_init(|| Rc::downgrade(shard));
         // As the MQTT home, a node serves the logins of other nodes' listeners.
-        if shard.config().listeners.is_empty() && !shard.is_clustered() {
+        let config = shard.config();
+        if config.listeners.is_empty() && !config.has_audit_trail() && !shard.is_clustered() {
             return;
         }
         limits::register();
         self.hashers.start(shard);
-        if shard.id() == 0 && (shard.config().has_authentication() || shard.is_clustered()) {
+        if shard.id() == 0 && (config.has_audit_trail() || shard.is_clustered()) {
             task::spawn(audit::write_records(Rc::clone(shard)));
         }
     }

@@ -9,6 +9,7 @@
 //!                   3. with authentication, a change is authorized by the rules that a majority
 //!                      has confirmed, and fails if they change before its body has arrived.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
@@ -22,6 +23,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use fleet::Order;
 use futures_util::{StreamExt, stream};
 use node::controller;
 use node::shard::Shard;
@@ -240,6 +242,28 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
 }
 
 impl Caller {
+    /// The signer of an order. No ACL applies, because orders can call only a fixed list of routes.
+    pub(super) fn of_order(control: &Arc<Control>, signer: &str, order: &Order) -> Self {
+        let (listener, nowhere) = (Listener::keyed("fleet"), SocketAddr::from(([0_u8; 4], 0)));
+        Self {
+            client: Client::logged_in(listener, nowhere, signer),
+            access: Access::Everything,
+            control: Arc::clone(control),
+            request: format!("{} {}", order.method, order.path),
+            detail: Arc::default(),
+        }
+    }
+
+    /// Adds an order to the audit trail, also one that only reads.
+    pub(super) fn report_order(&self, order: &Order, status: u16) {
+        let changes = self.detail.get().map(|detail| format!(", {detail}"));
+        let detail = format!("order {}{}", order.serial, changes.unwrap_or_default());
+        self.report(move |shard, client, request| {
+            let (resource, result) = (Resource::CLUSTER.to_string(), status.to_string());
+            client.report_change(shard, request, [&resource, &detail, &result]);
+        });
+    }
+
     /// Its rights, for a list that leaves out what it may not see.
     pub(super) const fn access(&self) -> &Access {
         &self.access

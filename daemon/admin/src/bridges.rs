@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use admin_api::bridges::Resent;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
@@ -86,7 +87,7 @@ async fn submit(admin: &Admin, request: Resend) -> Response {
         .await
     {
         Err(no_answer) => return failed(&no_answer),
-        Ok(Ok(queued)) => return axum_json(&json!({ "name": name, "partitions": queued })),
+        Ok(Ok(partitions)) => return axum_json(&json!(Resent { name, partitions })),
         Ok(Err(ResendError::NotFound(reason))) => (StatusCode::NOT_FOUND, reason),
         Ok(Err(ResendError::Unavailable(reason))) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };

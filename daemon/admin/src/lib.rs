@@ -21,6 +21,7 @@ mod mirrors;
 mod moves;
 mod mqtt;
 mod mqtt_topics;
+mod orders;
 mod page;
 pub mod process_info;
 mod readers;
@@ -56,6 +57,7 @@ use tracing::{error, warn};
 
 use self::listener::{AdminListener, Peer};
 pub use self::mqtt::serve_mqtt_status;
+pub use self::orders::{OrderStatus, take_orders};
 
 /// What the admin routes work with.
 pub struct Admin {
@@ -71,6 +73,8 @@ pub struct Admin {
     pub bridges: Arc<Bridges>,
     /// The state of the files of each listener and uplink.
     pub files: Mutex<Vec<Arc<Mutex<Files>>>>,
+    /// How the node takes orders from the centre.
+    pub orders: OrderStatus,
     /// Finds an error for which the next start would refuse the configuration. It blocks.
     pub check_next_start: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// Runs the probes of `sluice doctor`, given `/config`, `/mirrors` and the verdict. It blocks.
@@ -101,6 +105,7 @@ impl Admin {
         for bridge in self.bridges.all() {
             bridge.collect(&mut process, &lags);
         }
+        self.orders.collect(&mut process);
         node::limit_events::collect(&mut process);
         process.number(&DISCARD, &[], u64::from(self.discards_records));
         process_info::collect(&mut process, false);
@@ -126,7 +131,34 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
     let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
     let served = Some((listener, Arc::clone(&admin.control)));
     let listener = AdminListener::new(tokio::net::TcpListener::from_std(socket)?, served);
-    let routes = Router::new()
+    let routes = api_routes()
+        // A layer covers only the routes above it.
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&guard),
+            access::guard,
+        ))
+        .layer(middleware::from_fn(refuse_pages));
+    let routes = page::routes()
+        .layer(middleware::from_fn_with_state(guard, access::guard))
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(&site),
+            page::protect,
+        ))
+        .merge(routes)
+        .layer(Extension(site))
+        .with_state(Arc::clone(admin))
+        .into_make_service_with_connect_info::<Peer>();
+    tokio::spawn(async move {
+        if let Err(error) = axum::serve(listener, routes).into_future().await {
+            error!(%error, "admin HTTP server failed");
+        }
+    });
+    Ok(())
+}
+
+/// The routes without the web page and without any guard.
+fn api_routes() -> Router<Arc<Admin>> {
+    Router::new()
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
         .route("/metrics", get(metrics))
@@ -170,28 +202,6 @@ pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -
         .route("/transforms/{name}/pause", post(transforms::pause))
         .route("/transforms/{name}/resume", post(transforms::resume))
         .route("/transforms/{name}/delete", post(transforms::delete))
-        // A layer covers only the routes above it.
-        .layer(middleware::from_fn_with_state(
-            Arc::clone(&guard),
-            access::guard,
-        ))
-        .layer(middleware::from_fn(refuse_pages));
-    let routes = page::routes()
-        .layer(middleware::from_fn_with_state(guard, access::guard))
-        .layer(middleware::from_fn_with_state(
-            Arc::clone(&site),
-            page::protect,
-        ))
-        .merge(routes)
-        .layer(Extension(site))
-        .with_state(Arc::clone(admin))
-        .into_make_service_with_connect_info::<Peer>();
-    tokio::spawn(async move {
-        if let Err(error) = axum::serve(listener, routes).into_future().await {
-            error!(%error, "admin HTTP server failed");
-        }
-    });
-    Ok(())
 }
 
 /// Browsers let any page post to this machine, and say which one it was.

@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use admin_api::mirrors::{Replayed, ReplayedPartition};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use mirror_service::replay::{self, PROTOCOL_VERSION, Queued, Replay, ReplayStart};
 use mirror_service::selection::select;
 use node::shard::Shard;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Admin;
 use super::mirrors::{Refusal, axum_json, check_known, failed};
@@ -62,7 +63,11 @@ pub(super) async fn replay(
     let queued = admin.control.ask_async(0, move |shard| async move {
         let requests = plan(&shard, &name, &topic, parameters)?;
         let partitions = summarise(replay::queue(&shard, requests).await)?;
-        Ok::<_, Refusal>(json!({ "name": name, "topic": topic, "partitions": partitions }))
+        Ok::<_, Refusal>(json!(Replayed {
+            name,
+            topic,
+            partitions
+        }))
     });
     match queued.await {
         Err(no_answer) => failed(&no_answer),
@@ -107,18 +112,20 @@ fn plan(
 }
 
 /// One object for each partition, or the partitions that failed.
-fn summarise(outcomes: Vec<(i32, Result<Queued, String>)>) -> Result<Vec<Value>, Refusal> {
+fn summarise(
+    outcomes: Vec<(i32, Result<Queued, String>)>,
+) -> Result<Vec<ReplayedPartition>, Refusal> {
     let (mut rows, mut failures, mut first_reason) = (Vec::new(), Vec::new(), None);
     for (partition, outcome) in outcomes {
         match outcome {
-            Ok(queued) => rows.push(json!({
-                "partition": partition,
-                "log_start_offset": queued.log_start_offset,
-                "first_offset": queued.first_offset,
-                "end_offset": queued.end_offset,
-                "records": queued.end_offset - queued.first_offset,
-                "bytes": queued.bytes,
-            })),
+            Ok(queued) => rows.push(ReplayedPartition {
+                partition,
+                log_start_offset: queued.log_start_offset,
+                first_offset: queued.first_offset,
+                end_offset: queued.end_offset,
+                records: u64::try_from(queued.end_offset - queued.first_offset).unwrap_or(0),
+                bytes: queued.bytes,
+            }),
             Err(reason) => {
                 failures.push(partition.to_string());
                 first_reason.get_or_insert(reason);

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use admin_api::mirrors::{self as api, Paused, RetriedTopic};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -92,9 +93,9 @@ async fn queue_retry(control: &Control, name: &str, topic: Option<String>, uri: 
         return (StatusCode::CONFLICT, line).into_response();
     }
     topics.stable_sort();
-    let row = |(topic, records): Queued| json!({ "topic": topic, "records": records });
-    let topics: Vec<Value> = topics.into_iter().map(row).collect();
-    axum_json(&json!({ "name": name, "topics": topics }))
+    let row = |(topic, records): Queued| RetriedTopic { topic, records };
+    let (name, topics) = (name.to_owned(), topics.into_iter().map(row).collect());
+    axum_json(&json!(api::Retried { name, topics }))
 }
 
 async fn retry_on(shard: &Rc<Shard>, retry: Retry) -> Result<Retried, Refusal> {
@@ -140,7 +141,10 @@ async fn set_paused(
     match written.await {
         Err(no_answer) => failed(&no_answer),
         Ok(Err(refusal)) => refusal.into_response(),
-        Ok(Ok(())) => axum_json(&json!({ "name": name, "paused": is_paused })),
+        Ok(Ok(())) => axum_json(&json!(Paused {
+            name,
+            paused: is_paused
+        })),
     }
 }
 

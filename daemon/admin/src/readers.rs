@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use admin_api::readers::{self as api, Forgotten, ForgottenTopic, Readers};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use node::readers::{self, ForgetError, Reader, ReaderKind, Summary};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Admin;
 use super::mirrors::{axum_json, failed};
@@ -15,26 +16,30 @@ use super::mirrors::{axum_json, failed};
 pub(super) async fn list(State(admin): State<Arc<Admin>>) -> Response {
     let report = |shard| async move { readers::of_cluster(&shard).await };
     match admin.control.ask_async(0, report).await {
-        Ok(report) => axum_json(&json!({
-            "readers": Vec::from_iter(report.readers.iter().map(reader_json)),
-            "unloaded": report.unloaded,
-            "nodes_missing": report.nodes_missing,
+        Ok(report) => axum_json(&json!(Readers {
+            readers: report.readers.iter().map(describe).collect(),
+            unloaded: report
+                .unloaded
+                .iter()
+                .map(|kind| kind.name().to_owned())
+                .collect(),
+            nodes_missing: report.nodes_missing,
         })),
         Err(no_answer) => failed(&no_answer),
     }
 }
 
-fn reader_json(summary: &Summary) -> Value {
-    json!({
-        "kind": summary.reader.kind,
-        "name": summary.reader.name,
-        "partitions": summary.partitions,
-        "lag_records": summary.lag.records,
-        "lag_bytes": summary.lag.bytes,
-        "oldest_age_seconds": summary.lag.age_seconds,
-        "orphaned_topics": summary.orphaned_topics,
-        "orphaned_records": summary.orphaned_records,
-    })
+fn describe(summary: &Summary) -> api::Reader {
+    api::Reader {
+        kind: summary.reader.kind.name().to_owned(),
+        name: summary.reader.name.to_string(),
+        partitions: summary.partitions,
+        lag_records: summary.lag.records,
+        lag_bytes: summary.lag.bytes,
+        oldest_age_seconds: summary.lag.age_seconds,
+        orphaned_topics: summary.orphaned_topics.iter().cloned().collect(),
+        orphaned_records: summary.orphaned_records,
+    }
 }
 
 /// Ends the holds of a reader whose settings are gone.
@@ -58,10 +63,15 @@ pub(super) async fn forget(
     let forget = |shard| async move { readers::forget(&shard, &reader, topic).await };
     match admin.control.ask_async(0, forget).await {
         Ok(Ok(topics)) => {
-            let rows = topics
-                .iter()
-                .map(|(topic, records)| json!({ "topic": topic, "undelivered_records": records }));
-            axum_json(&json!({ "kind": kind, "name": name, "topics": Vec::from_iter(rows) }))
+            let row = |(topic, undelivered_records)| ForgottenTopic {
+                topic,
+                undelivered_records,
+            };
+            let (kind, topics) = (
+                kind.name().to_owned(),
+                topics.into_iter().map(row).collect(),
+            );
+            axum_json(&json!(Forgotten { kind, name, topics }))
         }
         Ok(Err(error)) => {
             let status = match error {

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use admin_api::site::{ApplyRequest, ChangeReport, Export, Outcome, RollbackRequest};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Extension, RawQuery, State};
@@ -13,13 +14,14 @@ use config::site::TEXT_BYTES_MAX;
 use config::value::printable;
 use node::readers::{self, Report};
 use node::shard::Shard;
-use node::site::apply::{self, Action, Outcome, Refusal};
+use node::site::apply::{self, Action, Refusal};
+use node::site::ledger::Ticket;
 use node::site::routes::{Route, accept, for_owner};
 use security::access::Resource;
 use security::acl::Operation;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Admin;
 use super::access::Caller;
@@ -30,24 +32,6 @@ const BODY_BYTES_MAX: usize = 7 * TEXT_BYTES_MAX;
 
 /// Each error repeats the name of the file.
 const NAME_CHARACTERS_MAX: usize = 200;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ApplyRequest {
-    text: String,
-    file: Option<String>,
-    #[serde(default)]
-    dry_run: bool,
-    #[serde(default)]
-    force: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct RollbackRequest {
-    dry_run: bool,
-    to_files: bool,
-}
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -119,7 +103,7 @@ async fn export(State(admin): State<Arc<Admin>>, Extension(caller): Extension<Ca
     }
     let export = |shard| async move { apply::export(&shard).await };
     match admin.control.run(0, export).await {
-        Ok(Ok(text)) => axum_json(&json!({ "text": text })),
+        Ok(Ok(text)) => axum_json(&json!(Export { text })),
         Ok(Err(refusal)) => refuse(refusal),
         Err(no_answer) => failed(&no_answer),
     }
@@ -128,6 +112,7 @@ async fn export(State(admin): State<Arc<Admin>>, Extension(caller): Extension<Ca
 async fn apply(
     State(admin): State<Arc<Admin>>,
     Extension(caller): Extension<Caller>,
+    order: Option<Extension<Ticket>>,
     body: Body,
 ) -> Response {
     let request: ApplyRequest = match read(body).await {
@@ -145,7 +130,8 @@ async fn apply(
         text: request.text,
         is_forced: request.force,
     };
-    change(&admin, &caller, action, request.dry_run).await
+    let order = order.map(|Extension(ticket)| ticket);
+    change(&admin, &caller, action, request.dry_run, order).await
 }
 
 async fn rollback(
@@ -161,7 +147,7 @@ async fn rollback(
         true => Action::UseFiles,
         false => Action::Rollback,
     };
-    change(&admin, &caller, action, request.dry_run).await
+    change(&admin, &caller, action, request.dry_run, None).await
 }
 
 async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
@@ -172,7 +158,17 @@ async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
     serde_json::from_slice(json).map_err(|error| invalid(error.to_string()))
 }
 
-async fn change(admin: &Admin, caller: &Caller, action: Action, is_dry: bool) -> Response {
+async fn change(
+    admin: &Admin,
+    caller: &Caller,
+    action: Action,
+    is_dry: bool,
+    order: Option<Ticket>,
+) -> Response {
+    let advice = match order {
+        Some(_) => "the site tries again until it gets a newer order",
+        None => "to apply the settings anyway, add --force",
+    };
     let forced = match action {
         Action::Apply {
             is_forced: true, ..
@@ -182,10 +178,10 @@ async fn change(admin: &Admin, caller: &Caller, action: Action, is_dry: bool) ->
     // The change goes on if the client leaves.
     let changed = admin.control.run(0, move |shard: Rc<Shard>| async move {
         let waiting = readers::of_cluster(&shard).await;
-        let outcome = apply::change(&shard, action, is_dry).await;
+        let outcome = apply::change(&shard, action, is_dry, order).await;
         outcome.map(|outcome| (outcome, waiting))
     });
-    let (outcome, waiting) = match changed.await {
+    let (mut outcome, waiting) = match changed.await {
         Ok(Ok(result)) => result,
         Ok(Err(refusal)) => return refuse(refusal),
         Err(no_answer) => return failed(&no_answer),
@@ -196,31 +192,31 @@ async fn change(admin: &Admin, caller: &Caller, action: Action, is_dry: bool) ->
         (true, Some(revision)) => format!("revision {revision}"),
         (true, None) => "the nodes' files".to_owned(),
     };
-    let changes = Vec::from_iter(outcome.changes.iter().map(ToString::to_string));
+    let changes = Vec::from_iter(outcome.changes.iter().map(|row| row.change.to_string()));
     (caller.detail).get_or_init(|| format!("{state}{forced}: {}", changes.join(", ")));
     if !is_dry && !outcome.failed_uplinks.is_empty() {
         return refuse(Refusal::Unavailable(format!(
-            "{}; nothing was changed; to apply the settings anyway, add --force",
+            "{}; nothing was changed; {advice}",
             outcome.failed_uplinks.join("; ")
         )));
     }
-    axum_json(&describe(&outcome, &waiting))
+    add_backlogs(&mut outcome, &waiting);
+    axum_json(&json!(outcome))
 }
 
 /// Adds to each change the records that waited for its reader before it.
-fn describe(outcome: &Outcome, waiting: &Report) -> Value {
-    let mut body = json!(outcome);
-    let rows = body.get_mut("changes").and_then(Value::as_array_mut);
-    let rows = rows.into_iter().flatten().filter_map(Value::as_object_mut);
-    for (row, change) in rows.zip(&outcome.changes) {
+fn add_backlogs(outcome: &mut Outcome, waiting: &Report) {
+    for ChangeReport {
+        change,
+        waiting_records,
+    } in &mut outcome.changes
+    {
         let found = waiting
             .readers
             .iter()
             .find(|one| one.reader.kind.name() == change.kind && *one.reader.name == *change.name);
-        let records = found.map(|one| one.lag.records);
-        row.insert("waiting_records".to_owned(), json!(records));
+        *waiting_records = found.map(|one| one.lag.records);
     }
-    body
 }
 
 fn refuse(refusal: Refusal) -> Response {

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use admin_api::bridges::ResentPartition;
 use bridge::history::{Routes, encode};
 use bridge::{RETRY_PARTITION, StateRecord, StoredCursor};
 use bytes::Bytes;
@@ -52,16 +53,6 @@ pub struct Resend {
     pub is_dry_run: bool,
 }
 
-/// What is sent again of one partition.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Queued {
-    topic: String,
-    partition: i32,
-    first_offset: i64,
-    end_offset: i64,
-    records: i64,
-}
-
 /// Why a request has failed.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ResendError {
@@ -79,7 +70,7 @@ impl From<String> for ResendError {
 
 impl Call for Resend {
     const ID: u16 = 72;
-    type Response = Result<Vec<Queued>, ResendError>;
+    type Response = Result<Vec<ResentPartition>, ResendError>;
 }
 
 /// Asks a leader for the stored offset at which a replay starts.
@@ -120,14 +111,14 @@ pub(super) fn register(shard: &Shard) {
     });
 }
 
-type Plan = (Vec<Queued>, Vec<StateRecord>);
+type Plan = (Vec<ResentPartition>, Vec<StateRecord>);
 
 impl Resend {
     /// Takes the request to the home.
     ///
     /// # Errors
     /// [`ResendError`].
-    pub async fn submit(self, shard: Rc<Shard>) -> Result<Vec<Queued>, ResendError> {
+    pub async fn submit(self, shard: Rc<Shard>) -> Result<Vec<ResentPartition>, ResendError> {
         let Some(node) = home::node(&shard).filter(|node| *node != shard.node_id()) else {
             return self.on_home(&shard).await;
         };
@@ -139,7 +130,7 @@ impl Resend {
             .0
     }
 
-    async fn on_home(&self, shard: &Rc<Shard>) -> Result<Vec<Queued>, ResendError> {
+    async fn on_home(&self, shard: &Rc<Shard>) -> Result<Vec<ResentPartition>, ResendError> {
         let name = &self.bridge;
         let bridge = forwarding(shard)
             .bridges
@@ -244,7 +235,7 @@ impl Resend {
             let found =
                 found.map_err(|reason| format!("partition {partition} of {topic}: {reason}"))?;
             let (first_offset, end_offset) = (found.min(cursor.sent_end()), cursor.sent_end());
-            queued.push(Queued {
+            queued.push(ResentPartition {
                 topic,
                 partition,
                 first_offset,
@@ -288,7 +279,7 @@ impl Resend {
                 .unwrap_or_default();
             let (count, end_offset) = (cursor.extend_retry(bounds), bounds.stable_offset);
             let topic = topic.name.to_string();
-            queued.push(Queued {
+            queued.push(ResentPartition {
                 topic,
                 partition: 0,
                 first_offset: end_offset - count,

@@ -53,7 +53,7 @@ use runtime::task;
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-pub use self::commands::{Queued, Resend, ResendError, Start};
+pub use self::commands::{Resend, ResendError, Start};
 use self::forward::Forward;
 use self::inbound::Check;
 use self::link::Link;

@@ -13,6 +13,7 @@ pub mod client_listeners;
 pub mod cluster;
 pub mod downlink;
 pub mod environment;
+pub mod fleet;
 pub mod hint;
 mod in_force;
 pub mod keys;
@@ -211,6 +212,8 @@ pub struct Config {
     pub transforms: Vec<transform::TransformConfig>,
     /// The mirrors, bridges, MQTT rules and transforms as they were written.
     pub site_text: site::SiteText,
+    /// `fleet.*`
+    pub fleet: fleet::FleetConfig,
     /// `site.files.dir`
     pub site_files_dir: PathBuf,
     /// The data directory is a read-only restore, so no mirror or bridge may run.
@@ -300,6 +303,11 @@ impl Config {
         self.listeners
             .iter()
             .any(listener::ListenerConfig::authenticates)
+    }
+
+    /// Whether the node writes an audit trail of its own accord.
+    pub fn has_audit_trail(&self) -> bool {
+        self.has_authentication() || self.fleet.is_enabled()
     }
 
     /// Bytes that the bridges hold on the control thread: what is not acknowledged, and what is

@@ -423,7 +423,11 @@ impl Values {
         let settled = cluster::settle(&mut config, is_set);
         let checked = settled
             .and_then(|()| check_together(&config))
-            .and_then(|()| config.tier.check(&self.mirrors));
+            .and_then(|()| config.tier.check(&self.mirrors))
+            .and_then(|()| match config.is_witness {
+                true => Ok(()),
+                false => config.fleet.settle(&self.mirrors),
+            });
         checked.map_err(|fault| {
             let given = self.by_key.get(fault.key);
             let place = given.map_or("its default", |(_, place)| place.as_str());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
 use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Mechanism;
-use mirror::downlink::{DownlinkTopics, matches};
+use mirror::downlink::{DownlinkTopics, ORDER_TOPIC, matches};
 use mirror::{Address, PartitionMapping, TargetName};
 
 use super::downlink::{self, DownlinkConfig};
@@ -390,6 +390,14 @@ impl MirrorConfig {
         if self.bootstrap.is_empty() {
             return Err(format!(
                 "mirror.bootstrap of mirror {} is missing",
+                self.name
+            ));
+        }
+        if self.target.pattern().ends_with(ORDER_TOPIC) || self.status_topic.ends_with(ORDER_TOPIC)
+        {
+            return Err(format!(
+                "mirror.target or status.topic of mirror {}: names that end with {ORDER_TOPIC} \
+                 are reserved for orders",
                 self.name
             ));
         }

@@ -22,7 +22,7 @@ use storage::disk::Clock;
 use super::report;
 use super::runner::Runner;
 
-/// Longest time until a change of the health is noticed and sent, whatever the interval.
+/// Longest time until a new health or order is noticed and sent, whatever the interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time that the mirror gets to load its progress before the first record.
@@ -52,7 +52,7 @@ pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
         runner.config(),
         lifecycle.started_at.get().unwrap_or_default(),
     );
-    let (mut due_at, mut sent_health) = (started_at, None);
+    let (mut due_at, mut sent_state) = (started_at, None);
     task::sleep(START_DELAY).await;
     loop {
         let (mut facts, now) = (Facts::collect(&shard, config).await, shard.clock().now());
@@ -60,9 +60,9 @@ pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             lifecycle.startup_bytes.set(facts.total(WRITTEN_METRIC));
         }
         facts.startup_bytes = lifecycle.startup_bytes.get();
-        let health = facts.health;
-        if now >= due_at || sent_health != Some(health) {
-            (due_at, sent_health) = (now + interval, Some(health));
+        let state = Some((facts.health, facts.order));
+        if now >= due_at || sent_state != state {
+            (due_at, sent_state) = (now + interval, state);
             let value = facts.describe(config, interval, now.saturating_sub(started_at));
             let record = StatusRecord {
                 topic: config.status_topic.clone(),
@@ -84,6 +84,10 @@ struct Facts {
     health: &'static str,
     /// The first of the worst findings.
     problem: Option<String>,
+    /// The number of findings that need attention.
+    problems: usize,
+    /// The serial of the order in force, and whether the settings have been changed since.
+    order: Option<(u64, bool)>,
     flash: Option<Life>,
     /// Free and all bytes of the data directory's file system.
     space: Option<(u64, u64)>,
@@ -97,6 +101,8 @@ impl Facts {
     async fn collect(shard: &Rc<Shard>, config: &MirrorConfig) -> Self {
         let mut verdict = verdict::ask(Scope::Site, VERDICT_TIMEOUT).await;
         let flash = verdict.as_mut().and_then(|one| one.flash.take());
+        let findings = verdict.iter().flat_map(|report| &report.checks);
+        let problems = findings.filter(|found| found.needs_attention()).count();
         let (health, problem) = health(verdict);
         let mut samples = Vec::new();
         for target in 0..shard.shard_count() {
@@ -112,6 +118,8 @@ impl Facts {
             samples,
             health,
             problem,
+            problems,
+            order: node::site::ledger::serial_in_force(shard),
             flash,
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
@@ -142,6 +150,9 @@ impl Facts {
             "revision": self.revision,
             "health": self.health,
             "problem": self.problem.as_deref().map(shorten),
+            "problems": (self.problems > 0).then_some(self.problems),
+            "serial": self.order.map(|(serial, _)| serial),
+            "changed": self.order.map(|(_, is_changed)| is_changed),
             "ttl": SILENT_INTERVALS * interval.as_secs() + closed_seconds(config),
             "uptime": uptime.as_secs(),
             "lag": self.of_mirror("lag_records"),

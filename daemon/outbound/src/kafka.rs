@@ -53,13 +53,23 @@ impl Connection {
     /// # Errors
     /// The step that failed.
     pub fn open(address: &HostPort, security: &Security, meter: &Meter) -> Result<Self, Problem> {
+        Self::open_as("sluice-doctor", address, security, meter)
+    }
+
+    /// As [`Self::open`], with this client id.
+    pub(crate) fn open_as(
+        client_id: &'static str,
+        address: &HostPort,
+        security: &Security,
+        meter: &Meter,
+    ) -> Result<Self, Problem> {
         let stream = BlockingStream::dial(address, &security.route, meter).map_err(|error| {
             let detail = format!("cannot connect to {address}: {error}");
             Problem::new(detail, "check the address, DNS, the uplink and firewalls")
         })?;
         let stream = stream.secure(address, &security.route);
         let stream = stream.map_err(|error| transport_problem(address, &error))?;
-        let mut client = Client::new(stream, "sluice-doctor", RESPONSE_BYTES_MAX);
+        let mut client = Client::new(stream, client_id, RESPONSE_BYTES_MAX);
         let negotiated = client.negotiate(0, None);
         negotiated.map_err(|error| call_problem(address, error))?;
         if let Some(login) = &security.login {
@@ -95,12 +105,34 @@ impl Connection {
         newest: i16,
         request: &Q,
     ) -> Result<Frame, Problem> {
-        let response = (self.client.version_of(Q::API, newest))
-            .and_then(|version| self.client.send(version, request))
-            .and_then(|sent| self.client.receive(sent, None));
+        let response = self.exchange(newest, request);
+        response.map_err(|error| call_problem(&self.address, error))
+    }
+
+    /// As [`Self::call_up_to`]; `None` if the response is too large, which ends the connection.
+    pub(crate) fn call_unless_too_large<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        newest: i16,
+        request: &Q,
+    ) -> Result<Option<Frame>, Problem> {
+        match self.exchange(newest, request) {
+            Ok(frame) => Ok(Some(frame)),
+            // The broker has spoken the protocol before, so only the length is unacceptable.
+            Err(CallError(_, Cause::NotKafka(_))) => Ok(None),
+            Err(error) => Err(call_problem(&self.address, error)),
+        }
+    }
+
+    fn exchange<'a, Q: RequestMessage<'a>>(
+        &mut self,
+        newest: i16,
+        request: &Q,
+    ) -> Result<Frame, CallError> {
+        let version = self.client.version_of(Q::API, newest)?;
+        let sent = self.client.send(version, request)?;
         Ok(Frame {
             address: self.address.clone(),
-            response: response.map_err(|error| call_problem(&self.address, error))?,
+            response: self.client.receive(sent, None)?,
         })
     }
 }

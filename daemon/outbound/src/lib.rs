@@ -13,6 +13,7 @@ pub mod kafka_client;
 mod limits;
 mod meter;
 mod order;
+pub mod order_topic;
 mod probe;
 pub mod registry;
 pub mod shard_stream;

@@ -121,6 +121,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         bridges,
         check_next_start: Arc::new(move || next_start.refusal()),
         files: Mutex::default(),
+        orders: admin::OrderStatus::default(),
         doctor: cli::command::tools::doctor_in_process,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -437,6 +438,7 @@ async fn serve(
         admin::start(listener, Listener::keyed("admin.listen"), &admin)
             .map_err(failure("admin.listen"))?;
     }
+    site.start_orders(&mut tasks);
     if let Some(hang_up) = supervision.hang_up {
         let reloader = Reloader {
             site,

@@ -101,6 +101,20 @@ impl SiteSettings {
         tasks
     }
 
+    /// Takes orders from the centre until `tasks` is dropped, if the node has keys for them.
+    pub(super) fn start_orders(self: &Arc<Self>, tasks: &mut JoinSet<()>) {
+        let config = &self.admin.process.config;
+        if !config.fleet.is_enabled() || config.is_witness || config.is_rehearsal {
+            return;
+        }
+        let site = Arc::clone(self);
+        let own_files = move || {
+            let site = Arc::clone(&site);
+            async move { Arc::clone(&site.state.lock().await.own) }
+        };
+        tasks.spawn(admin::take_orders(Arc::clone(&self.admin), own_files));
+    }
+
     /// Starts the bridges of the settings in force, between two changes.
     pub(super) async fn start_bridges(&self) {
         let _state = self.state.lock().await;
@@ -310,7 +324,7 @@ impl SiteSettings {
         drop(state);
         match site_checks::check_replicas(&self.admin, Arc::clone(&next)).await {
             Err(reason) if tries_uplinks => {
-                return Err(format!("{reason}; start its nodes, or add --force"));
+                return Err(reason + requests::REPLICAS_DOWN);
             }
             checked => warnings.extend(checked.err()),
         }

@@ -19,6 +19,10 @@ const HARMLESS: &[(&str, &str)] = &[
         "certificate_expiry_time_seconds",
         "a time, which the check `certificates` judges",
     ),
+    (
+        "orders_rejected_total",
+        "the check `orders` warns until a valid order follows",
+    ),
     ("shard_messages_waiting", "the messages are only delayed"),
     ("cluster_repairs_total", "the repair has restored the data"),
     ("storage_repairs_total", "the repair has restored the data"),

@@ -13,6 +13,10 @@ use crate::output::Address;
 /// wildcard matches it.
 const SCHEMAS_TOPIC: &str = "_schemas";
 
+/// What follows a site's name and a dot in the name of its topic of orders. No pattern matches such
+/// a topic, in either direction.
+pub const ORDER_TOPIC: &str = "sluice-orders";
+
 /// Patterns for names of topics, in which `*` stands for any characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicPatterns(Vec<String>);
@@ -182,6 +186,9 @@ impl DownlinkTopics {
 pub fn matches(pattern: &str, name: &str) -> bool {
     if name == SCHEMAS_TOPIC && !planted!(WildcardMatchesSchemas) {
         return pattern == name;
+    }
+    if (name.strip_suffix(ORDER_TOPIC)).is_some_and(|site| site.is_empty() || site.ends_with('.')) {
+        return false;
     }
     match pattern.starts_with(".*") {
         true => matches_glob(&pattern.replace(".*", "*"), name),

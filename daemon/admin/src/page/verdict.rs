@@ -155,6 +155,7 @@ fn describe_process(admin: &Admin) -> Process {
         is_clock_unset: now_ms < WALL_CLOCK_PLAUSIBLE_MS,
         settings,
         settings_problem: admin.process.settings_problem(),
+        orders: admin.orders.finding(),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),
         card: crate::flash::card(&admin.process),

@@ -8,6 +8,7 @@ use clap::Args;
 use config::HostPort;
 use config::value::{ADMIN, printable, remote_address, url};
 use outbound::http::{HttpError, Request, Response};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::client::CommandError;
@@ -81,15 +82,33 @@ impl AdminOptions {
 
     /// The JSON that a page of the admin listener shows.
     pub(super) fn ask_json(&self, path: &str) -> Result<Value, CommandError> {
-        let text = self.ask("GET", path)?;
-        serde_json::from_str(&text).map_err(|error| {
-            let address = &self.admin;
-            ClientError::Other(format!(
-                "{address}: invalid response, is this Sluice? {error}"
-            ))
-            .into()
-        })
+        self.call("GET", path, &[])
     }
+
+    /// One HTTP request; returns the decoded body of a good response.
+    pub(super) fn call<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<T, CommandError> {
+        parse(&self.admin, &send(&self.admin, method, path, body)?)
+    }
+
+    /// The address of the admin listener, for messages.
+    pub(super) fn address(&self) -> &str {
+        &self.admin
+    }
+}
+
+/// Decodes the body of a response from `source`, which is an address or a site.
+pub(super) fn parse<T: DeserializeOwned>(source: &str, body: &str) -> Result<T, CommandError> {
+    serde_json::from_str(body).map_err(|error| {
+        ClientError::Other(format!(
+            "{source}: invalid response, is this Sluice? {error}"
+        ))
+        .into()
+    })
 }
 
 /// Reads `HOST:PORT` or a URL. `https://` turns TLS on, which [`super::login`] sees to.

@@ -151,8 +151,7 @@ impl Options {
 
 impl StartOptions {
     fn run(&self, path: &str, timeout: Option<Duration>) -> Result<(), CommandError> {
-        let started = self.options.admin.ask("POST", path)?;
-        let started: Value = serde_json::from_str(&started).unwrap_or_default();
+        let started: Value = self.options.admin.call("POST", path, &[])?;
         let mut bar = Bar::new(number(&started, "remaining"));
         let waited = match self.no_wait {
             true => Ok(()),

@@ -1,9 +1,10 @@
 //! `sluice mirror forget`, `sluice mqtt forget` and `sluice transform forget`
 
+use admin_api::readers::Forgotten;
 use clap::Args;
-use serde_json::Value;
+use serde_json::json;
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::AdminOptions;
 use super::client::CommandError;
 use super::names::topic_name;
 use super::output::{Format, Output, Table};
@@ -39,23 +40,20 @@ pub(super) fn reader_name(text: &str) -> Result<String, &'static str> {
 
 impl ForgetArguments {
     pub(super) fn run(&self, kind: &str) -> Result<(), CommandError> {
-        let query = self.topic.as_ref().map(|topic| format!("?topic={topic}"));
-        let path = format!(
-            "/readers/{kind}/{}/forget{}",
-            self.name,
-            query.unwrap_or_default()
-        );
-        let response: Value =
-            serde_json::from_str(&self.admin.ask("POST", &path)?).unwrap_or_default();
-        let mut table = Table::new(&["TOPIC", "UNDELIVERED-RECORDS"]);
-        for row in response
-            .get("topics")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-        {
-            table.push(cells(row, &["topic", "undelivered_records"]));
-        }
-        Ok(Output::new(self.output).table(&table)?)
+        let path = path(kind, &self.name, self.topic.as_deref());
+        show(&self.admin.call("POST", &path, &[])?, self.output)
     }
+}
+
+pub(super) fn path(kind: &str, name: &str, topic: Option<&str>) -> String {
+    let query = topic.map(|topic| format!("?topic={topic}"));
+    format!("/readers/{kind}/{name}/forget{}", query.unwrap_or_default())
+}
+
+pub(super) fn show(response: &Forgotten, output: Format) -> Result<(), CommandError> {
+    let mut table = Table::new(&["TOPIC", "UNDELIVERED-RECORDS"]);
+    for row in &response.topics {
+        table.push(vec![json!(row.topic), json!(row.undelivered_records)]);
+    }
+    Ok(Output::new(output).table(&table)?)
 }

@@ -56,7 +56,7 @@ pub enum ClientCommand {
     Mirror(MirrorCommand),
     /// List the acknowledged records that did not reach a destination
     Losses(LossesArguments),
-    /// Show the gateways that report to a central cluster
+    /// Show, question and change the gateways that report to a central cluster
     #[command(subcommand)]
     Fleet(FleetCommand),
     /// Show a mirror through an outage, or with --nodes 3 a cluster through a failover

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use storage::losses::{self, Row};
 
-use super::admin_client::AdminOptions;
+use super::admin_client::{AdminOptions, parse};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
 use super::time::rfc3339;
@@ -42,30 +42,40 @@ pub struct LossesArguments {
 
 impl LossesArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let response = self.admin.ask_json("/losses")?;
-        if self.output == Format::Json {
-            super::show(format_args!("{response}\n"));
-            return Ok(());
-        }
-        let list: losses::Report = serde_json::from_value(response).map_err(|error| {
-            ClientError::Other(format!(
-                "failed to read the loss list: {error}; try --output json"
-            ))
-        })?;
-        if list.losses.is_empty() {
-            super::show("No losses are recorded.\n");
-            return Ok(());
-        }
-        let mut table = Table::new(&TITLES).fitted(2);
-        for row in &list.losses {
-            table.push(cells(row));
-        }
-        let report = Report::default()
-            .field("LOST-RECORDS", list.lost_records)
-            .field("POSSIBLY-LOST-RECORDS", list.possibly_lost_records)
-            .table("LOSSES", table);
-        Ok(Output::new(self.output).report(&report)?)
+        show(
+            self.admin.address(),
+            &self.admin.ask("GET", "/losses")?,
+            self.output,
+        )
     }
+}
+
+/// Prints the body of `GET /losses` from `source`.
+pub(super) fn show(source: &str, body: &str, output: Format) -> Result<(), CommandError> {
+    let response: Value = parse(source, body)?;
+    // JSON also shows the causes that only a newer release knows.
+    if output == Format::Json && response.get("losses").is_some_and(Value::is_array) {
+        super::show(format_args!("{response}\n"));
+        return Ok(());
+    }
+    let list: losses::Report = serde_json::from_value(response).map_err(|error| {
+        ClientError::Other(format!(
+            "failed to read the loss list: {error}; try --output json"
+        ))
+    })?;
+    if list.losses.is_empty() {
+        super::show("No losses are recorded.\n");
+        return Ok(());
+    }
+    let mut table = Table::new(&TITLES).fitted(2);
+    for row in &list.losses {
+        table.push(cells(row));
+    }
+    let report = Report::default()
+        .field("LOST-RECORDS", list.lost_records)
+        .field("POSSIBLY-LOST-RECORDS", list.possibly_lost_records)
+        .table("LOSSES", table);
+    Ok(Output::new(output).report(&report)?)
 }
 
 fn cells(row: &Row) -> Vec<Value> {

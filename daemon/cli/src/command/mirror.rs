@@ -1,9 +1,10 @@
 //! `sluice mirror`
 
+use admin_api::mirrors::{Mirrors, Paused, Retried};
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, parse};
 use super::client::CommandError;
 use super::forget::ForgetArguments;
 use super::mirror_replay::{self, ReplayArguments};
@@ -194,75 +195,85 @@ impl MirrorCommand {
 }
 
 impl TableArguments {
-    fn mirrors(&self) -> Result<Vec<Value>, CommandError> {
-        let value = self.admin.ask_json("/mirrors")?;
-        let mirrors = value.get("mirrors").and_then(Value::as_array);
-        Ok(mirrors.cloned().unwrap_or_default())
-    }
-
     fn list(&self) -> Result<(), CommandError> {
         let mut table = Table::new(&["NAME", "LINK", "LAG-RECORDS", "RECORDS"]);
-        for mirror in self.mirrors()? {
-            table.push(cells(&mirror, &["name", "link", "lag_records", "records"]));
+        let response: Mirrors = self.admin.call("GET", "/mirrors", &[])?;
+        for row in response.mirrors {
+            table.push(vec![
+                json!(row.name),
+                json!(row.link),
+                json!(row.lag_records),
+                json!(row.records),
+            ]);
         }
         Ok(Output::new(self.output).table(&table)?)
     }
 
     fn status(&self) -> Result<(), CommandError> {
-        let status = self.admin.ask_json("/mirrors")?;
-        // Only a cluster has this list.
-        let missing = status.get("nodes_missing").and_then(Value::as_array);
-        let mut mirrors = Table::new(MIRROR_HEADINGS);
-        let mut partitions = Table::new(match missing {
-            Some(_) => CLUSTER_PARTITION_HEADINGS,
-            None => PARTITION_HEADINGS,
-        });
-        let mut downlinks = Table::new(DOWNLINK_HEADINGS);
-        let mut downlink_partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
-        let mut transactions = Table::new(TRANSACTION_HEADINGS);
-        let mut left_out = Table::new(&["MIRROR", "TOPIC", "REASON"]);
-        let all = status.get("mirrors").and_then(Value::as_array);
-        for mirror in all.into_iter().flatten() {
-            add_transactions(mirror, &mut transactions);
-            add_left_out(mirror, &mut left_out);
-            add_downlink(mirror, &mut downlinks, &mut downlink_partitions);
-            mirrors.push(cells(mirror, MIRROR_FIELDS));
-            let lanes = mirror.get("lanes").and_then(Value::as_array);
-            for lane in lanes.into_iter().flatten() {
-                let mut row = cells(mirror, &["name"]);
-                row.append(&mut cells(lane, PARTITION_FIELDS));
-                row.extend(lane.get("node").cloned());
-                partitions.push(row);
-            }
-        }
-        let mut report = Report::default();
-        if let Some(nodes) = missing.filter(|nodes| !nodes.is_empty()) {
-            report = report.field("NODES-MISSING", nodes.clone());
-        }
-        report = report
-            .table("MIRRORS", mirrors.fitted(1))
-            .table("PARTITIONS", partitions.fitted(3));
-        if !left_out.is_empty() {
-            report = report.table("LEFT-OUT", left_out);
-        }
-        if !transactions.is_empty() {
-            report = report.table("OPEN-TRANSACTIONS", transactions.fitted(3));
-        }
-        let replays = mirror_replay::table(&status);
-        if !replays.is_empty() {
-            report = report.table("REPLAYS", replays.fitted(3));
-        }
-        let lost = mirror_replay::lost_table(&status);
-        if !lost.is_empty() {
-            report = report.table("LOST-AT-CENTRE", lost);
-        }
-        if !downlinks.is_empty() {
-            report = report
-                .table("DOWNLINKS", downlinks.fitted(1))
-                .table("DOWNLINK-PARTITIONS", downlink_partitions.fitted(3));
-        }
-        Ok(Output::new(self.output).report(&report)?)
+        show_status(
+            self.admin.address(),
+            &self.admin.ask("GET", "/mirrors")?,
+            self.output,
+        )
     }
+}
+
+/// Prints the body of `GET /mirrors` from `source`. A counter that its release lacks is a dash.
+pub(super) fn show_status(source: &str, body: &str, output: Format) -> Result<(), CommandError> {
+    parse::<Mirrors>(source, body)?;
+    let status: Value = parse(source, body)?;
+    // Only a cluster has this list.
+    let missing = status.get("nodes_missing").and_then(Value::as_array);
+    let mut mirrors = Table::new(MIRROR_HEADINGS);
+    let mut partitions = Table::new(match missing {
+        Some(_) => CLUSTER_PARTITION_HEADINGS,
+        None => PARTITION_HEADINGS,
+    });
+    let mut downlinks = Table::new(DOWNLINK_HEADINGS);
+    let mut downlink_partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
+    let mut transactions = Table::new(TRANSACTION_HEADINGS);
+    let mut left_out = Table::new(&["MIRROR", "TOPIC", "REASON"]);
+    let all = status.get("mirrors").and_then(Value::as_array);
+    for mirror in all.into_iter().flatten() {
+        add_transactions(mirror, &mut transactions);
+        add_left_out(mirror, &mut left_out);
+        add_downlink(mirror, &mut downlinks, &mut downlink_partitions);
+        mirrors.push(cells(mirror, MIRROR_FIELDS));
+        let lanes = mirror.get("lanes").and_then(Value::as_array);
+        for lane in lanes.into_iter().flatten() {
+            let mut row = cells(mirror, &["name"]);
+            row.append(&mut cells(lane, PARTITION_FIELDS));
+            row.extend(lane.get("node").cloned());
+            partitions.push(row);
+        }
+    }
+    let mut report = Report::default();
+    if let Some(nodes) = missing.filter(|nodes| !nodes.is_empty()) {
+        report = report.field("NODES-MISSING", nodes.clone());
+    }
+    report = report
+        .table("MIRRORS", mirrors.fitted(1))
+        .table("PARTITIONS", partitions.fitted(3));
+    if !left_out.is_empty() {
+        report = report.table("LEFT-OUT", left_out);
+    }
+    if !transactions.is_empty() {
+        report = report.table("OPEN-TRANSACTIONS", transactions.fitted(3));
+    }
+    let replays = mirror_replay::table(&status);
+    if !replays.is_empty() {
+        report = report.table("REPLAYS", replays.fitted(3));
+    }
+    let lost = mirror_replay::lost_table(&status);
+    if !lost.is_empty() {
+        report = report.table("LOST-AT-CENTRE", lost);
+    }
+    if !downlinks.is_empty() {
+        report = report
+            .table("DOWNLINKS", downlinks.fitted(1))
+            .table("DOWNLINK-PARTITIONS", downlink_partitions.fitted(3));
+    }
+    Ok(Output::new(output).report(&report)?)
 }
 
 fn add_transactions(mirror: &Value, table: &mut Table) {
@@ -352,20 +363,24 @@ impl RetryArguments {
             None => format!("/mirrors/{}/retry", self.name),
         };
         let query = if self.force { "?force=true" } else { "" };
-        let response = self.admin.ask("POST", &format!("{path}{query}"))?;
-        let response: Value = serde_json::from_str(&response).unwrap_or_default();
-        let topics = response.get("topics").and_then(Value::as_array);
-        let mut table = Table::new(&["TOPIC", "QUEUED"]);
-        for topic in topics.into_iter().flatten() {
-            table.push(cells(topic, &["topic", "records"]));
-        }
-        Ok(Output::new(self.output).table(&table)?)
+        show_retried(
+            &self.admin.call("POST", &format!("{path}{query}"), &[])?,
+            self.output,
+        )
     }
+}
+
+pub(super) fn show_retried(response: &Retried, output: Format) -> Result<(), CommandError> {
+    let mut table = Table::new(&["TOPIC", "QUEUED"]);
+    for row in &response.topics {
+        table.push(vec![json!(row.topic), json!(row.records)]);
+    }
+    Ok(Output::new(output).table(&table)?)
 }
 
 impl NameArguments {
     fn set(&self, verb: &str) -> Result<(), CommandError> {
         let path = format!("/mirrors/{}/{verb}", self.name);
-        self.admin.ask("POST", &path).map(drop)
+        self.admin.call::<Paused>("POST", &path, &[]).map(drop)
     }
 }

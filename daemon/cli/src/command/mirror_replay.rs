@@ -1,9 +1,9 @@
 //! `sluice mirror replay`, and the progress of replays in `sluice mirror status`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
+use admin_api::mirrors::{Replayed, ReplayedPartition};
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -33,15 +33,6 @@ const HEADINGS: &[&str] = &[
     "END-OFFSET",
     "RECORDS",
     "BYTES",
-];
-
-const FIELDS: &[&str] = &[
-    "partition",
-    "log_start_offset",
-    "first_offset",
-    "end_offset",
-    "records",
-    "bytes",
 ];
 
 /// Arguments of `replay`.
@@ -100,26 +91,39 @@ pub(super) fn start(text: &str) -> Result<String, String> {
     Ok(format!("timestamp={timestamp}"))
 }
 
+/// The query of a replay. `from` is the result of [`start`].
+pub(super) fn query(from: &str, partition: Option<i32>, is_dry_run: bool) -> String {
+    let partition = partition.map(|index| format!("&partition={index}"));
+    let dry_run = if is_dry_run { "&dry_run=true" } else { "" };
+    format!("?{from}{}{dry_run}", partition.unwrap_or_default())
+}
+
+pub(super) fn show(response: &Replayed, output: Format) -> Result<(), CommandError> {
+    let mut table = Table::new(HEADINGS);
+    for row in &response.partitions {
+        table.push(vec![
+            json!(row.partition),
+            json!(row.log_start_offset),
+            json!(row.first_offset),
+            json!(row.end_offset),
+            json!(row.records),
+            json!(row.bytes),
+        ]);
+    }
+    Ok(Output::new(output).table(&table)?)
+}
+
 impl ReplayArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let (name, topic) = (&self.name, &self.topic);
-        let mut path = format!("/mirrors/{name}/replay/{topic}?{}", self.from);
-        if let Some(partition) = self.partition {
-            let _infallible: std::fmt::Result = write!(path, "&partition={partition}");
-        }
-        if self.dry_run {
-            path += "&dry_run=true";
-        }
-        let response = self.admin.ask("POST", &path)?;
-        let response: Value = serde_json::from_str(&response).unwrap_or_default();
-        let (partitions, mut table) = (items(&response, "partitions"), Table::new(HEADINGS));
-        for partition in partitions {
-            table.push(cells(partition, FIELDS));
-        }
-        Output::new(self.output).table(&table)?;
-        let sum = |field| partitions.iter().map(|one| number(one, field)).sum::<u64>();
-        let amount = format!("{} records ({})", sum("records"), size(sum("bytes")));
-        let summary = match (sum("records"), self.dry_run, self.wait) {
+        let query = query(&self.from, self.partition, self.dry_run);
+        let path = format!("/mirrors/{}/replay/{}{query}", self.name, self.topic);
+        let response: Replayed = self.admin.call("POST", &path, &[])?;
+        show(&response, self.output)?;
+        let partitions = response.partitions.as_slice();
+        let records: u64 = partitions.iter().map(|row| row.records).sum();
+        let bytes = size(partitions.iter().map(|row| row.bytes).sum());
+        let amount = format!("{records} records ({bytes})");
+        let summary = match (records, self.dry_run, self.wait) {
             (0, ..) => "nothing to replay: no stored record from there on has been sent".to_owned(),
             (_, true, _) => format!("{amount} would be sent again"),
             (_, _, true) => format!("replaying {amount}"),
@@ -133,8 +137,8 @@ impl ReplayArguments {
     }
 
     /// Prints a line for each change until the replay is complete.
-    fn follow(&self, partitions: &[Value]) -> Result<(), CommandError> {
-        let total: u64 = partitions.iter().map(|one| number(one, "records")).sum();
+    fn follow(&self, partitions: &[ReplayedPartition]) -> Result<(), CommandError> {
+        let total: u64 = partitions.iter().map(|row| row.records).sum();
         let mut shown = String::new();
         loop {
             let status = self.admin.ask_json("/mirrors")?;
@@ -164,13 +168,13 @@ impl ReplayArguments {
         }
     }
 
-    fn records_left(&self, mirror: &Value, queued: &Value) -> Option<u64> {
-        if number(queued, "records") == 0 {
+    fn records_left(&self, mirror: &Value, queued: &ReplayedPartition) -> Option<u64> {
+        if queued.records == 0 {
             return Some(0);
         }
         let lanes = items(mirror, "lanes").iter().filter(|lane| {
             lane.get("topic").and_then(Value::as_str) == Some(&self.topic)
-                && lane.get("partition") == queued.get("partition")
+                && lane.get("partition") == Some(&json!(queued.partition))
         });
         let left = |lane: &Value| lane.get("replay").map_or(0, remaining);
         lanes.map(left).max()

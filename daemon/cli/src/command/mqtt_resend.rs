@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use admin_api::bridges::{Resent, ResentPartition};
 use clap::Args;
-use serde_json::Value;
+use serde_json::json;
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::AdminOptions;
 use super::client::CommandError;
 use super::forget::reader_name;
 use super::names::topic_name;
@@ -65,13 +66,32 @@ fn start(text: &str) -> Result<String, String> {
     }
 }
 
-fn number(row: &Value, field: &str) -> u64 {
-    row.get(field).and_then(Value::as_u64).unwrap_or(0)
+/// Prints what a bridge sends again, and returns the number of records.
+pub(super) fn show(response: &Resent, output: Format) -> Result<i64, CommandError> {
+    let mut table = Table::new(&[
+        "TOPIC",
+        "PARTITION",
+        "FIRST-OFFSET",
+        "END-OFFSET",
+        "RECORDS",
+    ]);
+    for row in &response.partitions {
+        table.push(vec![
+            json!(row.topic),
+            json!(row.partition),
+            json!(row.first_offset),
+            json!(row.end_offset),
+            json!(row.records),
+        ]);
+    }
+    Output::new(output).table(&table)?;
+    let records = response.partitions.iter().map(|row| row.records);
+    Ok(records.fold(0, i64::saturating_add))
 }
 
 impl RetryArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let records = self.show(&self.post("retry", "")?)?;
+        let records = show(&self.post("retry", "")?, self.output)?;
         write_to_terminal(&format!(
             "retrying this bridge's among {records} dead letters, and all denied topics and \
              subscriptions\n"
@@ -79,47 +99,14 @@ impl RetryArguments {
         Ok(())
     }
 
-    fn post(&self, action: &str, query: &str) -> Result<Vec<Value>, CommandError> {
+    fn post(&self, action: &str, query: &str) -> Result<Resent, CommandError> {
         let topic = self
             .topic
             .as_ref()
             .map(|topic| format!("/{topic}"))
             .unwrap_or_default();
-        let response = self.admin.ask(
-            "POST",
-            &format!("/mqtt/bridges/{}/{action}{topic}{query}", self.name),
-        )?;
-        let response: Value = serde_json::from_str(&response).unwrap_or_default();
-        Ok(response
-            .get("partitions")
-            .and_then(Value::as_array)
-            .cloned()
-            .unwrap_or_default())
-    }
-
-    /// Returns the number of records.
-    fn show(&self, partitions: &[Value]) -> Result<u64, CommandError> {
-        let mut table = Table::new(&[
-            "TOPIC",
-            "PARTITION",
-            "FIRST-OFFSET",
-            "END-OFFSET",
-            "RECORDS",
-        ]);
-        for row in partitions {
-            table.push(cells(
-                row,
-                &[
-                    "topic",
-                    "partition",
-                    "first_offset",
-                    "end_offset",
-                    "records",
-                ],
-            ));
-        }
-        Output::new(self.output).table(&table)?;
-        Ok(partitions.iter().map(|row| number(row, "records")).sum())
+        let path = format!("/mqtt/bridges/{}/{action}{topic}{query}", self.name);
+        self.admin.call("POST", &path, &[])
     }
 }
 
@@ -133,15 +120,9 @@ impl ReplayArguments {
                 "an offset in --from needs --topic".to_owned(),
             ));
         }
-        let partition = self
-            .partition
-            .map(|index| format!("&partition={index}"))
-            .unwrap_or_default();
-        let queued = self.bridge.post(
-            "replay",
-            &format!("?{}{partition}&dry_run={}", self.from, self.dry_run),
-        )?;
-        let total = self.bridge.show(&queued)?;
+        let query = super::mirror_replay::query(&self.from, self.partition, self.dry_run);
+        let queued = self.bridge.post("replay", &query)?;
+        let total = show(&queued, self.bridge.output)?;
         write_to_terminal(&match (total, self.dry_run) {
             (0, _) => {
                 "nothing to replay: no stored record from there on has been sent\n".to_owned()
@@ -156,7 +137,7 @@ impl ReplayArguments {
             if std::mem::replace(&mut shown, left) != left {
                 write_to_terminal(&format!(
                     "{} of {total} records done\n",
-                    total.saturating_sub(left)
+                    total.saturating_sub(left).max(0)
                 ));
             }
         }
@@ -164,19 +145,15 @@ impl ReplayArguments {
     }
 
     /// A dry run ends where the bridge is.
-    fn records_left(&self, queued: &[Value]) -> Result<u64, CommandError> {
+    fn records_left(&self, queued: &Resent) -> Result<i64, CommandError> {
         let current = self.bridge.post("replay", "?offset=0&dry_run=true")?;
-        let left = queued.iter().filter_map(|row| {
-            let is_same = |other: &&Value| {
-                ["topic", "partition"]
-                    .iter()
-                    .all(|key| row.get(key) == other.get(key))
+        let left = queued.partitions.iter().filter_map(|row| {
+            let is_same = |other: &&ResentPartition| {
+                other.topic == row.topic && other.partition == row.partition
             };
-            Some(
-                number(row, "end_offset")
-                    .saturating_sub(number(current.iter().find(is_same)?, "end_offset")),
-            )
+            let reached = current.partitions.iter().find(is_same)?.end_offset;
+            Some(row.end_offset.saturating_sub(reached).max(0))
         });
-        Ok(left.sum())
+        Ok(left.fold(0, i64::saturating_add))
     }
 }

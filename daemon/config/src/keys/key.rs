@@ -174,6 +174,7 @@ impl Key {
     /// Whether a file may give the value as an array.
     pub fn is_list(&self) -> bool {
         self.value.starts_with("ADDRESSES")
+            || self.value.starts_with("KEYS")
             || self.value.starts_with("USERS")
             || self.value.starts_with("RULES")
             || self.value.starts_with("ORIGINS")

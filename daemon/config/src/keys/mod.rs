@@ -8,6 +8,7 @@
 
 mod broker;
 mod cluster;
+mod fleet;
 mod http;
 mod key;
 mod mqtt;
@@ -99,6 +100,7 @@ pub fn areas() -> impl Iterator<Item = (&'static str, &'static [Key])> {
         ("HTTP", http::KEYS),
         ("Storage", storage::KEYS),
         ("Tiered storage", tier::KEYS),
+        ("Orders from the centre", fleet::KEYS),
         ("Topics and consumer groups", broker::KEYS),
         ("Process and logging", process::KEYS),
     ];

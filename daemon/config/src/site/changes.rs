@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+pub use admin_api::site::Change;
 use kafka_lite::order::CollectByInsert;
-use serde::{Deserialize, Serialize};
 use transform::Place;
 
 use super::text::{BRIDGE, Entry, MIRROR, Section};
@@ -35,27 +35,6 @@ const OFFLINE_KEYS: [&str; 21] = [
     "will.",
     "windows",
 ];
-
-/// A mirror, bridge, transform or list of rules that differs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
-    /// `add`, `change` or `remove`.
-    pub action: String,
-    /// `mirror`, `bridge`, `transform` or `rules`.
-    pub kind: String,
-    /// Its name; for rules, their key.
-    pub name: String,
-    /// The lines that go, after `- `, and those that come, after `+ `. None holds a secret.
-    pub lines: Vec<String>,
-    /// Sentences on what happens to records.
-    pub effects: Vec<String>,
-}
-
-impl std::fmt::Display for Change {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{} {} {}", self.action, self.kind, self.name)
-    }
-}
 
 /// All changes from `old` to `new`.
 pub fn between(old: &Config, new: &Config) -> Vec<Change> {

@@ -17,7 +17,7 @@ use kafka_lite::order::{CollectByInsert, StableSort};
 
 use super::changes::is_connection_key;
 use super::history::{EntryChange, FILES_KEY, History};
-use super::text::{Entry, Section, SiteText, TRANSFORM};
+use super::text::{Entry, MIRROR, Section, SiteText, TRANSFORM};
 
 /// The space of the catalog that holds the bases, under `REVISION/NODE`.
 pub const SPACE: &str = "site-bases";
@@ -191,8 +191,9 @@ impl Base {
         }
     }
 
-    /// Adds the edits of the files, which say `own` now, to the applied settings.
-    pub fn merge(&self, applied: &SiteText, own: &SiteText) -> Merged {
+    /// Adds the edits of the files, which say `own` now, to the applied settings. The address and
+    /// login of `fleet_mirror` are never reported as ignored, because they always fetch the orders.
+    pub fn merge(&self, applied: &SiteText, own: &SiteText, fleet_mirror: Option<&str>) -> Merged {
         let (of_applied, of_files) = (Fingerprint::of(applied), Fingerprint::of(own));
         let bases = || self.fingerprints.iter();
         let is_edited = |part: Part<'_>| bases().all(|base| base.get(part) != of_files.get(part));
@@ -209,7 +210,9 @@ impl Base {
                 ignored.insert(format!("the removal of {}", part.owner().describe()));
             } else if is_left_by_apply(part) {
                 take(part, own, &mut text);
-            } else {
+            } else if (part.table, Some(part.name), part.group)
+                != (MIRROR, fleet_mirror, CONNECTION_GROUP)
+            {
                 ignored.insert(part.describe());
             }
         }
@@ -322,7 +325,7 @@ sasl.password.file = "/password"
         let history = History::of(catalog.view()).unwrap();
         let (revision, text) = history.text(catalog.view()).unwrap().unwrap();
         let base = Base::of(catalog.view(), revision, node, &parse(files));
-        let merged = base.merge(&parse(text), &parse(files));
+        let merged = base.merge(&parse(text), &parse(files), None);
         (merged.text.to_stored(), merged.ignored.join("; "))
     }
 

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use config::site::changes::Change;
+use admin_api::site::{ChangeReport, Outcome};
 use config::site::history::{FILES_KEY, History, Step};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use kafka_lite::order::{CollectByInsert, StableSort};
 use runtime::task;
-use serde::Serialize;
 
-use super::requests::{Proposal, Request, Response, ask};
+use super::ledger::{Entry, Ticket, serial_in_force};
+use super::requests::{Proposal, Request, Response, ask, is_temporary};
 use crate::shard::Shard;
 use crate::{controller, peers, shared_settings};
 
@@ -28,6 +28,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(11);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(13);
 
 const OLD_RELEASE: &str = "it has not run a release that knows applied settings; upgrade it";
+
+const CHANGED_LOCALLY: &str = "the settings were changed at the site since the last order; see \
+    them with `sluice fleet get site`, and add --overwrite to replace them";
 
 /// What the user asks for.
 #[derive(Clone, Debug)]
@@ -54,29 +57,6 @@ pub enum Refusal {
     Invalid(String),
     /// It may succeed later.
     Unavailable(String),
-}
-
-/// What a change has done, or would do.
-#[derive(Debug, Default, Serialize)]
-pub struct Outcome {
-    /// Whether the catalog was changed.
-    pub committed: bool,
-    /// The revision that stored the settings in force; `None` for the nodes' files.
-    pub revision: Option<u64>,
-    /// What differs from the settings of some node.
-    pub changes: Vec<Change>,
-    /// What the user may not expect.
-    pub warnings: Vec<String>,
-    /// The routes that end, after `- `, and those that begin, after `+ `. A witness has none.
-    pub routes: Vec<String>,
-    /// The uplinks that did not work. If there is one, nothing is committed.
-    pub failed_uplinks: Vec<String>,
-    /// The nodes that have confirmed the change.
-    pub nodes_in_force: Vec<i32>,
-    /// The nodes that are down.
-    pub nodes_away: Vec<i32>,
-    /// For each other node, why it has not confirmed the change.
-    pub unconfirmed: Vec<String>,
 }
 
 /// The members that are up, and the others. Witnesses come last, and otherwise this node first.
@@ -107,8 +87,10 @@ async fn ask_data_nodes(
             };
             Refusal::Unavailable(format!("node {node}: {cause}; nothing was changed"))
         })?;
-        let response =
-            response.map_err(|reason| Refusal::Invalid(on_node(shard, node, &reason)))?;
+        let response = response.map_err(|reason| match is_temporary(&reason) {
+            true => Refusal::Unavailable(on_node(shard, node, &reason)),
+            false => Refusal::Invalid(on_node(shard, node, &reason)),
+        })?;
         if !shard.catalog().is_witness(node) {
             responses.push((node, response));
         }
@@ -140,7 +122,8 @@ pub fn export(shard: &Rc<Shard>) -> impl Future<Output = Result<String, Refusal>
     })
 }
 
-/// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them.
+/// Checks a change on all nodes and, unless it is a dry run, commits it and waits for them. The
+/// same commit accepts the `order` that asks for the change, if there is one.
 ///
 /// # Errors
 /// A node refuses the settings, or the catalog cannot be changed now.
@@ -149,6 +132,7 @@ pub fn change(
     shard: &Rc<Shard>,
     action: Action,
     is_dry: bool,
+    order: Option<Ticket>,
 ) -> impl Future<Output = Result<Outcome, Refusal>> {
     task::boxed(async move {
         let began = Instant::now();
@@ -168,6 +152,11 @@ pub fn change(
             )));
         }
         let history = History::of(&catalog).map_err(Refusal::Invalid)?;
+        if order.as_ref().is_some_and(|order| !order.overwrite)
+            && serial_in_force(shard).is_some_and(|(_, is_changed)| is_changed)
+        {
+            return Err(Refusal::Invalid(CHANGED_LOCALLY.to_owned()));
+        }
         let request = request_for(&action, &history, &catalog).map_err(Refusal::Invalid)?;
         let responses = ask_data_nodes(shard, &nodes, &request).await?;
         let files: BTreeSet<_> = responses
@@ -175,14 +164,14 @@ pub fn change(
             .map(|(_, one)| one.own_checksum)
             .collect_by_insert();
         let files = Vec::from_iter(files.into_iter().flatten());
-        let (mut outcome, text) = merge(shard, responses);
+        let (mut outcome, text) = merge(shard, responses, order.is_some());
         (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
         let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
         let is_same = outcome.changes.is_empty() && in_force == Some(&text);
         let step = match action {
             Action::Apply { .. } if is_same => {
                 let is_noted = catalog.entry(SITE_SPACE, FILES_KEY) == Some(&files);
-                (!is_noted).then_some(Step::Keep)
+                (!is_noted || order.is_some()).then_some(Step::Keep)
             }
             Action::Apply { .. } => Some(Step::Apply(text)),
             Action::Rollback => Some(Step::Undo),
@@ -192,7 +181,7 @@ pub fn change(
             return Ok(outcome);
         };
         outcome.revision = history.after(&step).map_err(Refusal::Invalid)?.applied();
-        commit(shard, history, step, files).await?;
+        commit(shard, history, step, files, order).await?;
         outcome.committed = true;
         let left = CHANGE_TIMEOUT.saturating_sub(began.elapsed());
         for (node, result) in ask(shard, &nodes, &Request::Follow, left).await {
@@ -228,27 +217,34 @@ fn request_for(
     Ok(Request::Check(stored.unwrap_or(Proposal::OwnFiles), false))
 }
 
-/// What any node has found, and the text of the first.
-fn merge(shard: &Shard, responses: Vec<(i32, Response)>) -> (Outcome, String) {
-    let (mut outcome, mut text) = (Outcome::default(), None);
+/// What any node has found, and the text of the first. For an order, only this node's uplinks must
+/// work, because a site may have one modem and nobody to force the change.
+fn merge(shard: &Shard, responses: Vec<(i32, Response)>, is_order: bool) -> (Outcome, String) {
+    let (mut outcome, mut changes, mut text) = (Outcome::default(), Vec::new(), None);
     for (node, mut response) in responses {
-        if text.is_some() && response.changes != outcome.changes {
+        if text.is_some() && response.changes != changes {
             let warning = format!("node {node} has other settings now, so its changes differ");
             outcome.warnings.push(warning);
         }
-        response
-            .changes
-            .retain(|one| !outcome.changes.contains(one));
-        outcome.changes.append(&mut response.changes);
+        response.changes.retain(|change| !changes.contains(change));
+        changes.append(&mut response.changes);
         response
             .warnings
             .retain(|one| !outcome.warnings.contains(one));
         outcome.warnings.append(&mut response.warnings);
         outcome.routes.append(&mut response.routes);
-        let failed = response.failed_uplinks.iter();
-        (outcome.failed_uplinks).extend(failed.map(|line| on_node(shard, node, line)));
+        let failed = (response.failed_uplinks.iter()).map(|line| on_node(shard, node, line));
+        match is_order && node != shard.node_id() {
+            true => outcome.warnings.extend(failed),
+            false => outcome.failed_uplinks.extend(failed),
+        }
         text.get_or_insert(response.text);
     }
+    let report = |change| ChangeReport {
+        change,
+        waiting_records: None,
+    };
+    outcome.changes = changes.into_iter().map(report).collect();
     (outcome, text.unwrap_or_default())
 }
 
@@ -257,20 +253,41 @@ async fn commit(
     checked: History,
     step: Step,
     files: Vec<u8>,
+    order: Option<Ticket>,
 ) -> Result<(), Refusal> {
+    let revision = checked.after(&step).map_err(Refusal::Invalid)?.applied();
     let mut entries = checked.entries(&step).map_err(Refusal::Invalid)?;
     entries.push((FILES_KEY.to_owned(), Some(files)));
-    let changed = controller::change(shard, move |catalog, context| {
-        let view = catalog.view();
-        if History::of(view).as_ref() != Ok(&checked) {
+    let plan = move |catalog: &CatalogSnapshot| {
+        if History::of(catalog).as_ref() != Ok(&checked) {
             let reason =
                 "the settings were changed meanwhile; check them with `sluice site export`";
-            return (Vec::new(), Err(Refusal::Unavailable(reason.to_owned())));
+            return Err(Refusal::Unavailable(reason.to_owned()));
         }
+        let accepted = order.as_ref().map(|order| order.entry(catalog, revision));
+        let settings = entries.iter().cloned();
+        let settings = settings.map(|(key, value)| Ok((SITE_SPACE, key, value)));
+        settings
+            .chain(accepted)
+            .collect::<Result<Vec<Entry>, Refusal>>()
+    };
+    commit_entries(shard, plan).await
+}
+
+/// Commits in one batch the entries that `plan` derives from the controller's catalog.
+pub(super) async fn commit_entries(
+    shard: &Rc<Shard>,
+    plan: impl Fn(&CatalogSnapshot) -> Result<Vec<Entry>, Refusal> + Send + 'static,
+) -> Result<(), Refusal> {
+    let changed = controller::change(shard, move |catalog, context| {
+        let view = catalog.view();
+        let entries = match plan(view) {
+            Ok(entries) => entries.into_iter(),
+            Err(refusal) => return (Vec::new(), Err(refusal)),
+        };
         let layers = view.layers(context.node_id, &context.static_configs);
         let mut planner = context.planner(catalog, layers);
-        let entries = entries.iter().cloned();
-        let commands = entries.map(|(key, value)| planner.set_entry(SITE_SPACE, &key, value));
+        let commands = entries.map(|(space, key, value)| planner.set_entry(space, &key, value));
         match commands.collect::<Result<Vec<_>, _>>() {
             Ok(commands) => (commands, Ok(())),
             Err(fault) => (Vec::new(), Err(Refusal::Invalid(fault.to_string()))),

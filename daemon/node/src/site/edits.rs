@@ -32,7 +32,9 @@ impl Process {
             return Ok((applied, Vec::new()));
         }
         let base = Base::of(catalog, revision, self.identity.node_id, &files.site_text);
-        let merged = base.merge(&applied.site_text, &files.site_text);
+        let fleet = &self.config.fleet;
+        let fleet_mirror = fleet.mirror.as_deref().filter(|_| fleet.is_enabled());
+        let merged = base.merge(&applied.site_text, &files.site_text, fleet_mirror);
         if merged.text == applied.site_text {
             return Ok((applied, merged.ignored));
         }

@@ -5,6 +5,7 @@
 
 pub mod apply;
 pub mod edits;
+pub mod ledger;
 pub mod order;
 pub mod requests;
 pub mod routes;

@@ -19,6 +19,14 @@ use crate::shard::Shard;
 /// Requests that wait for the control thread.
 const QUEUED_MAX: usize = 16;
 
+const NO_MAJORITY: &str = "it cannot reach a majority of the cluster";
+const STARTING: &str = "it is still starting; try again";
+const BUSY: &str = "it is busy with other changes, or stopping; try again";
+const STOPPING: &str = "it is stopping";
+
+/// The end of the refusal of a node that needs the replicas of nodes that are down.
+pub const REPLICAS_DOWN: &str = "; start its nodes, or add --force";
+
 static QUEUE: OnceLock<mpsc::Sender<Queued>> = OnceLock::new();
 
 /// A request, and where to send its result.
@@ -99,21 +107,27 @@ pub(crate) fn serve(shard: &Shard) {
 async fn respond(shard: &Rc<Shard>, request: Request) -> Result<Response, String> {
     // What is in force can be read without a majority.
     if !matches!(request, Request::Export) && controller::catch_up(shard).await.is_err() {
-        return Err("it cannot reach a majority of the cluster".to_owned());
+        return Err(NO_MAJORITY.to_owned());
     }
     let (sender, mut receiver) = oneshot::channel();
-    let queue = QUEUE.get().ok_or("it is still starting; try again")?;
+    let queue = QUEUE.get().ok_or(STARTING)?;
     let sent = queue.try_send((request, sender));
-    sent.map_err(|_| "it is busy with other changes, or stopping; try again")?;
+    sent.map_err(|_| BUSY)?;
     // Another thread cannot wake a task of a shard.
     loop {
         task::sleep(POLL_INTERVAL).await;
         match receiver.try_recv() {
             Ok(result) => return result,
-            Err(TryRecvError::Closed) => return Err("it is stopping".to_owned()),
+            Err(TryRecvError::Closed) => return Err(STOPPING.to_owned()),
             Err(TryRecvError::Empty) => {}
         }
     }
+}
+
+/// Whether a node's refusal says nothing about the settings, and may pass. The format between the
+/// nodes has only its text.
+pub(super) fn is_temporary(refusal: &str) -> bool {
+    [NO_MAJORITY, STARTING, BUSY, STOPPING].contains(&refusal) || refusal.ends_with(REPLICAS_DOWN)
 }
 
 /// Asks these nodes at once. The outer error means that a node gave no response.

@@ -241,7 +241,7 @@ impl Stage {
         // First what is at the centre, last what went in: a record is never there before.
         let found: Findings = self.consumer.findings(Judge::findings);
         let text = ask_admin(&self.gateway.admin.to_string(), "GET", "/mirrors")?;
-        let value: Value = serde_json::from_str(&text).unwrap_or_default();
+        let value: Value = super::admin_client::parse("the gateway", &text)?;
         let mirror = value.pointer("/mirrors/0").cloned().unwrap_or_default();
         let number = |name: &str| mirror.get(name).and_then(Value::as_u64).unwrap_or(0);
         Ok(Row {

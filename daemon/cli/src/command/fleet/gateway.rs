@@ -2,6 +2,7 @@
 //!
 //! Layout            `docs/formats/fleet-status.md`.
 
+use fleet::rollout::{Level, NodeStatus};
 use health::wear::Life;
 use kafka_lite::record_batch::Record;
 use serde_json::Value;
@@ -49,6 +50,12 @@ pub(super) struct Gateway {
     pub(super) host: Option<String>,
     /// The revision of the applied site settings; 0 for those of the files.
     pub(super) revision: Option<u64>,
+    /// The serial of the last order that has put settings in force.
+    pub(super) serial: Option<u64>,
+    /// Whether the settings were changed at the site since that order.
+    pub(super) is_changed_locally: Option<bool>,
+    /// The number of findings that need attention.
+    problems: u64,
     /// The record's timestamp, which the centre has set.
     pub(super) seen_ms: i64,
     pub(super) version: String,
@@ -108,6 +115,9 @@ impl Gateway {
             node,
             host: text("host"),
             revision: number("revision"),
+            serial: number("serial"),
+            is_changed_locally: value.get("changed").and_then(Value::as_bool),
+            problems: number("problems").unwrap_or(0),
             seen_ms: record.timestamp,
             version: text("version")?,
             health: match text("health")?.as_str() {
@@ -154,10 +164,34 @@ impl Gateway {
 
     /// Where the site settings in force are from.
     pub(super) fn settings(&self) -> Option<String> {
-        self.revision.map(|revision| match revision {
+        let source = self.revision.map(|revision| match revision {
             0 => "files".to_owned(),
             _ => format!("revision {revision}"),
-        })
+        });
+        match (self.serial, self.is_changed_locally) {
+            (Some(serial), Some(true)) => Some(format!("changed since order {serial}")),
+            (Some(serial), _) => Some(format!("order {serial}")),
+            (None, _) => source,
+        }
+    }
+
+    /// What a rollout judges.
+    pub(super) fn for_rollout(&self, now_ms: i64) -> NodeStatus {
+        NodeStatus {
+            node: self.node,
+            seen_ms: self.seen_ms,
+            is_silent: self.state(now_ms) == State::Silent,
+            level: match self.health {
+                State::Ok => Level::Ok,
+                State::Warning => Level::Warning,
+                State::Error | State::Silent => Level::Error,
+            },
+            problems: self.problems,
+            problem: self.reported_problem.clone(),
+            lost_records: self.missing_records.unwrap_or(0),
+            serial: self.serial,
+            is_changed_locally: self.is_changed_locally == Some(true),
+        }
     }
 
     fn wrong_clock_seconds(&self) -> Option<u64> {

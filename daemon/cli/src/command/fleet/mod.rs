@@ -1,9 +1,13 @@
-//! `sluice fleet`: the gateways that send status records to a central cluster.
+//! `sluice fleet`: the gateways that report to a central cluster, and orders to them.
 
+mod apply;
+mod centre;
 mod gateway;
+mod key;
 mod metrics;
 mod page;
 mod reader;
+mod requests;
 mod serve;
 
 use clap::{Args, Subcommand};
@@ -17,6 +21,7 @@ use super::client::{CommandError, TableOptions, topic_name};
 use super::complain;
 use super::output::{Format, Table};
 use super::time::{now_ms, rfc3339};
+use crate::client::ClientError;
 
 /// What `--serve` takes.
 const EXPORTER: Protocol = Protocol {
@@ -69,6 +74,8 @@ const JSON_COLUMNS: &[&str] = &[
     "flash",
     "host",
     "settings_revision",
+    "order_serial",
+    "changed_locally",
 ];
 
 /// The commands on a fleet.
@@ -76,6 +83,22 @@ const JSON_COLUMNS: &[&str] = &[
 pub enum FleetCommand {
     /// List all gateways, the worst first, or serve them as a web page and Prometheus metrics
     Status(StatusArguments),
+    /// Make a key that signs orders, and print its public key
+    Key(key::KeyArguments),
+    /// Ask a site for its settings, health, losses, mirrors or readers
+    Get(requests::GetArguments),
+    /// Change the settings of sites, optionally at a few of them first
+    Apply(apply::ApplyArguments),
+    /// Pause a mirror of a site
+    Pause(requests::TargetArguments),
+    /// Resume a paused mirror of a site
+    Resume(requests::TargetArguments),
+    /// Let a mirror or bridge of a site send its dead letters again
+    Retry(requests::RetryArguments),
+    /// Let a mirror or bridge of a site send records again from a time or offset
+    Replay(requests::ReplayArguments),
+    /// Let a site stop keeping records for a mirror, bridge or transform that was removed
+    Forget(requests::ForgetArguments),
 }
 
 /// Arguments of `sluice fleet status`.
@@ -98,12 +121,26 @@ pub struct StatusArguments {
 
 impl FleetCommand {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let Self::Status(arguments) = self;
-        match &arguments.serve {
-            Some(address) => serve::run(arguments, address),
-            None => arguments.list(),
+        match self {
+            Self::Status(arguments) => match &arguments.serve {
+                Some(address) => serve::run(arguments, address),
+                None => arguments.list(),
+            },
+            Self::Key(arguments) => arguments.run(),
+            Self::Get(arguments) => arguments.run(),
+            Self::Apply(arguments) => arguments.run(),
+            Self::Pause(arguments) => arguments.set_paused("pause"),
+            Self::Resume(arguments) => arguments.set_paused("resume"),
+            Self::Retry(arguments) => arguments.run(),
+            Self::Replay(arguments) => arguments.run(),
+            Self::Forget(arguments) => arguments.run(),
         }
     }
+}
+
+/// An error that ends the command with exit code 1.
+fn failed(line: String) -> CommandError {
+    ClientError::Other(line).into()
 }
 
 impl StatusArguments {
@@ -182,6 +219,8 @@ fn json_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.flash),
         json!(gateway.host),
         json!(gateway.revision),
+        json!(gateway.serial),
+        json!(gateway.is_changed_locally),
     ]
 }
 

@@ -97,6 +97,12 @@ impl Fleet {
         }
     }
 
+    /// The nodes of one site.
+    pub(super) fn of_site<'a>(&'a self, site: &str) -> impl Iterator<Item = &'a Gateway> + use<'a> {
+        let nodes = (site.to_owned(), 0)..=(site.to_owned(), u32::MAX);
+        self.gateways.range(nodes).map(|(_, (_, gateway))| gateway)
+    }
+
     /// By state, then by lag, then by name.
     pub(super) fn worst_first(&self, now_ms: i64) -> Vec<&Gateway> {
         let mut all = Vec::from_iter(self.gateways.values().map(|(_, gateway)| gateway));

@@ -9,8 +9,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use config::fleet::public_keys;
 use config::load::check_contents;
 use config::security::random_bytes;
+use config::value::unless;
 
 use super::bundle::{
     AUTHORITY, Bundle, CERTIFICATE, KEY, MANIFEST, MIRROR, Manifest, NODE, SECRET, SETTINGS,
@@ -54,6 +56,9 @@ pub struct InitArguments {
     /// Leave out these nodes from now on
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = plan::host)]
     remove: Vec<String>,
+    /// Obey orders that this public key verifies; repeat it for a spare key, or write `off`
+    #[arg(long, value_name = "KEY")]
+    fleet_key: Vec<String>,
     #[command(flatten)]
     centre: CentreArguments,
 }
@@ -63,6 +68,12 @@ impl InitArguments {
         let mut plan = self.stored_plan().map_err(CommandError::Usage)?;
         let changed = plan.change(&self.remove, &self.nodes, self.witness.as_ref());
         changed.map_err(CommandError::Usage)?;
+        if !self.fleet_key.is_empty() {
+            let keys = unless("off", &self.fleet_key.join(","), public_keys);
+            let keys =
+                keys.map_err(|reason| CommandError::Usage(format!("--fleet-key: {reason}")))?;
+            plan.fleet_keys = keys.unwrap_or_default();
+        }
         let mut shared = self.shared_files().map_err(CommandError::Usage)?;
         self.centre
             .apply(&plan.name, &mut shared)
@@ -191,7 +202,8 @@ impl InitArguments {
     fn kept_certificate(&self, node: &Node) -> Option<(String, String)> {
         let names_nodes =
             !self.nodes.is_empty() || !self.remove.is_empty() || self.witness.is_some();
-        let has_flags = names_nodes || self.centre != CentreArguments::default();
+        let has_flags =
+            names_nodes || !self.fleet_key.is_empty() || self.centre != CentreArguments::default();
         let is_named = self.nodes.iter().any(|one| one.name == node.name);
         let (Bundle(mut files), manifest) =
             Bundle::decode(&fs::read(self.bundle_file(&node.name)).ok()?).ok()?;

@@ -16,6 +16,7 @@ use clap::Subcommand;
 
 use self::init::InitArguments;
 use self::join::JoinArguments;
+pub(super) use self::settings::describe_outcome;
 use super::client::CommandError;
 use crate::client::ClientError;
 

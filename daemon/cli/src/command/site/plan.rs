@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use config::HostPort;
 use config::load::check_contents;
 use config::value::RPC;
+use fleet::PublicKey;
 use serde_json::{Value, json};
 
 use super::bundle::{CERTIFICATE, KEY, SECRET, installed};
@@ -116,6 +117,8 @@ pub(super) struct Plan {
     pub(super) is_cluster: bool,
     /// Its gateways get [`DISK_LIMIT`]. A site of release 0.2.0 does not begin to delete records.
     pub(super) limits_disk: bool,
+    /// The public keys whose orders its gateways obey.
+    pub(super) fleet_keys: Vec<PublicKey>,
 }
 
 impl Plan {
@@ -128,6 +131,7 @@ impl Plan {
             "witness": self.witness.as_ref().map(Node::to_string),
             "cluster": self.is_cluster,
             "limits_disk": self.limits_disk,
+            "fleet_keys": self.fleet_key_texts(),
         });
         format!("{document:#}\n")
     }
@@ -137,7 +141,13 @@ impl Plan {
         let node = |value: &Value| Node::parse(value.as_str()?).ok();
         let gateways = document.get("gateways")?.as_array()?.iter().map(node);
         let witness = document.get("witness")?;
+        let keys = document.get("fleet_keys").and_then(Value::as_array);
+        let keys = keys
+            .into_iter()
+            .flatten()
+            .map(|key| key.as_str()?.parse::<PublicKey>().ok());
         let plan = Self {
+            fleet_keys: keys.collect::<Option<_>>()?,
             name: document.get("name")?.as_str()?.to_owned(),
             gateways: gateways.collect::<Option<_>>()?,
             witness: match witness.is_null() {
@@ -148,6 +158,10 @@ impl Plan {
             limits_disk: document.get("limits_disk") == Some(&Value::Bool(true)),
         };
         (document.get("format")?.as_u64() == Some(1)).then_some(plan)
+    }
+
+    fn fleet_key_texts(&self) -> Vec<String> {
+        self.fleet_keys.iter().map(PublicKey::to_string).collect()
     }
 
     /// The gateways, then the witness, which must not be the first seed.
@@ -238,6 +252,9 @@ impl Plan {
         } else {
             if self.limits_disk && !has_disk_limit {
                 lines.push(DISK_LIMIT.trim_end().to_owned());
+            }
+            if !self.fleet_keys.is_empty() {
+                lines.push(format!("fleet.keys = {}", json!(self.fleet_key_texts())));
             }
             lines.extend(listener(node, "kafka", KAFKA_TLS_PORT));
             lines.push(format!("advertise = \"{}\"", node.at(KAFKA_TLS_PORT)));

@@ -3,12 +3,13 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use admin_api::site::{ApplyRequest, ChangeReport, Export, Outcome, RollbackRequest};
 use clap::Args;
 use config::value::printable;
 use serde_json::{Value, json};
 
 use super::failed;
-use crate::command::admin_client::AdminOptions;
+use crate::command::admin_client::{AdminOptions, parse};
 use crate::command::client::CommandError;
 use crate::command::output::Format;
 use crate::command::terminal::stdout;
@@ -69,10 +70,8 @@ struct ChangeOptions {
 
 impl ExportArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let response = self.admin.ask_json("/site")?;
-        let text = response.get("text").and_then(Value::as_str);
-        let text = text.ok_or_else(|| failed("the response has no settings".to_owned()))?;
-        Ok(stdout().write_all(text.as_bytes())?)
+        let export: Export = self.admin.call("GET", "/site", &[])?;
+        Ok(stdout().write_all(export.text.as_bytes())?)
     }
 }
 
@@ -85,11 +84,11 @@ impl ApplyArguments {
                 .map_err(|reason| format!("{name}: {reason}"))
                 .and_then(|file| config::load::read_site(&name, file)),
         };
-        let request = json!({
-            "text": text.map_err(CommandError::Usage)?,
-            "file": name,
-            "dry_run": self.options.dry_run,
-            "force": self.force,
+        let request = json!(ApplyRequest {
+            text: text.map_err(CommandError::Usage)?,
+            file: Some(name),
+            dry_run: self.options.dry_run,
+            force: self.force,
         });
         self.options.send("/site/apply", &request)
     }
@@ -97,7 +96,10 @@ impl ApplyArguments {
 
 impl RollbackArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let request = json!({ "dry_run": self.options.dry_run, "to_files": self.to_files });
+        let request = json!(RollbackRequest {
+            dry_run: self.options.dry_run,
+            to_files: self.to_files,
+        });
         self.options.send("/site/rollback", &request)
     }
 }
@@ -105,20 +107,27 @@ impl RollbackArguments {
 impl ChangeOptions {
     fn send(&self, path: &str, request: &Value) -> Result<(), CommandError> {
         let response = self.admin.upload(path, request.to_string().as_bytes())?;
-        let outcome: Value = serde_json::from_str(&response)
-            .map_err(|error| failed(format!("invalid response, is this Sluice? {error}")))?;
+        let outcome: Outcome = parse(self.admin.address(), &response)?;
         let text = match self.output {
-            Format::Json => outcome.to_string(),
-            Format::Text => describe(&outcome, self.dry_run).join("\n"),
+            Format::Json => response.trim().to_owned(),
+            Format::Text => describe_outcome(&outcome, self.dry_run).join("\n"),
         };
         writeln!(stdout(), "{text}")?;
-        for (field, meaning) in [
-            ("failed_uplinks", "without --force, this would be refused"),
-            ("unconfirmed", "the change is stored, but not confirmed"),
+        for (causes, meaning) in [
+            (
+                &outcome.failed_uplinks,
+                "without --force, this would be refused",
+            ),
+            (
+                &outcome.unconfirmed,
+                "the change is stored, but not confirmed",
+            ),
         ] {
-            let causes = texts(&outcome, field);
             if !causes.is_empty() {
-                return Err(failed(format!("{meaning}: {}", causes.join("; "))));
+                return Err(failed(format!(
+                    "{meaning}: {}",
+                    printable(&causes.join("; "))
+                )));
             }
         }
         Ok(())
@@ -135,41 +144,43 @@ pub(super) fn texts(object: &Value, field: &str) -> Vec<String> {
     }
 }
 
-fn describe(outcome: &Value, is_dry: bool) -> Vec<String> {
-    let (mut lines, changes) = (Vec::new(), outcome.get("changes"));
-    for change in changes.and_then(Value::as_array).into_iter().flatten() {
-        let title = ["action", "kind", "name"].map(|field| texts(change, field).concat());
-        let waiting = texts(change, "waiting_records").pop();
-        let waiting = waiting.map(|count| format!(" (records waiting: {count})"));
-        lines.push(title.join(" ") + &waiting.unwrap_or_default());
-        let details = [texts(change, "lines"), texts(change, "effects")].concat();
-        lines.extend(details.iter().map(|line| format!("  {line}")));
+/// What an apply or a rollback has done, as lines for a terminal.
+pub(in crate::command) fn describe_outcome(outcome: &Outcome, is_dry: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    let indent = |line: &String| format!("  {}", printable(line));
+    for ChangeReport {
+        change,
+        waiting_records,
+    } in &outcome.changes
+    {
+        let waiting = waiting_records.map(|count| format!(" (records waiting: {count})"));
+        lines.push(printable(&change.to_string()) + &waiting.unwrap_or_default());
+        lines.extend(change.lines.iter().chain(&change.effects).map(indent));
     }
     if lines.is_empty() {
         lines.push("No setting differs from those in force.".to_owned());
     }
-    let routes = texts(outcome, "routes");
-    if !routes.is_empty() {
+    if !outcome.routes.is_empty() {
         lines.push("routes".to_owned());
-        lines.extend(routes.iter().map(|line| format!("  {line}")));
+        lines.extend(outcome.routes.iter().map(indent));
     }
-    let warnings = texts(outcome, "warnings").into_iter();
-    lines.extend(warnings.map(|line| format!("warning: {line}")));
-    if outcome.get("committed") != Some(&Value::Bool(true)) {
+    let warnings = outcome.warnings.iter();
+    lines.extend(warnings.map(|line| format!("warning: {}", printable(line))));
+    if !outcome.committed {
         let reason = if is_dry { " (dry run)" } else { "" };
         lines.push(format!("Nothing was changed{reason}."));
         return lines;
     }
-    let subject = match texts(outcome, "revision").pop() {
+    let subject = match outcome.revision {
         Some(revision) => format!("Revision {revision} is"),
         None => "The settings of the configuration files are".to_owned(),
     };
-    match texts(outcome, "nodes_in_force").as_slice() {
+    match Vec::from_iter(outcome.nodes_in_force.iter().map(i32::to_string)).as_slice() {
         [] => {}
         [node] => lines.push(format!("{subject} in force on node {node}.")),
         nodes => lines.push(format!("{subject} in force on nodes {}.", nodes.join(", "))),
     }
-    lines.extend(texts(outcome, "nodes_away").iter().map(|node| {
+    lines.extend(outcome.nodes_away.iter().map(|node| {
         format!("Node {node} is down and was not checked. It takes the change when it returns.")
     }));
     lines

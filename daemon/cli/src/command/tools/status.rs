@@ -3,7 +3,7 @@
 use clap::Args;
 use config::value::printable;
 use health::text::duration;
-use health::{Finding, Status};
+use health::{Finding, Report, Status};
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
@@ -53,6 +53,18 @@ impl StatusArguments {
         };
         check::print_then(output, result)
     }
+}
+
+/// Prints the checks that a site has sent in response to an order.
+pub(in crate::command) fn show_verdict(
+    report: &Report,
+    output: Format,
+) -> Result<(), CommandError> {
+    let text = match output {
+        Format::Text => screen(&heading(None, &report.checks), &report.checks),
+        Format::Json => format!("{}\n", json!(report)),
+    };
+    check::print_then(text, Ok(()))
 }
 
 pub(super) fn verdict(broker: Result<&Snapshot, &String>) -> Vec<Finding> {

@@ -57,8 +57,7 @@ impl DeployArguments {
         let module = self.module.read(&definition)?;
         let head = json!({"definition": definition, "from_offset": self.from_offset});
         let body = [head.to_string().as_bytes(), b"\n", &module].concat();
-        let response = self.admin.upload("/transforms", &body)?;
-        let response: Value = serde_json::from_str(&response).unwrap_or_default();
+        let response: Value = self.admin.call("POST", "/transforms", &body)?;
         let notices = items(&response, "notices").iter();
         notices.filter_map(Value::as_str).for_each(complain);
         let is_replaced = response.get("replaced") == Some(&Value::Bool(true));

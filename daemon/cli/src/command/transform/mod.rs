@@ -244,8 +244,7 @@ impl ListArguments {
 impl NameArguments {
     fn post(&self, verb: &str) -> Result<(), CommandError> {
         let path = format!("/transforms/{}/{verb}", self.name);
-        let response = self.admin.ask("POST", &path)?;
-        let response: Value = serde_json::from_str(&response).unwrap_or_default();
+        let response: Value = self.admin.call("POST", &path, &[])?;
         let notices = items(&response, "notices").iter();
         notices.filter_map(Value::as_str).for_each(super::complain);
         Ok(())

@@ -1,0 +1,320 @@
+//! `sluice fleet apply`. The rules are in [`fleet::rollout`].
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use admin_api::site::Outcome;
+use clap::Args;
+use config::fleet::site_name;
+use config::load::{parse_site, read_site};
+use config::value::printable;
+use fleet::rollout::{Options, Rollout, Site, Step, Stop};
+use fleet::{Order, Slot};
+use serde_json::json;
+
+use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, POLL_INTERVAL, body_of, seconds};
+use super::{failed, short};
+use crate::command::client::{CommandError, path_parser, topic_name};
+use crate::command::output::Table;
+use crate::command::progress::write_to_terminal;
+use crate::command::show;
+use crate::command::site::describe_outcome;
+
+const HELP: &str = "\
+Each file is the export of one site, and is named after it. A site that is offline takes its order
+when it returns. Run the command again to continue a rollout that has stopped; sites that already
+have their file are skipped. To go back, apply the earlier files.
+
+Examples:
+  sluice fleet apply sites/plant-7.toml --key fleet.key --dry-run
+  sluice fleet apply sites/*.toml --key fleet.key --first 5 --watch 10m";
+
+const DEFAULT_WATCH: Duration = Duration::from_secs(600);
+
+/// Arguments of `sluice fleet apply`.
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct ApplyArguments {
+    /// The settings of each site, as SITE.toml
+    #[arg(required = true, value_name = "FILE", value_parser = path_parser())]
+    files: Vec<PathBuf>,
+    /// Change this many sites first, and the others only if those stay well
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    first: Option<u32>,
+    /// How long to watch the first sites [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    watch: Option<Duration>,
+    /// Only let the sites check their files, and show what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// Also replace settings that were changed at a site since its last order
+    #[arg(long)]
+    overwrite: bool,
+    /// The topic of the status records
+    #[arg(long, default_value = mirror::STATUS_TOPIC, value_parser = topic_name)]
+    topic: String,
+    #[command(flatten)]
+    options: OrderOptions,
+}
+
+/// What has become of a site.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Applied,
+    Checked,
+    Unchanged,
+    Refused,
+    Retrying,
+    NoResult,
+    Offline,
+    NotSent,
+}
+
+impl State {
+    const ALL: [Self; 8] = [
+        Self::Applied,
+        Self::Checked,
+        Self::Unchanged,
+        Self::Refused,
+        Self::Retrying,
+        Self::NoResult,
+        Self::Offline,
+        Self::NotSent,
+    ];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Applied => "applied",
+            Self::Checked => "checked",
+            Self::Unchanged => "unchanged",
+            Self::Refused => "refused",
+            Self::Retrying => "retrying",
+            Self::NoResult => "no result",
+            Self::Offline => "offline",
+            Self::NotSent => "not sent",
+        }
+    }
+}
+
+/// The state of a site, and lines on what has changed or why nothing has.
+type Row = (State, Vec<String>);
+
+impl ApplyArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let orders = self.orders().map_err(CommandError::Usage)?;
+        let names = Vec::from_iter(orders.iter().map(|order| order.site.as_str()));
+        let mut centre = self.options.open(&names)?;
+        centre.read_status(&self.topic)?;
+        if self.dry_run {
+            centre.request(orders, self.options.timeout)?;
+            let rows = centre.sites.iter().map(|site| row_of(site, Slot::Request));
+            return self.finish(&centre.sites, &Vec::from_iter(rows), None);
+        }
+        let first = self
+            .first
+            .map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+        let options = Options {
+            // Without --first, --watch covers all sites that are online.
+            first: first.or_else(|| self.watch.map(|_| usize::MAX)),
+            watch: self.watch.unwrap_or(DEFAULT_WATCH),
+            timeout: self.options.timeout,
+        };
+        let mut rollout = Rollout::new(orders, &centre.sites, options);
+        let stop = self.roll_out(&mut centre, &mut rollout)?;
+        let rows = centre.sites.iter().enumerate().map(|(index, site)| {
+            if rollout.was_current(index) {
+                (State::Unchanged, Vec::new())
+            } else if rollout.unsent().binary_search(&index).is_ok() {
+                (State::NotSent, Vec::new())
+            } else {
+                row_of(site, Slot::Settings)
+            }
+        });
+        self.finish(&centre.sites, &Vec::from_iter(rows), stop)
+    }
+
+    /// Checks all files before anything is sent.
+    fn orders(&self) -> Result<Vec<Order>, String> {
+        let (mut orders, mut sites) = (Vec::new(), BTreeSet::new());
+        for file in &self.files {
+            let (site, text) = read_file(file)?;
+            orders.push(Order::apply(&site, &text, self.dry_run, self.overwrite));
+            if !sites.insert(site) {
+                return Err(format!(
+                    "{}: another file is for the same site",
+                    file.display()
+                ));
+            }
+        }
+        Ok(orders)
+    }
+
+    /// Returns why the rollout has stopped, if it has.
+    fn roll_out(
+        &self,
+        centre: &mut Centre,
+        rollout: &mut Rollout,
+    ) -> Result<Option<Stop>, CommandError> {
+        let (started, mut shown) = (Instant::now(), String::new());
+        let mut report = |line: String| {
+            if line != shown {
+                write_to_terminal(&format!("{line}\n"));
+                shown = line;
+            }
+        };
+        loop {
+            let waiting = match rollout.poll(started.elapsed(), &centre.sites) {
+                Step::Publish(orders) => {
+                    let indexes = Vec::from_iter(orders.iter().map(|(index, _)| *index));
+                    report(format!(
+                        "sending orders to {}",
+                        list(&indexes, &centre.sites)
+                    ));
+                    centre.publish(orders)?;
+                    continue;
+                }
+                Step::AwaitResults(waiting) => {
+                    report(format!("waiting for {}", list(&waiting, &centre.sites)));
+                    waiting
+                }
+                Step::Watch(left) => {
+                    report(match left.as_secs().next_multiple_of(60) {
+                        _ if left.is_zero() => "waiting for their next status records".to_owned(),
+                        rounded => format!(
+                            "watching the first sites, up to {} more",
+                            short(rounded.max(60))
+                        ),
+                    });
+                    Vec::new()
+                }
+                Step::Stop(stop) => return Ok(Some(stop)),
+                Step::Done => return Ok(None),
+            };
+            std::thread::sleep(POLL_INTERVAL);
+            centre.read(&waiting)?;
+            centre.read_status(&self.topic)?;
+        }
+    }
+
+    /// Prints what has become of each site. An offline site fails the command only if no site has
+    /// responded.
+    fn finish(&self, sites: &[Site], rows: &[Row], stop: Option<Stop>) -> Result<(), CommandError> {
+        let count = |wanted: State| rows.iter().filter(|(state, _)| *state == wanted).count();
+        let mut counts = Vec::from(State::ALL.map(|state| (count(state), state.name())));
+        counts.retain(|(count, _)| *count > 0);
+        let counts = counts.iter().map(|(count, name)| format!("{count} {name}"));
+        let summary = Vec::from_iter(counts).join(", ");
+        let mut table = Table::new(&["SITE", "STATE", "DETAILS"]);
+        for (site, (state, lines)) in sites.iter().zip(rows) {
+            table.push(vec![json!(site.name), json!(state.name()), json!(lines)]);
+            if !self.options.is_json() && !matches!(state, State::Unchanged | State::NotSent) {
+                let lines = lines.iter().map(|line| format!("  {line}\n"));
+                show(format_args!(
+                    "{}: {}\n{}",
+                    site.name,
+                    state.name(),
+                    String::from_iter(lines)
+                ));
+            }
+        }
+        match self.options.is_json() {
+            true => self.options.table.output().table(&table)?,
+            false => show(format_args!("{summary}\n")),
+        }
+        if let Some(stop) = stop {
+            return Err(failed(format!(
+                "the rollout has stopped: {stop}; {}",
+                advice(&stop)
+            )));
+        }
+        if count(State::NoResult) > 0 || count(State::Offline) == rows.len() {
+            return Err(failed(format!("{summary}; {NO_RESULT_ADVICE}")));
+        }
+        match count(State::Refused) + count(State::Retrying) {
+            0 => Ok(()),
+            failures => Err(failed(format!(
+                "the settings have failed at {failures} of the sites"
+            ))),
+        }
+    }
+}
+
+const fn advice(stop: &Stop) -> &'static str {
+    match stop {
+        Stop::NobodyOnline => "to send the orders without watching, leave out --first and --watch",
+        Stop::NoResult(_) => NO_RESULT_ADVICE,
+        Stop::Refused(_) => "correct the cause, and run the command again",
+        Stop::Silent(_) | Stop::Worse(..) | Stop::Replaced(_) => {
+            "to go back, apply the earlier files without --first; to continue, run the command \
+             again once the site is well, or without its file"
+        }
+    }
+}
+
+/// The name of a file's site, and its text.
+fn read_file(file: &Path) -> Result<(String, String), String> {
+    let name = file.display().to_string();
+    let stem = file.file_name().unwrap_or_default().to_string_lossy();
+    let site = site_name(stem.strip_suffix(".toml").unwrap_or(&stem));
+    let site =
+        site.map_err(|reason| format!("{name}: it must be named after its site: {reason}"))?;
+    let opened = config::text_file::open(file).map_err(|reason| format!("{name}: {reason}"))?;
+    let text = read_site(&name, opened)?;
+    if text.trim().is_empty() {
+        return Err(format!(
+            "{name} is empty; to remove all settings, write a comment into it"
+        ));
+    }
+    let settings = parse_site(&name, text.as_bytes())?.site_text;
+    if settings.to_stored() != settings.to_exported() {
+        return Err(format!(
+            "{name}: orders are not encrypted, so a module's variable or a secret in an address \
+             must be \"(hidden)\", as in an export; set its value at the site"
+        ));
+    }
+    Ok((site, text))
+}
+
+fn row_of(site: &Site, slot: Slot) -> Row {
+    let Some(result) = site.result(slot) else {
+        let state = if site.is_silent() {
+            State::Offline
+        } else {
+            State::NoResult
+        };
+        return (state, Vec::new());
+    };
+    let is_dry = slot == Slot::Request;
+    let outcome = body_of(result).and_then(|body| {
+        serde_json::from_str::<Outcome>(body).map_err(|error| format!("invalid response: {error}"))
+    });
+    let mut lines = match &outcome {
+        Ok(outcome) => describe_outcome(outcome, is_dry),
+        Err(reason) => vec![printable(reason)],
+    };
+    let state = match outcome {
+        _ if result.retrying => State::Retrying,
+        Ok(outcome) => {
+            let causes = outcome.failed_uplinks.iter().chain(&outcome.unconfirmed);
+            lines.extend(causes.map(|cause| format!("warning: {}", printable(cause))));
+            match (outcome.failed_uplinks.is_empty(), is_dry) {
+                (false, _) => State::Refused,
+                (true, true) => State::Checked,
+                (true, false) => State::Applied,
+            }
+        }
+        Err(_) if result.is_success() && result.truncated && !is_dry => State::Applied,
+        Err(_) => State::Refused,
+    };
+    (state, lines)
+}
+
+/// A few sites by name, or many by their number.
+fn list(indexes: &[usize], sites: &[Site]) -> String {
+    let names = indexes.iter().filter_map(|index| sites.get(*index));
+    match indexes.len() {
+        0..=5 => Vec::from_iter(names.map(|site| site.name.as_str())).join(", "),
+        count => format!("{count} sites"),
+    }
+}

@@ -1,0 +1,283 @@
+//! The topics of orders at the centre, as the commands read and write them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use config::fleet::order_topic;
+use config::value::{TimeUnit, duration};
+use fleet::limits::ORDER_BYTES_MAX;
+use fleet::rollout::{Site, awaited};
+use fleet::{Order, OrderResult, SigningKey, Slot};
+use kafka_lite::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
+};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::order::CollectByInsert;
+use kafka_lite::record_batch::Compression;
+
+use super::reader::Fleet;
+use super::{failed, key};
+use crate::client::error::check;
+use crate::client::fetch::{Fetcher, Position, Verdict};
+use crate::client::limits::{BATCH_BYTES_MAX, REQUEST_TIMEOUT};
+use crate::client::offsets::{TopicPartition, Wanted, list_same};
+use crate::client::produce::{ProduceOptions, Producer};
+use crate::client::{ClientError, Cluster};
+use crate::command::client::{CommandError, TableOptions, path_parser};
+use crate::command::complain;
+use crate::command::output::Format;
+use crate::command::time::now_ms;
+
+/// Pause between two reads of the results.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Short segments let compaction shorten what a gateway reads after a restart. The centre's time
+/// lets a gateway with a wrong clock write its results.
+const TOPIC_CONFIGS: [(&str, &str); 3] = [
+    ("cleanup.policy", "compact"),
+    ("segment.ms", "86400000"),
+    ("message.timestamp.type", "LogAppendTime"),
+];
+
+/// What to check when a site has not responded.
+pub(super) const NO_RESULT_ADVICE: &str = "the order stays at the centre until a newer one \
+    replaces it; check that the site is online, and that its fleet.keys has this key";
+
+/// The flags of every command that sends orders.
+#[derive(Debug, Args)]
+pub(super) struct OrderOptions {
+    /// The private key that signs the orders, from `sluice fleet key`
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
+    key: PathBuf,
+    /// How long to wait for a site, which fetches its orders every fleet.interval
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = seconds)]
+    pub(super) timeout: Duration,
+    #[command(flatten)]
+    pub(super) table: TableOptions,
+}
+
+/// Reads a duration of up to 30 days.
+pub(super) fn seconds(text: &str) -> Result<Duration, String> {
+    duration(text, TimeUnit::Seconds, 0, 30 * 86_400).map(Duration::from_secs)
+}
+
+/// A connection to the centre, and what has been read of some sites.
+pub(super) struct Centre {
+    cluster: Cluster,
+    key: SigningKey,
+    pub(super) sites: Vec<Site>,
+    /// The next offset in each topic that exists, by the index of its site.
+    next_offsets: BTreeMap<usize, i64>,
+    status: Fleet,
+}
+
+impl OrderOptions {
+    pub(super) fn is_json(&self) -> bool {
+        self.table.output == Format::Json
+    }
+
+    /// Connects, and reads the earlier orders of these sites.
+    pub(super) fn open(&self, names: &[&str]) -> Result<Centre, CommandError> {
+        let key = key::load("--key", &self.key)?;
+        let sites = names.iter().map(|name| Site::new(name, key.public_key()));
+        let mut centre = Centre {
+            cluster: self.table.connect()?,
+            sites: sites.collect(),
+            key,
+            next_offsets: BTreeMap::new(),
+            status: Fleet::default(),
+        };
+        centre.find_topics()?;
+        centre.read(&Vec::from_iter(0..names.len()))?;
+        Ok(centre)
+    }
+
+    /// Sends one request, and returns the body of its successful response.
+    pub(super) fn ask(&self, site: &str, method: &str, path: &str) -> Result<String, CommandError> {
+        let mut centre = self.open(&[site])?;
+        centre.request(vec![Order::request(site, method, path)], self.timeout)?;
+        let result = (centre.sites.first()).and_then(|site| site.result(Slot::Request));
+        let result =
+            result.ok_or_else(|| failed(format!("{site}: no result; {NO_RESULT_ADVICE}")))?;
+        let body = body_of(result).map_err(|reason| failed(format!("{site}: {reason}")))?;
+        Ok(body.to_owned())
+    }
+}
+
+/// The whole body of a successful result, or else the reason.
+pub(super) fn body_of(result: &OrderResult) -> Result<&str, String> {
+    match result.body.trim() {
+        _ if result.is_success() && !result.truncated => Ok(&result.body),
+        _ if result.is_success() => {
+            Err("the order has succeeded, but its response is above the limit of 64 KiB".to_owned())
+        }
+        "" => Err(format!("HTTP {}", result.status)),
+        reason => Err(reason.to_owned()),
+    }
+}
+
+impl Centre {
+    fn find_topics(&mut self) -> Result<(), ClientError> {
+        let partitions = self.partitions(&Vec::from_iter(0..self.sites.len()));
+        let names = Vec::from_iter(partitions.keys().map(|partition| partition.topic.clone()));
+        let mut present = Vec::new();
+        for topic in self.cluster.topics(Some(&names), false)? {
+            if topic.error != ErrorCode::UnknownTopicOrPartition {
+                present.push(TopicPartition::new(&topic.name, 0));
+            }
+        }
+        for (partition, start) in list_same(&mut self.cluster, &present, Wanted::Start)? {
+            (self.next_offsets).extend(partitions.get(&partition).map(|index| (*index, start)));
+        }
+        Ok(())
+    }
+
+    /// The partition of each of these sites, with the site's index.
+    fn partitions(&self, indexes: &[usize]) -> BTreeMap<TopicPartition, usize> {
+        let partitions = indexes.iter().filter_map(|index| {
+            let topic = order_topic(&self.sites.get(*index)?.name);
+            Some((TopicPartition::new(&topic, 0), *index))
+        });
+        partitions.collect_by_insert()
+    }
+
+    /// Reads what is new in the topics of these sites.
+    pub(super) fn read(&mut self, indexes: &[usize]) -> Result<(), ClientError> {
+        let partitions = self.partitions(indexes);
+        let positions = partitions.iter().filter_map(|(partition, index)| {
+            let next = *self.next_offsets.get(index)?;
+            let position = Position {
+                next,
+                first_wanted: next,
+                end: None,
+                end_time: None,
+            };
+            Some((partition.clone(), position))
+        });
+        let mut fetcher = Fetcher::new(true);
+        fetcher.assign(positions.collect_by_insert());
+        let (sites, next_offsets) = (&mut self.sites, &mut self.next_offsets);
+        while !fetcher.is_done() {
+            fetcher.poll::<ClientError>(&mut self.cluster, &mut |_, delivery| {
+                if let Some(index) = partitions.get(delivery.source)
+                    && let Some(site) = sites.get_mut(*index)
+                {
+                    let record = delivery.record;
+                    site.handle_record(record.key.unwrap_or_default(), record.value);
+                    next_offsets.insert(*index, record.offset + 1);
+                }
+                Ok(Verdict::More)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Gives the sites their last status records from this topic.
+    pub(super) fn read_status(&mut self, topic: &str) -> Result<(), ClientError> {
+        self.status.read(&mut self.cluster, topic)?;
+        let now_ms = now_ms();
+        for site in &mut self.sites {
+            let gateways = self.status.of_site(&site.name);
+            site.nodes = gateways
+                .map(|gateway| gateway.for_rollout(now_ms))
+                .collect();
+        }
+        Ok(())
+    }
+
+    /// Signs and writes each order, for the site at its index, and reads the orders back.
+    pub(super) fn publish(&mut self, orders: Vec<(usize, Order)>) -> Result<(), CommandError> {
+        let indexes = Vec::from_iter(orders.iter().map(|(index, _)| *index));
+        for (index, mut order) in orders {
+            let now_ms = now_ms().unsigned_abs();
+            order.serial = (self.sites.get(index)).map_or(now_ms, |site| site.next_serial(now_ms));
+            let (topic, value) = (order_topic(&order.site), order.sign(&self.key));
+            if value.len() > ORDER_BYTES_MAX {
+                return Err(failed(format!("{}: the order is too large", order.site)));
+            }
+            let is_new = !self.next_offsets.contains_key(&index);
+            if is_new {
+                self.create_topic(&topic)?;
+            }
+            self.next_offsets.entry(index).or_default();
+            self.write(&topic, is_new, (order.slot.key().as_bytes(), &value))?;
+        }
+        Ok(self.read(&indexes)?)
+    }
+
+    /// Sends each site its request, and waits until those that are not silent have responded.
+    pub(super) fn request(
+        &mut self,
+        orders: Vec<Order>,
+        timeout: Duration,
+    ) -> Result<(), CommandError> {
+        for site in (self.sites.iter()).filter(|site| site.result(Slot::Request).is_none()) {
+            if let Some(Order { method, path, .. }) = site.order(Slot::Request) {
+                let name = &site.name;
+                complain(format_args!(
+                    "{name}: replacing {method} {path}, which has no result yet"
+                ));
+            }
+        }
+        self.publish(orders.into_iter().enumerate().collect())?;
+        let (all, started) = (Vec::from_iter(0..self.sites.len()), Instant::now());
+        loop {
+            let waiting = awaited(&all, &self.sites, Slot::Request);
+            if waiting.is_empty() || started.elapsed() >= timeout {
+                return Ok(());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+            self.read(&waiting)?;
+        }
+    }
+
+    fn create_topic(&mut self, name: &str) -> Result<(), ClientError> {
+        let config = |(name, value): (&'static str, &'static str)| CreatableTopicConfig {
+            name: name.into(),
+            value: Some(value.into()),
+        };
+        let request = CreateTopicsRequest {
+            topics: vec![CreatableTopic {
+                name: name.into(),
+                num_partitions: Some(1),
+                replication_factor: None,
+                configs: TOPIC_CONFIGS.into_iter().map(config).collect(),
+                ..CreatableTopic::default()
+            }],
+            timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
+            validate_only: false,
+        };
+        self.cluster.at_controller(|controller| {
+            let answer = controller.call(&request)?;
+            let response: CreateTopicsResponse<'_> = answer.read()?;
+            for topic in &response.topics {
+                if topic.error_code != ErrorCode::TopicAlreadyExists {
+                    let message = topic.error_message.as_deref();
+                    check(topic.error_code, message, || format!("topic {name}"))?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// The metadata of a topic that `is_new` may take a moment to reach every broker.
+    fn write(
+        &mut self,
+        topic: &str,
+        is_new: bool,
+        (key, value): (&[u8], &[u8]),
+    ) -> Result<(), ClientError> {
+        let options = ProduceOptions {
+            acks: -1,
+            compression: Compression::None,
+            batch_bytes_max: BATCH_BYTES_MAX,
+            timeout: REQUEST_TIMEOUT,
+        };
+        let topic = self.cluster.topic(topic, is_new)?;
+        let mut producer = Producer::new(&mut self.cluster, topic, options)?;
+        producer.append(0, now_ms(), (Some(key), Some(value)), &[])?;
+        producer.send(&mut self.cluster).map(drop)
+    }
+}
