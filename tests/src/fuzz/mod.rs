@@ -20,6 +20,7 @@ mod image;
 pub mod links;
 pub mod mqtt_packets;
 pub mod mutate;
+pub mod orders;
 pub mod record_batches;
 pub mod recovery;
 pub mod requests;
@@ -41,7 +42,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 11] = [
     Target {
         name: "requests",
         check: requests::check,
@@ -100,6 +101,12 @@ pub const TARGETS: [Target; 10] = [
         name: "links",
         check: links::check,
         corpus: links::corpus,
+        input_bytes_max: 1024,
+    },
+    Target {
+        name: "orders",
+        check: orders::check,
+        corpus: orders::corpus,
         input_bytes_max: 1024,
     },
 ];
