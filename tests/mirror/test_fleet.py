@@ -5,25 +5,19 @@ import itertools
 import json
 import socket
 import statistics
-import subprocess
 import time
-import urllib.request
 
 import pytest
-from confluent_kafka import Producer
 
-from support import PATIENCE_SECONDS, Broker, free_port, run_sluice, wait_until
+from support import Broker, free_port, run_sluice, wait_until
 from support.cluster import Cluster
-from support.command import binary, environment
+from support.fleet_status import TOPIC, exporter, simulate
 from support.kafka import Connection
 from support.kafka_cluster import KafkaCluster
-from support.metrics import Metrics
 from support.monitoring import alert_queries, dashboard_queries, metrics_of
 from support.producers import produce
 from support.relay import Relay
 from support.transforms import read, read_until
-
-TOPIC = "sluice-fleet"
 
 
 def table(bootstrap, site, keys="", interval="1s"):
@@ -46,42 +40,6 @@ def wait_for(centre, site, holds):
     return wait_until(find, f"a status of {site}")
 
 
-def simulate(centre, gateways):
-    """Writes status records as docs/formats/fleet-status.md describes them; None deletes."""
-    producer = Producer({"bootstrap.servers": centre.bootstrap, "partitioner": "murmur2"})
-    for site, fields in gateways:
-        value = {"v": 1, "version": "0.1.0", "health": "ok", "ttl": 3600, "lag": 0, "lag_age": 0}
-        value |= {"uptime": 86400, "written": 86400 * 1000, "disk": 1000, "free": 900}
-        value |= {"lost": 0, "month": 1, **(fields or {})}
-        clock_ms = time.time_ns() // 10**6 + value.pop("offset_ms", 0)
-        text = None if fields is None else json.dumps(value)
-        producer.produce(TOPIC, text, f"{site}/1", headers={"clock": str(clock_ms)})
-        producer.poll(0)
-    assert producer.flush(PATIENCE_SECONDS) == 0
-
-
-@contextlib.contextmanager
-def exporter(centre, port=None):
-    """Runs `--serve`, and yields a function that scrapes it."""
-    address = f"127.0.0.1:{port or free_port()}"
-    command = [binary(), "fleet", "status", "--brokers", centre.bootstrap, "--serve", address]
-
-    def scrape():
-        with (
-            contextlib.suppress(OSError),
-            urllib.request.urlopen(f"http://{address}/metrics") as page,
-        ):
-            return Metrics(page.read().decode())
-
-    process = subprocess.Popen(command, env=environment())
-    try:
-        wait_until(scrape, "the exporter")
-        yield scrape
-    finally:
-        process.terminate()
-        process.wait(PATIENCE_SECONDS)
-
-
 def count(metrics, state):
     is_up = metrics.total("sluice_fleet_centre_up") == 1
     return metrics.total("sluice_fleet_gateways", state=state) if is_up else None
@@ -95,6 +53,11 @@ def test_a_gateway_reports_and_is_listed_first_once_it_is_silent(tmp_path):
             row = wait_for(centre, "plant/7", lambda one: one["state"] == "ok")
             assert row["version"] in run_sluice("--version").stdout
             assert 0 <= row["disk_free_bytes"] < row["disk_bytes"]
+            assert (row["host"], row["settings_revision"]) == (socket.gethostname(), 0)
+            gateway.cli("site", "apply", "-", stdin=gateway.tables)
+            wait_for(centre, "plant/7", lambda one: one["settings_revision"] == 1)
+            listed = status(centre).stdout
+            assert socket.gethostname() in listed and "revision 1" in listed
             gateway.kill()
         simulate(centre, [("a", {})])
         wait_for(centre, "plant/7", lambda one: one["state"] == "silent")
@@ -252,11 +215,13 @@ def test_the_exporter_outlasts_silent_clients_and_refuses_bad_requests(tmp_path)
         def connect():
             return stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
 
-        silent = [connect() for _ in range(4)]
+        silent = [connect() for _ in range(32)]
         for request, status in [
             (b"GET /metrics?a=b HTTP/1.0\r\n\r\n", 200),
             (b"POST /metrics HTTP/1.1\r\n\r\n", 404),
-            (b"GET / HTTP/1.1\r\n\r\n", 404),
+            (b"GET / HTTP/1.1\r\n\r\n", 200),
+            (b"POST / HTTP/1.1\r\n\r\n", 404),
+            (b"GET /other HTTP/1.1\r\n\r\n", 404),
             (b"\x16\x03\x01\r\n\r\n", 400),
             (b"GET /metrics HTTP/1.1\r\nA: ".ljust(16 << 10, b"a"), 431),
         ]:
@@ -264,7 +229,7 @@ def test_the_exporter_outlasts_silent_clients_and_refuses_bad_requests(tmp_path)
             client.sendall(request)
             client.shutdown(socket.SHUT_WR)
             assert int(client.recv(100).split()[1]) == status, request[:40]
-        assert [client.recv(1) for client in silent] == [b""] * 4
+        assert [client.recv(1) for client in silent] == [b""] * 32
 
 
 def link_bytes_per_record(centre):
