@@ -388,7 +388,8 @@ pub(super) fn handle_retained(
 ) {
     let outcome = match result {
         Ok(()) => ReasonCode::Success,
-        Err(_logged) => home::failure_reason(shard, ReasonCode::QuotaExceeded),
+        // The messages are stored, so their clients must not hear of a refusal.
+        Err(_logged) => ReasonCode::ServerUnavailable,
     };
     respond(shard, members, outcome);
 }

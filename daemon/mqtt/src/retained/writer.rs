@@ -6,6 +6,7 @@
 //!    batch, which is committed whole, only the last one is stored.
 //! 2. The core gets the outcome of a publish only after that of its early write.
 //! 3. The index changes in the callback of a commit, and so in the order of the log.
+//! 4. On a full disk, the write of a committed message and the undoing of a refused one wait.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -194,6 +195,11 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
             .try_for_each(|(_, one)| one.retained_record().append_to(builder))
     });
     let place = place(shard).filter(|_| batch.term == home::term(shard));
+    let is_early = |(_, purpose): &(Ticket, Purpose)| matches!(purpose, Purpose::Ahead);
+    let author = match batch.purposes.iter().all(is_early) {
+        true => Author::MqttClient,
+        false => Author::Retainer,
+    };
     let number = appender.begin(batch);
     let refuse = |code| handle_result(shard, number, Err(AppendFault::code(code)));
     match (place, encoded) {
@@ -205,7 +211,7 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
         (Some(place), Ok(bytes)) => {
             let request = AppendRequest {
                 urgency,
-                ..own_request(shard, Author::MqttClient, bytes)
+                ..own_request(shard, author, bytes)
             };
             appender
                 .route

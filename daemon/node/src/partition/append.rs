@@ -64,6 +64,9 @@ pub enum Author {
     /// An HTTP client, which waits like an MQTT client. The broker has built its batch, so that may
     /// carry a watermark. From protocol version 3.
     HttpClient,
+    /// A single node that retains MQTT messages which are committed already. It can no longer
+    /// refuse them, so it waits even when the reserve is used up. Never sent to another node.
+    Retainer,
 }
 
 impl Author {
@@ -154,7 +157,7 @@ impl Partition {
     fn is_refused(&self, request: &AppendRequest) -> bool {
         let is_message = request.author.gives_up_on_full_disk();
         let full_since = self.replica.engine().full_since();
-        self.log().is_reserve_spent(request.batch.len())
+        request.author != Author::Retainer && self.log().is_reserve_spent(request.batch.len())
             || is_message && full_since.is_some() && full_since == self.stays_full.get()
     }
 
