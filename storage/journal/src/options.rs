@@ -79,6 +79,8 @@ pub struct Options {
     /// Record in a file outside the journal how far the shard has come, so that recovery notices a
     /// journal or a segment that has become shorter.
     pub keeps_head: bool,
+    /// A cluster member also stores the head in a second file whenever its contacts change.
+    pub keeps_head_copy: bool,
     /// An earlier run has kept a head, so a missing one was lost.
     pub expects_head: bool,
     /// Acknowledge at once and store nothing: the control of the benchmark.
@@ -113,6 +115,7 @@ impl Options {
             on_corruption: OnCorruption::Halt,
             suspicion: None,
             keeps_head: false,
+            keeps_head_copy: false,
             expects_head: false,
             store_nothing: false,
         }
@@ -158,6 +161,7 @@ impl Options {
         }
         self.segment_writers = self.segment_writers.max(1);
         self.keeps_head &= !self.store_nothing;
+        self.keeps_head_copy &= self.keeps_head && self.is_cluster_member;
         self.producers_maximum = self.producers_maximum.max(8);
         self
     }

@@ -1,7 +1,8 @@
 //! The contacts of a shard: the nodes to which it may send entries, votes and acknowledgements.
 //!
 //! Invariant         the stored contacts include every node that knows of a write which recovery
-//!                   could discard as torn. The head covers all earlier writes.
+//!                   could discard as torn. The head and its copy cover all earlier
+//!                   writes.
 //! Layout            a cursor of the shard; docs/formats/journal-head.md
 
 use std::collections::BTreeSet;
@@ -84,7 +85,9 @@ impl<D: Disk, C: Clock> Engine<D, C> {
     pub async fn store_contacts(&self, contacts: &NodeSet) -> bool {
         let shared = &self.shared;
         let removes_any = shared.contacts().union(contacts) != *contacts;
-        if removes_any && !shared.flush_head().await || shared.closing.get() {
+        let is_covered =
+            !removes_any || shared.flush_head().await && shared.renew_head_copy().await;
+        if !is_covered || shared.closing.get() {
             return false;
         }
         shared.queue_contacts(contacts);
@@ -92,6 +95,6 @@ impl<D: Disk, C: Clock> Engine<D, C> {
             // If this fails, the next commit proves this one. A full disk must not keep a node out.
             shared.flush_head().await;
         }
-        shared.journal.flush().await.is_ok()
+        shared.journal.flush().await.is_ok() && (removes_any || shared.renew_head_copy().await)
     }
 }

@@ -13,10 +13,13 @@ use crate::aligned_buffer::AlignedBuffer;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Clock, Disk, DiskError, OVERWRITE_MODE, OpenMode, Operation, Resize, overwrite};
 use crate::engine::{Engine, EngineState};
-use crate::journal::head::{CheckpointId, Head, LogEnd, LogSummary, Summary, head_path};
+use crate::journal::head::{
+    CheckpointId, Head, LogEnd, LogSummary, Summary, head_copy_path, head_path,
+};
 use crate::limits;
 use crate::notify::{Changes, Gate};
 use crate::partition::state::Log;
+use crate::segment::remove_if_there;
 
 const HEAD_MODE: OpenMode = OpenMode {
     create: true,
@@ -86,6 +89,7 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
         if self.journal.flush().await.is_err() {
             return;
         }
+        self.renew_head_copy().await;
         let mut has_warned = false;
         while !self.stopped() {
             let seen = self.head.changed.seen();
@@ -110,6 +114,22 @@ impl<D: Disk, C: Clock> EngineState<D, C> {
             && self.head.slots.borrow().len() < limits::HEAD_LOGS_MAX
             && !self.closing.get()
             && self.write_head(true).await.is_ok()
+    }
+
+    /// Makes the copy of the head cover everything that is durable, or else removes it. Returns
+    /// false if an outdated copy may remain.
+    pub(super) async fn renew_head_copy(&self) -> bool {
+        if !self.options.keeps_head_copy {
+            return true;
+        }
+        let _turn = self.head.gate.enter().await;
+        let (head, shard) = (self.build_head(Head::default()), self.options.shard);
+        let lists_all_logs = self.head.slots.borrow().len() < limits::HEAD_LOGS_MAX;
+        if lists_all_logs && head.write_copy(&self.disk, shard).await.is_ok() {
+            return true;
+        }
+        let removed = remove_if_there(&self.disk, &head_copy_path(shard)).await;
+        removed.is_ok()
     }
 
     /// Writes the head if it has changed.

@@ -245,7 +245,7 @@ async fn read_journal<D: Disk>(
 ) -> Result<ReadJournal<D::File>, OpenError> {
     let directory = options.journal_directory();
     let Stored {
-        head,
+        mut head,
         checkpoint,
         identity,
         restore,
@@ -270,6 +270,17 @@ async fn read_journal<D: Disk>(
         if lost.is_none() {
             evidence::raise_marks(head, &start, &mut replay);
         }
+    }
+    // A copy of another run proves nothing: an older release changes the contacts without it.
+    if matches!(head, FoundHead::Missing)
+        && options.keeps_head_copy
+        && let Some(copy) = Head::read_copy(disk, options.shard).await
+        && copy.incarnation == scanned.chain_incarnation
+        && evidence::lost_commits(&copy, (&start, &scanned), options).is_none()
+        && evidence::lost_checkpoint(&copy, checkpoint.0, options).is_none()
+    {
+        evidence::raise_marks(&copy, &start, &mut replay);
+        head = FoundHead::MissingWithCopy;
     }
     Ok(ReadJournal {
         head,
@@ -300,13 +311,14 @@ fn suspicion(options: &Options, head: &FoundHead, tail: Option<Loss>) -> Option<
         FoundHead::Corrupt => Some("corrupt"),
         FoundHead::Missing if planted!(MissingHeadIgnored) => None,
         FoundHead::Missing => (options.keeps_head && options.expects_head).then_some("missing"),
+        FoundHead::MissingWithCopy => Some("missing"),
         FoundHead::Valid(_) => None,
     };
     if let Some(fault) = fault {
         let file = head_path(options.shard);
         tracing::warn!(file, "the journal head is {fault}; it is written again");
         // A power cut can tear the head, but does not remove it.
-        let loss = match matches!(head, FoundHead::Corrupt) {
+        let loss = match matches!(head, FoundHead::Corrupt | FoundHead::MissingWithCopy) {
             true => Loss::LastWrites,
             false => Loss::Unknown,
         };

@@ -27,7 +27,7 @@ use crate::engine::{Engine, Worker, suspicion};
 use crate::error::Corrupt;
 use crate::errors::{AppendError, OpenError};
 use crate::events::LogEvents;
-use crate::journal::head::head_path;
+use crate::journal::head::{head_copy_path, head_path};
 use crate::journal::ring_path;
 use crate::journal::scan::ring_index;
 use crate::log_key::LOGS_DIRECTORY;
@@ -363,9 +363,12 @@ async fn carry_out<D: Disk>(
         files.write(checkpoint).await?;
     }
     for shard in shards..manifest.old_shards {
-        match disk.remove(&head_path(shard)).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(error.into()),
+        let copy = template.keeps_head_copy.then(|| head_copy_path(shard));
+        for path in copy.into_iter().chain([head_path(shard)]) {
+            match disk.remove(&path).await {
+                Ok(()) | Err(DiskError::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         remove_journal(disk, &Options::gateway(shard).journal_directory()).await?;
     }

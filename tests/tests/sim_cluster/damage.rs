@@ -72,6 +72,11 @@ pub(crate) struct Damage {
     headless: RefCell<BTreeSet<usize>>,
     /// The nodes whose next start finds a part of one more commit, and whether it has a gap.
     torn: RefCell<BTreeMap<usize, bool>>,
+    /// The nodes whose next start finds no head.
+    losing_head: RefCell<BTreeSet<usize>>,
+    /// The nodes keep copies of their heads, as the daemon's do. Other runs go without, because
+    /// the seeds of their planted bugs depend on the timing of the disks.
+    pub(crate) keeps_head_copies: Cell<bool>,
     strikes_left: Cell<usize>,
 }
 
@@ -118,6 +123,13 @@ pub(crate) fn tear(world: &World, node: usize, has_gap: bool) {
         false => *world.choose(&LOSSES),
     };
     world.nodes[node].crash(Ending::PowerCut(loss), world.spread_ms(2000));
+}
+
+/// Cuts the power of a node, which then finds its head gone.
+pub(crate) fn lose_head(world: &World, node: usize) {
+    world.damage.losing_head.borrow_mut().insert(node);
+    let ending = Ending::PowerCut(*world.choose(&LOSSES));
+    world.nodes[node].crash(ending, world.spread_ms(2000));
 }
 
 /// Writes the header of a commit after the newest one, unless its file is full.
@@ -274,12 +286,19 @@ pub(crate) fn before_start(world: &World, node: usize) -> Options {
             while !(0..10).any(|_| damage_file(world, (node, &disk), kind, head.is_some())) {
                 kind = *world.choose(&KINDS);
             }
-            if kind.0 == Kind::Older && disk.contents(HEAD).is_some() && world.happens(50) {
-                world.report("missing heads", node);
-                disk.unlink(HEAD);
-                damage.headless.borrow_mut().insert(node);
+            let has_copy = damage.keeps_head_copies.get();
+            if (kind.0 == Kind::Older || has_copy)
+                && disk.contents(HEAD).is_some()
+                && (has_copy || world.happens(50))
+            {
+                damage.losing_head.borrow_mut().insert(node);
             }
         }
+    }
+    if damage.losing_head.borrow_mut().remove(&node) {
+        world.report("missing heads", node);
+        world.nodes[node].disk().unlink(HEAD);
+        damage.headless.borrow_mut().insert(node);
     }
     if let Some(has_gap) = damage.torn.borrow_mut().remove(&node) {
         add_torn_commit(&world.nodes[node].disk(), has_gap);
@@ -288,6 +307,7 @@ pub(crate) fn before_start(world: &World, node: usize) -> Options {
     Options {
         suspicion: is_restored.then(|| "an older image".to_owned()),
         keeps_head: !is_planted(Bug::JournalHeadIgnored),
+        keeps_head_copy: damage.keeps_head_copies.get(),
         expects_head: damage.headless.borrow().contains(&node),
         ..world.scenario.storage_options()
     }
@@ -420,11 +440,17 @@ pub(crate) async fn handle_failed_recovery(world: &World, node: usize, error: &O
 }
 
 fn simulate(seed: u64, is_traced: bool) -> Run {
+    simulate_with(seed, is_traced, false)
+}
+
+/// With copies of the heads, a damaged disk always loses its head as well.
+fn simulate_with(seed: u64, is_traced: bool, keeps_head_copies: bool) -> Run {
     let mut scenario = Scenario::new(seed);
     scenario.moves_replicas = false;
     // The seeds of the planted bugs need the timing of other disks.
     scenario.flash_remainder = 4;
     let world = World::of(scenario, is_traced);
+    world.damage.keeps_head_copies.set(keeps_head_copies);
     world.damage.strikes_left.set(STRIKES);
     world.spawn(run);
     play(&world, story::run(world.clone()))
@@ -435,6 +461,14 @@ fn a_minority_that_returns_with_less_loses_nothing() {
     let others = ["older images", "refused starts", "suspect replicas"];
     let required = [&KINDS.map(|(_, what)| what)[..], &others].concat();
     run_seeds(simulate, &required);
+}
+
+#[test]
+fn the_copy_of_a_lost_head_hides_no_other_loss() {
+    run_seeds(
+        |seed, is_traced| simulate_with(seed, is_traced, true),
+        &["missing heads", "older files", "suspect replicas"],
+    );
 }
 
 #[test]

@@ -22,8 +22,22 @@ use crate::{Run, damage, mirroring, play};
 const DETECTION_TIME: Duration = ms(2500);
 const POWER_CUTS: usize = 3;
 
-/// In turn: five nodes, two and a witness, and three.
+/// What strikes the survivors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    TornWrites,
+    /// A survivor first loses its journal head.
+    LostHead {
+        has_copy: bool,
+    },
+}
+
 fn simulate(seed: u64, is_traced: bool) -> Run {
+    simulate_with(seed, is_traced, Fault::TornWrites)
+}
+
+/// In turn: five nodes, two and a witness, and three.
+fn simulate_with(seed: u64, is_traced: bool, fault: Fault) -> Run {
     let mut scenario = Scenario::new(seed);
     witness::arrange(&mut scenario);
     let (has_five, has_witness) = (seed.is_multiple_of(3), seed % 3 == 1);
@@ -38,10 +52,12 @@ fn simulate(seed: u64, is_traced: bool) -> Run {
         world.add_witness(witness::WITNESS);
         world.count("sites with a witness");
     }
-    play(&world, run(world.clone()))
+    let has_copies = fault == Fault::LostHead { has_copy: true };
+    world.damage.keeps_head_copies.set(has_copies);
+    play(&world, run(world.clone(), fault))
 }
 
-async fn run(world: Rc<World>) {
+async fn run(world: Rc<World>, fault: Fault) {
     for number in 0..world.producers.len() {
         world.spawn(|world| async move { world.producers[number].run(&world).await });
     }
@@ -64,7 +80,7 @@ async fn run(world: Rc<World>) {
         || (0..world.models.len()).all(|partition| story::is_converged(&world, partition)),
     )
     .await;
-    lose_minority(&world).await;
+    lose_minority(&world, fault).await;
     wait_until(&world, PATIENCE, "all batches are acknowledged", || {
         world.producers.iter().all(Producer::is_idle)
     })
@@ -72,7 +88,7 @@ async fn run(world: Rc<World>) {
     mirroring::check_centre(&world).await;
 }
 
-async fn lose_minority(world: &World) {
+async fn lose_minority(world: &World, fault: Fault) {
     if world.nodes.len() == 5 {
         lose_node(world).await;
         let node = *world.choose(&survivors(world));
@@ -82,6 +98,11 @@ async fn lose_minority(world: &World) {
         expect_service(world).await;
     }
     lose_node(world).await;
+    if fault != Fault::TornWrites {
+        produce_more(world, PATIENCE, 2, |_| true).await;
+        damage::lose_head(world, *world.choose(&survivors(world)));
+        expect_service(world).await;
+    }
     for _ in 0..POWER_CUTS {
         world.is_loaded.set(world.happens(60));
         world.sleep(world.spread_ms(1000)).await;
@@ -148,6 +169,21 @@ fn a_living_majority_commits_and_forwards() {
         "suspect replicas",
     ];
     run_seeds(simulate, &required);
+}
+
+#[test]
+fn a_bare_majority_serves_after_the_loss_of_a_journal_head() {
+    run_seeds(
+        |seed, is_traced| simulate_with(seed, is_traced, Fault::LostHead { has_copy: true }),
+        &["missing heads", "sites with a witness"],
+    );
+}
+
+#[test]
+fn without_a_copy_of_its_lost_head_a_node_waits_for_the_dead_one() {
+    let run = simulate_with(2, false, Fault::LostHead { has_copy: false });
+    let failure = run.failure.unwrap_or_default();
+    assert!(failure.contains("the majority serves"), "{failure}");
 }
 
 #[test]

@@ -38,6 +38,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         on_corruption: shard.config().storage_on_corruption,
         suspicion: process.doubt.clone(),
         keeps_head: true,
+        keeps_head_copy: shard.is_clustered(),
         expects_head: process.had_heads,
         store_nothing: config.storage_discard,
         ..sizes

@@ -1,8 +1,9 @@
-//! A single node's second copy of its marker. A member has none: it is rebuilt from the others.
+//! The second copy of the marker.
 //!
 //! Invariants        1. an intact marker, also one of a later release, always wins.
-//!                   2. the copy is removed before the marker becomes a member's, and is ignored
-//!                      where an older release has converted the directory.
+//!                   2. a single node's copy is removed before the marker becomes a member's, and
+//!                      is ignored where an older release has converted the directory.
+//!                   3. a member's copy counts only beside a progress of the same incarnation.
 //! Layout            docs/formats/second-copies.md
 
 use std::path::Path;
@@ -14,12 +15,12 @@ use tracing::warn;
 use super::identity::corruption;
 use super::set_aside::ignore_missing;
 use super::{
-    DataDirectoryError, Identity, MARKER, MARKER_COPY, MARKER_NEW, PROGRESS, failed, is_present,
-    is_unreadable, read_small_file, replace_file,
+    DataDirectoryError, Identity, MARKER, MARKER_COPY, MARKER_NEW, PROGRESS, Progress, failed,
+    is_present, is_unreadable, read_small_file, replace_file,
 };
 
-/// Files which show that the directory is no longer the single node that wrote the copy.
-const SUPERSEDING: [&str; 3] = [PROGRESS, "sluice.meta.corrupt", "sluice.meta.unused"];
+/// Files which show that the directory is being emptied.
+const SUPERSEDING: [&str; 2] = ["sluice.meta.corrupt", "sluice.meta.unused"];
 
 /// The text of the marker, or that of its copy if the marker is damaged or missing.
 pub(super) fn read_marker(root: &Path) -> io::Result<Option<String>> {
@@ -33,7 +34,12 @@ pub(super) fn usable_copy(root: &Path) -> Option<String> {
     let path = Some(root.join(MARKER_COPY)).filter(|path| path.is_file())?;
     let text = read_small_file(&path).ok()??;
     let is_superseded = SUPERSEDING.iter().any(|name| is_present(&root.join(name)));
-    (Identity::decode(&text).ok()?.founder.is_none() && !is_superseded).then_some(text)
+    let identity = Identity::decode(&text).ok()?;
+    let is_current = match identity.founder {
+        Some(_) => Progress::load(root)?.incarnation == Some(identity.incarnation),
+        None => !is_present(&root.join(PROGRESS)),
+    };
+    (is_current && !is_superseded).then_some(text)
 }
 
 /// Completes a sentence that begins with the name of a damaged or missing file.
@@ -45,13 +51,14 @@ fn fault_of(read: &io::Result<Option<String>>) -> Option<String> {
     }
 }
 
-/// Refuses a directory whose marker a start would restore from its copy.
+/// Refuses a single node's directory whose marker a start would restore from its copy.
 ///
 /// # Errors
 /// What is wrong with the marker.
 pub fn require_intact_marker(path: &Path) -> Result<(), DataDirectoryError> {
     let marker = path.join(MARKER);
-    if usable_copy(path).is_none() || marker.exists() && !marker.is_file() {
+    let is_member = is_present(&path.join(PROGRESS));
+    if is_member || usable_copy(path).is_none() || marker.exists() && !marker.is_file() {
         return Ok(());
     }
     let text = read_small_file(&marker).map_err(failed(path, "read sluice.meta"))?;
@@ -65,10 +72,7 @@ pub fn require_intact_marker(path: &Path) -> Result<(), DataDirectoryError> {
 /// file is enough to run, so a full disk only leaves the work to the next start.
 pub(super) fn synchronise(root: &Path, identity: &Identity) -> Option<Corrupt> {
     let (text, mut repaired) = (identity.encode(), None);
-    for name in [MARKER, MARKER_COPY]
-        .into_iter()
-        .filter(|_| identity.founder.is_none())
-    {
+    for name in [MARKER, MARKER_COPY] {
         let found = read_small_file(&root.join(name));
         if matches!(&found, Ok(Some(found)) if Identity::decode(found).as_ref() == Ok(identity)) {
             continue;

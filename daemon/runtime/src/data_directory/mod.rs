@@ -62,6 +62,7 @@ const LOCK: &str = "sluice.lock";
 const CLEAN: &str = "sluice.clean";
 const JOINING: &str = "sluice.joining";
 const PROGRESS: &str = "sluice.progress";
+const PROGRESS_COPY: &str = "sluice.progress.copy";
 const PROGRESS_NEW: &str = "sluice.progress.new";
 const REFUSED: &str = "sluice.refused";
 const OUTDATED: &str = "sluice.outdated";
@@ -316,7 +317,7 @@ impl LockedDirectory {
         let is_changed = self.identity.as_ref() != Some(&identity);
         let previous = self.identity.as_ref();
         let repaired_marker = previous.and_then(|one| marker_copy::synchronise(&root, one));
-        if identity.founder.is_some() && is_present(&root.join(MARKER_COPY)) {
+        if identity.founder.is_some() && is_changed && is_present(&root.join(MARKER_COPY)) {
             marker_copy::remove(&root).map_err(failed(&path, "remove sluice.identity"))?;
         }
         if is_changed {
@@ -334,6 +335,8 @@ impl LockedDirectory {
             };
             let stored = progress.store(&root);
             stored.map_err(failed(&path, "write sluice.progress"))?;
+        } else if identity.founder.is_some() {
+            Progress::synchronise(&root);
         }
         member::end_joining(&root).map_err(failed(&path, "remove sluice.joining"))?;
         Ok(DataDirectory {
@@ -504,6 +507,7 @@ fn refuse_other_kinds(path: &Path) -> Result<(), DataDirectoryError> {
         PROBE_FILE_NAME,
         JOINING,
         PROGRESS,
+        PROGRESS_COPY,
         PROGRESS_NEW,
         REFUSED,
         OUTDATED,
@@ -641,7 +645,7 @@ fn replace_file_with(
     let mut file = new_file(&new)?;
     file.set_len(0)?;
     let text = text(&file);
-    if [MARKER, MARKER_COPY].contains(&name) {
+    if [MARKER, MARKER_COPY, PROGRESS, PROGRESS_COPY].contains(&name) {
         reserve_own_pages(&file, text.len() as u64);
     }
     file.write_all(text.as_bytes())?;

@@ -1,17 +1,22 @@
 //! `sluice.progress`: how far a member has come, and whether its files are the ones that it wrote.
 //!
+//! Invariant         the second copy stands in for a lost file only if it is the one that this node
+//!                   wrote. It then holds the same evidence against an older directory.
 //! Layout            docs/formats/data-directory.md
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
 use thiserror::Error;
+use tracing::warn;
 use uuid::Uuid;
 
 use super::file_identity::FileIdentity;
 use super::identity::{checked_body, with_checksum};
-use super::{PROGRESS, PROGRESS_NEW, read_small_file, replace_file_with};
+use super::set_aside::ignore_missing;
+use super::{PROGRESS, PROGRESS_COPY, PROGRESS_NEW, read_small_file, replace_file_with};
+use crate::io::blocking::sync_directory;
 use crate::io::mount::Mount;
 
 /// How far a member has come. Both numbers only rise.
@@ -55,13 +60,24 @@ pub(super) enum ProgressFault {
 }
 
 impl Progress {
-    /// Reads the file under `root`; `None` if it is missing, corrupt or unreadable.
+    /// Reads the file under `root`, or else its second copy; `None` if both are lost.
     pub fn load(root: &Path) -> Option<Self> {
         Self::read(root).ok()
     }
 
     pub(super) fn read(root: &Path) -> Result<Self, ProgressFault> {
-        let path = root.join(PROGRESS);
+        Self::read_file(root, PROGRESS).or_else(|fault| {
+            let copy = Self::read_file(root, PROGRESS_COPY).ok();
+            // Deleting the file in a copied directory is how an operator moves a member. An older
+            // release may have completed a recovery without changing the second copy.
+            let is_usable = |copy: &Self| copy.origin == Origin::Original && !copy.is_recovering;
+            let is_lost = !matches!(fault, ProgressFault::Newer);
+            copy.filter(|copy| is_lost && is_usable(copy)).ok_or(fault)
+        })
+    }
+
+    fn read_file(root: &Path, name: &str) -> Result<Self, ProgressFault> {
+        let path = root.join(name);
         let text = read_small_file(&path)?.ok_or(ProgressFault::Missing)?;
         let (mut progress, written) = Self::decode(&text)?;
         let identities = written.zip(FileIdentity::of(&File::open(path)?));
@@ -74,13 +90,47 @@ impl Progress {
         Ok(progress)
     }
 
-    /// Replaces the file under `root`, durably.
+    /// Replaces the file under `root` and its second copy, durably.
     ///
     /// # Errors
-    /// What the system says; the old content stays.
+    /// What the system says; either file may have the old content.
     pub fn store(self, root: &Path) -> io::Result<()> {
+        self.store_file(root, PROGRESS)?;
+        self.store_copy(root)
+    }
+
+    /// Writes the second copy, or else removes it: an outdated one shows an older directory.
+    fn store_copy(self, root: &Path) -> io::Result<()> {
+        self.store_file(root, PROGRESS_COPY).or_else(|_| {
+            ignore_missing(fs::remove_file(root.join(PROGRESS_COPY)))?;
+            sync_directory(root)
+        })
+    }
+
+    fn store_file(self, root: &Path, name: &str) -> io::Result<()> {
         let text = |file: &File| self.encode(FileIdentity::of(file));
-        replace_file_with(root, PROGRESS_NEW, PROGRESS, text)
+        replace_file_with(root, PROGRESS_NEW, name, text)
+    }
+
+    /// Restores the file from its second copy, or updates that. What fails is left to the next
+    /// write.
+    pub(super) fn synchronise(root: &Path) {
+        let Some(progress) = Self::load(root) else {
+            return;
+        };
+        let copy = Self::read_file(root, PROGRESS_COPY).ok();
+        let written = match Self::read_file(root, PROGRESS) {
+            Ok(_) if copy == Some(progress) => Ok(()),
+            Ok(_) if progress.origin == Origin::Original => progress.store_copy(root),
+            Ok(_) => ignore_missing(fs::remove_file(root.join(PROGRESS_COPY))),
+            Err(fault) => {
+                warn!("{fault}; it is restored from its second copy");
+                progress.store_file(root, PROGRESS)
+            }
+        };
+        if let Err(error) = written {
+            warn!(%error, "failed to make {PROGRESS} and its second copy equal");
+        }
     }
 
     /// Older releases read the first three lines by their positions, and ignore the others.

@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::aligned_buffer::AlignedBuffer;
-use crate::checkpoint::{Checkpoint, Framed, decode_padded, encode_into, read_whole};
+use crate::checkpoint::{Checkpoint, Framed, decode_padded, encode_into, read_whole, write_framed};
 use crate::disk::{Disk, DiskError};
 use crate::log_key::LogKey;
 
@@ -94,6 +94,9 @@ pub struct LogEnd {
 pub enum FoundHead {
     /// A new directory, or one of a release that wrote no head.
     Missing,
+    /// Missing, but its copy shows that only writes since the last change of the contacts can be
+    /// lost.
+    MissingWithCopy,
     /// Corrupt or unreadable.
     Corrupt,
     Valid(Head),
@@ -103,7 +106,7 @@ impl FoundHead {
     pub fn valid(&self) -> Option<&Head> {
         match self {
             Self::Valid(head) => Some(head),
-            Self::Missing | Self::Corrupt => None,
+            Self::Missing | Self::MissingWithCopy | Self::Corrupt => None,
         }
     }
 }
@@ -115,6 +118,12 @@ impl Framed for (Head, Summary) {}
 /// Path of a shard's head, relative to the data directory.
 pub fn head_path(shard: u32) -> String {
     format!("heads/shard-{shard:03}")
+}
+
+/// Path of a cluster member's copy of that head. It shares no directory with the head or the
+/// journal.
+pub fn head_copy_path(shard: u32) -> String {
+    format!("head-copies/shard-{shard:03}")
 }
 
 impl Head {
@@ -137,7 +146,23 @@ impl Head {
     }
 
     pub async fn read<D: Disk>(disk: &D, shard: u32) -> Result<FoundHead, DiskError> {
-        match read_whole(disk, &head_path(shard)).await {
+        Self::read_at(disk, &head_path(shard)).await
+    }
+
+    /// Reads the copy; `None` if it is missing, corrupt or unreadable.
+    pub async fn read_copy<D: Disk>(disk: &D, shard: u32) -> Option<Self> {
+        let found = Self::read_at(disk, &head_copy_path(shard)).await;
+        found.ok()?.valid().cloned()
+    }
+
+    /// Durably replaces the copy.
+    pub async fn write_copy<D: Disk>(&self, disk: &D, shard: u32) -> Result<(), DiskError> {
+        let written = write_framed(disk, &head_copy_path(shard), MAGIC, self).await;
+        written.map(drop)
+    }
+
+    async fn read_at<D: Disk>(disk: &D, path: &str) -> Result<FoundHead, DiskError> {
+        match read_whole(disk, path).await {
             Ok(None) => Ok(FoundHead::Missing),
             Ok(Some(bytes)) => {
                 Ok(Self::decode(&bytes).map_or(FoundHead::Corrupt, FoundHead::Valid))

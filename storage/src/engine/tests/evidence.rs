@@ -419,3 +419,39 @@ fn a_start_that_flushes_only_the_last_file_is_found() {
     let test = a_start_flushes_what_a_killed_process_wrote_to_the_file_before_the_last;
     assert_found(Bug::OnlyLastRingFileFlushed, "[loss]", test);
 }
+
+#[test]
+fn the_copy_of_a_missing_head_vouches_only_for_a_journal_with_the_newest_contacts() {
+    let options = || Options {
+        keeps_head_copy: true,
+        expects_head: true,
+        ..member()
+    };
+    let only = |nodes: &[u32]| NodeSet::Only(nodes.iter().copied().collect());
+    for (later, is_journal_older, expected) in [
+        (&[2][..], false, only(&[2])),
+        (&[2], true, NodeSet::All),
+        (&[2, 3, 4], false, only(&[2, 3, 4])),
+        (&[2, 3, 4], true, NodeSet::All),
+    ] {
+        let disk = MemoryDisk::new();
+        let first = Options {
+            expects_head: false,
+            ..options()
+        };
+        let mut harness = Harness::open(&disk, first);
+        let (engine, log) = (harness.engine.clone(), new_log(&harness, 1));
+        assert!(harness.run(engine.store_contacts(&only(&[2, 3]))));
+        let older = disk.content(RING).unwrap();
+        write(&mut harness, &log, &[10]);
+        assert!(harness.run(engine.store_contacts(&only(later))));
+        drop((harness, engine, log));
+        if is_journal_older {
+            disk.set_content(RING, &older);
+        }
+        remove(&disk, HEAD);
+        let (_harness, log) = reopened(&disk, options());
+        assert_eq!(log.suspicion(), Some(Suspicion::JournalHead));
+        assert_eq!(log.exposure().dependents, expected, "{later:?}");
+    }
+}
