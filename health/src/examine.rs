@@ -40,8 +40,8 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     findings.extend(listeners::absent(facts));
     findings.extend(listeners::missing(facts));
     findings.extend(certificates::examine(&facts.process));
-    findings.extend(if_known("configuration", &facts.start_refusal, |place| {
-        place.as_deref().map(node::next_start)
+    findings.extend(if_known("configuration", &facts.start_refusal, |problem| {
+        problem.as_ref().map(node::next_start)
     }));
     findings.extend(
         facts

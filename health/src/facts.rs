@@ -26,8 +26,8 @@ pub struct Facts {
     pub shards: Vec<ShardFacts>,
     /// Those that did not.
     pub silent_shards: Vec<u16>,
-    /// Where the configuration has an error that the next start would refuse.
-    pub start_refusal: Known<Option<String>>,
+    /// What a start would find wrong with the configuration and its files.
+    pub start_refusal: Known<Option<crate::node::StartProblem>>,
     /// The file system of the data directory.
     pub volume: Known<Volume>,
     /// The space for records.

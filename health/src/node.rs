@@ -129,10 +129,27 @@ pub(crate) fn memory(facts: &Facts) -> Finding {
     Finding::ok("memory", detail)
 }
 
-pub(crate) fn next_start(place: &str) -> Finding {
-    let detail = format!("the next start would refuse the configuration: {place}");
-    Finding::warning("configuration", detail)
-        .advise("correct it before a restart or a power cut; `sluice doctor` names the cause")
+/// What a start finds wrong. It names only places, because a cause may quote a password.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StartProblem {
+    /// The key or the line that it refuses.
+    Refused(String),
+    /// The files that it cannot use. It goes on, because the node has run with them before.
+    Damaged(Vec<String>),
+}
+
+pub(crate) fn next_start(problem: &StartProblem) -> Finding {
+    let (detail, advice) = match problem {
+        StartProblem::Refused(place) => (
+            format!("the next start would refuse the configuration: {place}"),
+            "correct it before a restart or a power cut; `sluice doctor` names the cause",
+        ),
+        StartProblem::Damaged(files) => (
+            format!("a file is damaged or missing: {}", files.join(", ")),
+            "restore it; `sluice config check` names the cause",
+        ),
+    };
+    Finding::warning("configuration", detail).advise(advice)
 }
 
 pub(crate) fn clock(facts: &Facts) -> Option<Finding> {

@@ -105,6 +105,32 @@ impl Passwords {
         Ok(Self { entries })
     }
 
+    /// Reads the intact lines of a damaged file. A damaged line also ends the earlier entry of its
+    /// user, whose password it had replaced.
+    #[must_use]
+    pub fn parse_intact(text: &str) -> Self {
+        let mut entries = BTreeMap::new();
+        for line in text.lines().map(str::trim) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            match Entry::parse(line) {
+                Ok((user, entry)) if !user.contains(char::REPLACEMENT_CHARACTER) => {
+                    entries.insert(user.to_owned(), entry);
+                }
+                Ok(_) | Err(_) => {
+                    for user in possible_users(line) {
+                        entries.remove(user);
+                    }
+                }
+            }
+            if entries.len() > PASSWORDS_MAX {
+                return Self::default();
+            }
+        }
+        Self { entries }
+    }
+
     /// How many users there are.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -210,6 +236,24 @@ pub fn replace_entry(text: &str, user: &str, line: Option<&str>) -> String {
         changed.push('\n');
     }
     changed
+}
+
+/// Whose entries a damaged line may have held. The damage may be in its colon, or in the line
+/// break between two entries, the first of which ends with the padding of its hash.
+fn possible_users(line: &str) -> impl Iterator<Item = &str> {
+    let before_hash = line.split_once('$').map(|(start, _)| {
+        let mut characters = start.chars();
+        characters.next_back();
+        characters.as_str()
+    });
+    let before_colons = line.split(':').map(|field| {
+        field.rsplit_once("==").map_or(field, |(_, joined)| {
+            let mut characters = joined.chars();
+            characters.next();
+            characters.as_str()
+        })
+    });
+    before_colons.chain(before_hash).map(str::trim)
 }
 
 fn check_user(user: &str) -> Result<(), PasswordError> {
@@ -374,5 +418,24 @@ mod tests {
         verifier.passwords = Passwords::default();
         assert!(verifier.verify("sensor", b"secret"));
         assert!(!verifier.verify("sensor", b"wrong") && !verifier.verify("other", b"secret"));
+    }
+
+    #[test]
+    fn a_damaged_line_locks_out_its_user_and_revives_no_earlier_password() {
+        let line = |user, password: &[u8]| entry(user, password, &[1; 16], 1).unwrap();
+        let intact = format!("{}\n{}\n", line("pump", b"old"), line("boiler", b"b"));
+        let (other, new) = (line("valve", b"v"), line("pump", b"new"));
+        for damaged in [
+            new.replace(":$7", ":%7"),
+            new.replace(':', ";"),
+            new.replace("==", "=\u{fffd}"),
+            format!("{other}*{new}"),
+        ] {
+            let text = format!("{intact}{damaged}\n");
+            Passwords::parse(&text).unwrap_err();
+            let passwords = Passwords::parse_intact(&text);
+            assert!(passwords.verify("boiler", b"b"), "{damaged}");
+            assert_eq!(passwords.count(), 1, "{damaged}");
+        }
     }
 }

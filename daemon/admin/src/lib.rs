@@ -75,8 +75,8 @@ pub struct Admin {
     pub files: Mutex<Vec<Arc<Mutex<Files>>>>,
     /// How the node takes orders from the centre.
     pub orders: OrderStatus,
-    /// Finds an error for which the next start would refuse the configuration. It blocks.
-    pub check_next_start: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    /// Finds what a start would find wrong with the configuration and its files. It blocks.
+    pub check_next_start: Arc<dyn Fn() -> Option<health::node::StartProblem> + Send + Sync>,
     /// Runs the probes of `sluice doctor`, given `/config`, `/mirrors` and the verdict. It blocks.
     pub doctor: fn(Config, serde_json::Value, serde_json::Value, Vec<Finding>) -> Vec<Finding>,
 }

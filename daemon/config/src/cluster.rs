@@ -103,6 +103,18 @@ impl ClusterConfig {
         })
     }
 
+    /// The secrets that can be read. A random one takes the place of the node's own, so that it
+    /// has no link to anybody.
+    pub fn read_usable_secrets(&self) -> ClusterSecrets {
+        let read = |file: &Path| read_secret_file("", file).ok();
+        let random = || format!("{}{}", uuid::Uuid::new_v4(), uuid::Uuid::new_v4());
+        let own = self.secret_file.as_deref();
+        ClusterSecrets {
+            own: own.map_or_else(String::new, |file| read(file).unwrap_or_else(random)),
+            accepted: self.accepted_secret_file.as_deref().and_then(read),
+        }
+    }
+
     fn check_addresses(&self) -> Result<(), Fault> {
         let fault = |key, reason| Err(Fault { key, reason });
         let advertised = self.advertise.as_ref().unwrap_or(&self.listen);

@@ -17,6 +17,7 @@ pub mod fleet;
 pub mod hint;
 mod in_force;
 pub mod keys;
+pub mod last_run;
 pub mod limits;
 pub mod listener;
 pub mod load;

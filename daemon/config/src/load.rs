@@ -137,11 +137,21 @@ pub fn load_with_settings(
     flags: &Flags,
     environment: impl Iterator<Item = (String, String)>,
 ) -> Result<(Config, Vec<Setting>), ConfigError> {
+    let files = files(flags.file.as_deref())?.into_iter();
+    let contents = files.map(|file| (read_bytes(&file), file));
+    load_contents(flags, contents, environment.collect())
+}
+
+/// As [`load_with_settings`], with the contents of the files or the errors of reading them.
+pub(crate) fn load_contents(
+    flags: &Flags,
+    contents: impl Iterator<Item = (Result<Vec<u8>, ConfigError>, PathBuf)>,
+    variables: Vec<(String, String)>,
+) -> Result<(Config, Vec<Setting>), ConfigError> {
     let mut values = Values::default();
-    for file in files(flags.file.as_deref())? {
-        values.add_file(&file)?;
+    for (bytes, file) in contents {
+        values.add_text(&file, &text_of(&file, &bytes?)?)?;
     }
-    let variables: Vec<_> = environment.collect();
     let test_timeout_divisor = test_timeouts::divisor(&variables)?;
     values.add_environment(variables.into_iter());
     for (name, value) in &flags.values {
@@ -247,7 +257,7 @@ pub fn parse_site(name: &str, bytes: &[u8]) -> Result<Config, String> {
 }
 
 /// The files to read, in order.
-fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, ConfigError> {
+pub(crate) fn files(named: Option<&Path>) -> Result<Vec<PathBuf>, ConfigError> {
     match named {
         Some(file) => Ok(vec![file.to_owned()]),
         None => default_files(Path::new(DEFAULT_FILE)),
@@ -291,10 +301,12 @@ fn is_there(path: &Path) -> Result<bool, ConfigError> {
 
 /// The text of a file as valid TOML.
 pub(super) fn read(file: &Path) -> Result<String, ConfigError> {
-    let name = file.display();
+    text_of(file, &read_bytes(file)?)
+}
+
+pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, ConfigError> {
     let bytes = text_file::open(file).and_then(|file| text_file::read_bytes(file, FILE_BYTES_MAX));
-    let bytes = bytes.map_err(|reason| ConfigError(format!("{name}: {reason}")))?;
-    text_of(file, &bytes)
+    bytes.map_err(|reason| ConfigError(format!("{}: {reason}", file.display())))
 }
 
 fn text_of(file: &Path, bytes: &[u8]) -> Result<String, ConfigError> {

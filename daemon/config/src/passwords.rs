@@ -45,6 +45,14 @@ pub fn read(path: &Path) -> Result<(Passwords, Stamp), String> {
     Ok((passwords, Stamp::of(&metadata)))
 }
 
+/// The entries that are intact in a file which [`read`] refuses; none if it is unreadable or
+/// insecure.
+pub fn read_intact(path: &Path) -> Passwords {
+    let bytes = text_file::open_secret(path)
+        .and_then(|file| text_file::read_bytes(file, PASSWORD_FILE_BYTES_MAX));
+    Passwords::parse_intact(&text_file::decode_lossy(&bytes.unwrap_or_default()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::{self, Permissions};

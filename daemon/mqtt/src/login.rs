@@ -4,7 +4,8 @@
 //!                   for it: a client that is not let in takes no session over.
 //! Invariants        1. hashing runs on a thread of its own, one for each shard: neither the shard
 //!                      nor its disk waits for it. 2. a changed file holds from the next CONNECT
-//!                      on; one that cannot be read leaves the earlier entries in force.
+//!                      on; one that cannot be read leaves the earlier entries in force. If
+//!                      there are none since the start, its intact lines hold.
 //!                   3. nothing is hashed for a client that has left before its turn.
 //!                   4. a connection is closed when the entry that it logged in with is gone.
 
@@ -46,6 +47,8 @@ pub(super) struct Login {
 #[derive(Debug)]
 struct Loaded {
     stamp: Option<Stamp>,
+    /// The entries are those of a file without an error.
+    is_complete: bool,
     verifier: Verifier,
     /// Users whose entries have changed, and whose connections are still to be closed.
     revoked: BTreeSet<String>,
@@ -58,6 +61,7 @@ impl Login {
             file: config.mqtt_password_file.clone(),
             loaded: Arc::new(Mutex::new(Loaded {
                 stamp: None,
+                is_complete: false,
                 verifier: Verifier::new(Passwords::default(), random_key()),
                 revoked: BTreeSet::new(),
             })),
@@ -166,6 +170,12 @@ impl Login {
 }
 
 impl Loaded {
+    fn replace(&mut self, entries: Passwords) {
+        let changed = self.verifier.changed_in(&entries);
+        self.revoked.extend(changed.map(str::to_owned));
+        self.verifier = Verifier::new(entries, random_key());
+    }
+
     fn refresh(&mut self, file: &Path) {
         let now = passwords::stamp(file);
         if now == self.stamp {
@@ -176,10 +186,18 @@ impl Loaded {
                 if self.stamp.is_some() {
                     info!(users = entries.count(), "reloaded the MQTT password file");
                 }
-                self.stamp = Some(stamp);
-                let changed = self.verifier.changed_in(&entries);
-                self.revoked.extend(changed.map(str::to_owned));
-                self.verifier = Verifier::new(entries, random_key());
+                (self.stamp, self.is_complete) = (Some(stamp), true);
+                self.replace(entries);
+            }
+            Err(reason) if !self.is_complete => {
+                self.stamp = now;
+                let entries = passwords::read_intact(file);
+                warn!(
+                    reason,
+                    users = entries.count(),
+                    "only the users with an intact line in the MQTT password file can log in"
+                );
+                self.replace(entries);
             }
             Err(reason) => {
                 // Told once for each state of the file.

@@ -83,6 +83,12 @@ impl Bound {
     }
 }
 
+/// Whether the clients of this listener could not reach the partitions that the node leads.
+fn hides_partitions(listener: &Listener) -> bool {
+    let config = &listener.config;
+    config.protocol == ListenerProtocol::Kafka && config.has_tls() && !listener.has_loaded()
+}
+
 /// Accepts their connections from now on.
 pub(super) async fn serve(
     all: Vec<Bound>,
@@ -90,8 +96,11 @@ pub(super) async fn serve(
     config: &Config,
 ) -> Result<(), NotStarted> {
     if config.cluster.is_some() {
-        let listeners = all.iter().map(|one| Arc::clone(&one.listener)).collect();
+        let listeners = Vec::from_iter(all.iter().map(|one| Arc::clone(&one.listener)));
         let published = admin.control.execute(0, |shard| {
+            let watched = listeners.clone();
+            let is_needed = move || watched.iter().any(|listener| hides_partitions(listener));
+            node::repair::avoid_leaderships(shard, Box::new(is_needed));
             task::spawn(listener::publish_addresses(Rc::clone(shard), listeners));
         });
         published.await.map_err(no_answer)?;

@@ -15,6 +15,7 @@ mod file_watch;
 mod layout;
 mod listeners;
 mod membership;
+mod named_files;
 mod next_start;
 mod not_started;
 mod prepare;
@@ -101,25 +102,28 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let (process, receivers) = build_process(&prepared)?;
     effective::record(&prepared, &process);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
+    let root = prepared.data.root();
+    named_files::remember(root, prepared.texts.clone(), &[&prepared.loaded]);
     admin::process_info::set_driver(driver.name());
     let control = Arc::new(Control::new(&process).map_err(usage)?);
     let bridges = Bridges::new(Arc::clone(&control), process.endpoint.is_some());
     let supervision = Supervision {
         hang_up,
-        files: ConfigFiles::new(flags.clone(), prepared.loaded.clone()),
+        files: ConfigFiles::new(flags.clone(), prepared.loaded.clone(), root),
         serving: match prepared.config.is_witness {
             true => "Serving as a witness".to_owned(),
             false => format!("Serving Kafka on {}", prepared.kafka_address),
         },
     };
-    let next_start = next_start::NextStart::new(flags.clone(), prepared.loaded.clone());
+    let next_start =
+        next_start::NextStart::new(flags.clone(), prepared.loaded.clone(), &prepared.faults);
     let admin = Admin {
         process: Arc::clone(&process),
         discards_records: prepared.config.storage_discard,
         control,
         driver,
         bridges,
-        check_next_start: Arc::new(move || next_start.refusal()),
+        check_next_start: Arc::new(move || next_start.problem()),
         files: Mutex::default(),
         orders: admin::OrderStatus::default(),
         doctor: cli::command::tools::doctor_in_process,

@@ -3,17 +3,19 @@
 use std::net::{IpAddr, TcpListener};
 use std::sync::Mutex;
 
-use cli::command::tools::access::named_files;
+use cli::command::tools::access;
 use config::check::check_memory;
-use config::load::{self, Flags};
+use config::load::Flags;
 use config::passwords::{Stamp, stamp};
 use config::tls::file_set::FileSet;
-use config::{Config, environment};
+use config::{Config, environment, last_run};
+use health::node::StartProblem;
 use node::peers::Resolver;
 use runtime::data_directory::inspect;
 use runtime::lock::lock;
 
-use super::{choose_memory_and_shards, served};
+use super::choose_memory_and_shards;
+use super::named_files::{self, Fault};
 
 /// A configuration, and the state of the files that it names.
 type Inputs = (Config, Vec<Option<Stamp>>);
@@ -24,48 +26,61 @@ pub(super) struct NextStart {
     /// The configuration came from a pipe, which cannot be read again.
     is_piped: bool,
     /// The last check of the named files. It compiles modules, so it runs only after a change.
-    checked: Mutex<(Inputs, Result<(), String>)>,
+    checked: Mutex<(Inputs, Result<Vec<Fault>, String>)>,
 }
 
 impl NextStart {
-    pub(super) fn new(flags: Flags, running: Config) -> Self {
+    pub(super) fn new(flags: Flags, running: Config, faults: &[Fault]) -> Self {
         let mut files = running.files.iter().filter_map(|file| file.metadata().ok());
         Self {
             flags,
             is_piped: files.any(|file| !file.is_file()),
-            checked: Mutex::new((inputs(running.clone()), Ok(()))),
+            checked: Mutex::new((inputs(running.clone()), Ok(faults.to_vec()))),
             running,
         }
     }
 
-    /// The key or the line that would be refused. The cause is left out: it may quote a password,
-    /// and the verdict goes to other machines.
-    pub(super) fn refusal(&self) -> Option<String> {
-        let error = (!self.is_piped).then(|| self.check())?.err()?;
-        error
-            .split(": ")
-            .next()?
-            .split("; ")
-            .next()
-            .map(str::to_owned)
+    /// The key or the line that would be refused, or else the damaged files. The cause is left
+    /// out: it may quote a password, and the verdict goes to other machines.
+    pub(super) fn problem(&self) -> Option<StartProblem> {
+        let checked = match self.is_piped {
+            true => self.check_files(self.running.clone()),
+            false => self.check(),
+        };
+        match checked {
+            Ok(damaged) => (!damaged.is_empty()).then_some(StartProblem::Damaged(damaged)),
+            Err(error) => {
+                let place = error.split(": ").next()?.split("; ").next()?;
+                Some(StartProblem::Refused(place.to_owned()))
+            }
+        }
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// Returns the damaged files.
+    fn check(&self) -> Result<Vec<String>, String> {
         let variables = environment::as_text(std::env::vars_os());
-        let loaded = variables.and_then(|all| load::load(&self.flags, all.into_iter()));
-        let config = loaded.map_err(|error| error.to_string())?;
+        let loaded = variables.and_then(|all| last_run::load(&self.flags, &all));
+        let loaded = loaded.map_err(|error| error.to_string())?;
+        let config = loaded.config;
         if config != self.running {
             let (memory_bytes, shards) = choose_memory_and_shards(&config);
             check_memory(&config, memory_bytes, shards).map_err(|fault| fault.key)?;
             self.check_addresses(&config)?;
             self.check_directory(&config)?;
         }
+        let mut damaged = self.check_files(config)?;
+        damaged.extend(loaded.damaged.iter().map(|file| file.display().to_string()));
+        Ok(damaged)
+    }
+
+    fn check_files(&self, config: Config) -> Result<Vec<String>, String> {
         let (inputs, mut checked) = (inputs(config), lock(&self.checked));
         if checked.0 != inputs {
-            let result = served::check_files(&inputs.0, &Resolver::load(&inputs.0.data_dir));
+            let result = named_files::check(&inputs.0, &Resolver::load(&inputs.0.data_dir));
             *checked = (inputs, result);
         }
-        checked.1.clone()
+        let faults = checked.1.clone()?.into_iter();
+        Ok(faults.filter_map(|fault| fault.place).collect())
     }
 
     /// Binds each new address for a moment. Names are left out, since a lookup may take minutes.
@@ -95,6 +110,9 @@ impl NextStart {
 
 fn inputs(config: Config) -> Inputs {
     let of_sets = FileSet::all(&config).flat_map(|files| files.stamps());
-    let stamps = named_files(&config).map(stamp).chain(of_sets).collect();
+    let stamps = access::named_files(&config)
+        .map(stamp)
+        .chain(of_sets)
+        .collect();
     (config, stamps)
 }

@@ -15,11 +15,11 @@ use cli::command::show;
 use config::check::check_memory;
 use config::limits::SMALL_MEMORY_BYTES;
 use config::listener::exposures;
-use config::load::{self, Flags};
+use config::load::Flags;
 use config::warnings::{ignored_files, warnings};
-use config::{Config, HostPort, environment, keys, memory};
+use config::{Config, HostPort, environment, keys, last_run, memory};
 use node::peers::{Endpoint, Resolver};
-use runtime::data_directory::{DataDirectory, is_of_the_disk};
+use runtime::data_directory::{DataDirectory, SettingsEntries, is_of_the_disk};
 use runtime::io::device::Device;
 use runtime::io::flash::{Flash, FlashKind};
 use runtime::io::mount::{Mount, nearest_existing};
@@ -32,6 +32,7 @@ use tracing::{info, warn};
 use super::disk_speed;
 use super::listeners::{self, Bound};
 use super::membership::open_directory;
+use super::named_files;
 use super::not_started::{NotStarted, failure, refused, usage};
 use super::read_only::ReadOnly;
 use super::served;
@@ -52,6 +53,10 @@ pub(super) struct Prepared {
     pub(super) config: Config,
     /// The configuration as loaded, without the values that are derived from the disk.
     pub(super) loaded: Config,
+    /// The texts of its files.
+    pub(super) texts: SettingsEntries,
+    /// The named files that cannot be used.
+    pub(super) faults: Vec<named_files::Fault>,
     pub(super) sizes: Sizes,
     /// By shard.
     pub(super) places: Vec<Place>,
@@ -78,7 +83,7 @@ pub(super) struct Listeners {
 
 /// Everything that can be refused before anything is started.
 pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, NotStarted> {
-    let mut config = load_config(flags)?;
+    let (mut config, texts) = load_config(flags)?;
     let loaded = config.clone();
     crate::restore::apply_read_only(&mut config);
     let mut sizes = choose_sizes(&config);
@@ -88,7 +93,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     check_memory(&config, sizes.memory_bytes, sizes.shards)
         .map_err(|fault| usage(format!("{}: {}", fault.key, fault.reason)))?;
     let resolver = &Resolver::load(&config.data_dir);
-    served::check_files(&config, resolver).map_err(usage)?;
+    let faults = check_files(&config, resolver)?;
     config.hash_modules();
     for line in warnings(&config) {
         warn!("{line}");
@@ -135,6 +140,8 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     Ok(Prepared {
         config,
         loaded,
+        texts,
+        faults,
         sizes,
         places,
         kafka,
@@ -148,6 +155,19 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     })
 }
 
+/// Logs the named files that cannot be used, and returns them.
+fn check_files(
+    config: &Config,
+    resolver: &Resolver,
+) -> Result<Vec<named_files::Fault>, NotStarted> {
+    let faults = named_files::check(config, resolver).map_err(usage)?;
+    for fault in &faults {
+        let reason = fault.reason.as_str();
+        warn!(reason, "starting without what depends on a damaged file");
+    }
+    Ok(faults)
+}
+
 /// Binds the RPC port of a clustered node.
 fn open_endpoint(
     config: &mut Config,
@@ -159,7 +179,9 @@ fn open_endpoint(
         return Ok(None);
     };
     let listener = bind(config, "rpc.listen", &cluster.listen, resolver, signals)?;
-    let secret = cluster.read_secret().map_err(usage)?;
+    let secret = cluster.read_secret();
+    let lacks_secret = secret.is_err();
+    let secret = secret.unwrap_or_else(|_| cluster.read_usable_secrets());
     if secret.accepted.is_some() {
         warn!("two secrets are accepted; remove cluster.secret.accepted.file after the change");
     }
@@ -172,7 +194,11 @@ fn open_endpoint(
             port: kafka.port(),
         });
     }
-    Ok(Some(Arc::new(endpoint)))
+    let endpoint = Arc::new(endpoint);
+    if lacks_secret {
+        named_files::wait_for_secrets(config, &endpoint).map_err(failure("cluster.secret.file"))?;
+    }
+    Ok(Some(endpoint))
 }
 
 /// Stays degraded for as long as the data directory is on a read-only file system.
@@ -210,13 +236,17 @@ fn warn_if_volatile(config: &Config) {
 }
 
 /// Reads the configuration; from here on there is a log.
-fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
+fn load_config(flags: &Flags) -> Result<(Config, SettingsEntries), NotStarted> {
     let variables = environment::as_text(std::env::vars_os()).map_err(usage)?;
     let names: Vec<String> = variables.iter().map(|(name, _)| name.clone()).collect();
-    let (config, settings) =
-        load::load_with_settings(flags, variables.into_iter()).map_err(usage)?;
-    process_info::begin(settings, flags.file.as_deref());
+    let loaded = last_run::load(flags, &variables).map_err(usage)?;
+    let config = loaded.config;
+    process_info::begin(loaded.settings, flags.file.as_deref());
     log::start(&config);
+    for file in &loaded.damaged {
+        let file = file.display();
+        warn!(%file, "a configuration file is damaged; using the text that this node last ran with");
+    }
     if let Some(names) = environment::unknown_variables(names.into_iter()) {
         warn!("ignoring unknown environment variables: {names}");
     }
@@ -225,7 +255,7 @@ fn load_config(flags: &Flags) -> Result<Config, NotStarted> {
             warn!("{line}");
         }
     }
-    Ok(config)
+    Ok((config, loaded.texts))
 }
 
 impl Listeners {

@@ -3,6 +3,7 @@
 //! Each item is reloaded on its own. One that cannot be read keeps its old value, and the log and
 //! the status line say why. Only connections whose credentials have ended are closed.
 
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use config::load::{self, Flags, Setting};
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use config::uplink::Uplink;
-use config::{Config, environment, passwords};
+use config::{Config, environment, last_run, passwords};
 use mirror_service::MirrorService;
 use mqtt_server::MqttService;
 use node::shard::Shard;
@@ -22,8 +23,9 @@ use runtime::sys::process::StopSignals;
 use tokio::io::unix::AsyncFd;
 use tracing::{error, info, warn};
 
+use super::site_checks::blocking;
 use super::site_settings::SiteSettings;
-use super::wait_for_signal;
+use super::{named_files, wait_for_signal};
 use crate::log;
 use crate::service_manager::{self, StatusLine};
 
@@ -33,16 +35,27 @@ pub(super) struct ConfigFiles {
     /// The configuration as it was loaded at the start.
     pub(super) at_start: Config,
     is_piped: bool,
+    /// The data directory.
+    root: PathBuf,
 }
 
 impl ConfigFiles {
-    pub(super) fn new(flags: Flags, at_start: Config) -> Self {
+    pub(super) fn new(flags: Flags, at_start: Config, root: &Path) -> Self {
         let mut files = at_start.files.iter().filter_map(|one| one.metadata().ok());
         Self {
             flags,
             is_piped: files.any(|file| !file.is_file()),
             at_start,
+            root: root.to_owned(),
         }
+    }
+
+    /// Stores the texts that a reload has accepted, so that damage cannot bring earlier ones back.
+    fn remember(&self, in_force: &Config) {
+        let variables = environment::as_text(std::env::vars_os());
+        let loaded = variables.and_then(|all| last_run::load(&self.flags, &all));
+        let texts = loaded.map(|loaded| loaded.texts).unwrap_or_default();
+        named_files::remember(&self.root, texts, &[&self.at_start, in_force]);
     }
 
     /// What they say now; `None` if the configuration came from a pipe, which is empty by now.
@@ -106,6 +119,12 @@ impl Reloader {
         let level = std::mem::replace(&mut fixed.log_level, at_start.log_level.clone());
         fixed.files.clone_from(&at_start.files);
         self.site.reload(Arc::new(config)).await?;
+        let site = Arc::clone(&self.site);
+        let remember = move || {
+            site.files.remember(&site.admin.process.settings());
+            Ok(())
+        };
+        blocking(remember).await?;
         log::set_level(&level)?;
         let keys = process_info::keys_needing_restart(&settings).join(", ");
         let level = settings.into_iter().filter(|one| one.key == "log.level");

@@ -1,5 +1,5 @@
-//! A listener that has served before does not stop the start of a single node when its address or
-//! its TLS files are gone. The other listeners and the uplinks go on, and report the fault.
+//! A listener that has served before does not stop the start of a single node when its address is
+//! gone. The other listeners and the uplinks go on, and report the fault.
 //!
 //! A new listener still stops it, since its fault is a mistake in the settings. So does any on a
 //! member of a cluster, which would lead partitions that its clients cannot reach.
@@ -8,27 +8,15 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 
 use config::Config;
-use node::peers::{Resolver, is_absent};
+use node::peers::is_absent;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use tracing::warn;
-
-use crate::config_check::check_named_files;
 
 /// Whether the listener `key` depends on an interface or on files, and so is worth remembering.
 pub(super) fn may_fail(config: &Config, key: &str, bound: SocketAddr) -> bool {
     let has_tls = (config.listeners.iter()).any(|one| one.has_tls() && one.listen_key() == key);
     let is_always_there = bound.ip().is_loopback() || bound.ip().is_unspecified();
     config.cluster.is_none() && (has_tls || !is_always_there)
-}
-
-/// Checks the files without which this data directory does not start.
-pub(super) fn check_files(config: &Config, resolver: &Resolver) -> Result<(), String> {
-    let mut needed = config.clone();
-    if config.cluster.is_none() {
-        (needed.listeners)
-            .retain(|one| resolver.served_at(&one.listen_key(), &one.listen).is_none());
-    }
-    check_named_files(&needed)
 }
 
 /// The address at which a listener has `served`, if it has to wait for that. A name must still

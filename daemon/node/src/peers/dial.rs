@@ -3,7 +3,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -173,7 +172,7 @@ async fn greet(
     let preamble = Preamble::Link { shard: shard.id() }.encode();
     let preamble = Bytes::copy_from_slice(&preamble);
     stream.writer.write_all(preamble).await?;
-    let (config, name) = (Arc::clone(&endpoint.tls.client), tls::server_name());
+    let (config, name) = (endpoint.tls().client, tls::server_name());
     stream.connect_tls(config, name, HANDSHAKE_TIMEOUT).await?;
     let mut link = Link::new(stream, &shard.peers().traffic);
     link.writer.send(&(greeting, credentials)).await?;

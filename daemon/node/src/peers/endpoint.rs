@@ -28,7 +28,7 @@ pub struct Endpoint {
     listener: TcpListener,
     advertised: HostPort,
     process_id: u64,
-    pub(super) tls: Tls,
+    pub(super) tls: Mutex<Tls>,
     pub(super) resolver: Arc<Resolver>,
     /// The connections that are served before the shards are open.
     pub(super) visitors: Arc<Admission>,
@@ -59,7 +59,7 @@ impl Endpoint {
             resolver,
             listener,
             process_id: uuid::Uuid::new_v4().as_u64_pair().1,
-            tls: Tls::from_secrets(secrets).map_err(io::Error::other)?,
+            tls: Mutex::new(Tls::from_secrets(secrets).map_err(io::Error::other)?),
             visitors: Handshakes::default().0,
             leaders: Mutex::default(),
             leaders_version: AtomicU64::new(0),
@@ -68,6 +68,19 @@ impl Endpoint {
             unknown_outcomes: AtomicU32::new(0),
             time: SharedTime::default(),
         })
+    }
+
+    /// Uses these secrets for new connections.
+    ///
+    /// # Errors
+    /// What the TLS library says.
+    pub fn replace_secrets(&self, secrets: &ClusterSecrets) -> io::Result<()> {
+        *lock(&self.tls) = Tls::from_secrets(secrets).map_err(io::Error::other)?;
+        Ok(())
+    }
+
+    pub(super) fn tls(&self) -> Tls {
+        lock(&self.tls).clone()
     }
 
     /// The listening socket. Shard 0 accepts on it once the shards are open.

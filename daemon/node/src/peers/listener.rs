@@ -179,7 +179,7 @@ async fn accept_tls(
         return Err(io::ErrorKind::ConnectionAborted.into());
     }
     let mut stream = Stream::new(socket);
-    let config = Arc::clone(&endpoint.tls.server);
+    let config = endpoint.tls().server;
     let result = stream.accept_tls(config, HANDSHAKE_TIMEOUT).await;
     if result.as_ref().is_err_and(tls::is_wrong_secret) {
         Arc::new(applicant).penalize();

@@ -37,7 +37,7 @@ const PKCS8_PREFIX: [u8; 16] = [
 ];
 
 /// Both roles of a node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Tls {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,

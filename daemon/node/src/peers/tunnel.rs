@@ -11,7 +11,6 @@ use std::io;
 use std::os::fd::RawFd;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::link::{
@@ -121,7 +120,7 @@ pub async fn open_tunnel(
     let preamble = Preamble::Tunnel { shard: shard.id() }.encode();
     let preamble = Bytes::copy_from_slice(&preamble);
     stream.writer.write_all(preamble).await?;
-    let (config, name) = (Arc::clone(&endpoint.tls.client), tls::server_name());
+    let (config, name) = (endpoint.tls().client, tls::server_name());
     stream.connect_tls(config, name, HANDSHAKE_TIMEOUT).await?;
     let mut frames = Vec::new();
     encode_frame(&mut frames, &(endpoint.card(shard), kind), 0).map_err(io::Error::other)?;

@@ -56,7 +56,7 @@ impl Endpoint {
         let exchange = || {
             let mut socket = Timed::new(socket, timeout)?;
             socket.write_all(&Preamble::Visit.encode())?;
-            let session = ClientConnection::new(self.tls.client.clone(), tls::server_name());
+            let session = ClientConnection::new(self.tls().client, tls::server_name());
             let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
             write_message(&mut stream, request)?;
             read_frame(&mut stream, FrameLimits::VISIT)
@@ -94,7 +94,7 @@ impl Endpoint {
             if matches!(preamble, Preamble::Tunnel { .. }) {
                 return Ok(None);
             }
-            let session = ServerConnection::new(self.tls.server.clone());
+            let session = ServerConnection::new(self.tls().server);
             let mut stream = StreamOwned::new(session.map_err(io::Error::other)?, socket);
             if preamble != Preamble::Visit {
                 let header = read_frame(&mut stream, FrameLimits::GREETING)?;
@@ -240,9 +240,9 @@ mod tests {
     #[test]
     fn a_visitor_that_accepts_the_host_still_needs_the_key() {
         let (host, mut visitor) = (endpoint("one"), endpoint("other"));
-        let mut client = (*host.tls.client).clone();
-        client.client_auth_cert_resolver = visitor.tls.client.client_auth_cert_resolver.clone();
-        visitor.tls.client = client.into();
+        let mut client = (*host.tls().client).clone();
+        client.client_auth_cert_resolver = visitor.tls().client.client_auth_cert_resolver.clone();
+        visitor.tls.get_mut().unwrap().client = client.into();
         let (answered, response) = visit(&host, &visitor);
         assert!(tls::is_wrong_secret(&answered.unwrap_err()));
         response.unwrap_err();

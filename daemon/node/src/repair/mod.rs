@@ -261,6 +261,17 @@ async fn announce_failing_disk(shard: Rc<Shard>) {
     info!("the disk has had no frequent corruption for an hour; the node takes leaderships again");
 }
 
+/// While `is_needed` holds, this node leads only where no other voter can.
+pub fn avoid_leaderships(shard: &Rc<Shard>, is_needed: Box<dyn Fn() -> bool>) {
+    let shard = Rc::clone(shard);
+    task::spawn(async move {
+        while is_needed() {
+            give_up_leaderships(Rc::clone(&shard)).await;
+            task::sleep(ANNOUNCE_INTERVAL).await;
+        }
+    });
+}
+
 /// For [`ANNOUNCEMENT_LIFETIME`], this node leads only where no other voter can.
 pub(crate) async fn give_up_leaderships(shard: Rc<Shard>) {
     // The others first, so that they hand nothing back.

@@ -22,6 +22,7 @@ mod own_pages;
 mod progress;
 mod read_only;
 mod set_aside;
+mod settings;
 mod unused;
 
 pub use self::addresses::{read_addresses, write_addresses};
@@ -34,6 +35,7 @@ pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::read_only::{is_marked_read_only, mark_read_only};
 pub use self::set_aside::{CorruptDirectory, SetAside, Spares, set_aside_directories};
+pub use self::settings::{SettingsEntries, read_settings, write_settings};
 pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
@@ -80,7 +82,9 @@ const CORRUPT: &str = "corrupt";
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 11] = [
+const HARMLESS: [&str; 13] = [
+    settings::SETTINGS,
+    settings::SETTINGS_NEW,
     crate::activity_files::DIRECTORY,
     addresses::ADDRESSES,
     addresses::ADDRESSES_NEW,
@@ -598,7 +602,7 @@ fn is_present(path: &Path) -> bool {
 }
 
 /// Whether the device or the file system has lost the file. A lack of permission is no loss.
-fn is_unreadable(error: &io::Error) -> bool {
+pub fn is_unreadable(error: &io::Error) -> bool {
     let lost = [Errno::IO, Errno::BADMSG, Errno::UCLEAN];
     Errno::from_io_error(error).is_some_and(|errno| lost.contains(&errno))
 }

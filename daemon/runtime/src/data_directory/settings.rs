@@ -1,0 +1,95 @@
+//! `sluice.settings`: the configuration that the node last ran with, as named entries.
+//!
+//! Layout            docs/formats/data-directory.md
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::new_file;
+use super::set_aside::ignore_missing;
+use crate::io::blocking::{reserve_own_pages, sync_directory};
+
+pub(super) const SETTINGS: &str = "sluice.settings";
+pub(super) const SETTINGS_NEW: &str = "sluice.settings.new";
+
+const MAGIC: &[u8] = b"SLSETT01";
+
+/// Bytes that are read; a longer file counts as corrupt.
+const FILE_BYTES_MAX: u64 = 8 << 20;
+
+/// Values by their names.
+pub type SettingsEntries = BTreeMap<String, Vec<u8>>;
+
+/// The entries; `None` if the file is missing, corrupt, unreadable or another user's.
+pub fn read_settings(root: &Path) -> Option<SettingsEntries> {
+    let (path, mut bytes) = (root.join(SETTINGS), Vec::new());
+    let metadata = fs::metadata(&path).ok()?;
+    // The entries may become the configuration, and `root` may be only a guess.
+    if !metadata.is_file() || metadata.uid() != rustix::process::geteuid().as_raw() {
+        return None;
+    }
+    let file = File::open(path).ok()?;
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    decode(&bytes)
+}
+
+/// Replaces the file atomically, unless it has these entries already. Blocks.
+///
+/// # Errors
+/// The system's error. The previous file is then removed, so that it is never used again.
+pub fn write_settings(root: &Path, entries: &SettingsEntries) -> io::Result<()> {
+    if read_settings(root).unwrap_or_default() == *entries {
+        return Ok(());
+    }
+    replace(root, &encode(entries)).or_else(|error| {
+        ignore_missing(fs::remove_file(root.join(SETTINGS)))?;
+        sync_directory(root).and(Err(error))
+    })
+}
+
+fn replace(root: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = root.join(SETTINGS_NEW);
+    ignore_missing(fs::remove_file(&new))?;
+    let mut file = new_file(&new)?;
+    reserve_own_pages(&file, bytes.len() as u64);
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(new, root.join(SETTINGS))?;
+    sync_directory(root)
+}
+
+fn encode(entries: &SettingsEntries) -> Vec<u8> {
+    let mut body = Vec::new();
+    for (name, value) in entries {
+        for field in [name.as_bytes(), value.as_slice()] {
+            let length = u32::try_from(field.len()).unwrap_or(u32::MAX);
+            body.extend_from_slice(&length.to_le_bytes());
+            body.extend_from_slice(field);
+        }
+    }
+    let checksum = crc32c::crc32c(&body).to_le_bytes();
+    [MAGIC, checksum.as_slice(), body.as_slice()].concat()
+}
+
+fn decode(bytes: &[u8]) -> Option<SettingsEntries> {
+    let (checksum, mut body) = bytes.strip_prefix(MAGIC)?.split_first_chunk::<4>()?;
+    if u32::from_le_bytes(*checksum) != crc32c::crc32c(body) {
+        return None;
+    }
+    let mut entries = SettingsEntries::new();
+    while !body.is_empty() {
+        let (name, rest) = split_field(body)?;
+        let (value, rest) = split_field(rest)?;
+        entries.insert(str::from_utf8(name).ok()?.to_owned(), value.to_vec());
+        body = rest;
+    }
+    Some(entries)
+}
+
+fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
+}
