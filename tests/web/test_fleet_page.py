@@ -20,7 +20,7 @@ def test_ten_thousand_gateways_are_listed_worst_first_and_searched(tmp_path, pag
     odd = {
         "plant-17": {"ttl": 0},
         "plant-9000": full | {"revision": 3, "flash": {"card": CARD, "estimate": ESTIMATE}},
-        "plant-5": {"health": "warning"},
+        "plant-5": {"health": "warning", "serial": 1798000000000, "changed": True},
         "plant-77": {"lag": 5, "lag_age": 30},
     }
     usual = {f"plant-{number}": {"host": f"gw{number}x", "revision": 0} for number in range(10_000)}
@@ -36,6 +36,7 @@ def test_ten_thousand_gateways_are_listed_worst_first_and_searched(tmp_path, pag
             assert (first_page[:4], len(first_page)) == (list(odd), 100)
             cells = ["plant-9000", "gw9000x", "error", "the disk is full", "12,345", "0.1.0"]
             expect(rows.nth(1).locator("td")).to_contain_text([*cells, "years", "revision 3"])
+            expect(rows.nth(2)).to_contain_text("changed since order 1798000000000")
 
             page.get_by_role("link", name="Next page").click()
             expect(page.locator("main")).to_contain_text("Gateways 101 to 200 of 10,000")

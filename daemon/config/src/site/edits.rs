@@ -30,6 +30,7 @@ pub const ADVICE: &str =
 const TABLE_GROUP: &str = "name";
 
 const CONNECTION_GROUP: &str = "address and login";
+const REGISTRY_GROUP: &str = "registry";
 
 /// The order of the transforms, which decides their chains.
 const ORDER: Part<'static> = Part::of_site("the order of the transforms");
@@ -76,6 +77,7 @@ impl<'a> Part<'a> {
     fn of(section: &'a Section, entry: &'a Entry) -> Self {
         let group = match entry.key.as_str() {
             _ if section.table == TRANSFORM => TABLE_GROUP,
+            key if is_connection_key(key) && key.starts_with("schemas.") => REGISTRY_GROUP,
             key if is_connection_key(key) => CONNECTION_GROUP,
             key => key,
         };
@@ -337,7 +339,9 @@ sasl.password.file = "/password"
         let (rules, none) = ("mqtt.rules = \"a/# -> a\"\n", String::new());
         let second = format!("{FILES}[[mirror]]\nname = \"lab\"\nbootstrap = \"l:1\"\n");
         let (without, with_rules) = (FILES.replace("topics", "#"), format!("{rules}{other}"));
+        let registry = format!("{FILES}schemas.url = \"https://registry:1\"\n");
         for (applied, files, expected, ignored) in [
+            (&registry, login(FILES), login(&registry), ""),
             (&other, login(FILES), login(&other), ""),
             (&other, format!("{rules}{FILES}"), with_rules, ""),
             (&other, second.clone(), topics(&second, "b"), ""),
