@@ -14,7 +14,7 @@ from .waiting import PATIENCE_SECONDS, wait_until
 
 SECTIONS = ["/"] + [
     f"/ui/{name}"
-    for name in ("topics", "groups", "mqtt", "mirrors", "transforms", "cluster", "doctor")
+    for name in ("topics", "groups", "mqtt", "mirrors", "transforms", "cluster", "users", "doctor")
 ]
 
 
@@ -38,7 +38,7 @@ class Page(NamedTuple):
     @property
     def rows(self) -> list[list[str]]:
         """The cells of the rows of all tables."""
-        rows = re.findall(r"<tr><td.*?</tr>", self.body, re.DOTALL)
+        rows = re.findall(r"<tr[^>]*><td.*?</tr>", self.body, re.DOTALL)
         return [list(map(text_of, re.findall(r"<td.*?</td>", row, re.DOTALL))) for row in rows]
 
     def link(self, label: str) -> str | None:

@@ -14,7 +14,7 @@ from support.transforms import read
 
 RECORD_PAGES = ["/ui/records?topic=raw", "/ui/record?topic=raw&partition=0&offset=0"]
 RECORD_PAGES.append("/ui/records.csv?topic=raw")
-ACTIONS = ["produce", "doctor", "retry-mirror"] + [
+ACTIONS = ["produce", "disconnect-client", "doctor", "retry-mirror"] + [
     f"{verb}-{noun}" for verb in ("pause", "resume") for noun in ("mirror", "transform")
 ]
 

@@ -53,7 +53,8 @@ def test_markup_in_names_stays_text_and_every_page_fits_a_phone(broker, page):
         client.expect(PUBACK, 1)
         shown = {
             "/ui/mqtt": [MARKUP, f"plant/{level}"],
-            "/ui/mqtt/topics": [MARKUP, f"plant/{level}"],
+            "/ui/mqtt/topics": [MARKUP, level],
+            f"/ui/mqtt/client?id={MARKUP}": [MARKUP],
             "/ui/groups": [MARKUP],
             f"/ui/group?group={MARKUP}": [MARKUP],
             f"/ui/records?topic={MARKUP}": [MARKUP],

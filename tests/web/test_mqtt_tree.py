@@ -39,14 +39,14 @@ def test_the_page_leads_from_the_quiet_sensor_to_its_plot_and_its_file(broker, p
     page.goto(f"http://{broker.admin_address}/ui/mqtt")
     page.get_by_role("link", name="Topic tree").click()
     names = page.locator("#tree td:first-child")
-    tanks = ["plant/tank/", "plant/tank/1", "plant/tank/10"]
-    expect(names).to_have_text(["other", "plant/", f"plant/{MARKUP}", *tanks])
+    expect(names).to_have_text(["other", "plant", MARKUP, "tank", "1", "10"])
     expect(page.locator("#departed tr", has_text=MARKUP)).to_contain_text("connection lost")
     assert page.locator("#planted").count() == 0
 
-    page.get_by_role("link", name="plant/", exact=True).click()
-    page.get_by_role("link", name="Quiet first").click()
-    expect(names).to_have_text([*tanks[1:], f"plant/{MARKUP}"])
+    page.get_by_role("link", name="tank", exact=True).click()
+    expect(names).to_have_text(["other", "plant", MARKUP, "tank"])
+    page.get_by_role("link", name="1 quiet").first.click()
+    expect(names).to_have_text(["plant/tank/1", "plant/tank/10", f"plant/{MARKUP}"])
     quiet = page.locator("#tree tr", has=page.locator(".badge"))
     expect(quiet.locator("td")).to_contain_text(['"level":3600', " min quiet", "/h"])
     quiet.get_by_role("link", name="Plot").click()
@@ -137,7 +137,9 @@ def test_a_full_table_says_so_and_keeps_the_quiet_sensor(tmp_path):
         assert "table of topics was full" in broker.cli("mqtt", "topics", "plant/#").stderr
         first = get(broker, "/ui/mqtt/topics")
         assert "table of topics was full" in first.text
-        assert get(broker, first.link("Next page")).rows[1][0] == list(found)[100]
+        replies = [name.removeprefix("reply/") for name in found if name.startswith("reply/")]
+        opened = get(broker, first.link("reply"))
+        assert get(broker, opened.link("Next page")).rows[0][0] == replies[100]
 
 
 def test_every_node_answers_and_a_failover_forgets_nothing(tmp_path):

@@ -215,7 +215,7 @@ impl RangePlot {
         let is_fixed = matches!(self.subject.range, TimeRange::Between(..));
         if is_fixed && cursor.late_offsets >= i64::from(LATE_RECORDS_MAX) {
             cursor.state = State::Finished;
-        } else if end >= found.stored.end || pending.is_some() || found.searched.is_empty() {
+        } else if end >= found.stored.end || pending.is_some() {
             cursor.state = State::AtEnd;
         }
     }
@@ -300,6 +300,15 @@ mod tests {
         plot.poll_search().unwrap();
         plot.handle_found(Err("it has no leader".to_owned()));
         assert!(plot.progress().is_some() && plot.notes().len() == 1);
+        plot.handle_request(0);
+        plot.poll_search().unwrap();
+        // A search may end before its first records have come from the bucket.
+        plot.handle_found(Ok(Found {
+            stored: 0..200_000,
+            searched: 100_000..100_000,
+            ..Found::default()
+        }));
+        assert!(plot.progress().is_some());
         assert_eq!(request(&mut plot, 200_000, Some(175_000)), (3, 45));
         assert_eq!(request(&mut plot, 100_000_000, None), (12, 270));
         assert_eq!(request(&mut plot, 100_000_000, None), (0, 270));

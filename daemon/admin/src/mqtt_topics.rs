@@ -223,7 +223,8 @@ impl Listing {
         let task = move |shard: Rc<Shard>| async move {
             report.topics = Box::pin(read_rows(&shard, &names)).await;
             let add = |tables: &Activity| add_clients(&shard, tables, &mut report, offline);
-            activity::inspect(&shard, add).await;
+            // The refresh before the first page has ended the connections of earlier homes.
+            activity::inspect_topics(&shard, add).await;
             report
         };
         self.admin.control.run(activity::SHARD, task).await.ok()

@@ -9,6 +9,7 @@ use super::{Context, Fields, REFRESH_SECONDS, badge, cell, empty, figure, table,
 use crate::display::shortened;
 use crate::limits::ROWS_MAX;
 use crate::units::{age, bytes};
+use crate::verdict::prose;
 
 /// The page. Each mirror is as in `GET /mirrors`, with its `month.bytes.max`.
 #[must_use]
@@ -96,7 +97,7 @@ fn fault(status: &Value) -> Markup {
     let fault = Some(status.text("link_fault")).filter(|fault| !fault.is_empty());
     html! {
         @if let Some(fault) = fault.filter(|_| status.text("link") != "up") {
-            p.banner.warning { (shortened(fault)) }
+            p.banner.warning { (prose(&shortened(fault))) }
         }
     }
 }
@@ -121,7 +122,7 @@ fn lanes(status: &Value, other_topic: &str, title: &str) -> Markup {
                         td.name { (shortened(lane.text("topic"))) }
                         (lane.cell("partition")) (lane.cell("lag_records"))
                         td.name { (shortened(lane.text(other_topic))) }
-                        td.name { (shortened(lane.text("fault"))) }
+                        td.name { (prose(&shortened(lane.text("fault")))) }
                     }
                 }
             }))

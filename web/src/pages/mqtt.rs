@@ -12,6 +12,7 @@ use crate::mqtt_tree::OfflineClients;
 use crate::query::link;
 use crate::search::Excerpt;
 use crate::units::{age, bytes, count};
+use crate::verdict::prose;
 
 /// Refused logins on this page. The page Access has the others.
 const REFUSED_ROWS_MAX: usize = 5;
@@ -48,7 +49,7 @@ pub fn render(
         (mqtt_topics::heading("/ui/mqtt"))
         div #figures data-live {
             dl.figures.cards {
-                (figure("Clients", &status.count("connections"), &format!("{} logins refused", status.count("logins_refused"))))
+                (figure("Clients", &status.count("connections"), &format!("refused logins: {}", status.count("logins_refused"))))
                 (figure("Published", &count(published), &lost))
                 (figure("Delivered", &status.count("deliveries"), "since the start"))
                 (figure("Sessions", &status.count("sessions"), "persistent"))
@@ -96,7 +97,7 @@ fn bridges(bridges: &[Value]) -> Markup {
                         td { (badge(bridge.text("state"))) }
                         td { (bridge.text("address")) }
                         (bridge.cell("stored"))
-                        td.name { (shortened(bridge.text("error"))) }
+                        td.name { (prose(&shortened(bridge.text("error")))) }
                     }
                 }
             }))

@@ -12,7 +12,7 @@ use mirror_service::report;
 use mqtt_server::home;
 use node::route;
 use node::shard::Shard;
-use security::access::{Access, Resource};
+use security::access::{Access, ReadableTopics, Resource};
 use security::acl::Operation;
 use serde_json::Value;
 use transform_service::{manage, status};
@@ -246,8 +246,8 @@ pub(super) async fn group(visit: &mut Visit) -> Result<String, Refusal> {
 
 pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
     let filter = visit.context.query.get("filter").unwrap_or("#").to_owned();
-    let (access, after) = (
-        visit.caller.access().clone(),
+    let (readable, after) = (
+        ReadableTopics::of(visit.caller.access()),
         visit.context.query.text("after").to_owned(),
     );
     // The topic of a retained message is the key of a record.
@@ -255,7 +255,7 @@ pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
         true => Err(OPEN_LISTENER.to_owned()),
         false => {
             visit
-                .gather(move |asker| find_retained(asker, access, filter, after))
+                .gather(move |asker| find_retained(asker, readable, filter, after))
                 .await?
         }
     };
@@ -292,7 +292,7 @@ pub(super) async fn mqtt_topics(visit: &Visit) -> String {
 
 async fn find_retained(
     asker: Rc<Asker>,
-    access: Access,
+    readable: ReadableTopics,
     filter: String,
     mut after: String,
 ) -> Result<(Vec<Retained>, Option<String>), String> {
@@ -317,7 +317,7 @@ async fn find_retained(
         visible.extend(
             listed
                 .into_iter()
-                .filter(|one| access.allows_mqtt(Operation::Read, "", &one.topic)),
+                .filter(|one| readable.contains(&one.topic)),
         );
         if is_last || visible.len() > ROWS_MAX {
             let next = paginate(&mut visible, |one| one.topic.clone());
