@@ -43,7 +43,7 @@ class Page(NamedTuple):
 
     def link(self, label: str) -> str | None:
         """The target of the first link with this text."""
-        found = re.search(rf'<a href="([^"]*)"[^>]*>{re.escape(label)}</a>', self.body)
+        found = re.search(rf'<a [^>]*?href="([^"]*)"[^>]*>{re.escape(label)}</a>', self.body)
         return html.unescape(found[1]) if found else None
 
 
