@@ -107,7 +107,8 @@ fn handle_changed(shard: &Rc<Shard>) {
 fn handle_added(shard: &Rc<Shard>, added: &[Loss]) {
     let Some(loss) = added.first() else { return };
     handle_changed(shard);
-    if loss.is_cause_only() {
+    // The command that gave these records up has already reported them.
+    if loss.is_cause_only() || loss.cause == Cause::Recovery {
         return;
     }
     let (now, class) = (shard.clock().now(), (loss.recipient.kind, loss.cause));
