@@ -2,12 +2,14 @@
 
 import json
 import os
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from support import Broker, free_port, page, wait_until
+from support.damage import used_bytes
 from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
 from support.kafka import Connection, Record, batch
 from support.losses import entries, mirror_table, wait_for_entries
@@ -159,6 +161,30 @@ def test_offsets_that_are_skipped_after_a_lost_journal_are_only_possible_losses(
         wait_until(lambda: entries(broker), "the loss")
         report = broker.admin_json("/losses")
         assert report["lost_records"] <= 10 < report["possibly_lost_records"]
+
+
+def test_a_zeroed_block_at_the_end_of_the_journal_is_reported_as_a_few_records(tmp_path):
+    with Broker(tmp_path / "centre") as centre:
+        gateway = Broker(tmp_path / "gateway")
+        with gateway:
+            gateway.cli("topic", "create", "t")
+            gateway.cli("topic", "create", "idle", "--partitions", 20)
+            produce(gateway, range(40), padding=3000)
+            # The journal head follows within 10 ms.
+            time.sleep(1)
+        ring = gateway.data_dir / "journal/shard-000/ring-0000.journal"
+        with ring.open("r+b") as file:
+            os.pwrite(file.fileno(), bytes(4096), (used_bytes(ring) - 1) // 4096 * 4096)
+        gateway.tables = mirror_table(centre.bootstrap)
+        with gateway:
+            produce(gateway, [40])
+            wait_until(lambda: "hq" in {row[4] for row in entries(gateway)}, "the mirror's loss")
+            report = gateway.admin_json("/losses")
+            assert 1 <= report["lost_records"] <= 2
+            assert 1 <= report["possibly_lost_records"] <= 32
+            assert max(row["records"] for row in report["losses"]) <= 32
+            (count,) = re.findall(r"up to ([\d,]+) records", gateway.status_text())[:1]
+            assert int(count.replace(",", "")) <= 34
 
 
 def test_a_kill_during_the_deletion_of_a_topic_leaves_its_backlog_listed(tmp_path, fault_disk):

@@ -9,6 +9,7 @@ import pytest
 from support import Broker, page, producers, registry, run_sluice, tiered, transforms, wait_until
 from support.cluster import Cluster
 from support.kafka import EARLIEST, LATEST, Connection
+from support.losses import wait_for_entries
 from support.mqtt_client import PUBACK, Client
 from support.tier_steps import (
     committed,
@@ -71,6 +72,8 @@ def test_a_destroyed_gateway_returns_with_its_topics_users_and_offsets(tmp_path,
     with new:
         tiered.assert_whole(new, "t", 1000)
         assert topic_ids(new) == ids
+        ends = [("t", 1000), ("t", 0), ("plain", 0)]
+        wait_for_entries(new, *[(*end, None, "all", "", "recovery", "possible") for end in ends])
         assert producer_id(new) > last_id + 100_000
         assert "ada" in new.cli("user", "list").stdout
         offsets = [committed(new, *one) for one in (("a", "t"), ("b", "t"), ("b", "plain"))]
