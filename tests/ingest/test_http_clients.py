@@ -100,6 +100,37 @@ def test_large_envelopes_and_values(broker, client):
     assert client.post("/topics/t", envelope).json["offset"] == 2000
 
 
+@pytest.mark.parametrize("count, encoding", [(20_000, {}), (80_000, {}), (80_000, GZIP)])
+def test_an_envelope_with_a_backlog_is_stored(broker, client, count, encoding):
+    values = [{"log": f"pump {number}: the pressure is normal"} for number in range(count)]
+    body = json.dumps({"records": [{"value": value} for value in values]}).encode()
+    headers = {"Content-Type": "application/vnd.kafka.json.v2+json"} | encoding
+    encode = gzip.compress if encoding else bytes
+    assert client.post("/topics/t", encode(body[:-1]), headers).status == 400
+    offsets = client.post("/topics/t", encode(body), headers).json["offsets"]
+    assert [entry["offset"] for entry in offsets] == list(range(count))
+    assert [json.loads(text) for text in texts(read(broker, "t"))] == values
+
+
+@pytest.mark.default
+def test_a_list_above_the_topics_limit_is_split_and_stored_once(broker, client):
+    lines = wide_lines(2000)
+    text, objects = "\n".join(lines), [{"log": line} for line in lines]
+    as_text = {"Content-Type": "text/plain; charset=utf-8", "Idempotency-Key": "telegraf:1"}
+    replies = [client.post("/topics/text", text, as_text) for _ in range(2)]
+    pieces = texts(read(broker, "text"))
+    assert [reply.json["count"] for reply in replies] == [len(pieces)] * 2
+    assert "".join(pieces) == text and all(piece.startswith("plc,") for piece in pieces)
+    as_json = {"Content-Type": "application/json"}
+    refused = client.post("/topics/json", json.dumps(objects)[:-1], as_json)
+    assert refused.status == 413 and "cannot be split" in refused.json["message"]
+    body = gzip.compress(json.dumps(objects).encode(), 1)
+    assert client.post("/topics/json", body, as_json | GZIP).status == 200
+    assert [item for piece in texts(read(broker, "json")) for item in json.loads(piece)] == objects
+    broker.cli("topic", "create", "whole", "-c", "max.message.bytes=3000000")
+    assert client.post("/topics/whole", text, as_text).json["count"] == 1
+
+
 def test_many_large_batches_at_once_stay_within_the_memory(broker):
     large = "\n".join(wide_lines(5000)).encode()
     usual = gzip.compress("\n".join(wide_lines(1000)).encode())

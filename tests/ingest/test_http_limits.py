@@ -3,13 +3,14 @@
 import gzip
 import os
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from support import Broker, free_port, loop_disk, wait_until
-from support.http_ingest import Http, listen, raw, reply_on
+from support.http_ingest import EVENTS, Http, events, listen, raw, reply_on
 from support.producers import produce
 from support.transforms import read, texts
 
@@ -30,10 +31,10 @@ def hurried(tmp_path):
 
 @pytest.mark.default
 def test_a_bad_request_gets_its_cause_and_stores_nothing(broker, client):
-    assert client.post("/topics/t", "first").status == 200
+    assert client.post("/topics/t", "first", {"Cookie": "x" * 30_000}).status == 200
     for data, status, cause in [
         (b"\x16\x03\x01 not HTTP\r\n\r\n", 400, "HTTP/1"),
-        (POST + b"Cookie: " + b"x" * 9000 + b"\r\n\r\n", 431, "8192 bytes"),
+        (POST + b"Cookie: " + b"x" * 40_000 + b"\r\n\r\n", 431, "32768 bytes"),
         (POST + b"Content-Len", 400, "not a complete"),
         (POST + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nxx", 400, "content-length"),
         (POST + b"Content-Length: 9\r\n\r\nshort", 400, "incomplete"),
@@ -77,6 +78,28 @@ def test_slow_requests_get_408_on_both_kinds_of_listener(hurried):
         for data in (POST, POST + b"Content-Length: 2\r\n\r\nx")
     ]
     assert [reply_on(one).status for one in slow] == [408] * 4
+
+
+def test_a_body_on_a_slow_link_may_take_longer_than_the_timeout(hurried):
+    def slowly():
+        for _ in range(10):
+            time.sleep(1)
+            yield b"x" * 70_000
+
+    assert Http(listen(hurried)).post("/topics/t", slowly()).status == 200
+
+
+def test_a_hundred_event_streams_get_a_record(hurried):
+    clients = [Http(listen(hurried)) for _ in range(100)]
+    streams = [client.open("/topics/t/partitions/0/records", EVENTS) for client in clients]
+    assert Http(listen(hurried)).post("/topics/t", "7").status == 200
+    assert [next(events(stream))["data"]["value"] for stream in streams] == [7] * 100
+
+
+def test_idle_connections_of_browsers_do_not_fill_the_admin_listener(broker):
+    clients = [Http(broker.admin_address) for _ in range(30)]
+    assert {client.get("/cluster").status for client in clients} == {200}
+    assert broker.metrics().total("sluice_limit_reached_total", limit="admin_connections") == 0
 
 
 def test_stalled_uploads_keep_out_neither_sensors_nor_kafka(hurried):

@@ -100,6 +100,30 @@ def test_a_retry_with_its_key_is_stored_once_also_after_a_crash(broker, client):
     assert texts(read(broker, "t")) == ["a", "1", "2", "c"]
 
 
+@pytest.mark.parametrize("is_transformed", [False, True])
+def test_a_used_key_succeeds_only_with_the_same_reading(broker, is_transformed):
+    def post(value, second=0):
+        time = f"2026-05-01T14:30:0{second}Z"
+        record = {"value": {"data": {"ssn": 7, "bar": value}}, "timestamp": time}
+        path = "/v3/clusters/any/topics/t/records"
+        return Http(listen(broker)).post(path, json.dumps(record), once("boiler:1")).status
+
+    broker.cli("topic", "create", "t")
+    if is_transformed:
+        deploy_builtin(broker, "private", "redact", "--var FIELDS=ssn -i t --on ingest")
+    assert post(21) == 200
+    broker.kill()
+    broker.start()
+    assert [post(22), post(21, second=1), post(21)] == [409, 409, 200]
+    assert len(read(broker, "t")) == 1
+    # Without the stored record, nothing shows that a request is a retry.
+    partitions = [{"partition_index": 0, "offset": 1}]
+    with Connection(broker.bootstrap) as kafka:
+        topics = [{"name": "t", "partitions": partitions}]
+        kafka.ask("DeleteRecords", 1, topics=topics, timeout_ms=60_000)
+    assert post(22) == 409
+
+
 @pytest.mark.parametrize("count, status", [(2, 200), (3, 409), (4, 200)])
 def test_a_retry_skips_no_record_after_partitions_were_added(broker, client, count, status):
     broker.cli("topic", "create", "t", "--partitions", "2", "--config", "cleanup.policy=compact")

@@ -3,6 +3,8 @@
 import socket
 import struct
 
+from support.kafka import Connection, Record, batch
+
 PRODUCE, METADATA = 0, 3
 LOG_LINE = "closing connection: unsupported API version"
 
@@ -25,3 +27,19 @@ def test_the_log_says_who_is_too_old_and_does_not_repeat_it(start_broker):
     for word in ("WARN", "127.0.0.1:", r"sensor\n7", "Produce", "version 2"):
         assert word in lines[0]
     broker.stop()
+
+
+def test_fetch_3_is_served_with_current_batches_and_not_advertised(start_broker):
+    broker = start_broker()
+    broker.cli("topic", "create", "t")
+    with Connection(broker.bootstrap) as kafka:
+        kafka.produce("t", 0, batch([Record(None, b"21.5", 1)]))
+        stored = kafka.fetch("t", 0, 0)
+        ranges = kafka.ask("ApiVersions", 2).api_keys
+        assert [api.min_version for api in ranges if api.api_key == 1] == [4]
+        header, topic = struct.pack(">hhih", 1, 3, 7, -1), struct.pack(">ih1si", 1, 1, b"t", 1)
+        limits, partition = struct.pack(">iiii", -1, 500, 1, 999), struct.pack(">iqi", 0, 0, 999)
+        kafka.send_frame(header + limits + topic + partition)
+        # The correlation id, the throttle time, and the partition with its high watermark.
+        expected = struct.pack(">ii", 7, 0) + topic + struct.pack(">ihqi", 0, 0, 1, len(stored))
+        assert kafka.receive_frame() == expected + stored

@@ -6,6 +6,7 @@
 
 use kafka_lite::api::{ApiKey, Request, Response};
 use kafka_lite::header::{RequestHeader, Support, decode_response_header};
+use kafka_lite::produce_splitter::{Item, ProduceSplitter};
 
 /// Frames that real clients and Apache Kafka exchanged.
 const CAPTURED: [&str; 5] = [
@@ -28,7 +29,25 @@ pub fn check(input: &[u8]) {
     }
 }
 
+/// The items of a Produce request cover its frame exactly, unless it is invalid.
+fn check_split(frame: &[u8]) {
+    let Ok(begun) = ProduceSplitter::begin(frame, frame.len()) else {
+        return;
+    };
+    let ((mut splitter, _), mut position) = begun.expect("the whole frame is buffered");
+    while let Ok(polled) = splitter.poll_item(&frame[position..]) {
+        let (item, consumed) = polled.expect("the whole frame is buffered");
+        position += consumed;
+        match item {
+            Item::Topic(_) => {}
+            Item::Batch { bytes, .. } => position += bytes,
+            Item::End { bytes } => return assert_eq!(position + bytes, frame.len()),
+        }
+    }
+}
+
 fn check_request(frame: &[u8]) {
+    check_split(frame);
     let Ok((header, body)) = RequestHeader::decode(frame) else {
         return;
     };
