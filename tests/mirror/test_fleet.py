@@ -223,7 +223,7 @@ def test_the_exporter_outlasts_silent_clients_and_refuses_bad_requests(tmp_path)
             (b"POST / HTTP/1.1\r\n\r\n", 404),
             (b"GET /other HTTP/1.1\r\n\r\n", 404),
             (b"\x16\x03\x01\r\n\r\n", 400),
-            (b"GET /metrics HTTP/1.1\r\nA: ".ljust(16 << 10, b"a"), 431),
+            (b"GET /metrics HTTP/1.1\r\nA: ".ljust(32 << 10, b"a"), 431),
         ]:
             client = connect()
             client.sendall(request)

@@ -47,7 +47,7 @@ const WORKERS: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-const REQUEST_BYTES_MAX: usize = 16 << 10;
+const REQUEST_BYTES_MAX: usize = 32 << 10;
 
 /// The result of the last read that has succeeded.
 struct Snapshot {
