@@ -49,11 +49,12 @@ def test_rsyslog_delivers_its_backlog_after_a_kill(gateway, centre, start, tmp_p
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", 514)) == 0
 
+    # Without the last setting, rsyslog drops the messages for any action that is suspended.
     (tmp_path / "rsyslog.conf").write_text("""
         module(load="imtcp")
         module(load="omkafka")
         input(type="imtcp" port="514")
-        action(type="omkafka" topic="syslog")
+        action(type="omkafka" topic="syslog" action.resumeRetryCount="-1")
     """)
     (modules,) = DEBIAN.glob("lib/*/rsyslog")
     command = [DEBIAN / "sbin/rsyslogd", "-n", "-iNONE", "-M", modules]
