@@ -318,11 +318,17 @@ impl Terms {
 
 impl Client {
     /// Ends the connection so that the broker discards the will.
-    pub(super) async fn disconnect(mut self) {
-        if Packet::V3(v4::Packet::Disconnect)
-            .write(self.writer.buffer())
-            .is_ok()
-        {
+    pub(super) async fn disconnect(self) {
+        self.close(Packet::V3(v4::Packet::Disconnect)).await;
+    }
+
+    /// Ends a connection in MQTT 5, and its session.
+    pub(super) async fn end_session(self) {
+        self.close(Packet::EndSession).await;
+    }
+
+    async fn close(mut self, packet: Packet) {
+        if packet.write(self.writer.buffer()).is_ok() {
             // It is closed in any case.
             let _unsent = timeout(MQTT_BRIDGE_DRAIN_WAIT, self.writer.write()).await;
         }

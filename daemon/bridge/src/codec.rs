@@ -36,6 +36,8 @@ pub(super) enum Packet {
     /// A CONNECT in MQTT 3.1.1 that says that it comes from a bridge.
     BridgeConnect(v4::Connect),
     V5(Box<v5::Packet>),
+    /// A DISCONNECT in MQTT 5 with a Session Expiry Interval of 0.
+    EndSession,
 }
 
 /// A packet of the broker.
@@ -71,6 +73,10 @@ pub(super) struct Inbound {
 impl Packet {
     pub(super) fn write(&self, buffer: &mut BytesMut) -> Result<(), String> {
         let written = match self {
+            Self::EndSession => {
+                buffer.extend_from_slice(&[0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0]);
+                return Ok(());
+            }
             Self::BridgeConnect(connect) => {
                 let mut bytes = BytesMut::new();
                 let written = connect.write(&mut bytes);

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use bridge::history::{RemoteSession, encode};
 use bridge::inbound::{BridgeState, Setup};
-use config::mqtt_bridge::Protocol;
+use config::Config;
+use config::mqtt_bridge::{BridgeConfig, Protocol};
 use config::security::BridgeSecurity;
 use kafka_lite::order::StableSort;
 use mirror::refusal::Streak;
@@ -112,9 +113,25 @@ impl BridgeTask {
         Ok(client)
     }
 
-    /// Connects and disconnects.
+    /// Connects and disconnects. A session that this creates is ended again: it would hide from the
+    /// bridge, perhaps on another node, that the broker has lost its state.
     pub(super) async fn check(&self) -> Result<(), String> {
-        self.dial(None).await?.disconnect().await;
+        let client = self.dial(None).await?;
+        if client.terms.session_present || !self.config.keeps_session() {
+            client.disconnect().await;
+        } else if client.terms.protocol == Protocol::V5 {
+            client.end_session().await;
+        } else {
+            client.disconnect().await;
+            let clean = BridgeConfig {
+                protocol: Some(Protocol::V3),
+                ..self.config.without_session()
+            };
+            let checker = Box::new(Self::new(&clean, &Config::default(), self.shard));
+            if let Ok(client) = Box::pin(checker.dial(None)).await {
+                client.disconnect().await;
+            }
+        }
         Ok(())
     }
 

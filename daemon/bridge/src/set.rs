@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 
 use config::Config;
 use config::mqtt_bridge::BridgeConfig;
-use config::mqtt_forward::ForwardConfig;
 use futures_util::future::join_all;
 use node::shard::control::Control;
 use runtime::lock::lock;
@@ -122,9 +121,7 @@ impl Bridges {
         let client_id = Some(config.client_identifier() + "-probe");
         let aside = BridgeConfig {
             client_id,
-            filters: Vec::new(),
-            forward: ForwardConfig::default(),
-            ..config.clone()
+            ..config.without_session()
         };
         if checker(&aside).check().await.is_ok() {
             return Ok(());

@@ -333,6 +333,16 @@ impl BridgeConfig {
             || self.forward.is_enabled() && !self.forward.selection.clears_retain
     }
 
+    /// The same connection and login with a clean session.
+    #[must_use]
+    pub fn without_session(&self) -> Self {
+        Self {
+            filters: Vec::new(),
+            forward: ForwardConfig::default(),
+            ..self.clone()
+        }
+    }
+
     /// How it names the topics that it receives.
     pub fn renaming(&self) -> Renaming<'_> {
         Renaming {
