@@ -324,11 +324,11 @@ impl Cursors {
         }
     }
 
-    /// Whether a readable partition has not been read to the end of its backlog.
-    pub(super) fn has_backlog(&self) -> bool {
+    /// Whether a readable partition other than `except` has not been read to the end of its backlog.
+    pub(super) fn has_backlog(&self, except: Option<SourceKey>) -> bool {
         self.sources.iter().any(|(key, source)| {
             let is_read = source.read_offset.max(source.deferred.front) >= source.backlog_end;
-            !is_read && key.partition != RETRY_PARTITION && !self.faults.contains_key(key)
+            !is_read && Some(*key) != except && !self.faults.contains_key(key)
         })
     }
 

@@ -122,7 +122,9 @@ impl Forwarder {
     #[must_use]
     pub fn may_resend(&self, now: &Now) -> bool {
         let resend = &self.resend;
-        !resend.is_requested && resend.start_at <= now.monotonic && !self.cursors.has_backlog()
+        !resend.is_requested
+            && resend.start_at <= now.monotonic
+            && !self.cursors.has_backlog(resend.source)
     }
 
     /// Frees the memory of a resend that has ended.
