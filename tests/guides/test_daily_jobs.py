@@ -5,7 +5,7 @@ import re
 import pytest
 
 from support.guide import ROOT, blocks
-from support.guide_site import arrives, publish
+from support.guide_site import arrives, change_by_orders, publish
 
 
 @pytest.mark.default
@@ -108,6 +108,10 @@ def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
     site.close()
     centre.follow("watch-a-fleet", "Remove a retired gateway")
     assert "plant-7" not in centre.follow("watch-a-fleet", "List the gateways")
+
+
+def test_a_site_is_changed_from_the_centre(site, centre):
+    change_by_orders(site, centre)
 
 
 def test_missing_data_is_traced_and_sent_again(site, centre):

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from support.guide import ROOT
-from support.guide_site import arrives, publish
+from support.guide_site import arrives, change_by_orders, publish
 
 LISTENERS = "PLAINTEXT://127.0.0.1:9092,SASL_SSL://kafka.example.com:9093"
 LOGIN = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
@@ -55,3 +55,7 @@ def test_readings_commands_and_status_pass_through_apache_kafka(site, centre):
     site.follow("prepare-the-centre", "On the gateway")
     publish(site, "22")
     arrives(centre, "21.5", "22", topic="readings")
+
+
+def test_orders_pass_through_apache_kafka(site, centre):
+    change_by_orders(site, centre)

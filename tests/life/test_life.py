@@ -15,6 +15,7 @@ from life import (  # noqa: F401 (they fill the deck)
     bucket_events,
     events,
     mirror_events,
+    order_events,
     outbound_events,
     rule_events,
     schema_events,
@@ -68,6 +69,12 @@ def test_an_episode_that_has_found_a_fault(tmp_path, names):
         life.recover()
         play(life, 1, names)
         assert not [one for one in life.losses if one["reader_kind"] == "transform"]
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_orders_account_for_every_record(tmp_path, layout):
+    with Plant(tmp_path, layout) as plant:
+        play(Life(plant), 1, "orders", "orders")
 
 
 def test_records_that_were_never_uploaded_are_not_lost_again_with_an_object(tmp_path):

@@ -5,4 +5,4 @@
 
 pub mod command;
 
-pub use ::client;
+pub use kafka_client as client;

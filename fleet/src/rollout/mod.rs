@@ -90,6 +90,8 @@ pub struct Rollout {
     unsent: Vec<usize>,
     /// The sites that lacked the settings at the start.
     outstanding: Vec<usize>,
+    /// Those, without the silent sites that an earlier run has already waited for.
+    expected: Vec<usize>,
     phase: Phase,
 }
 
@@ -120,14 +122,12 @@ impl Rollout {
     /// If there is not one site for each order.
     pub fn new(orders: Vec<Order>, sites: &[Site], options: Options) -> Self {
         assert_eq!(orders.len(), sites.len(), "one site for each order");
-        let (mut unsent, mut outstanding) = (Vec::new(), Vec::new());
+        let (mut unsent, mut outstanding, mut expected) = (Vec::new(), Vec::new(), Vec::new());
         for (index, (wanted, site)) in orders.iter().zip(sites).enumerate() {
-            if needs_order(wanted, site) {
-                unsent.push(index);
-            }
-            if needs_order(wanted, site) || site.result(Slot::Settings).is_none() {
-                outstanding.push(index);
-            }
+            let (is_unsent, is_waiting) = (needs_order(wanted, site), site.result(Slot::Settings).is_none());
+            unsent.extend(is_unsent.then_some(index));
+            outstanding.extend((is_unsent || is_waiting).then_some(index));
+            expected.extend((is_unsent || is_waiting && !site.is_silent()).then_some(index));
         }
         Self {
             id: id_of(&orders),
@@ -136,6 +136,7 @@ impl Rollout {
             first: Vec::new(),
             unsent,
             outstanding,
+            expected,
             phase: Phase::Start,
         }
     }
@@ -212,7 +213,7 @@ impl Rollout {
                 return Ok(self.publish(true));
             }
             Phase::Results { until } => {
-                let waiting = awaited(&self.outstanding, sites, Slot::Settings);
+                let waiting = awaited(&self.expected, sites, Slot::Settings);
                 return Ok(Some(match waiting.is_empty() || now >= *until {
                     true => Step::Done,
                     false => Step::AwaitResults(waiting),
