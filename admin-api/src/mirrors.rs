@@ -1,28 +1,6 @@
-//! `GET /mirrors`, and `POST /mirrors/NAME/` with `pause`, `resume`, `retry` and `replay`
+//! `POST /mirrors/NAME/` with `pause`, `resume`, `retry` and `replay`
 
 use serde::{Deserialize, Serialize};
-
-/// What every release has in its response to `GET /mirrors`. The nodes of a cluster merge their
-/// reports field by field, so that a counter of a newer node passes through an older one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Mirrors {
-    /// The mirrors, by name.
-    pub mirrors: Vec<MirrorSummary>,
-}
-
-/// The link and the backlog of one mirror.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MirrorSummary {
-    /// The name of the mirror.
-    pub name: String,
-    /// The state of its worst link.
-    pub link: Option<String>,
-    /// The records that the centre does not have yet; `None` if only nodes that are down have the
-    /// mirror.
-    pub lag_records: Option<u64>,
-    /// The records that it has forwarded since the start; `None` likewise.
-    pub records: Option<u64>,
-}
 
 /// The response to `pause` and `resume`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -336,7 +336,10 @@ def test_three_nodes_apply_each_order_once_through_crashes(operator, has_disks):
             if number > 2:
                 time.sleep(chance.uniform(0.2, 1.5))
                 victims = chance.choice([cluster.nodes, [chance.choice(cluster.nodes)]])
-                (cluster.cut_power if has_disks else cluster.kill)(*victims)
+                if has_disks:
+                    cluster.cut_power(*victims)
+                for victim in victims:
+                    victim.kill()
                 cluster.start()
             assert applying.result()[0] in (["applied", "retrying"] if number > 2 else ["applied"])
             for node in cluster.nodes:
@@ -346,9 +349,10 @@ def test_three_nodes_apply_each_order_once_through_crashes(operator, has_disks):
         deliver(cluster, "raw", ["a"])
         read_until(operator.centre, f"{SITE}.raw", "a")
         operator.run("replay", SITE, "hq", "--topic=raw", "--from=start")
-        # A site without a majority can still be questioned.
         wait_until(lambda: len(read(operator.centre, f"{SITE}.raw")) > 1, "the replay")
-        cluster.kill(*cluster.nodes[1:])
+        # A site without a majority can still be questioned.
+        for node in cluster.nodes[1:]:
+            node.kill()
         assert "NOT WELL" in operator.run("get", "status", SITE).stdout
         assert texts(read(operator.centre, f"{SITE}.raw")) == ["a", "a"]
 

@@ -186,6 +186,7 @@ const ARROWS: [(&str, &[&str]); 39] = [
     (
         "daemon-mirror",
         &[
+            "admin-api",
             "cluster",
             "daemon-config",
             "daemon-node",

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use admin_api::mirror_status as api;
 use config::mirror::MirrorConfig;
 use kafka_lite::producer::OpenTransaction;
 use node::shard::Shard;
-use serde_json::{Value, json};
 
 use super::selection::select;
 
@@ -48,14 +48,14 @@ impl HeldBack {
     }
 
     /// The oldest open transaction, as `GET /mirrors` lists it.
-    pub(crate) fn oldest_json(&self) -> Option<Value> {
+    pub(crate) fn oldest_transaction(&self) -> Option<api::OpenTransaction> {
         let (open, topic, partition) = self.oldest.as_ref()?;
-        Some(json!({
-            "topic": &**topic,
-            "partition": partition,
-            "producer_id": open.producer_id,
-            "first_offset": open.first_offset,
-            "age_seconds": self.age_seconds(),
-        }))
+        Some(api::OpenTransaction {
+            topic: topic.to_string(),
+            partition: *partition,
+            producer_id: open.producer_id,
+            first_offset: open.first_offset,
+            age_seconds: self.age_seconds(),
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use admin_api::mirror_status as api;
 use kafka_lite::order::StableSort;
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, LinkState, MirrorStatus};
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::held_back::HeldBack;
 use super::metrics::last_success_seconds;
-use super::selection::left_out_json;
+use super::selection::left_out;
 use super::{MirrorReport, MirrorService};
 
 /// States of the link, the worst first.
@@ -56,12 +57,11 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
         }
     }
     let all = by_name.iter().map(|(name, parts)| {
-        let mut left_out = left_out_json(shard, name);
-        left_out.truncate(lanes_max);
-        let mut mirror = with_list(mirror_json(name, parts, lanes_max), LEFT_OUT, left_out);
-        if let (Some(parts), Some(fields)) = (downlinks.get(name), mirror.as_object_mut()) {
-            fields.insert("downlink".to_owned(), downlink_json(parts, lanes_max));
-        }
+        let mut described = describe_mirror(name, parts, lanes_max);
+        described.left_out = left_out(shard, name);
+        described.left_out.truncate(lanes_max);
+        described.downlink = (downlinks.get(name)).map(|parts| describe_downlink(parts, lanes_max));
+        let mut mirror = json!(described);
         if let Some(fields) = mirror.as_object_mut().filter(|_| shard.is_clustered()) {
             let statuses = parts.iter().map(|report| &report.status);
             let bytes = statuses.map(|one| one.month_bytes.saturating_add(one.others_month_bytes));
@@ -173,7 +173,7 @@ fn worst(links: impl Iterator<Item = LinkState>) -> Option<&'static str> {
     links.map(LinkState::name).min_by_key(|link| rank(link))
 }
 
-fn mirror_json(name: &str, parts: &[MirrorReport], lanes_max: usize) -> Value {
+fn describe_mirror(name: &str, parts: &[MirrorReport], lanes_max: usize) -> api::Mirror {
     let statuses = || parts.iter().map(|report| &report.status);
     let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
     let lanes = statuses().flat_map(|status| &status.lanes);
@@ -195,39 +195,42 @@ fn mirror_json(name: &str, parts: &[MirrorReport], lanes_max: usize) -> Value {
         });
         listed.truncate(lanes_max);
     }
-    let totals = json!({
-        "name": name,
-        "link": link,
-        "link_fault": fault,
-        "lag_records": parts.iter().map(|report| report.lag.records).sum::<u64>(),
-        "lag_bytes": lag_bytes,
-        "oldest_unmirrored_age_seconds": age,
-        "last_success_time_seconds": last,
-        "records": sum(|status| status.counters.records),
-        "batches": sum(|status| status.counters.batches),
-        "batch_bytes": sum(|status| status.counters.batch_bytes),
-        "sent_bytes": sum(|status| status.counters.sent_bytes),
-        "received_bytes": sum(|status| status.counters.received_bytes),
-        "month_bytes": sum(|status| status.month_bytes),
-        "retries": sum(|status| status.counters.retries),
-        "conflicts": sum(|status| status.counters.conflicts),
-        "tail_checks": sum(|status| status.counters.tail_checks),
-        "missing_records": sum(|status| status.missing_records),
-        "gaps": of_lanes(|lane| lane.gaps),
-        "dead_letters": of_lanes(|lane| lane.dead_letters),
-        "possible_duplicate_batches": of_lanes(|lane| lane.possible_duplicates),
-        "kept_bytes": kept,
-        "held_back_records": held_back().map(|held| held.records).sum::<u64>(),
-        "open_transactions": Vec::from_iter(held_back().filter_map(HeldBack::oldest_json)),
-    });
-    with_list(
+    let totals = api::Totals {
+        link: link.map(str::to_owned),
+        link_fault: fault,
+        lag_records: parts.iter().map(|report| report.lag.records).sum::<u64>(),
+        lag_bytes,
+        oldest_unmirrored_age_seconds: age,
+        last_success_time_seconds: last,
+        records: sum(|status| status.counters.records),
+        batches: sum(|status| status.counters.batches),
+        batch_bytes: sum(|status| status.counters.batch_bytes),
+        sent_bytes: sum(|status| status.counters.sent_bytes),
+        received_bytes: sum(|status| status.counters.received_bytes),
+        month_bytes: sum(|status| status.month_bytes),
+        retries: sum(|status| status.counters.retries),
+        conflicts: sum(|status| status.counters.conflicts),
+        tail_checks: sum(|status| status.counters.tail_checks),
+        missing_records: sum(|status| status.missing_records),
+        gaps: of_lanes(|lane| lane.gaps),
+        dead_letters: of_lanes(|lane| lane.dead_letters),
+        possible_duplicate_batches: of_lanes(|lane| lane.possible_duplicates),
+        kept_bytes: kept,
+        held_back_records: held_back().map(|held| held.records).sum::<u64>(),
+    };
+    api::Mirror {
+        name: name.to_owned(),
         totals,
-        "lanes",
-        listed
+        lanes: listed
             .into_iter()
-            .map(|lane| lane_json(name, lane))
+            .map(|lane| describe_lane(name, lane))
             .collect(),
-    )
+        open_transactions: held_back()
+            .filter_map(HeldBack::oldest_transaction)
+            .collect(),
+        left_out: Vec::new(),
+        downlink: None,
+    }
 }
 
 /// Adds a list to an object. `json!` would copy it, and thousands of lanes take megabytes.
@@ -238,7 +241,7 @@ pub(super) fn with_list(mut object: Value, field: &str, list: Vec<Value>) -> Val
     object
 }
 
-fn downlink_json(parts: &[DownlinkStatus], lanes_max: usize) -> Value {
+fn describe_downlink(parts: &[DownlinkStatus], lanes_max: usize) -> api::Downlink {
     let sum = |of: fn(&DownlinkStatus) -> u64| -> u64 { parts.iter().map(of).sum() };
     let lanes = parts.iter().flat_map(|status| &status.lanes);
     let of_lanes = |of: fn(&InletStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
@@ -250,68 +253,65 @@ fn downlink_json(parts: &[DownlinkStatus], lanes_max: usize) -> Value {
         });
         listed.truncate(lanes_max);
     }
-    let totals = json!({
-        "link": worst(parts.iter().map(|status| status.link)),
-        "link_fault": parts.iter().find_map(|status| status.link_fault.clone()),
-        "lag_records": of_lanes(InletStatus::lag_records),
-        "last_success_time_seconds": last_ms.unwrap_or(0).div_euclid(1000),
-        "records": sum(|status| status.counters.records),
-        "loops": sum(|status| status.counters.loops),
-        "aborted_records": sum(|status| status.counters.aborted_records),
-        "retries": sum(|status| status.counters.retries),
-        "missing_records": of_lanes(|lane| lane.missing_records),
-        "gaps": of_lanes(|lane| lane.gaps),
-        "dead_letters": of_lanes(|lane| lane.dead_letters),
-        "recreations": of_lanes(|lane| lane.recreations),
-    });
-    with_list(
-        totals,
-        "lanes",
-        listed.into_iter().map(inlet_json).collect(),
-    )
+    api::Downlink {
+        link: worst(parts.iter().map(|status| status.link)).map(str::to_owned),
+        link_fault: parts.iter().find_map(|status| status.link_fault.clone()),
+        lag_records: of_lanes(InletStatus::lag_records),
+        last_success_time_seconds: last_ms.unwrap_or(0).div_euclid(1000),
+        records: sum(|status| status.counters.records),
+        loops: sum(|status| status.counters.loops),
+        aborted_records: sum(|status| status.counters.aborted_records),
+        retries: sum(|status| status.counters.retries),
+        missing_records: of_lanes(|lane| lane.missing_records),
+        gaps: of_lanes(|lane| lane.gaps),
+        dead_letters: of_lanes(|lane| lane.dead_letters),
+        recreations: of_lanes(|lane| lane.recreations),
+        lanes: listed.into_iter().map(describe_inlet).collect(),
+    }
 }
 
-fn inlet_json(lane: &InletStatus) -> Value {
-    json!({
-        "topic": lane.topic,
-        "partition": lane.key.partition,
-        "local_topic": lane.local_topic,
-        "next_offset": lane.next_offset,
-        "centre_end": lane.centre_end,
-        "lag_records": lane.lag_records(),
-        "records": lane.records,
-        "missing_records": lane.missing_records,
-        "gaps": lane.gaps,
-        "dead_letters": lane.dead_letters,
-        "recreations": lane.recreations,
-        "fault": lane.fault,
-    })
+fn describe_inlet(lane: &InletStatus) -> api::DownlinkLane {
+    api::DownlinkLane {
+        topic: lane.topic.clone(),
+        partition: lane.key.partition,
+        local_topic: lane.local_topic.clone(),
+        next_offset: lane.next_offset,
+        centre_end: lane.centre_end,
+        lag_records: lane.lag_records(),
+        records: lane.records,
+        missing_records: lane.missing_records,
+        gaps: lane.gaps,
+        dead_letters: lane.dead_letters,
+        recreations: lane.recreations,
+        fault: lane.fault.clone(),
+    }
 }
 
-fn lane_json(mirror: &str, lane: &LaneStatus) -> Value {
-    json!({
-        "topic": lane.topic,
-        "partition": lane.key.source.partition,
-        "lane": lane.key.lane,
-        "target_topic": lane.target_topic,
-        "target_partition": lane.target_partition,
-        "cursor": lane.cursor,
-        "high_watermark": lane.high_watermark,
-        "lag_records": lane.lag_records(),
-        "mirrored_records": lane.mirrored_records,
-        "missing_records": lane.missing_records,
-        "fault": lane.fault,
-        "centre_lost": lane.centre_lost.as_ref().map(|lost| json!({
-            "first_offset": lost.start,
-            "end_offset": lost.end,
-            "command": mirror::resend_command(mirror, &lane.topic, lane.key.source.is_retry()),
-        })),
-        "replay": lane.replay.map(|replay| json!({
-            "first_offset": replay.first_offset,
-            "next_offset": replay.next_offset,
-            "end_offset": replay.end_offset,
-        })),
-    })
+fn describe_lane(mirror: &str, lane: &LaneStatus) -> api::Lane {
+    api::Lane {
+        node: None,
+        topic: lane.topic.clone(),
+        partition: lane.key.source.partition,
+        lane: lane.key.lane,
+        target_topic: lane.target_topic.clone(),
+        target_partition: lane.target_partition,
+        cursor: lane.cursor,
+        high_watermark: lane.high_watermark,
+        lag_records: lane.lag_records(),
+        mirrored_records: lane.mirrored_records,
+        missing_records: lane.missing_records,
+        fault: lane.fault.clone(),
+        centre_lost: lane.centre_lost.as_ref().map(|lost| api::CentreLoss {
+            first_offset: lost.start,
+            end_offset: lost.end,
+            command: mirror::resend_command(mirror, &lane.topic, lane.key.source.is_retry()),
+        }),
+        replay: lane.replay.map(|replay| api::ReplayProgress {
+            first_offset: replay.first_offset,
+            next_offset: replay.next_offset,
+            end_offset: replay.end_offset,
+        }),
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 use std::rc::Rc;
 
+use admin_api::mirror_status::LeftOut;
 use config::mirror::MirrorConfig;
 use kafka_lite::primitive::Uuid;
 use mirror::private_topics::{PrivateTopic, TopicFacts};
@@ -15,7 +16,6 @@ use mirror::{LaneKey, Registration, SourceKey, StateKeeper, StateKey, StateReque
 use node::readers::{Reader, ReaderKind};
 use node::shard::Shard;
 use runtime::task;
-use serde_json::{Value, json};
 
 use super::MirrorService;
 use super::connection::Host;
@@ -93,13 +93,16 @@ fn was_selected(shard: &Shard, config: &MirrorConfig, name: &str) -> bool {
 }
 
 /// The topics that a mirror leaves out, as `GET /mirrors` lists them.
-pub(super) fn left_out_json(shard: &Shard, mirror: &str) -> Vec<Value> {
+pub(super) fn left_out(shard: &Shard, mirror: &str) -> Vec<LeftOut> {
     let (settings, catalog) = (shard.settings(), shard.catalog());
     let mut rows = Vec::new();
     if let Some(config) = settings.mirrors.iter().find(|config| config.name == mirror) {
         for topic in catalog.topics_by_name() {
             if let TopicSelection::LeftOut(kind) = select(shard, config, &topic.name) {
-                rows.push(json!({"topic": &*topic.name, "reason": kind.description()}));
+                rows.push(LeftOut {
+                    topic: topic.name.to_string(),
+                    reason: kind.description().to_owned(),
+                });
             }
         }
     }

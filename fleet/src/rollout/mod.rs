@@ -124,7 +124,10 @@ impl Rollout {
         assert_eq!(orders.len(), sites.len(), "one site for each order");
         let (mut unsent, mut outstanding, mut expected) = (Vec::new(), Vec::new(), Vec::new());
         for (index, (wanted, site)) in orders.iter().zip(sites).enumerate() {
-            let (is_unsent, is_waiting) = (needs_order(wanted, site), site.result(Slot::Settings).is_none());
+            let (is_unsent, is_waiting) = (
+                needs_order(wanted, site),
+                site.result(Slot::Settings).is_none(),
+            );
             unsent.extend(is_unsent.then_some(index));
             outstanding.extend((is_unsent || is_waiting).then_some(index));
             expected.extend((is_unsent || is_waiting && !site.is_silent()).then_some(index));

@@ -1,13 +1,13 @@
-//! `sluice mirror replay`, and the progress of replays in `sluice mirror status`.
+//! `sluice mirror replay`
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use admin_api::mirror_status::{Lane, Mirror, Mirrors};
 use admin_api::mirrors::{Replayed, ReplayedPartition};
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::AdminOptions;
 use super::client::CommandError;
 use super::names::{mirror_name, topic_name};
 use super::output::{Format, Output, Table};
@@ -141,15 +141,16 @@ impl ReplayArguments {
         let total: u64 = partitions.iter().map(|row| row.records).sum();
         let mut shown = String::new();
         loop {
-            let status = self.admin.ask_json("/mirrors")?;
-            let mut mirrors = items(&status, "mirrors").iter();
-            let mirror = mirrors.find(|one| one.get("name") == Some(&json!(self.name)));
-            let mirror = mirror.unwrap_or(&Value::Null);
+            let status: Mirrors = self.admin.call("GET", "/mirrors", &[])?;
+            let mirror = status
+                .mirrors
+                .iter()
+                .find(|mirror| mirror.name == self.name);
             // A partition between two leaders is missing from the status.
             let left = partitions.iter().map(|one| self.records_left(mirror, one));
             if let Some(left) = left.sum::<Option<u64>>() {
-                let (sent, link) = (total.saturating_sub(left), mirror.get("link"));
-                let link = link.and_then(Value::as_str).unwrap_or("unknown");
+                let link = mirror.and_then(|mirror| mirror.totals.link.as_deref());
+                let (sent, link) = (total.saturating_sub(left), link.unwrap_or("unknown"));
                 let line = format!("{sent} of {total} records acknowledged, link {link}\n");
                 if line != shown {
                     write_to_terminal(&line);
@@ -168,89 +169,15 @@ impl ReplayArguments {
         }
     }
 
-    fn records_left(&self, mirror: &Value, queued: &ReplayedPartition) -> Option<u64> {
+    fn records_left(&self, mirror: Option<&Mirror>, queued: &ReplayedPartition) -> Option<u64> {
         if queued.records == 0 {
             return Some(0);
         }
-        let lanes = items(mirror, "lanes").iter().filter(|lane| {
-            lane.get("topic").and_then(Value::as_str) == Some(&self.topic)
-                && lane.get("partition") == Some(&json!(queued.partition))
-        });
-        let left = |lane: &Value| lane.get("replay").map_or(0, remaining);
+        let lanes = (mirror?.lanes.iter())
+            .filter(|lane| lane.topic == self.topic && lane.partition == queued.partition);
+        let left = |lane: &Lane| lane.replay.map_or(0, |replay| replay.remaining());
         lanes.map(left).max()
     }
-}
-
-/// The partitions of all mirrors that are being replayed.
-pub(super) fn table(status: &Value) -> Table {
-    // Of several lanes of a partition, the slowest counts.
-    let mut slowest: BTreeMap<(String, u64), (u64, Vec<Value>)> = BTreeMap::new();
-    for mirror in items(status, "mirrors") {
-        for lane in items(mirror, "lanes") {
-            let Some(replay) = lane.get("replay").filter(|one| one.is_object()) else {
-                continue;
-            };
-            let mut row = cells(mirror, &["name"]);
-            row.append(&mut cells(lane, &["topic"]));
-            let key = (json!(row).to_string(), number(lane, "partition"));
-            let total = number(replay, "end_offset").saturating_sub(number(replay, "first_offset"));
-            let (left, known) = (remaining(replay), slowest.entry(key).or_default());
-            row.append(&mut cells(lane, &["partition"]));
-            row.append(&mut cells(replay, &["first_offset", "end_offset"]));
-            row.extend([json!(total.saturating_sub(left)), json!(left)]);
-            if left >= known.0 {
-                *known = (left, row);
-            }
-        }
-    }
-    let mut table = Table::new(&[
-        "MIRROR",
-        "TOPIC",
-        "PARTITION",
-        "FIRST-OFFSET",
-        "END-OFFSET",
-        "SENT",
-        "REMAINING",
-    ]);
-    for (_, row) in slowest.into_values() {
-        table.push(row);
-    }
-    table
-}
-
-/// The partitions of all mirrors that need a replay.
-pub(super) fn lost_table(status: &Value) -> Table {
-    let mut table = Table::new(&[
-        "TOPIC",
-        "PARTITION",
-        "FIRST-OFFSET",
-        "END-OFFSET",
-        "COMMAND",
-    ]);
-    for lane in items(status, "mirrors")
-        .iter()
-        .flat_map(|one| items(one, "lanes"))
-    {
-        if let Some(lost) = lane.get("centre_lost").filter(|one| one.is_object()) {
-            let mut row = cells(lane, &["topic", "partition"]);
-            row.append(&mut cells(lost, &["first_offset", "end_offset", "command"]));
-            table.push(row);
-        }
-    }
-    table
-}
-
-fn remaining(replay: &Value) -> u64 {
-    number(replay, "end_offset").saturating_sub(number(replay, "next_offset"))
-}
-
-fn items<'a>(value: &'a Value, name: &str) -> &'a [Value] {
-    let items = value.get(name).and_then(Value::as_array);
-    items.map_or(&[], Vec::as_slice)
-}
-
-fn number(value: &Value, name: &str) -> u64 {
-    value.get(name).and_then(Value::as_u64).unwrap_or(0)
 }
 
 #[cfg(test)]

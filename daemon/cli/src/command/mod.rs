@@ -25,6 +25,7 @@ mod login;
 mod losses;
 pub mod mirror;
 mod mirror_replay;
+mod mirror_status;
 mod mirror_verify;
 pub mod mqtt;
 mod mqtt_resend;

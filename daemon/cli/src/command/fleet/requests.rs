@@ -17,7 +17,7 @@ use crate::command::forget::reader_name;
 use crate::command::names::topic_name;
 use crate::command::output::{Format, Table};
 use crate::command::terminal::stdout;
-use crate::command::{forget, losses, mirror, mirror_replay, mqtt_resend, tools};
+use crate::command::{forget, losses, mirror, mirror_replay, mirror_status, mqtt_resend, tools};
 
 const EXAMPLES: &str = "\
 A site keeps only its newest request. If it is offline, it runs that one when it returns.
@@ -143,7 +143,7 @@ impl GetArguments {
             }
             Subject::Status => tools::show_verdict(&parse(site, &get("/status")?)?, output),
             Subject::Losses => losses::show(site, &get("/losses")?, output),
-            Subject::Mirrors => mirror::show_status(site, &get("/mirrors")?, output),
+            Subject::Mirrors => mirror_status::show(&parse(site, &get("/mirrors")?)?, output),
             Subject::Readers => self.show_readers(&parse(site, &get("/readers")?)?),
         }
     }
