@@ -32,7 +32,7 @@ def test_a_stalled_subscriber_is_found_by_its_backlog_and_disconnected(broker):
     stalled = Client5(broker.mqtt_port, "valve", receive_maximum=2, session_expiry=600)
     stalled.subscribe(1, ("commands/valve/#", 1))
     sensor(broker, "scada", [("commands/valve/open", str(number)) for number in range(12)]).close()
-    shows(broker, "Backlog 10 records", "/ui/mqtt/client", id="valve")
+    shows(broker, "Backlog 10 unsent", "/ui/mqtt/client", id="valve")
     assert get(broker, "/ui/mqtt/client", id="valve").rows == [["commands/valve/#", "1"]]
     first = get(broker, "/ui/mqtt", order="backlog").rows[0]
     assert (first[0], first[-3:]) == ("valve", ["1", "10", "2"])
@@ -48,7 +48,7 @@ def test_a_stalled_subscriber_is_found_by_its_backlog_and_disconnected(broker):
         stalled.message(acknowledge=False)
     assert disconnect(broker, "valve").status == 200
     assert stalled.ends_with() == ADMINISTRATIVE_ACTION
-    shows(broker, "Backlog 12 records", "/ui/mqtt/client", id="valve")
+    shows(broker, "Backlog 12 unsent", "/ui/mqtt/client", id="valve")
     assert departures(broker)["valve"] == "disconnected by an operator"
     assert get(broker, "/ui/mqtt", client="valve").rows[0][-1] == "disconnected by an operator"
     assert disconnect(broker, "valve").status == 404
@@ -153,7 +153,9 @@ def test_the_page_shows_usable_addresses_and_units_and_folds_internal_topics(tmp
         assert get(broker, "/ui/cluster").rows[0][3] == f"gateway-7.example:{port} plant"
         assert f":{port}" in get(broker, "/").text and "0.0.0.0" not in get(broker, "/").text
         broker.cli("topic", "create", "raw", "-c", "retention.ms=2592000000")
-        assert ["retention.ms", "30 days", "this topic"] in get(broker, "/ui/topic", topic="raw").rows
+        assert ["retention.ms", "30 days", "this topic"] in get(
+            broker, "/ui/topic", topic="raw"
+        ).rows
         Client(broker.mqtt_port, "sensor", clean=False).close()
         shown, folded = get(broker, "/ui/topics").body.split('<details class="folded">')
         assert ">raw<" in shown and "__mqtt_sessions" not in shown and "__mqtt_sessions" in folded

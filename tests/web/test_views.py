@@ -3,7 +3,7 @@
 import contextlib
 import re
 
-from support import Broker, wait_until
+from support import Broker, free_port, wait_until
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.mqtt_client import PUBACK, Client
@@ -141,6 +141,19 @@ def test_a_mirror_is_watched_paused_and_its_dead_letters_are_retried(tmp_path):
             outage = re.compile(r"Link: down for [1-9]")
             wait_until(lambda: outage.search(get(gateway, "/").body), "the outage in the plot")
             assert re.search(r"Disk lasts [\dover]", get(gateway, "/", range="day").text)
+
+
+def test_an_unreachable_centre_is_described_without_the_marks_of_a_terminal(tmp_path):
+    mirror = f'[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:{free_port()}"\nlinger.ms = 0\n'
+    with Broker(tmp_path, tables=mirror) as gateway:
+        gateway.cli("topic", "create", "raw")
+        produce(gateway, "raw", ["x"])
+        shows(gateway, "/", "check the uplink and the centre; Doctor tests both")
+        shows(gateway, "/ui/doctor", "mirror hq")
+        for path in ("/", "/ui/mirrors", "/ui/doctor"):
+            text = get(gateway, path).text
+            assert "Connection refused" in text and not re.search("`|os error", text), text
+        assert "tests both" not in get(gateway, "/ui/doctor").text
 
 
 def test_a_used_cap_and_lost_records_need_attention(tmp_path):

@@ -104,8 +104,12 @@ pub(crate) fn setting(name: &str, value: &str) -> Option<String> {
         _ => return None,
     };
     let number: i64 = value.parse().ok()?;
-    if number == -1 || number == i64::MAX {
-        return Some("unlimited".to_owned());
+    match number {
+        -1 | i64::MAX => return Some("unlimited".to_owned()),
+        -2 if name.starts_with("local.retention.") => {
+            return Some(format!("as {}", name.trim_start_matches("local.")));
+        }
+        _ => {}
     }
     let (size, unit) = units
         .iter()
@@ -130,6 +134,7 @@ mod tests {
             ("retention.ms", "2592000000", Some("30 days")),
             ("retention.ms", "-1", Some("unlimited")),
             ("segment.ms", "5400000", Some("about 1.5 h")),
+            ("local.retention.ms", "-2", Some("as retention.ms")),
             ("flush.ms", "0", Some("0 ms")),
             ("segment.bytes", "16777216", Some("16 MiB")),
             ("flush.messages", "1000", None),

@@ -264,9 +264,7 @@ fn figures(details: &Details, departure: Option<&OfflineClient>) -> Markup {
         )
     };
     let (backlog, more) = backlog_text(details.backlog);
-    let remark = more
-        .as_deref()
-        .unwrap_or("records at most are not sent yet");
+    let remark = more.as_deref().unwrap_or("unsent records, at most");
     html! {
         @if let Some(client) = &details.connection {
             (figure("Connected for", &duration(client.connected_seconds as f64), &format!("with MQTT {}", client.version)))

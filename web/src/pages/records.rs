@@ -208,7 +208,16 @@ pub fn range_page(context: &Context, plot: &RangePlot) -> String {
     context.page("Topics", topic, seconds, &content)
 }
 
+/// Above a plot the form is folded, because it would fill the screen of a phone.
 fn search_form(query: &Query) -> Markup {
+    let form = search_fields(query);
+    match query.get("field") {
+        Some(_) => html! { details { summary { "Change the search" } (form) } },
+        None => form,
+    }
+}
+
+fn search_fields(query: &Query) -> Markup {
     html! {
         form.fields.search role="search" action=(PATH) {
             input type="hidden" name="topic" value=(query.text("topic"));
