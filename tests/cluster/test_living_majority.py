@@ -1,5 +1,6 @@
 """A minority is dead for good. The others serve after torn writes, or say what would help."""
 
+import itertools
 import re
 import shutil
 import time
@@ -37,6 +38,11 @@ def kill(*nodes):
         node.pause()
     for node in nodes:
         node.kill()
+
+
+def lose_progress(node):
+    for name in ("sluice.progress", "sluice.progress.copy"):
+        (node.data_dir / name).unlink()
 
 
 def advised_command(node, dead):
@@ -99,11 +105,29 @@ def test_a_bare_majority_survives_a_flipped_bit_in_its_small_files(make_cluster)
     site.assert_serves()
 
 
+@pytest.mark.parametrize("stop", ["stop", "kill"])
+def test_a_bare_majority_survives_the_loss_of_any_small_file(make_cluster, stop):
+    site = Site(make_cluster(3))
+    node = site.living[1]
+    kill(*site.dead)
+    wait_for_contacts(site.living)
+    names = ["sluice.meta", "sluice.progress", "heads/shard-000", "journal/layout"]
+    for name, is_missing in itertools.product(names, [True, False]):
+        getattr(node, stop)()
+        path = node.data_dir / name
+        if is_missing:
+            path.unlink()
+        else:
+            path.write_bytes(bytes(path.stat().st_size))
+        site.cluster.start(node)
+        site.assert_serves()
+
+
 def test_three_intact_nodes_of_five_make_up_for_any_loss(make_cluster):
     site = Site(make_cluster(5))
     suspect, dead = site.dead
     kill(suspect, dead)
-    (suspect.data_dir / "sluice.progress").unlink()
+    lose_progress(suspect)
     site.cluster.start(suspect)
     wait_until(lambda: not suspect.admin_json("/cluster")["repair"]["suspect"], "it to vote")
     kill(site.living[0])
@@ -120,7 +144,7 @@ def test_every_remedy_ends_the_wait(make_cluster, count, fault, remedy):
     if fault == "commit":
         tear(suspect)
     else:
-        (suspect.data_dir / "sluice.progress").unlink()
+        lose_progress(suspect)
     suspect.spawn()
     command = advised_command(suspect, site.dead)
     if remedy == "abandon":
@@ -171,7 +195,8 @@ def test_the_removal_of_a_dead_node_ends_the_wait(make_cluster):
     site = Site(make_cluster(5), replicas=[1, 4, 5])
     suspect, dead = site.dead
     kill(suspect, dead)
-    shutil.rmtree(suspect.data_dir / "heads")
+    for name in ("heads", "head-copies"):
+        shutil.rmtree(suspect.data_dir / name)
     suspect.spawn()
     advised_command(suspect, [dead])
     site.living[0].cli("cluster", "remove", dead.node_id)

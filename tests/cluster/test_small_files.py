@@ -22,8 +22,10 @@ CONTENTS = {
 }
 # The outcomes when the file is missing, and when it is corrupt or unreadable.
 OUTCOMES = {
-    "sluice.meta": (REBUILT, REBUILT),
-    "sluice.progress": (DOUBTED, DOUBTED),
+    "sluice.meta": (TRUSTED, TRUSTED),
+    "sluice.identity": (TRUSTED, TRUSTED),
+    "sluice.progress": (TRUSTED, TRUSTED),
+    "sluice.progress.copy": (TRUSTED, TRUSTED),
     "sluice.clean": (TRUSTED, TRUSTED),
     "sluice.lock": (TRUSTED, TRUSTED),
     "sluice.joining": (TRUSTED, TRUSTED),
@@ -91,7 +93,7 @@ def test_an_unreadable_file(faulty_disk, make_cluster, name):
     node.stop()
     if not path.exists():
         path.write_bytes(LEFTOVER)
-    if path.with_suffix(".tmp").exists():
+    if path.with_suffix(".tmp").exists() or name == "sluice.progress":
         # A part of a path would match the second copy too.
         faulty_disk.tell(f"lose 0 {faulty_disk.backing / 'data' / name}")
     else:
@@ -105,6 +107,30 @@ def test_an_unreadable_file(faulty_disk, make_cluster, name):
     assert site.restart(heal_when_replaced) == OUTCOMES[name][1]
 
 
+@pytest.mark.parametrize(
+    ("names", "outcome"),
+    [
+        (("sluice.meta", "sluice.identity"), REBUILT),
+        (("sluice.progress", "sluice.progress.copy"), DOUBTED),
+    ],
+)
+def test_both_copies_of_a_file_are_lost(make_cluster, names, outcome):
+    site = Site(make_cluster(start=False))
+    site.node.stop()
+    for name in names:
+        (site.node.data_dir / name).write_bytes(bytes(100))
+    assert site.restart() == outcome
+
+
+def test_the_second_copy_does_not_vouch_for_a_restored_directory(make_cluster, tmp_path):
+    site = Site(make_cluster(start=False))
+    site.node.stop()
+    shutil.move(site.node.data_dir, tmp_path / "original")
+    shutil.copytree(tmp_path / "original", site.node.data_dir)
+    (site.node.data_dir / "sluice.progress").write_bytes(bytes(100))
+    assert site.restart() == DOUBTED
+
+
 @pytest.mark.parametrize("name", ["sluice.meta", "sluice.progress"])
 def test_a_file_from_before_a_rebuild_or_a_start(make_cluster, name):
     site = Site(make_cluster(start=False))
@@ -113,6 +139,7 @@ def test_a_file_from_before_a_rebuild_or_a_start(make_cluster, name):
     older = path.read_bytes()
     if name == "sluice.meta":
         path.unlink()
+        (node.data_dir / "sluice.identity").unlink()
     site.restart()
     node.stop()
     path.write_bytes(older)

@@ -25,6 +25,7 @@ FILES = SEGMENTS | {
     "marker": "sluice.meta",
     "marker-copy": "sluice.identity",
     "clock": "sluice.clock*",
+    "settings": "sluice.settings",
     "catalog-copy": "sluice.catalog",
     "record-copies": "copies/*/*",
     "layout": "journal/layout",

@@ -122,7 +122,8 @@ def test_a_damaged_node_becomes_a_cluster_and_drops_its_copies(gateway):
     gateway.settings |= {"cluster.seeds": address, "rpc.listen": address}
     for _ in range(2):
         assert_whole(gateway)
-    assert not any((gateway.data_dir / name).exists() for name in (COPY, "sluice.identity"))
+    assert not (gateway.data_dir / COPY).exists()
+    assert "founder=" in (gateway.data_dir / "sluice.identity").read_text()
 
 
 @pytest.mark.default

@@ -102,8 +102,9 @@ def corrupt_directory(node, what):
     if what == "no journal":
         shutil.rmtree(node.data_dir / "journal")
     else:
-        # A checkpoint or layout is lost only together with its second copy.
-        for path in [node.data_dir / what, *node.data_dir.glob(f"{what}.tmp")]:
+        # A small file is lost only together with its second copy.
+        copy = "sluice.identity" if what == "sluice.meta" else f"{what}.tmp"
+        for path in [node.data_dir / what, *node.data_dir.glob(copy)]:
             # One bit would be corrected.
             flip(path, 20)
             flip(path, 21)

@@ -245,7 +245,7 @@ fn load_config(flags: &Flags) -> Result<(Config, SettingsEntries), NotStarted> {
     log::start(&config);
     for file in &loaded.damaged {
         let file = file.display();
-        warn!(%file, "a configuration file is damaged; using the text that this node last ran with");
+        warn!(%file, "a configuration file is damaged; using its text of the last run");
     }
     if let Some(names) = environment::unknown_variables(names.into_iter()) {
         warn!("ignoring unknown environment variables: {names}");

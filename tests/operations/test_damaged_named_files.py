@@ -1,0 +1,197 @@
+"""A damaged file that the gateway has run with costs only what depends on it."""
+
+import shutil
+import signal
+
+import pytest
+
+from support import Broker, free_port, run_sluice, wait_until
+from support.kafka import Connection, Record, batch
+from support.mqtt_client import Client
+from support.rebuilds import wait_until_whole
+from support.secure import table
+from support.transforms import is_stored, module, read, read_until
+
+REFUSED = 2
+PASSWORD = "password-1"
+
+
+class Gateway(Broker):
+    """Its configuration file is written once, so that damage to it stays."""
+
+    def write_config(self):
+        return self.config_file if self.config_file.exists() else super().write_config()
+
+
+def warning(broker):
+    checks = broker.admin_json("/status")["checks"]
+    found = (one for one in checks if one["name"] == "configuration" and one["status"] != "ok")
+    return " ".join(one["detail"] for one in found)
+
+
+def flipped(content, text, mask=1):
+    position = content.index(text)
+    return content[:position] + bytes([content[position] ^ mask]) + content[position + 1 :]
+
+
+def with_passwords(directory):
+    file = directory / "passwords"
+    for user in ("boiler", "pump"):
+        run_sluice("mqtt", "password", file, user, "--iterations", "10", stdin=PASSWORD)
+    return Gateway(directory, {"mqtt.password.file": str(file)}), file
+
+
+def admitted(broker):
+    def is_admitted(user):
+        login = {"user": user, "password": PASSWORD} if user else {}
+        client = Client(broker.mqtt_port, "client", **login)
+        client.close()
+        return client.code == 0
+
+    return [user for user in ("boiler", "pump", "stranger", None) if is_admitted(user)]
+
+
+@pytest.mark.default
+def test_a_damaged_password_line_locks_out_only_its_user(tmp_path):
+    gateway, file = with_passwords(tmp_path)
+    intact = file.read_bytes()
+    file.write_bytes(flipped(intact, b"$"))
+    assert gateway.try_start() == REFUSED
+    file.write_bytes(intact)
+    with gateway:
+        for content, users in [
+            (flipped(intact, b"$"), ["pump"]),
+            (flipped(intact, b"pump", 0x80), ["boiler"]),
+            (bytes(len(intact)), []),
+        ]:
+            gateway.kill()
+            file.write_bytes(content)
+            gateway.start()
+            assert admitted(gateway) == users
+            assert "damaged or missing: mqtt.password.file" in warning(gateway)
+        assert run_sluice("config", "check", gateway.config_file, check=False).returncode == REFUSED
+        file.write_bytes(intact)
+        assert admitted(gateway) == ["boiler", "pump"]
+        assert not warning(gateway)
+        gateway.kill()
+        assert gateway.try_start("--mqtt-password-file", f"{file}.mistyped") == REFUSED
+        file.unlink()
+        gateway.start()
+        assert admitted(gateway) == []
+
+
+def test_a_damaged_configuration_file_is_replaced_and_an_edit_is_not(tmp_path):
+    gateway, _ = with_passwords(tmp_path)
+    with gateway:
+        intact = gateway.config_file.read_bytes()
+        for content in [
+            flipped(intact, b"mqtt.password.file"),
+            flipped(intact, b"data.dir"),
+            intact[:-10],
+            intact[:-80] + bytes(80),
+        ]:
+            gateway.kill()
+            gateway.config_file.write_bytes(content)
+            gateway.start()
+            assert admitted(gateway) == ["boiler", "pump"]
+            assert f"damaged or missing: {gateway.config_file}" in warning(gateway)
+        gateway.kill()
+        gateway.config_file.write_bytes(intact + b"memroy = 1\n")
+        assert gateway.try_start() == REFUSED
+        gateway.config_file.write_bytes(bytes(len(intact)))
+        gateway.start("--data-dir", str(gateway.data_dir))
+        gateway.kill()
+        shutil.rmtree(gateway.data_dir)
+        assert gateway.try_start("--data-dir", str(gateway.data_dir)) == REFUSED
+
+
+def test_damage_does_not_undo_a_reload(tmp_path):
+    gateway = Gateway(tmp_path)
+    gateway.prefix = ["nohup"]
+    keys = {"name": "private", "builtin": "redact", "on": "ingest", "input.topic": "people"}
+    with gateway:
+        gateway.cli("topic", "create", "people")
+        added = table("transform", keys | {"var.FIELDS": "ssn"}).encode()
+        text = gateway.config_file.read_bytes() + added
+        gateway.config_file.write_bytes(text)
+        gateway.process.send_signal(signal.SIGHUP)
+        wait_until(lambda: "reloaded passwords" in gateway.log(), "the reload")
+        gateway.kill()
+        gateway.config_file.write_bytes(text[: -len(added)] + bytes(len(added)))
+        gateway.start()
+        gateway.cli("produce", "people", stdin='{"name":"ada","ssn":"078-05-1120"}\n')
+        assert len(read(gateway, "people")) == 1
+        assert not is_stored(gateway, "078-05-1120")
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+@pytest.mark.parametrize("place", ["ingest", "topic", "mirror"])
+def test_a_damaged_module_passes_no_record(tmp_path, place, is_missing):
+    file, intact = tmp_path / "redact.wasm", module("redact").read_bytes()
+    file.write_bytes(intact)
+    (tmp_path / "centre").mkdir()
+    centre = Broker(tmp_path / "centre")
+    keys = {"name": "private", "file": file, "on": place, "input.topic": "people"}
+    keys |= {"topic": {"output.topics": "clean"}, "mirror": {"mirror": "hq"}}.get(place, {})
+    uplink = {"name": "hq", "bootstrap": centre.bootstrap, "target": "{topic}"}
+    uplink["topics"] = ["other", "clean" if place == "topic" else "people"]
+    gateway = Gateway(tmp_path, tables=table("mirror", uplink) + table("transform", keys))
+    output, secret = uplink["topics"][1], '{"name":"ada","ssn":"078-05-1120"}\n'
+    with centre, gateway:
+        for topic in ("people", "clean", "other"):
+            gateway.cli("topic", "create", topic)
+            centre.cli("topic", "create", topic)
+        gateway.kill()
+        file.unlink() if is_missing else file.write_bytes(flipped(intact, b"asm"))
+        gateway.start()
+        assert "transform[private].file" in warning(gateway)
+        with Connection(gateway.bootstrap) as kafka:
+            records = batch([Record(None, secret.encode(), -1)])
+            assert bool(kafka.try_produce("people", 0, records).error_code) == (place == "ingest")
+        gateway.cli("produce", "other", stdin="21.5\n")
+        read_until(centre, "other", "21.5")
+        assert not read(centre, output)
+        file.write_bytes(intact)
+        if place == "ingest":
+            gateway.cli("produce", "people", stdin=secret)
+        wait_until(lambda: read(centre, output), "the redacted record")
+        assert not is_stored(centre, "078-05-1120")
+
+
+def test_a_member_without_its_secret_joins_once_that_is_back(make_cluster):
+    cluster = make_cluster()
+    node = cluster.nodes[2]
+    cluster.create_topic("t")
+    wait_until_whole(cluster)
+    node.kill()
+    intact = cluster.secret_file.read_bytes()
+    cluster.secret_file.write_bytes(b"")
+    node.start()
+    assert "cluster.secret.file" in warning(node)
+    cluster.produce("t", 0, batch([Record(None, b"21.5", -1)]))
+    assert not node.admin_json("/cluster")["health"]["has_quorum"]
+    cluster.secret_file.write_bytes(intact)
+    wait_until_whole(cluster)
+
+
+def test_a_member_without_its_certificate_votes_and_leads_only_if_it_must(make_cluster, tmp_path):
+    cluster = make_cluster(start=False)
+    node, tls = cluster.nodes[0], tmp_path / "tls"
+    run_sluice("tls", "init", tls)
+    keys = {"name": "plant", "listen": f"127.0.0.1:{free_port()}", "authentication": "none"}
+    keys |= {"tls.certificate": tls / "gateway.pem", "tls.key": tls / "gateway.key"}
+    node.tables += table("listener", keys)
+    cluster.start()
+    cluster.create_topic("t", replicas=[1, 2, 3])
+    wait_until_whole(cluster)
+    node.kill()
+    (tls / "gateway.key").write_bytes(b"")
+    node.start()
+    wait_until_whole(cluster)
+    cluster.nodes[2].kill()
+    cluster.produce("t", 0, batch([Record(None, b"21.5", -1)]))
+    wait_until(lambda: cluster.leader("t") is cluster.nodes[1], "the other node to lead")
+    # A new partition is led by its first replica, unless that node avoids leaderships.
+    cluster.start(cluster.nodes[2])
+    cluster.create_topic("later", replicas=[1, 2, 3])
+    wait_until(lambda: cluster.leader("later") is not node, "another node to lead")
