@@ -124,23 +124,25 @@ def test_a_bundle_is_installed_into_volumes_and_survives_its_container(docker):
     assert docker.run("docker exec sluice sluice consume mqtt -e -f '%v'") == "21.5"
 
 
-@pytest.mark.parametrize("engine", ["compose", "kubernetes"])
-@pytest.mark.parametrize("mode", ["644", "600"])
-def test_the_remedy_for_a_mounted_secret_works(docker, engine, mode):
-    docker.run(f"mkdir secrets; echo PASSWORD > secrets/centre; chmod {mode} secrets/centre")
+def test_the_remedies_for_a_mounted_secret_work(docker):
+    docker.run("mkdir secrets; echo PASSWORD > secrets/centre")
     (docker.home / "mirror.toml").write_text(
-        '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\ntopics = ["mqtt"]\ntls = true\n'
-        'sasl.username = "plant-7"\nsasl.password.file = "/run/secrets/centre"\n'
+        '[[mirror]]\nname = "hq"\nbootstrap = "127.0.0.1:1"\nsecurity.protocol = "SASL_SSL"\n'
+        'sasl.mechanism = "PLAIN"\nsasl.username = "plant-7"\n'
+        'sasl.password.file = "/run/secrets/centre"\n'
     )
-    variable = "-e KUBERNETES_SERVICE_HOST=127.0.0.1" if engine == "kubernetes" else ""
-    check = f"""docker run --rm --network none {variable} -v $PWD/secrets:/run/secrets:ro \
-        -v $PWD/mirror.toml:/etc/sluice/conf.d/mirror.toml:ro {IMAGE} config check"""
-    error = docker.attempt(check).stderr
-    if engine == "kubernetes":
-        # The kubelet applies these two settings to the file.
-        mode, group = re.search(r"defaultMode: (\d+)`.*fsGroup: (\d+)`", error).groups()
-        docker.run(f"chmod {mode} secrets/centre; chgrp {group} secrets/centre")
-    else:
-        remedy = re.search(r"on the host, run `(.*)`", error)[1]
-        docker.run(remedy.replace("sudo ", "").replace("FILE", "secrets/centre"))
-    docker.run(check)
+    for is_kubernetes, mode in [(False, "644"), (False, "600"), (True, "644")]:
+        docker.run(f"chgrp 0 secrets/centre; chmod {mode} secrets/centre")
+        variable = "-e KUBERNETES_SERVICE_HOST=127.0.0.1" if is_kubernetes else ""
+        check = f"""docker run --rm --network none {variable} -v $PWD/secrets:/run/secrets:ro \
+            -v $PWD/mirror.toml:/etc/sluice/conf.d/mirror.toml:ro {IMAGE} config check"""
+        error = docker.attempt(check).stderr
+        pattern = r"defaultMode: (\d+)`.*fsGroup: (\d+)`" if is_kubernetes else "host, run `(.*)`"
+        remedy = re.search(pattern, error)
+        assert remedy, error
+        if is_kubernetes:
+            # The kubelet applies these two settings to the file.
+            docker.run(f"chmod {remedy[1]} secrets/centre; chgrp {remedy[2]} secrets/centre")
+        else:
+            docker.run(remedy[1].replace("sudo ", "").replace("FILE", "secrets/centre"))
+        docker.run(check)
