@@ -5,7 +5,13 @@ import time
 import pytest
 
 from support import Broker, wait_until
-from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
+from support.forwarding import (
+    LimitedBroker,
+    bridge_table,
+    numbered,
+    retained_values,
+    wait_for_counts,
+)
 from support.kafka import EARLIEST, Connection
 from support.mqtt_client import Client
 from support.producers import publish
@@ -124,3 +130,19 @@ def test_a_bridge_that_only_subscribes_moves_too(make_cluster, tmp_path, request
         device = Client(with_modem.mqtt_port, "device")
         device.subscribe(1, ("commands/#", 1))
         assert device.message()[1] == b"open"
+
+
+@pytest.mark.parametrize("version", ["5", "3.1.1"])
+def test_retained_values_return_after_an_outage_in_which_all_nodes_have_checked_the_broker(
+    make_cluster, make_mosquitto, version
+):
+    mosquitto = make_mosquitto()
+    table = bridge_table(mosquitto.port, **{"protocol.version": version})
+    site, states = start_site(make_cluster, [table] * 3), spread(0, 7)
+    publish(home(site).mqtt_port, states, retain=True)
+    wait_for_counts(home(site), messages=7, lag_records=0)
+    mosquitto.stop()
+    home(site).kill()
+    time.sleep(20)
+    mosquitto.start()
+    wait_until(lambda: retained_values(mosquitto.port) == dict(states), "the retained values")

@@ -1,5 +1,6 @@
 """A bridge knows what has arrived: denials, retries, replays, retained messages and its will."""
 
+import contextlib
 import json
 import os
 import signal
@@ -7,7 +8,13 @@ import signal
 import pytest
 
 from support import Broker, wait_until
-from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
+from support.forwarding import (
+    LimitedBroker,
+    bridge_table,
+    numbered,
+    retained_values,
+    wait_for_counts,
+)
 from support.kafka import Connection
 from support.mqtt_client import Client
 from support.producers import publish
@@ -82,11 +89,18 @@ def test_dead_letters_are_retried_once_with_the_present_settings(tmp_path, make_
         reader = subscriber(large.port, "#")
         gateway.tables = bridge_table(large.port, **{"forward.prefix": "n/"})
         gateway.start()
-        assert take(reader, 2) == [(f"n/{topic}", payload) for topic, payload in letters]
+        # A new destination also gets the retained messages.
+        retained = {"n/plant/a": b"new", "n/plant/b": b"current"}
+        retried = [(f"n/{topic}", payload) for topic, payload in letters]
+        wait_until(lambda: retained_values(large.port) == retained, "the retained values")
+        arrived = []
+        with contextlib.suppress(TimeoutError):
+            while True:
+                arrived.append(reader.message(2)[:2])
+        assert set(arrived) == {*retried, *retained.items()}
+        assert arrived.count(retried[0]) == 1
         gateway.cli("mqtt", "retry", "cloud", "--topic=mqtt")
-        late = subscriber(large.port, "#", "late")
-        assert take(late, 1) == [("n/plant/b", b"current")]
-        assert late.is_quiet(1)
+        assert retained_values(large.port) == retained
         assert reader.is_quiet()
 
 

@@ -35,6 +35,8 @@ class Limits(NamedTuple):
     bytes_per_second: int = 1 << 40
     connect_interval: float = 0
     takes_retained: bool = True
+    # In MQTT 5, an earlier retained message of a topic gets the reason code "quota exceeded".
+    retained_interval: float = 0
 
 
 AWS_IOT = Limits(128 << 10, 256, 7, 100, 512 << 10, connect_interval=1)
@@ -54,6 +56,8 @@ class LimitedBroker:
         self.arrivals: list[Arrival] = []
         self.throttled = 0
         self.connections = 0
+        self.levels: list[int] = []
+        self._retained_at: dict[bytes, float] = {}
         self._connected_at = float("-inf")
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
@@ -88,7 +92,9 @@ class LimitedBroker:
                 if not self.is_up:
                     return
                 if kind == CONNECT:
-                    if (is_5 := body[6] == 5) and not self.speaks_5:
+                    self.levels.append(body[6])
+                    is_5 = body[6] == 5 and self.speaks_5
+                    if body[6] != 4 and not is_5:
                         peer.send(packet(0x20, b"\0\1"))
                         return
                     if time.monotonic() < self._connected_at + self.limits.connect_interval:
@@ -102,6 +108,13 @@ class LimitedBroker:
                     peer, bool(flags & 1), body, recent, is_5
                 ):
                     return
+
+    def _is_within_quota(self, topic: bytes) -> bool:
+        last = self._retained_at.get(topic, float("-inf"))
+        if time.monotonic() < last + self.limits.retained_interval:
+            return False
+        self._retained_at[topic] = time.monotonic()
+        return True
 
     def _take(
         self,
@@ -117,6 +130,9 @@ class LimitedBroker:
             payload = payload[1 + payload[0] :]
             if not self.is_allowed(topic.decode()):
                 peer.send(packet(0x40, packet_id + b"\x87"))
+                return True
+            if is_retained and not self._is_within_quota(topic):
+                peer.send(packet(0x40, packet_id + b"\x97"))
                 return True
         if (
             len(payload) > limits.payload_bytes
@@ -152,6 +168,19 @@ def bridge_table(port: int, **keys: object) -> str:
 def numbered(first: int, end: int, topic: str = "plant/a") -> list[tuple[str, bytes]]:
     """Messages whose payloads are these numbers."""
     return [(topic, b"%d" % number) for number in range(first, end)]
+
+
+def retained_values(port: int, topic_filter: str = "#") -> dict[str, bytes]:
+    """The retained messages that a new subscriber gets, by topic."""
+    client, values = Client(port, "retained-reader"), {}
+    client.subscribe(1, (topic_filter, 1))
+    with contextlib.suppress(TimeoutError):
+        while True:
+            topic, payload, _, is_retained, _ = client.message(1)
+            if is_retained:
+                values[topic] = payload
+    client.disconnect()
+    return values
 
 
 def forwarding(broker: Broker) -> Any:
