@@ -324,7 +324,7 @@ impl Cursors {
         }
     }
 
-    /// Whether a readable partition other than `except` has not been read to the end of its backlog.
+    /// Whether any readable partition but `except` has unread records in its backlog.
     pub(super) fn has_backlog(&self, except: Option<SourceKey>) -> bool {
         self.sources.iter().any(|(key, source)| {
             let is_read = source.read_offset.max(source.deferred.front) >= source.backlog_end;

@@ -86,7 +86,7 @@ static FORWARDED: Family = Family {
 };
 static FORWARDED_BYTES: Family = Family {
     name: "sluice_mqtt_bridge_forwarded_bytes_total",
-    help: "Bytes of the topics and payloads of those messages.",
+    help: "Bytes of the topics, properties and payloads of those messages.",
     kind: Kind::Counter,
 };
 static LAG: Family = Family {
