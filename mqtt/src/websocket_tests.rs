@@ -159,7 +159,7 @@ fn a_request_that_opens_no_websocket_for_mqtt_is_refused() {
             WebSocketError::Handshake,
         ),
         (
-            REQUEST.replace("/mqtt", &"/".repeat(5000)),
+            REQUEST.replace("/mqtt", &"/".repeat(WEBSOCKET_HANDSHAKE_BYTES_MAX)),
             WebSocketError::HandshakeTooLarge,
         ),
     ] {

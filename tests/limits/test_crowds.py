@@ -20,6 +20,8 @@ from support.crowds import WAIT_MS, create, fetch, produce, subscribed
 
 # What those who have left may keep together: memory that the allocator has for the next ones.
 LEFT_BYTES_MAX = 15_000_000
+# MQTT subscribers of 1,000 partitions that fit.
+READERS = 42
 PUBLISHED = ("--mqtt-publish-rules", "t -> t/{key}")
 GREETING = framed("ApiVersions", 0)
 JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,
@@ -138,16 +140,17 @@ def test_a_small_read_needs_little_of_the_memory_that_slow_consumers_keep(gatewa
 def test_subscribers_of_many_partitions_end_at_a_bound(gateway):
     broker = gateway({"t": 1_000}, *PUBLISHED)
     clients = [Client(broker.mqtt_port, f"reader-{number}") for number in range(60)]
-    assert [one.subscribe(1, ("t/#", 1))[0] for one in clients] == [1] * 14 + [0x80] * 46
+    codes = [one.subscribe(1, ("t/#", 1))[0] for one in clients]
+    assert codes == [1] * READERS + [0x80] * (60 - READERS)
     assert clients[-1].subscribe(2, ("other/#", 1)) == [1]
     produce(broker, "t", [999], 10)
-    assert all(one.message() for one in clients[:14])
+    assert all(one.message() for one in clients[:READERS])
     assert peak_bytes(broker) < MEMORY_BYTES // 2
 
 
 def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing(gateway):
     broker = gateway({"t": 1_000}, "--mqtt-publish-rules", "t -> t/{key}\nu -> u/{key} qos=1")
-    others = [subscribed(broker, f"reader-{number}") for number in range(14)]
+    others = [subscribed(broker, f"reader-{number}") for number in range(READERS)]
     lasting = Client(broker.mqtt_port, "lasting", clean=False)
     assert lasting.subscribe(1, ("u/#", 1)) == [1]
     create(broker, {"u": 1_000})

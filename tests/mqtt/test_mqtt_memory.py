@@ -15,6 +15,7 @@ import pytest
 
 from support import memory_cgroup
 from support import free_port
+from support.mqtt5_client import Client5
 from support.mqtt_client import PINGRESP, PUBACK, Client, Closed, connect_packet, packet, publish_packet, string
 
 CLIENTS = 5_000
@@ -246,7 +247,8 @@ def subscribe_all(port):
     """Subscribers of one topic: every fourth with a session that outlives it, every fifth with QoS 0."""
     subscribers = []
     for number in range(CLIENTS):
-        client = Client(port, f"reader-{number:05}", clean=number % 4 != 0, keep_alive=0, timeout=60)
+        session = {"clean": False, "session_expiry": 3600} if number % 4 == 0 else {}
+        client = Client5(port, f"reader-{number:05}", keep_alive=0, receive_maximum=32, **session)
         qos = 0 if number % 5 == 4 else 1
         assert client.subscribe(1, ("news", qos)) == [qos]
         subscribers.append((client, qos))
@@ -256,8 +258,8 @@ def subscribe_all(port):
 def take_news(client, qos, count, acknowledge=True):
     """The next messages, each once and in order, with the quality of the subscription."""
     found = [client.message(60, acknowledge) for _ in range(count)]
-    assert {(topic, quality, retain) for topic, _, quality, retain, _ in found} == {("news", qos, False)}
-    return [payload for _, payload, *_ in found], [packet_id for *_, packet_id in found]
+    assert {(topic, quality, retain) for topic, _, quality, retain, *_ in found} == {("news", qos, False)}
+    return [payload for _, payload, *_ in found], [message.packet_id for message in found]
 
 
 def cpu_seconds(broker):

@@ -64,8 +64,8 @@ def test_a_new_identifier_with_a_changed_payload_cancels_the_only_will_of_its_to
         broker.start()
         clients += [connect(f"new{number}", *will) for number, will in enumerate(wills)]
         wait_until(lambda: keys(broker, "__mqtt_sessions").count("Lold0") == 2, "a tombstone")
-        stored = keys(broker, "__mqtt_sessions")
-        assert [stored.count(f"Lold{number}") for number in (1, 2, 3)] == [1, 1, 1]
+        # The others may belong to anybody, and were published before the CONNACK.
+        assert keys(broker, "mqtt") == ["shared", "shared", "event"]
 
 
 def test_a_key_turns_stored_wills_off(tmp_path):

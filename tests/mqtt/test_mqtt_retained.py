@@ -115,8 +115,7 @@ def test_the_largest_packet_is_retained_in_a_topic_that_existed_before(tmp_path)
         client = Client5(broker.mqtt_port, "zigbee", timeout=60)
         assert retain_all(client, [("devices", large(0)), ("small", large(1))]) == [0, 0x97]
         assert retained_value(broker, "devices") == large(0)
-        client.send(b"\x30\x81\x80\x80\x02")
-        assert client.ends_with() == 0x95
+        assert retain_all(client, [("devices", large(1) + bytes(100))]) == [0x97]
         assert limit_count(broker, "mqtt_packet_size") == 1
         assert "raise mqtt.packet.max.bytes" in broker.log()
 

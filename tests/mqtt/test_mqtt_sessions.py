@@ -5,6 +5,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import (
     AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType)
 
+from support.mqtt5_client import Client5
 from support.mqtt_client import Client
 from support.producers import deliver
 
@@ -86,7 +87,7 @@ def test_a_session_that_is_behind_in_many_partitions_takes_many_new_filters(star
     for partition in range(840):
         producer.produce("commands", "old", "pump", partition=partition)
     assert producer.flush(60) == 0
-    client = Client(gateway.mqtt_port, "pump", clean=False, timeout=60)
+    client = Client5(gateway.mqtt_port, "pump", clean=False, session_expiry=600, receive_maximum=32)
     for _ in range(32):
         client.message(60, acknowledge=False)
     assert client.subscribe(2, *[(f"cmd/{number}", 1) for number in range(1_000)]) == [1] * 1_000

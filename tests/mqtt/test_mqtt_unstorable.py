@@ -1,10 +1,11 @@
-"""A message that can never be stored does not block the later ones of an MQTT 3 client."""
+"""A message that can never be stored does not block the later ones of its client."""
 
 import contextlib
 
 import pytest
 
 from support import Broker, free_port
+from support.mqtt5_client import Client5
 from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, Closed, publish_packet
 from support.rules import findings
 from support.secure import table
@@ -16,7 +17,7 @@ UNSTORABLE = {
     "schema": ("plant/checked", b"text"),
     "max.message.bytes": ("plant/small", bytes(3000)),
     "exceeds the limit": ("plant/small", b"\xc0\0" * 200_000),
-    "512 bytes": ("plant/" + "x" * 600, b"1"),
+    "1024 bytes": ("plant/" + "x" * 1024, b"1"),
     "control character": ("plant/small\r", b"1"),
     "$SYS": ("$SYS/uptime", b"1"),
 }
@@ -72,3 +73,36 @@ def test_the_key_keeps_the_disconnect(tmp_path):
                 sensor.publish(*bad, 1, 1)
             assert sensor.ends() == [], cause
         assert not findings(broker, "mqtt clients")
+
+
+# The topic, the payload, the properties, and the reason code of MQTT 5.
+OVER_A_LIMIT = [
+    ("large", bytes(200_000), {}, 0x97),
+    ("x" * 1025, b"1", {}, 0x90),
+    ("control\r", b"1", {}, 0x90),
+    ("properties", b"1", {"user_property": [("a", "b")] * 1025}, 0x97),
+]
+
+
+@pytest.mark.parametrize("qos", [0, 1, 2])
+def test_an_mqtt_5_client_gets_a_reason_code_and_stays_connected(tmp_path, qos):
+    with Broker(tmp_path, {"mqtt.packet.max.bytes": "100K"}) as broker:
+        sensor = Client5(broker.mqtt_port, "node-red", session_expiry=600)
+        for number, (topic, payload, properties, code) in enumerate(OVER_A_LIMIT, 1):
+            sensor.publish(topic, payload, qos, 100 + number, **properties)
+            sensor.publish("reading", str(number), 1, number)
+            if qos:
+                assert sensor.acknowledged(PUBACK if qos == 1 else PUBREC, 100 + number) == code
+            assert sensor.acknowledged(PUBACK, number) == 0
+        assert [record.value for record in read(broker, "mqtt")] == [b"1", b"2", b"3", b"4"]
+        [warning] = findings(broker, "mqtt clients")
+        assert 'dropped 4 messages of MQTT client "node-red"' in warning
+
+
+@pytest.mark.parametrize("topic", ["room #1", b"20\xb0C", ""])
+def test_an_invalid_topic_closes_the_connection_only_after_its_acknowledgement(tmp_path, topic):
+    with Broker(tmp_path) as broker:
+        sensor = Client(broker.mqtt_port, "sensor", clean=False)
+        sensor.publish(topic, "1", 1, 7)
+        assert sensor.ends() == [(PUBACK, 0, b"\0\x07")]
+        assert '"sensor"' in findings(broker, "mqtt clients")[0]

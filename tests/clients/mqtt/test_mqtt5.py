@@ -18,7 +18,7 @@ def publish(client, topic, payload, packet_id=1, **named):
 def test_connack_says_what_the_server_takes(port):
     one = Client5(port, "", keep_alive=30)
     found = one.properties
-    assert found["receive_maximum"] == [64] and found["topic_alias_maximum"] == [8]
+    assert found["receive_maximum"] == [1024] and found["topic_alias_maximum"] == [16]
     assert found["maximum_packet_size"] == [4194304]
     [name] = found["assigned_client_identifier"]
     one.disconnect()
@@ -30,11 +30,11 @@ def test_connack_says_what_the_server_takes(port):
 def test_more_than_the_receive_maximum_of_the_server_ends_the_connection(port):
     one = Client5(port, fresh("c"))
     # Received and not released: they count until PUBCOMP.
-    for number in range(1, 65):
+    for number in range(1, 1025):
         one.publish(fresh("t"), "x", 2, number)
-    for number in range(1, 65):
+    for number in range(1, 1025):
         assert one.acknowledged(PUBREC, number) == 0
-    one.publish(fresh("t"), "x", 1, 100)
+    one.publish(fresh("t"), "x", 2, 2000)
     assert one.ends_with() == 0x93
 
 
@@ -63,7 +63,7 @@ def test_topic_aliases_of_the_client(port, records):
     assert [value for value, _ in records("mqtt", topic)] == [b"set", b"used"]
     assert [value for value, _ in records("mqtt", topic + "/new")] == [b"set again", b"used again"]
     one.disconnect()
-    for alias, reason in ((0, 0x94), (9, 0x94), (7, 0x82)):
+    for alias, reason in ((0, 0x94), (17, 0x94), (7, 0x82)):
         # An alias lives with its connection.
         bad = Client5(port, fresh("c"))
         bad.publish("" if alias == 7 else topic, "x", 1, 1, topic_alias=alias)
@@ -83,7 +83,8 @@ def test_a_packet_that_is_too_large_for_the_client_is_passed_over(port):
 
 def test_a_packet_that_is_too_large_for_the_server_ends_the_connection(port):
     one = Client5(port, fresh("c"))
-    one.send(b"\x30\x81\x80\x80\x02")
+    # A smaller one, or one with QoS 1 or 2, is refused alone.
+    one.send(b"\x30\xff\xff\xff\x7f")
     assert one.ends_with() == 0x95
 
 
@@ -255,4 +256,5 @@ def test_the_response_topic_and_user_properties_go_through(port):
     publisher.disconnect()
     bad = Client5(port, fresh("c"))
     bad.publish(topic, "x", 1, 1, response_topic="back/#")
+    assert bad.acknowledged(PUBACK, 1) == 0x83
     assert bad.ends_with() in (0x81, 0x82, 0x90)

@@ -105,7 +105,7 @@ def test_what_a_member_did_not_acknowledge_goes_to_another(port, ending):
 
 def test_a_slow_member_does_not_hold_up_the_others(port):
     topic, group = fresh("work"), fresh("g")
-    stuck, quick = Client(port, fresh("stuck")), Client(port, fresh("quick"))
+    stuck, quick = Client5(port, fresh("stuck"), receive_maximum=32), Client(port, fresh("quick"))
     narrow = Client5(port, fresh("narrow"), receive_maximum=1)
     for one in (stuck, quick, narrow):
         one.subscribe(1, (f"$share/{group}/{topic}", 1))

@@ -10,7 +10,13 @@ import paho.mqtt.client as paho
 import pytest
 
 from conftest import eventually, fresh
+from support.mqtt5_client import Client5
 from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, string
+
+
+def narrow_session(port, name):
+    """A persistent session that takes 32 messages without acknowledging them."""
+    return Client5(port, name, clean=False, session_expiry=600, receive_maximum=32)
 
 
 @pytest.mark.parametrize("filter_, topics", [
@@ -53,22 +59,22 @@ def test_order_and_window(port):
     topic = fresh("order")
     subscriber, publisher = Client(port, fresh("s")), Client(port, fresh("p"))
     subscriber.subscribe(1, (topic, 1))
-    for number in range(1, 201):
+    for number in range(1, 2201):
         publisher.publish(topic, str(number), 1, number)
-    for number in range(1, 201):
+    for number in range(1, 2201):
         publisher.expect(PUBACK, number)
     # Without acknowledgements the window ends what is sent.
     identifiers = []
-    for number in range(1, 33):
+    for number in range(1, 2049):
         _, payload, _, _, identifier = subscriber.message(acknowledge=False)
         assert payload == str(number).encode()
         identifiers.append(identifier)
     subscriber.is_quiet()
-    assert len(set(identifiers)) == 32
+    assert len(set(identifiers)) == 2048
     for identifier in identifiers:
         subscriber.send(packet(0x40, struct.pack(">H", identifier)))
-    assert [subscriber.message()[1] for _ in range(33, 201)] == \
-        [str(number).encode() for number in range(33, 201)]
+    assert [subscriber.message()[1] for _ in range(2049, 2201)] == \
+        [str(number).encode() for number in range(2049, 2201)]
     subscriber.disconnect()
     publisher.disconnect()
 
@@ -114,7 +120,7 @@ def test_more_is_retained_than_the_window_holds(port):
     for number, topic in enumerate(topics, 1):
         publisher.publish(topic, "old", 1, number, retain=True)
         publisher.expect(PUBACK, number)
-    subscriber = Client(port, fresh("s"))
+    subscriber = Client5(port, fresh("s"), receive_maximum=32)
     subscriber.subscribe(1, (f"{name}/#", 1))
     first = [subscriber.message(acknowledge=False) for _ in range(32)]
     subscriber.is_quiet()
@@ -267,7 +273,7 @@ def test_a_subscription_that_was_not_confirmed_brings_nothing_old(port):
 def test_a_new_filter_brings_a_session_nothing_old(port, comes_again):
     """Also when older messages of the same partition still wait for another filter."""
     name, topic, publisher = fresh("late"), fresh("late"), Client(port, fresh("p"))
-    one = Client(port, name, clean=False)
+    one = narrow_session(port, name)
     one.subscribe(1, (f"{topic}/a/#", 1))
     one.disconnect()
     for number in range(1, 41):
@@ -275,14 +281,14 @@ def test_a_new_filter_brings_a_session_nothing_old(port, comes_again):
         publisher.expect(PUBACK, number)
     publisher.publish(f"{topic}/b/old", "old", 1, 41)
     publisher.expect(PUBACK, 41)
-    one = Client(port, name, clean=False)
+    one = narrow_session(port, name)
     held = [one.message(acknowledge=False) for _ in range(32)]
     assert one.subscribe(2, (f"{topic}/b/#", 1)) == [1]
     publisher.publish(f"{topic}/b/new", "new", 1, 42)
     publisher.expect(PUBACK, 42)
     if comes_again:
         one.disconnect()
-        one, held = Client(port, name, clean=False), []
+        one, held = narrow_session(port, name), []
     for message in held:
         one.send(packet(0x40, struct.pack(">H", message[4])))
     got = [message[1] for message in held]
@@ -344,7 +350,7 @@ def test_short_connections_get_all_that_is_retained(port):
     for number, topic in enumerate(topics, 1):
         publisher.publish(topic, "kept", 1, number, retain=True)
         publisher.expect(PUBACK, number)
-    one = Client(port, name, clean=False)
+    one = narrow_session(port, name)
     one.subscribe(1, (f"{name}/#", 1))
     for begin in range(0, 40, 10):
         held = [one.message(acknowledge=False) for _ in range(32)]
@@ -354,7 +360,7 @@ def test_short_connections_get_all_that_is_retained(port):
         held += [one.message(acknowledge=False) for _ in range(10)]
         assert [message[0] for message in held] == topics[begin:begin + 42]
         one.disconnect()
-        one = Client(port, name, clean=False)
+        one = narrow_session(port, name)
     publisher.publish(topics[0], "new", 1, 100)
     publisher.expect(PUBACK, 100)
     got = [one.message()[:4:3] for _ in range(41)]
@@ -371,13 +377,13 @@ def test_a_connection_whose_end_takes_time_keeps_what_is_still_retained(port):
     for number, topic in enumerate(topics, 1):
         publisher.publish(topic, "kept", 1, number, retain=True)
         publisher.expect(PUBACK, number)
-    one = Client(port, name, clean=False)
+    one = narrow_session(port, name)
     one.subscribe(1, (f"{name}/#", 1), (f"$share/{name}/x", 1))
     held = [one.message(acknowledge=False) for _ in range(32)]
     acknowledgements = [packet(0x40, struct.pack(">H", message[4])) for message in held]
     one.send(b"".join(acknowledgements) + packet(0xE0, b""))
     one.close()
-    one = Client(port, name, clean=False)
+    one = narrow_session(port, name)
     assert [one.message()[0] for _ in range(48)] == topics[32:]
     one.is_quiet()
     one.disconnect()

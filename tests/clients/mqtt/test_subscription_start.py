@@ -41,7 +41,7 @@ def test_control_characters_never_reach_subscribers(port, character):
     ]:
         client = Client5(port, fresh("c"))
         client.publish(topic, "x", 1, 1, **properties)
-        assert client.ends_with() in (0x81, 0x90)
+        assert client.acknowledged(PUBACK, 1) == 0x90
     topic = fresh("t")
     client = Client5(port, fresh("c"))
     client.subscribe(1, (topic, 0))

@@ -205,7 +205,7 @@ def test_a_frame_that_breaks_a_rule_closes(websocket_port, bad, code):
     (request(Sec_WebSocket_Key="x"), 400), (request(Sec_WebSocket_Version="8"), 400),
     (request(Upgrade=None), 400), (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", 400),
     (b"POST / HTTP/1.1\r\nHost: x\r\n\r\n", 400), (connect_packet("plain"), 400),
-    (b"GET /" + b"a" * 9000, 431), (bytes(64), 400),
+    (b"GET /" + b"a" * 16_400, 431), (bytes(64), 400),
 ])
 def test_what_opens_no_websocket_is_told_so(websocket_port, data, status):
     client = WebSocketClient(websocket_port, open_=False, connect=False)

@@ -154,9 +154,8 @@ def test_an_unknown_level_is_told_so(port, level):
     packet(0x30, string("") + b"x"), packet(0x30, string("a/#") + b"x"),
     packet(0x30, b"\0\x09a"), packet(0x38, string("a") + b"x"), packet(0x60, b"\0\1"),
     packet(0x82, b"\0\1"), packet(0x82, b"\0\1" + string("a#") + b"\1"), packet(0xF0, b""),
-    packet(0x00, b""), packet(0xC0, b"x"), packet(0x30, string("a" * 600) + b"x"),
+    packet(0x00, b""), packet(0xC0, b"x"),
     packet(0x10, string("MQTT") + b"\4\2\0\0" + string("x")), b"\x30\xff\xff\xff\x7f",
-    publish_packet("a", bytes(4_200_000))[:50_000],
 ])
 def test_a_packet_that_breaks_a_rule_ends_the_connection(port, bad):
     one = Client(port, fresh("bad"))
@@ -218,7 +217,7 @@ def test_a_backlog_with_qos_2_takes_two_connections(port, records):
 
 
 def test_a_filter_that_is_too_long_is_refused_alone(port):
-    deep, long = "/".join("abcdefgh" * 5), "t" * 600
+    deep, long = "/".join("abcdefgh" * 26), "t" * 1025
     filters = [(long, 1), (deep, 1), ("$share/g/" + long, 1), ("fine/+", 1)]
     one = Client(port, fresh("long"))
     assert one.subscribe(7, *filters) == [0x80, 0x80, 0x80, 1]

@@ -106,7 +106,7 @@ pub(super) static KEYS: &[Key] = &[
          mqtt",
         |config, text| set(&mut config.mqtt_topics_max, number(text, 0, 1_000_000))),
     Key::new("mqtt.when.refused", "drop", "drop|disconnect",
-        "What an MQTT 3 client gets for a message that can never be stored: an acknowledgement, or \
+        "What an MQTT client gets for a message that can never be stored: a response, or \
          a disconnect, after which it sends the message again",
         |config, text| {
             let parsed = one_of(text, &[("drop", false), ("disconnect", true)]);

@@ -36,17 +36,13 @@ function collect(client) {
   return { found, first }
 }
 
-// Numbers in order, all at once: mqtt.js keeps to no Receive Maximum of the server. What that server may
-// hold against it is QoS 2 that is not released.
+// Numbers in order, all at once: mqtt.js keeps to no Receive Maximum of the server.
 async function publishAll(client, topic, count, qos) {
-  const window = qos === 2 ? 50 : count
-  for (let first = 0; first < count; first += window) {
-    const sent = []
-    for (let number = first; number < Math.min(count, first + window); number++) {
-      sent.push(client.publishAsync(topic, String(number), { qos }))
-    }
-    await Promise.all(sent)
+  const sent = []
+  for (let number = 0; number < count; number++) {
+    sent.push(client.publishAsync(topic, String(number), { qos }))
   }
+  await Promise.all(sent)
 }
 
 for (const [way, url] of Object.entries(ways)) {
