@@ -180,7 +180,7 @@ impl Request<'_> {
         }
         let bytes = earlier.map_or_else(|| Subscription::size_bytes(&request.filter), |_| 0);
         let router = &self.shard.service::<MqttService>().router;
-        let fits = bytes <= self.free_bytes && router.accepts_subscriptions(self.shard);
+        let fits = self.free_bytes > 0 && router.accepts_subscriptions(self.shard);
         let count_max = if fits { self.count_max } else { 0 };
         let is_taken = self
             .deliveries
@@ -188,7 +188,7 @@ impl Request<'_> {
             .borrow_mut()
             .put(subscription, count_max);
         if is_taken {
-            self.free_bytes -= bytes;
+            self.free_bytes = self.free_bytes.saturating_sub(bytes);
             self.is_changed = true;
         }
         is_taken
