@@ -45,6 +45,9 @@ def test_a_flow_passes_a_backlog_and_a_message_that_is_too_large(
     program = PROGRAMS / "node_red/node_modules/node-red/red.js"
     start("node", program, "--userDir", tmp_path, "flows.json").wait_for_log("Connected to broker")
     wait_until(lambda: send([0]) or "copy=0" in values_at(centre, "mqtt"), "the first copy")
+    # After a reconnect, `mqtt out` drops its input until it has resent what was in flight.
+    send(["last"])
+    wait_until(lambda: "copy=last" in values_at(centre, "mqtt"), "the last copy")
     gateway.kill()
     gateway.start()
     send(range(1000))
