@@ -172,7 +172,11 @@ def test_bad_orders_change_nothing_and_are_counted(any_operator):
             ("oversized", "settings", valid + b" " * 300_000),
             ("oversized", "settings", valid + b" " * 5_000_000),
             ("forbidden", "request", sign(key, site, "request", serial, "POST /site/rollback")),
-            ("forbidden", "settings", sign(key, site, "settings", serial, "POST /site/apply", forced)),
+            (
+                "forbidden",
+                "settings",
+                sign(key, site, "settings", serial, "POST /site/apply", forced),
+            ),
         ]:
             operator.inject(site, slot, value)
             counts[reason] = counts.get(reason, 0) + 1
@@ -208,7 +212,9 @@ def test_refusals_and_local_changes(operator):
         assert state == "refused" and "site.files.dir" in details
         with Broker(operator.directory / "second") as second:
             second.stop()
-            moved = operator.mirror(SITE) + operator.mirror(SITE, name="b", bootstrap=second.bootstrap)
+            moved = operator.mirror(SITE) + operator.mirror(
+                SITE, name="b", bootstrap=second.bootstrap
+            )
             state, details = operator.apply(SITE, moved)
             assert state == "retrying" and "cannot connect" in details
             second.start()

@@ -36,7 +36,10 @@ class Fleet:
 
     def wait_for_states(self, wanted):
         def are_reached():
-            return wanted.items() <= {row["site"]: row["state"] for row in self.operator.status()}.items()
+            return (
+                wanted.items()
+                <= {row["site"]: row["state"] for row in self.operator.status()}.items()
+            )
 
         wait_until(are_reached, f"the states {wanted}", 600)
 
@@ -115,7 +118,9 @@ def test_a_good_and_a_bad_change_in_a_large_fleet_of_which_a_tenth_is_offline(ma
 
     good = fleet.files(linger_ms=77)
     result, states = fleet.apply(good, f"--first={count}", "--watch=5s")
-    assert (result.returncode, states) == (0, {"applied": online, "offline": offline}), result.stderr
+    assert (result.returncode, states) == (0, {"applied": online, "offline": offline}), (
+        result.stderr
+    )
 
     result, states = fleet.apply(good, f"--first={count}")
     assert (result.returncode, states) == (0, {"unchanged": online, "offline": offline})
@@ -135,7 +140,9 @@ def test_a_good_and_a_bad_change_in_a_large_fleet_of_which_a_tenth_is_offline(ma
     for site, gateway in fleet.gateways.items():
         produce(gateway, "raw", ["second"])
         wait_until(
-            lambda topic=f"{site}.raw": texts(read(fleet.operator.centre, topic)) == ["first", "second"],
+            lambda topic=f"{site}.raw": (
+                texts(read(fleet.operator.centre, topic)) == ["first", "second"]
+            ),
             f"each record of {site} once",
         )
     assert fleet.apply(good, f"--first={count}")[1] == {"unchanged": sites}

@@ -27,7 +27,9 @@ COMMANDS = [
 ]
 
 
-@pytest.mark.parametrize("body", [b"ok", b"{}", b'{"partitions":[{}],"topics":[{}],"mirrors":[{}]}'])
+@pytest.mark.parametrize(
+    "body", [b"ok", b"{}", b'{"partitions":[{}],"topics":[{}],"mirrors":[{}]}']
+)
 def test_a_response_of_another_server_is_no_success(body):
     class Handler(http.server.BaseHTTPRequestHandler):
         def respond(self):
@@ -37,7 +39,7 @@ def test_a_response_of_another_server_is_no_success(body):
             self.end_headers()
             self.wfile.write(body)
 
-        do_GET = do_POST = respond  # noqa: N815
+        do_GET = do_POST = respond
 
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

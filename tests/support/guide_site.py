@@ -43,5 +43,7 @@ def change_by_orders(site: Machine, centre: Machine) -> None:
     centre.follow(guide, "Send records again")
     arrives(centre, "21.5", "21.5")
     assert "plant-7: applied" in centre.follow(guide, "If a key is stolen")
-    centre.attempt("sluice fleet get site plant-7 --key fleet.key --profile centre.toml --timeout 0")
+    centre.attempt(
+        "sluice fleet get site plant-7 --key fleet.key --profile centre.toml --timeout 0"
+    )
     site.wait_for("sluice status", "retired")

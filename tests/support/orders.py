@@ -36,8 +36,10 @@ def sign(key: Path, site: str, slot: str, serial: int, call: str, body: str = ""
 def rejected(gateway: Broker) -> dict[str, int]:
     """The reasons for which a gateway has rejected records, with their counts."""
     metrics = gateway.metrics()
-    reasons = "oversized malformed signature foreign old retired forbidden".split()
-    counts = {one: int(metrics.total("sluice_orders_rejected_total", reason=one)) for one in reasons}
+    reasons = ["oversized", "malformed", "signature", "foreign", "old", "retired", "forbidden"]
+    counts = {
+        one: int(metrics.total("sluice_orders_rejected_total", reason=one)) for one in reasons
+    }
     return {reason: count for reason, count in counts.items() if count}
 
 

@@ -172,7 +172,7 @@ impl Task {
         if lock(&self.link).inbox.is_empty() {
             return Ok(());
         }
-        // One time for the whole round, so that a slow attempt is not repeated before the next read.
+        // One time for the whole round, so that a slow attempt is not repeated before a new read.
         let now = self.started.elapsed();
         loop {
             let (ledger, nodes_up) = self.ledger().await?;

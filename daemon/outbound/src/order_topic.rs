@@ -80,12 +80,12 @@ impl OrderTopic {
     pub fn read(&mut self, inbox: &mut Inbox) -> Result<(), Problem> {
         // A kept connection may have been closed, or its broker may no longer lead the topic.
         if let Some(connection) = self.connection.take()
-            && self.read_on(connection, inbox).is_ok()
+            && self.read_to_end(connection, inbox).is_ok()
         {
             return Ok(());
         }
         let connection = self.connect(inbox)?;
-        self.read_on(connection, inbox)
+        self.read_to_end(connection, inbox)
     }
 
     /// Writes a record, after a successful [`Self::read`].
@@ -179,7 +179,11 @@ impl OrderTopic {
     }
 
     /// Reads to the end, and keeps the connection if that succeeds.
-    fn read_on(&mut self, mut connection: Connection, inbox: &mut Inbox) -> Result<(), Problem> {
+    fn read_to_end(
+        &mut self,
+        mut connection: Connection,
+        inbox: &mut Inbox,
+    ) -> Result<(), Problem> {
         let (mut end, mut has_restarted) = (i64::MAX, false);
         while self.next_offset < end {
             let offset = self.next_offset;

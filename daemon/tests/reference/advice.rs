@@ -7,8 +7,8 @@ use kafka_lite::topic_config::{BROKER_CONFIGS, broker_config, read_only_advice, 
 
 use crate::{files, read};
 
-/// Settings of clients and of remote brokers, and the beginnings of our keys.
-const FOREIGN: &str = "advertised.listeners cluster.secret group.id group.protocol \
+/// Settings of clients and of remote brokers, the beginnings of our keys, and a file in examples.
+const FOREIGN: &str = "advertised.listeners cluster.secret fleet.key group.id group.protocol \
                        sasl.oauthbearer session.timeout.ms tier.ssl transaction.timeout.ms";
 
 fn is_alterable(name: &str) -> bool {
