@@ -344,7 +344,13 @@ impl World {
         }
         match ending {
             Ending::Stop => self.require(engine.shutdown().await),
-            Ending::IdleKill => self.become_idle(&clock).await,
+            Ending::IdleKill => {
+                self.become_idle(&clock).await;
+                // After a full disk, the head writer pauses before its next attempt.
+                while self.options.keeps_head && !engine.is_head_current() {
+                    clock.sleep(Duration::from_millis(100)).await;
+                }
+            }
             Ending::Kill | Ending::PowerCut => {}
         }
     }
@@ -540,6 +546,10 @@ fn seeds_that_have_found_bugs() {
     // segment that passed for compacted.
     for seed in [115, 363, 2690] {
         simulate(seed, options());
+    }
+    // On a full disk: a failed salvage that cut a damaged tail, and a layout without any copy.
+    for seed in [167, 184] {
+        simulate_with(seed, options(), true);
     }
 }
 

@@ -156,8 +156,11 @@ async fn old_layout<D: Disk>(disk: &D, options: &Options) -> Result<Option<u32>,
             while has_journal(disk, &Options::gateway(shards).journal_directory()).await? {
                 shards += 1;
             }
-            write_layout(disk, options, shards).await?;
-            return Ok(Some(shards));
+            return match write_layout(disk, options, shards).await {
+                // The next start counts them again.
+                Ok(()) | Err(OpenError::Disk(DiskError::Full { .. })) => Ok(Some(shards)),
+                Err(error) => Err(error),
+            };
         }
         read => read?.0,
     };

@@ -66,16 +66,20 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
         previous_crc: 0,
         incarnation: survived.chain.incarnation.saturating_add(1),
     };
-    let index = survived.ring.unused_index();
+    let (index, shape) = (survived.ring.spare_index(), journal_shapes(disk, options).0);
+    let path = |index| ring_path(&shape.directory, index);
     let paths = survived.ring.into_paths();
-    store((disk, clock), options, survived.replay, (next, index)).await?;
+    // First of all, so that a full disk is left unchanged. The blocks of the old ring may not
+    // become available to this process.
+    create_ring_file(disk, &shape, index).await?;
+    if let Err(error) = store((disk, clock), options, survived.replay, next).await {
+        disk.remove(&path(index)).await?;
+        return Err(error);
+    }
     for path in paths {
         disk.remove(&path).await?;
     }
-    if index > 0 {
-        let path = |index| ring_path(&options.journal_directory(), index);
-        disk.rename(&path(index), &path(0)).await?;
-    }
+    disk.rename(&path(index), &path(0)).await?;
     Ok(Some(survived.outcome))
 }
 
@@ -354,16 +358,15 @@ impl<'a, D: Disk> Walk<'a, D> {
 }
 
 /// Makes the replayed state durable without the journal, through an engine that runs no workers.
-/// `index` is the number of the file that begins the new ring.
 async fn store<D: Disk, C: Clock>(
     (disk, clock): (&D, &C),
     options: &Options,
     mut replay: Replay,
-    (next, index): (JournalStart, u32),
+    next: JournalStart,
 ) -> Result<(), OpenError> {
     let (shape, ring_shape) = journal_shapes(disk, options);
     let ring = Ring::new(Vec::new(), (0, 0), next.next_number, ring_shape);
-    let journal = Journal::new(disk.clone(), clock.clone(), shape.clone(), next, ring);
+    let journal = Journal::new(disk.clone(), clock.clone(), shape, next, ring);
     let unlimited = Options {
         disk_limit_bytes: None,
         ..options.clone()
@@ -393,8 +396,6 @@ async fn store<D: Disk, C: Clock>(
     if has_gaps {
         require_no_halted_log(&shared)?;
     }
-    // Before the old ring is removed: its blocks may not be available to this process.
-    create_ring_file(disk, &shape, index).await?;
     let point = ReplayPoint {
         number: next.next_number,
         previous_crc: next.previous_crc,

@@ -203,9 +203,9 @@ impl<D: Disk> DamagedRing<D> {
         self.files.values().map(SalvageReader::length_bytes).sum()
     }
 
-    /// The lowest number that no file has.
-    pub fn unused_index(&self) -> u32 {
-        let mut indexes = 0..u32::MAX;
+    /// A number that no file has. It is above those of a ring, whose lost files must stay missing.
+    pub fn spare_index(&self) -> u32 {
+        let mut indexes = 100..u32::MAX;
         indexes
             .find(|index| !self.files.contains_key(index))
             .unwrap_or(0)
