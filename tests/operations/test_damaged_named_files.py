@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import subprocess
 
 import pytest
 
@@ -103,6 +104,27 @@ def test_a_damaged_configuration_file_is_replaced_and_an_edit_is_not(tmp_path):
         gateway.kill()
         shutil.rmtree(gateway.data_dir)
         assert gateway.try_start("--data-dir", str(gateway.data_dir)) == REFUSED
+
+
+def test_the_files_of_the_package_are_replaced_even_if_all_are_zeroed(tmp_path):
+    if subprocess.run(["unshare", "-m", "true"], check=False).returncode:
+        pytest.skip("needs a mount namespace")
+    gateway, _ = with_passwords(tmp_path)
+    main, included = tmp_path / "etc/sluice/sluice.toml", tmp_path / "etc/sluice/conf.d/login.toml"
+    included.parent.mkdir(parents=True)
+    included.write_text(f'mqtt.password.file = "{gateway.settings.pop("mqtt.password.file")}"\n')
+    shutil.copy(gateway.write_config(), main)
+    gateway.data_dir.mkdir()
+    gateway.has_config_file, gateway.settings = False, {}
+    as_the_service = 'mount --bind "$0/etc" /etc && cd "$0/data" && exec "$@"'
+    gateway.prefix = ["unshare", "-m", "sh", "-c", as_the_service, str(tmp_path)]
+    with gateway:
+        for file in (included, main):
+            gateway.kill()
+            file.write_bytes(bytes(file.stat().st_size))
+            gateway.start()
+            assert admitted(gateway) == ["boiler", "pump"]
+            assert file.name in warning(gateway)
 
 
 def test_damage_does_not_undo_a_reload(tmp_path):
