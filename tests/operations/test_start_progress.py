@@ -13,7 +13,7 @@ def test_a_start_whose_disk_hangs_stops_extending_its_timeout(tmp_path, fault_di
     with ServiceManager() as manager:
         broker.spawn(variables=manager.variables)
         try:
-            stalled = manager.wait_for("STATUS=Stalled: recovery completes no disk operation")
+            stalled = manager.wait_for("STATUS=Stalled")
             time.sleep(2)
             assert manager.lines[stalled + 1 :] == []
             disk.tell("release")

@@ -72,7 +72,7 @@ def test_a_destroyed_gateway_returns_with_its_topics_users_and_offsets(tmp_path,
     with new:
         tiered.assert_whole(new, "t", 1000)
         assert topic_ids(new) == ids
-        ends = [("t", 1000), ("t", 0), ("plain", 0)]
+        ends = [("t", 1000), ("t", 0), ("plain", 0), ("mqtt", 0)]
         wait_for_entries(new, *[(*end, None, "all", "", "recovery", "possible") for end in ends])
         assert producer_id(new) > last_id + 100_000
         assert "ada" in new.cli("user", "list").stdout
