@@ -53,10 +53,6 @@ fn obey(words: &[&str], faults: &mut Faults) -> String {
             faults.bad_blocks.push(block);
             "ok".to_owned()
         }
-        ["busy", "write", "always", path] => {
-            faults.arm(Operation::Busy, When::Always, (*path).to_owned());
-            "ok".to_owned()
-        }
         ["hold", "write", "once", path] => {
             faults.arm(Operation::Hold, When::Once, (*path).to_owned());
             "ok".to_owned()

@@ -18,8 +18,6 @@ pub(crate) enum Operation {
     Read,
     /// A write that neither happens nor fails before it is released.
     Hold,
-    /// A write that fails with `EAGAIN` and changes nothing.
-    Busy,
 }
 
 /// How long an order to fail holds.
@@ -122,9 +120,9 @@ impl Faults {
             (Operation::Flush, false) => &mut figures.flushes,
             (Operation::Flush, true) => &mut figures.failed_flushes,
             (Operation::Write, false) => &mut figures.writes,
-            (Operation::Write | Operation::Busy, true) => &mut figures.failed_writes,
+            (Operation::Write, true) => &mut figures.failed_writes,
             (Operation::Hold, true) => &mut figures.held_writes,
-            (Operation::Hold | Operation::Busy, false) | (Operation::Read, _) => return fails,
+            (Operation::Hold, false) | (Operation::Read, _) => return fails,
         };
         *counter += 1;
         fails

@@ -19,7 +19,6 @@
 //!                   After it, `pause EVERY-BYTES SHORTEST-MS LONGEST-MS` adds the pauses of a card
 //!                   that collects garbage.
 //!                   `lose POSITION BACKING-FILE` makes one block unreadable.
-//!                   `busy write always PART-OF-THE-PATH` fails writes with `EAGAIN`.
 //! Source            issue "Faults"; man 2 fsync; fuse.h of Linux.
 
 mod bad_block;

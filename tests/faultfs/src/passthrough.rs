@@ -106,9 +106,6 @@ impl Passthrough {
         let started = Instant::now();
         let open = self.files.handle(handle)?;
         let (number, file) = (open.number, open.file.try_clone()?);
-        if self.strikes(Operation::Busy, number) {
-            return Err(Errno::AGAIN.into());
-        }
         if self.strikes(Operation::Write, number) {
             return Err(Errno::IO.into());
         }
