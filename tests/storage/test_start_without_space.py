@@ -31,7 +31,9 @@ def index_files(broker):
 
 def zero_commit(broker, text):
     """Overwrites the sector of the journal that holds `text`."""
-    (ring,) = [path for path in broker.data_dir.glob("journal/*/ring-*") if text in path.read_bytes()]
+    (ring,) = [
+        path for path in broker.data_dir.glob("journal/*/ring-*") if text in path.read_bytes()
+    ]
     position = ring.read_bytes().index(text)
     with ring.open("r+b") as file:
         os.pwrite(file.fileno(), bytes(512), position // 512 * 512)

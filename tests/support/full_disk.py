@@ -17,7 +17,7 @@ def fill(path, leave_bytes):
 
 
 def exhaust(ballast, resources=("blocks", "inodes")):
-    """Takes every free block or inode, also those reserved for root, into the directory `ballast`."""
+    """Takes every free block or inode, also those reserved for root, with files in `ballast`."""
     ballast.mkdir(exist_ok=True)
     with open(ballast / "blocks", "ab") as blocks:
         if "inodes" in resources:
