@@ -3,7 +3,7 @@
 //! What it is        the offsets that patches have replaced. A key that returns is excused only if
 //!                   its tombstone or its old value is among them, and the run then goes on with
 //!                   all other checks.
-//! Source            docs/internals/details/repair.md#limits
+//! Source            docs/reference/repair.md#limits
 
 use std::cell::RefCell;
 use std::ops::Range;
