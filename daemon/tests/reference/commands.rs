@@ -1,9 +1,11 @@
-//! The page of all commands.
+//! The index of all commands, and a page for each group of them.
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
 
-use crate::{header, keep_current, row};
+use crate::{files, header, keep_current, root, row};
+
+const DIRECTORY: &str = "docs/reference/commands";
 
 fn one_line(text: Option<&StyledStr>) -> String {
     let text = text.map(ToString::to_string).unwrap_or_default();
@@ -67,7 +69,7 @@ fn describe(lines: &mut Vec<String>, parent: &str, command: &Command) {
     let name = format!("{parent} {}", command.get_name());
     let about = one_line(command.get_long_about().or_else(|| command.get_about()));
     assert!(!about.is_empty(), "{name} has no description");
-    let level = "#".repeat(name.split(' ').count());
+    let level = "#".repeat(parent.split(' ').count());
     lines.push(format!(
         "\n{level} {name}\n\n{}.",
         about.trim_end_matches('.')
@@ -77,11 +79,11 @@ fn describe(lines: &mut Vec<String>, parent: &str, command: &Command) {
         lines.push(format!("Also `{}`.", aliases.join("`, `")));
     }
     if command.get_arguments().any(is_for_login) {
-        lines.push("Takes the [login flags](#login-flags).".to_owned());
+        lines.push("Takes the [login flags](../commands.md#login-flags).".to_owned());
     }
     let is_start = name == "sluice start";
     if is_start {
-        lines.push("Each [key of the broker](keys.md#broker) is also a flag.".to_owned());
+        lines.push("Each [key of the broker](../keys.md#broker) is also a flag.".to_owned());
     }
     let is_key = |one: &Arg| is_start && config::keys::find(one.get_id().as_str()).is_some();
     let is_listed = |one: &&Arg| !(is_for_login(one) || is_key(one) || one.get_id() == "help");
@@ -96,12 +98,12 @@ fn describe(lines: &mut Vec<String>, parent: &str, command: &Command) {
 }
 
 #[test]
-fn the_page_of_commands_is_current() {
+fn the_pages_of_commands_are_current() {
     let mut tree = cli::command::tree();
     tree.build();
     let mut lines = header(&["Command", "Purpose"]).to_vec();
     for command in subcommands(&tree) {
-        let link = format!("[`{0}`](#sluice-{0})", command.get_name());
+        let link = format!("[`{0}`](commands/{0}.md)", command.get_name());
         lines.push(row(&[&link, &one_line(command.get_about())]));
     }
     lines.push("\n## Login flags".to_owned());
@@ -110,8 +112,22 @@ fn the_page_of_commands_is_current() {
         &mut lines,
         status.get_arguments().filter(|one| is_for_login(one)),
     );
-    subcommands(&tree).for_each(|one| describe(&mut lines, "sluice", one));
     keep_current("docs/reference/commands.md", "commands", &lines);
+    let mut pages = Vec::new();
+    for command in subcommands(&tree) {
+        let page = format!("{DIRECTORY}/{}.md", command.get_name());
+        if std::env::var_os("UPDATE_DOCS").is_some() && !root().join(&page).exists() {
+            let markers = "<!-- begin generated: commands -->\n<!-- end generated: commands -->\n";
+            std::fs::write(root().join(&page), markers).expect(&page);
+        }
+        let mut lines = Vec::new();
+        describe(&mut lines, "sluice", command);
+        keep_current(&page, "commands", &lines);
+        pages.push(page);
+    }
+    for page in files(DIRECTORY, ".md") {
+        assert!(pages.contains(&page), "{page} describes no command");
+    }
 }
 
 #[test]
