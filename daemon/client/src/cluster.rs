@@ -160,7 +160,8 @@ impl Cluster {
             } else {
                 topic.error
             };
-            check(code, None, || format!("topic {name}"))?;
+            let words = super::error::mqtt_topic_words(name, code);
+            check(code, words.as_deref(), || format!("topic {name}"))?;
             match topic.partitions.iter().find(|one| one.leader.is_none()) {
                 Some(partition) => Err(ClientError::refused(
                     format!("topic {name}, partition {}", partition.id),

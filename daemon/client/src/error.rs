@@ -154,6 +154,27 @@ pub fn internal_topic_words(topic: &str, code: ErrorCode) -> Option<&'static str
         .then_some("the topic is internal: only the broker writes to it and trims it")
 }
 
+/// Words for an MQTT topic or filter that was given where a Kafka topic is needed.
+#[must_use]
+pub fn mqtt_topic_words(topic: &str, code: ErrorCode) -> Option<String> {
+    let is_filter = topic.contains(['+', '#']);
+    if code != ErrorCode::InvalidTopicException || !(is_filter || topic.contains('/')) {
+        return None;
+    }
+    let example = match is_filter {
+        true => "`sluice mqtt topics` lists them, and `sluice consume mqtt --key TOPIC` reads one"
+            .to_owned(),
+        false => format!(
+            "read them with `sluice consume mqtt --key '{topic}'`, or see where a rule puts them \
+             with `sluice site routes '{topic}'`"
+        ),
+    };
+    Some(format!(
+        "this looks like an MQTT topic, but the command takes a Kafka topic. By default, MQTT \
+         messages are in the topic mqtt, with their MQTT topic as the key: {example}"
+    ))
+}
+
 /// Whether the code says that someone else leads or coordinates by now, or nobody yet.
 #[must_use]
 pub fn is_stale_metadata(code: ErrorCode) -> bool {

@@ -35,6 +35,8 @@ const FOREIGN_KEYS: [(&str, &str); 22] = [
     ("admin.port", "admin.listen"),
 ];
 
+const SIZE_UNITS: [&str; 7] = ["bytes", "kb", "kib", "mb", "mib", "gb", "gib"];
+
 /// A unit at the end of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
@@ -69,12 +71,21 @@ fn split_unit(name: &str) -> (&str, Option<Unit>) {
     let Some((stem, last)) = name.rsplit_once('.') else {
         return (name, None);
     };
-    let mut sizes = ["bytes", "kb", "kib", "mb", "mib", "gb", "gib"].into_iter();
+    let mut sizes = SIZE_UNITS.into_iter();
     let size = sizes.find(|size| *size == last).map(Unit::Size);
     match size.or_else(|| TimeUnit::of(last).map(Unit::Time)) {
         Some(unit) => (stem, Some(unit)),
         None => (name, None),
     }
+}
+
+/// The words of a name in alphabetical order, with `bytes` for every word of a size.
+fn sorted_words(name: &str) -> Vec<&str> {
+    let is_size = |word: &str| word == "size" || SIZE_UNITS.contains(&word);
+    let words = name.split('.');
+    let mut words = Vec::from_iter(words.map(|word| if is_size(word) { "bytes" } else { word }));
+    words.sort_unstable();
+    words
 }
 
 /// The one of `known` that `name` may stand for. `foreign` maps names of other programs to known
@@ -89,7 +100,12 @@ pub fn suggest(
     let (stem, unit) = split_unit(&name);
     let mapped = foreign.iter().find(|(theirs, _)| *theirs == name);
     let key = mapped.map(|(_, ours)| *ours).or_else(|| {
+        let words = sorted_words(&name);
         let scored = known.filter_map(|key| {
+            // The right words in the wrong order are closer than any typing error.
+            if sorted_words(key) == words {
+                return Some((0, key));
+            }
             let (key_stem, key_unit) = split_unit(key);
             let distance = match (unit, key_unit) {
                 (Some(Unit::Time(_)), Some(Unit::Time(_)))
@@ -194,6 +210,8 @@ mod tests {
     fn typing_errors_and_the_names_of_other_brokers_lead_to_our_key() {
         for (name, key) in [
             ("kafka.lisen", "kafka.listen"),
+            ("storage.max.bytes", "storage.bytes.max"),
+            ("max_storage_size", "storage.bytes.max"),
             ("data-dir", "data.dir"),
             ("DATA_DIR", "data.dir"),
             ("advertised.listeners", "kafka.advertise"),

@@ -23,7 +23,10 @@ pub(super) fn valid_toml(bytes: &[u8]) -> Result<String, (usize, String)> {
     let table = DeTable::parse(&text).map_err(|error| {
         let number = error.span().map_or(1, |span| line_of(&text, &span));
         let line = text.lines().nth(number - 1).unwrap_or_default();
-        let cause = explain(line.trim());
+        // The parser has no type for this error.
+        let is_duplicate = error.message().contains("duplicate key");
+        let duplicate = explain_duplicate(&text, number).filter(|_| is_duplicate);
+        let cause = explain(line.trim()).or(duplicate);
         (
             number,
             cause.unwrap_or_else(|| format!("invalid TOML: {}", error.message())),
@@ -114,6 +117,40 @@ fn explain(line: &str) -> Option<String> {
     })
 }
 
+/// The cause if line `number` repeats a key of its table, or opens a table that a dotted key at the
+/// top of the file has begun.
+fn explain_duplicate(text: &str, number: usize) -> Option<String> {
+    fn key_of(line: &str) -> Option<&str> {
+        let (key, _) = line.split_once('=').filter(|_| !line.starts_with('#'))?;
+        Some(key.trim())
+    }
+    let mut lines = Vec::from_iter(text.lines().map(str::trim).zip(1_usize..).take(number));
+    let (line, _) = lines.pop()?;
+    let is_key_line = |(line, _): &&(&str, usize)| !line.starts_with('[');
+    if let Some(header) = line.strip_prefix('[') {
+        let table = header.split(']').next()?;
+        let mut top = lines.iter().take_while(is_key_line);
+        return top.find_map(|(line, first)| {
+            let key = key_of(line)?;
+            let rest = key.strip_prefix(table)?.strip_prefix('.')?;
+            Some(format!(
+                "duplicate key: line {first} sets `{key}` outside the table [{table}]; move it \
+                 into that table as `{rest}`, or add its value to the `{rest}` that is there"
+            ))
+        });
+    }
+    let key = key_of(line)?;
+    let mut same_table = lines.iter().rev().take_while(is_key_line);
+    let (_, first) = same_table.find(|(line, _)| key_of(line) == Some(key))?;
+    let advice = match key.rsplit('.').next() {
+        Some("rules") => format!("put all rules into one list: {key} = [\"RULE\", \"RULE\"]"),
+        Some(_) | None => "keep one of the two lines".to_owned(),
+    };
+    Some(format!(
+        "duplicate key: `{key}` is already set in line {first}; {advice}"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::valid_toml;
@@ -129,6 +166,24 @@ mod tests {
         );
         repaired("max.connections = 9\nmax.connections.per.ip = 3\n");
         valid_toml(b"shards = 1 # K\xf6ln\n").unwrap();
+    }
+
+    #[test]
+    fn a_repeated_key_names_both_lines_and_how_to_merge_them() {
+        for (text, cause) in [
+            (
+                "mqtt.rules = 'a'\n\nmqtt.rules = 'b'",
+                "line 1; put all rules into one list",
+            ),
+            (
+                "mqtt.rules = 'a'\n\n[mqtt]\nrules = 'b'",
+                "line 1 sets `mqtt.rules` outside",
+            ),
+            ("[[mirror]]\nname = 'a'\nname = 'b'", "line 2; keep one"),
+        ] {
+            let (number, error) = valid_toml(text.as_bytes()).unwrap_err();
+            assert!(number == 3 && error.contains(cause), "{number}: {error}");
+        }
     }
 
     #[test]

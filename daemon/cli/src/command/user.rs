@@ -1,6 +1,7 @@
 //! `sluice user`: the users of Kafka, MQTT and admin listeners.
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -34,7 +35,8 @@ const COLUMNS: &[&str; 2] = &["USER", "STATUS"];
 const USERS_PER_REQUEST: usize = 128;
 
 const CREATE_EXAMPLES: &str = "\
-The password is read from the terminal, or is the first line of standard input.
+The password is read from the terminal, or is the first line of standard input. If the user
+exists, its password is replaced, and its clients are disconnected until they use the new one.
 
 Examples:
   sluice user create boiler
@@ -134,29 +136,57 @@ impl UserCommand {
 
 impl CreateArguments {
     fn run(&self) -> Result<(), CommandError> {
+        let (name, is_interactive) = (self.name.as_str(), io::stdin().is_terminal());
+        if is_interactive && exists(&mut self.options.connect()?, name) {
+            complain(format_args!(
+                "user {name:?} already exists. A new password locks its clients out until they \
+                 have it; an empty one changes nothing"
+            ));
+        }
         let password = secret::read("Password: ");
         let password = password.map_err(|error| CommandError::Usage(error.to_string()))?;
         if password.is_empty() {
             return Err(CommandError::Usage("the password is empty".to_owned()));
         }
-        let names = std::slice::from_ref(&self.name);
-        let create = |cluster: &mut Cluster, name: &str| {
-            let mut request = AlterUserScramCredentialsRequest::default();
-            for hash in Hash::ALL {
-                let salt = random_bytes().map_err(ClientError::Other)?;
-                let salted = hash.salt_password(password.as_bytes(), &salt, self.iterations);
-                request.upsertions.push(ScramCredentialUpsertion {
-                    name: name.into(),
-                    mechanism: hash.code(),
-                    iterations: self.iterations.cast_signed(),
-                    salt: salt.to_vec().into(),
-                    salted_password: salted.into(),
-                });
-            }
-            alter_user(cluster, request)
+        let mut cluster = self.options.connect()?;
+        let existed = exists(&mut cluster, name);
+        let result = self.set_password(&mut cluster, &password);
+        let status = match (&result, existed) {
+            (Err(_), _) => "failed",
+            (Ok(()), false) => "created",
+            (Ok(()), true) => "replaced",
         };
-        self.options.for_each(names, COLUMNS, "created", create)
+        if result.is_ok() && existed && !is_interactive {
+            complain(format_args!(
+                "user {name:?} already existed; its clients now need the new password"
+            ));
+        }
+        let mut table = Table::new(COLUMNS);
+        table.push(vec![json!(name), json!(status)]);
+        self.options.output().table(&table)?;
+        finish(Vec::from_iter(result.err()))
     }
+
+    fn set_password(&self, cluster: &mut Cluster, password: &str) -> Result<(), ClientError> {
+        let mut request = AlterUserScramCredentialsRequest::default();
+        for hash in Hash::ALL {
+            let salt = random_bytes().map_err(ClientError::Other)?;
+            let salted = hash.salt_password(password.as_bytes(), &salt, self.iterations);
+            request.upsertions.push(ScramCredentialUpsertion {
+                name: self.name.as_str().into(),
+                mechanism: hash.code(),
+                iterations: self.iterations.cast_signed(),
+                salt: salt.to_vec().into(),
+                salted_password: salted.into(),
+            });
+        }
+        alter_user(cluster, request)
+    }
+}
+
+/// Whether the user has a password. False also if the broker does not say.
+fn exists(cluster: &mut Cluster, name: &str) -> bool {
+    describe(cluster, Some(name)).is_ok_and(|users| !users.is_empty())
 }
 
 impl ImportArguments {

@@ -66,6 +66,7 @@ pub struct InitArguments {
 impl InitArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let mut plan = self.stored_plan().map_err(CommandError::Usage)?;
+        let is_new = plan.gateways.is_empty();
         let changed = plan.change(&self.remove, &self.nodes, self.witness.as_ref());
         changed.map_err(CommandError::Usage)?;
         if !self.fleet_key.is_empty() {
@@ -80,8 +81,32 @@ impl InitArguments {
             .map_err(CommandError::Usage)?;
         let has_disk_limit = self.check(&plan, &shared).map_err(CommandError::Usage)?;
         self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
+        show(self.summary(&plan, &shared, is_new));
         show(self.next_steps(&plan));
         Ok(())
+    }
+
+    /// Says which site this is, because a run in the wrong directory makes a second one.
+    fn summary(&self, plan: &Plan, shared: &Bundle, is_new: bool) -> String {
+        let directory = self.directory.canonicalize();
+        let directory = directory.as_deref().unwrap_or(&self.directory).display();
+        let nodes = Vec::from_iter(plan.nodes().map(|node| node.name.as_str())).join(", ");
+        let action = if is_new {
+            "Created a NEW"
+        } else {
+            "Updated the"
+        };
+        let mut text = format!(
+            "\n{action} site {} in {directory}, with {nodes}.\n",
+            plan.name
+        );
+        if is_new && !shared.0.contains_key(MIRROR) && !shared.0.contains_key(SETTINGS) {
+            text += "It has no mirror, so no records leave it; --centre adds one.\n\
+                     If you meant to add to an existing site, do not join these bundles: delete \
+                     this directory,\nand run the command again with the path of that site's \
+                     directory.\n";
+        }
+        text
     }
 
     /// Where the site's directory keeps a file of the bundles.

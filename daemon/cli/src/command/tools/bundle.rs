@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -85,11 +85,22 @@ impl BundleArguments {
             .create_new(true)
             .mode(0o600)
             .open(&absolute);
-        if let Err(error) = write_archive(file.map_err(cannot)?, &entries, seconds) {
+        let file = file.map_err(cannot)?;
+        give_to_sudo_user(&file);
+        if let Err(error) = write_archive(file, &entries, seconds) {
             let _best_effort: io::Result<()> = fs::remove_file(&absolute);
             return Err(cannot(error));
         }
         print(format!("{}\n", path.display()))
+    }
+}
+
+/// Lets the user who ran `sudo` copy the archive. A file system without owners, such as that of a
+/// USB stick, refuses the change and does not need it.
+fn give_to_sudo_user(file: &fs::File) {
+    let id = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
+    if rustix::process::geteuid().is_root() {
+        let _best_effort: io::Result<()> = fchown(file, id("SUDO_UID"), id("SUDO_GID"));
     }
 }
 
