@@ -74,6 +74,8 @@ pub struct Cluster {
     pub is_standby: bool,
     /// Each member, with the name of its machine if that is known.
     pub hosts: BTreeMap<i32, Option<String>>,
+    /// The addresses, with their ports, of the members that the node does not reach.
+    pub unreachable_addresses: Vec<String>,
     /// The node reaches a majority of the controller's voters.
     pub has_quorum: bool,
     /// All partitions.
@@ -146,10 +148,17 @@ fn judge(cluster: &Cluster) -> Finding {
         true => Finding::warning("cluster", problems),
         false => Finding::failed("cluster", problems),
     };
+    let unreachable = format!(
+        "nothing responds at {}: start Sluice there, or open that TCP port in the firewalls of all \
+         nodes; `sluice cluster health` has the details",
+        cluster.unreachable_addresses.join(", ")
+    );
     finding.advise(if cluster.is_standby && !cluster.has_quorum {
         "bring the first node back, or stop it and promote the standby: `sluice cluster promote`"
     } else if cluster.problems.is_empty() {
-        "start that node, or correct cluster.seeds"
+        "start that node, open its port in the firewall, or correct cluster.seeds"
+    } else if !cluster.unreachable_addresses.is_empty() {
+        &unreachable
     } else {
         "sluice cluster health"
     })

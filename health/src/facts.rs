@@ -69,6 +69,10 @@ pub struct Process {
     pub resident_bytes: u64,
     /// The password, key and certificate files of each listener and uplink.
     pub files: Vec<Files>,
+    /// The refused logins of this node, the latest first.
+    pub refused_logins: Vec<crate::logins::RefusedLogin>,
+    /// The reader may not see whose requests were refused.
+    pub hides_clients: bool,
 }
 
 /// What one shard and its services know.
@@ -133,6 +137,20 @@ impl Facts {
         Report {
             flash: self.flash_life(),
             ..crate::examine(self).into()
+        }
+    }
+
+    /// Leaves users, clients and topics out of the check `refusals`, also for the other nodes.
+    pub fn hide_clients(&mut self) {
+        self.process.hides_clients = true;
+        for (node, report) in self.site.iter_mut().flat_map(|site| &mut site.nodes) {
+            for check in report
+                .checks
+                .iter_mut()
+                .filter(|check| check.name == "refusals")
+            {
+                check.detail = format!("requests failed on node {node}");
+            }
         }
     }
 

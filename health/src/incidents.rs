@@ -15,6 +15,47 @@ use crate::{Finding, text};
 const LIMIT_METRIC: &str = "sluice_limit_reached_total";
 const SESSIONS_LOST_METRIC: &str = "sluice_mqtt_bridge_sessions_lost_total";
 const MIRROR_LIMIT_METRIC: &str = "sluice_mirror_limit_reached_total";
+const LOGINS_METRIC: &str = "sluice_mqtt_logins_refused_total";
+const TRANSFORM_REJECTED_METRIC: &str = "sluice_transform_rejected_records_total";
+
+/// The limit that counts MQTT messages which can never be stored, whatever the cause.
+const MQTT_REJECTED: &str = "mqtt_rejected";
+
+/// The limits that count the cause of such a message as well.
+const REJECTION_CAUSES: &[&str] = &[
+    "client_denied",
+    "max_message_bytes",
+    "mqtt_packet_fields",
+    "mqtt_packet_size",
+    "mqtt_protocol",
+    "mqtt_reserved_topic",
+    "mqtt_retained",
+    "mqtt_topic_name",
+    "schema_validation",
+];
+
+/// The limits whose events are in the list of refused logins.
+const LISTED_LOGINS: [&str; 3] = ["login_failed", "mqtt_login", "tls_handshake"];
+
+/// What a limit says about itself.
+#[derive(Clone, Debug)]
+pub struct LimitFacts {
+    /// What happens at the limit.
+    pub effect: &'static str,
+    /// What the operator can do.
+    pub remedy: &'static str,
+    /// The client, user or topic of a recent event; empty if that is unknown.
+    pub example: String,
+}
+
+/// The causes that another finding already reports with the client's name.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reported {
+    /// Refused logins and failed TLS handshakes.
+    pub logins: bool,
+    /// Dropped MQTT messages.
+    pub drops: bool,
+}
 
 /// What an increase of a counter means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +150,7 @@ const COUNTERS: &[Counter] = counters! {
     "sluice_mqtt_bridge_skipped_total" => Loss,
         "bridge {name} skipped {count} of the other broker", "message",
         "see mqtt.dead-letter; raise the limit that it names, or free the disk";
-    "sluice_transform_rejected_records_total" => Refusal,
+    TRANSFORM_REJECTED_METRIC => Refusal,
         "transform {name} rejected {count}", "record", "see `sluice transform logs`";
     "sluice_disk_failures_total" => Repeated,
         "{count} failed", "disk operation", "check the free space, and `dmesg` for disk errors";
@@ -125,7 +166,7 @@ const TOTALS: &[Counter] = counters! {
         "the broker dropped {count}", "MQTT message", "publish with QoS 1, or raise `memory`";
     "sluice_connections_refused_total" => Refusal,
         "the broker refused {count}", "connection", "raise max.connections or `memory`";
-    "sluice_mqtt_logins_refused_total" => Login,
+    LOGINS_METRIC => Login,
         "{count} failed", "MQTT login", "check the credentials of the clients";
 };
 
@@ -261,30 +302,58 @@ impl Incidents {
         }
     }
 
-    /// One warning for each counter that increased recently, losses first. `describe` gives the
-    /// effect and the remedy of a limit.
+    /// One warning for each cause whose counter increased recently, losses first.
     pub fn findings(
         &self,
         now: Duration,
-        describe: impl Fn(&str) -> Option<(&'static str, &'static str)>,
+        describe: impl Fn(&str) -> Option<LimitFacts>,
+        reported: Reported,
     ) -> Vec<Finding> {
         let mut findings =
             Vec::from_iter(COUNTERS.iter().flat_map(|one| self.of_counter(now, one)));
+        let mut has_hidden_refusal = false;
         for (name, count, age) in self.recent(now, LIMIT_METRIC) {
-            let (effect, remedy) = describe(name).unwrap_or((name, "see the broker's log"));
+            if (reported.logins && LISTED_LOGINS.contains(&name))
+                || (reported.drops && name == MQTT_REJECTED)
+                || (REJECTION_CAUSES.contains(&name) && self.is_of_mqtt_rejections(now, count))
+            {
+                has_hidden_refusal = true;
+                continue;
+            }
+            let limit = describe(name);
+            let effect = limit.as_ref().map_or(name, |limit| limit.effect);
             let times = text::count(count, "time");
-            let detail = format!("requests failed {times} ({effect}); {age}");
+            let mut detail = format!("requests failed {times}, {age} ({effect})");
+            if let Some(limit) = limit.as_ref().filter(|limit| !limit.example.is_empty()) {
+                detail = format!("{detail}; for example, {}", limit.example);
+            }
+            let remedy = limit.map_or("see the broker's log", |limit| limit.remedy);
             findings.push(Finding::warning("refusals", detail).advise(remedy));
         }
         for total in TOTALS {
-            if findings
-                .iter()
-                .all(|one| one.name != total.kind.check_name())
-            {
+            let is_reported = (has_hidden_refusal && total.kind != Kind::Loss)
+                || (reported.logins && total.metric == LOGINS_METRIC)
+                || (findings.iter()).any(|finding| finding.name == total.kind.check_name());
+            if !is_reported {
                 findings.extend(self.of_counter(now, total));
             }
         }
         findings
+    }
+
+    /// Whether so many logins or TLS handshakes have failed that they are a warning.
+    pub(crate) fn has_failing_logins(&self, now: Duration) -> bool {
+        let mut limits = self.recent(now, LIMIT_METRIC);
+        limits.any(|(name, ..)| LISTED_LOGINS.contains(&name))
+            || self.recent(now, LOGINS_METRIC).next().is_some()
+    }
+
+    /// Whether the rejected MQTT messages account for `count` events of a cause. Each message
+    /// counts once or twice: in its batch, and again when it is tried alone.
+    fn is_of_mqtt_rejections(&self, now: Duration, count: u64) -> bool {
+        self.recent(now, LIMIT_METRIC).any(|(name, messages, _)| {
+            name == MQTT_REJECTED && (messages..=messages.saturating_mul(2)).contains(&count)
+        })
     }
 
     fn of_counter(&self, now: Duration, counter: &Counter) -> Vec<Finding> {
@@ -294,10 +363,14 @@ impl Incidents {
                 .detail
                 .replace("{count}", &count)
                 .replace("{name}", name);
-            Finding::warning(counter.kind.check_name(), format!("{detail}; {age}"))
+            Finding::warning(counter.kind.check_name(), format!("{detail}, {age}"))
                 .advise(counter.advice)
         };
-        self.recent(now, counter.metric).map(finding).collect()
+        let is_own_cause = |(_, count, _): &(&str, u64, String)| {
+            counter.metric != TRANSFORM_REJECTED_METRIC || !self.is_of_mqtt_rejections(now, *count)
+        };
+        let series = self.recent(now, counter.metric).filter(is_own_cause);
+        series.map(finding).collect()
     }
 
     /// The name, the count and the age of each series of a metric that is worth a warning.
@@ -310,7 +383,7 @@ impl Incidents {
         all.filter_map(move |((_, name), series)| {
             let kind = Kind::of(metric, name)?;
             let age = now.saturating_sub(series.increased_at);
-            let text = format!("last counted {} ago", text::duration(age.as_secs()));
+            let text = format!("most recently {} ago", text::duration(age.as_secs()));
             series
                 .is_warning(now, kind)
                 .then_some((name.as_str(), series.count, text))
@@ -322,7 +395,7 @@ impl Incidents {
 mod tests {
     use std::time::Duration;
 
-    use super::{Incidents, LIMIT_METRIC, Reading, SESSIONS_LOST_METRIC};
+    use super::{Incidents, LIMIT_METRIC, Reading, Reported, SESSIONS_LOST_METRIC};
 
     fn sample(
         incidents: &mut Incidents,
@@ -337,7 +410,7 @@ mod tests {
         });
         let now = Duration::from_secs(seconds);
         incidents.handle_sample(now, readings);
-        let findings = incidents.findings(now, |_| None);
+        let findings = incidents.findings(now, |_| None, Reported::default());
         findings.into_iter().map(|one| one.detail).collect()
     }
 
@@ -349,12 +422,12 @@ mod tests {
         assert!(at(0, 0).is_empty());
         assert_eq!(
             at(10, 1),
-            ["requests failed 1 time (new); last counted 0 s ago"]
+            ["requests failed 1 time, most recently 0 s ago (new)"]
         );
         at(200, 3);
         assert_eq!(
             at(499, 3),
-            ["requests failed 3 times (new); last counted 4 min ago"]
+            ["requests failed 3 times, most recently 4 min ago (new)"]
         );
         assert!(at(500, 3).is_empty());
         assert!(at(510, 4)[0].contains("1 time "));
@@ -391,6 +464,18 @@ mod tests {
     fn a_client_that_fails_on_a_schedule_warns_until_it_has_stopped() {
         let expected = (0..300).chain(900..1200).chain(1800..9300).step_by(10);
         assert_eq!(warning_seconds("new", 10, 900), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn a_cause_has_its_own_finding_only_if_mqtt_rejections_do_not_account_for_it() {
+        for (too_large, expected) in [(2, 2), (3, 1), (6, 1), (7, 2)] {
+            let values = [
+                (LIMIT_METRIC, "mqtt_rejected", 3),
+                (LIMIT_METRIC, "max_message_bytes", too_large),
+            ];
+            let findings = sample(&mut Incidents::default(), 0, &values);
+            assert_eq!(findings.len(), expected, "{findings:?}");
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub mod incidents;
 mod limits;
 pub mod links;
 mod listeners;
+pub mod logins;
 mod losses;
 pub mod mqtt;
 pub mod node;

@@ -32,6 +32,12 @@ pub(crate) const LOGIN_FLOOD_MIN: u64 = 20;
 /// Failed logins that are a warning once they have gone on for [`LASTING_TIME`].
 pub(crate) const LASTING_LOGINS_MIN: u64 = 8;
 
+/// Causes of refused logins that get a finding each. The web page lists all.
+pub(crate) const LOGIN_CAUSES_MAX: usize = 5;
+
+/// Clients that such a finding names; it counts the others.
+pub(crate) const LOGIN_CLIENTS_MAX: usize = 3;
+
 /// Refusals that go on for this long are no side effect of an operation. Idle samples are a minute
 /// apart, so one burst can seem to last that long.
 pub(crate) const LASTING_TIME: Duration = Duration::from_secs(90);

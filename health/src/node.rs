@@ -11,6 +11,8 @@ pub struct Storage {
     pub logs: u64,
     /// The size of their segments.
     pub segment_bytes: u64,
+    /// Bytes of records that are in the journal and not yet in a segment.
+    pub journal_bytes: u64,
     /// Bytes that packing has saved.
     pub saved_bytes: u64,
     /// Partitions that take no records because of corruption or a disk failure.
@@ -106,8 +108,8 @@ pub(crate) fn storage(facts: &Facts) -> Finding {
         Finding::unknown("storage", "a shard does not respond")
     } else {
         let detail = format!(
-            "{} of segments in {} at {}",
-            size(facts.total(|one| one.storage.segment_bytes)),
+            "{} in {} at {}",
+            size(facts.total(|one| one.storage.segment_bytes + one.storage.journal_bytes)),
             count(facts.total(|one| one.storage.logs), "log"),
             facts.setting("data.dir").unwrap_or("data.dir"),
         );

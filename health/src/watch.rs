@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::incidents::{Incidents, Reading};
+use crate::incidents::{Incidents, LimitFacts, Reading, Reported};
 use crate::links::Mirror;
 use crate::outlook::{self, Month, Trend};
 use crate::wear::Wear;
-use crate::{Facts, Finding};
+use crate::{Facts, Finding, logins};
 
-/// Gives the effect and the remedy of the limit with a name.
-pub type DescribeLimit = fn(&str) -> Option<(&'static str, &'static str)>;
+/// Describes the limit with a name.
+pub type DescribeLimit = fn(&str) -> Option<LimitFacts>;
 
 /// The recent past. All times are those since the start of the process.
 #[derive(Clone, Debug)]
@@ -52,7 +52,21 @@ impl Watch {
     }
 
     pub(crate) fn examine(&self, facts: &Facts) -> Vec<Finding> {
-        let mut findings = self.incidents.findings(facts.process.uptime, self.describe);
+        let (process, now) = (&facts.process, facts.process.uptime);
+        let logins = logins::examine(process, self.incidents.has_failing_logins(now));
+        let reported = Reported {
+            logins: !logins.is_empty(),
+            drops: (facts.shards.iter()).any(|shard| !shard.mqtt_intake.drops.is_empty()),
+        };
+        let describe = |name: &str| {
+            let mut limit = (self.describe)(name)?;
+            if process.hides_clients {
+                limit.example.clear();
+            }
+            Some(limit)
+        };
+        let mut findings = self.incidents.findings(now, describe, reported);
+        findings.extend(logins);
         if let Some(disk) = &facts.disk {
             findings.extend(outlook::of_disk(disk, &self.log_bytes, &self.lag_bytes));
         }

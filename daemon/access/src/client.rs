@@ -211,12 +211,11 @@ impl Client {
     ) {
         let (resource, operation) = (resource.to_string(), operation.name());
         let (user, peer) = (self.name(), self.peer);
+        let detail = format!("user {user:?} at {peer}: {operation} on {resource:?}");
         if self.listener.config.protocol != config::listener::ListenerProtocol::Admin {
-            super::limits::CLIENT_DENIED.count();
+            super::limits::CLIENT_DENIED.count_with_example(&detail);
         }
-        ACCESS_DENIED.reached(format_args!(
-            "user {user:?} at {peer}: {operation} on {resource:?}"
-        ));
+        ACCESS_DENIED.reached(detail);
         let fields = [
             ("request", request),
             ("operation", operation),

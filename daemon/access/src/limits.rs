@@ -105,7 +105,7 @@ pub static CHANGE_WITHOUT_QUORUM: Limit = Limit::new(
 pub(super) static CLIENT_DENIED: Limit = Limit::new(
     "client_denied",
     "no ACL allows an operation of a Kafka, MQTT or HTTP client",
-    "the broker's log names the user; if it is legitimate, allow it with `sluice acl create`",
+    "if the operation is legitimate, allow it with `sluice acl create`",
 );
 pub(super) static AUDIT_APPEND: Limit = Limit::new(
     "audit_append",

@@ -242,6 +242,11 @@ async fn serve(guard: Arc<Guard>, peer: Peer, mut request: Request, next: Next) 
 }
 
 impl Caller {
+    /// Whether it calls from another machine without a login.
+    pub(crate) fn is_anonymous_from_network(&self) -> bool {
+        self.client.user().is_none() && !self.client.peer.ip().to_canonical().is_loopback()
+    }
+
     /// The signer of an order. No ACL applies, because orders can call only a fixed list of routes.
     pub(super) fn of_order(control: &Arc<Control>, signer: &str, order: &Order) -> Self {
         let (listener, nowhere) = (Listener::keyed("fleet"), SocketAddr::from(([0_u8; 4], 0)));

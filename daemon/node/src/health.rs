@@ -81,6 +81,7 @@ fn storage_facts(shard: &Shard) -> Storage {
     Storage {
         logs: stats.logs as u64,
         segment_bytes: stats.segment_bytes,
+        journal_bytes: stats.append_buffer_bytes as u64,
         saved_bytes,
         halted_partitions: shard.state().partitions().stopped_count() as u64,
         unavailable_partitions,
@@ -132,6 +133,9 @@ fn cluster_facts(report: ClusterReport) -> Cluster {
         hosts: members
             .map(|one| (one.node_id, one.host.clone()))
             .collect_by_insert(),
+        unreachable_addresses: (report.members.iter().filter(|member| !member.up))
+            .filter_map(|member| member.rpc.clone())
+            .collect(),
         has_quorum: health.has_quorum,
         partitions: health.partitions as u64,
         leaderless: health.leaderless as u64,

@@ -13,12 +13,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, Once};
 use std::time::{Duration, Instant};
 
+use health::incidents::LimitFacts;
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use tracing::warn;
 
 /// Least time between two warnings about one limit: refused clients retry many times a second.
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Least time between two updates of a limit's example, which each format a detail and take a lock.
+const EXAMPLE_INTERVAL_MS: u64 = 1000;
 
 /// Characters of a detail that are logged: it may hold names that a client chose.
 const DETAIL_CHARS_MAX: usize = 400;
@@ -42,6 +46,9 @@ pub struct Limit {
     /// What the operator can do, with the key to change.
     pub remedy: &'static str,
     events: Events,
+    /// The detail of a recent event, for `sluice status`.
+    example: Mutex<String>,
+    next_example_ms: AtomicU64,
     registration: Once,
 }
 
@@ -53,25 +60,41 @@ impl Limit {
             effect,
             remedy,
             events: Events::new(),
+            example: Mutex::new(String::new()),
+            next_example_ms: AtomicU64::new(0),
             registration: Once::new(),
         }
     }
 
     /// Counts one event and logs it unless a warning was logged recently. `detail` says who was
-    /// affected and the limit's value; it is formatted only when it is logged.
+    /// affected and the limit's value; it is formatted at most about once a second.
     pub fn reached(&'static self, detail: impl Display) {
         self.register();
-        let suppressed = self.events.record(EPOCH.elapsed());
+        let now = EPOCH.elapsed();
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let suppressed = self.events.record(now);
+        if suppressed.is_none() && now_ms < self.next_example_ms.load(Ordering::Relaxed) {
+            return;
+        }
+        let next_ms = now_ms.saturating_add(EXAMPLE_INTERVAL_MS);
+        self.next_example_ms.store(next_ms, Ordering::Relaxed);
+        let detail: String = detail.to_string().chars().take(DETAIL_CHARS_MAX).collect();
         if let Some(suppressed) = suppressed {
-            let detail: String = detail.to_string().chars().take(DETAIL_CHARS_MAX).collect();
             self.warn(Some(&detail), suppressed);
         }
+        *lock(&self.example) = detail;
     }
 
     /// Counts one event without logging it, for a caller with its own rate-limited line.
     pub fn count(&'static self) {
         self.register();
         self.events.total.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// As [`Limit::count`], with a detail that `sluice status` shows.
+    pub fn count_with_example(&'static self, detail: &str) {
+        self.count();
+        *lock(&self.example) = detail.chars().take(DETAIL_CHARS_MAX).collect();
     }
 
     /// Exports the counter from now on, as 0 until the limit is reached: `increase()` in Prometheus
@@ -106,10 +129,15 @@ pub fn collect(collector: &mut Collector) {
     }
 }
 
-/// The effect and the remedy of the limit with this name.
-pub fn describe(name: &str) -> Option<(&'static str, &'static str)> {
+/// The effect, the remedy and a recent event of the limit with this name.
+pub fn describe(name: &str) -> Option<LimitFacts> {
     let limit = registered().into_iter().find(|one| one.name == name)?;
-    Some((limit.effect, limit.remedy))
+    let example = lock(&limit.example).clone();
+    Some(LimitFacts {
+        effect: limit.effect,
+        remedy: limit.remedy,
+        example,
+    })
 }
 
 fn registered() -> Vec<&'static Limit> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use health::incidents::{Incidents, Reading};
+use health::incidents::{Incidents, Reading, Reported};
 
 use crate::{files, metrics, read};
 
@@ -146,7 +146,7 @@ fn warns(metric: &str, limit: &str, step: u64) -> bool {
         incidents.handle_sample(Duration::from_secs(60 * minute), [reading].into_iter());
     }
     !incidents
-        .findings(Duration::from_secs(600), |_| None)
+        .findings(Duration::from_secs(600), |_| None, Reported::default())
         .is_empty()
 }
 

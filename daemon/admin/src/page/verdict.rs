@@ -12,6 +12,7 @@ use config::Config;
 use futures_util::future::{OptionFuture, join, join_all, join3, join5};
 use health::disk::{Disk, Tier, Volume};
 use health::links::Mirror;
+use health::logins::RefusedLogin;
 use health::{Facts, Known, Process, Report, ShardFacts, SiteFacts};
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use node::limits::SHARD_ANSWER_TIMEOUT;
@@ -48,11 +49,15 @@ pub(crate) async fn status(
     axum_json(&json!(facts.report()))
 }
 
-/// Removes the settings unless the caller may see them; returns whether it may.
+/// Removes the settings and the refused clients unless the caller may see them; returns whether it
+/// may see the settings.
 pub(super) fn restrict(facts: &mut Facts, caller: &Caller) -> bool {
     let is_allowed = (caller.access()).allows(Operation::DescribeConfigs, Resource::CLUSTER);
     if !is_allowed {
         facts.process.settings.clear();
+    }
+    if !is_allowed || caller.is_anonymous_from_network() {
+        facts.hide_clients();
     }
     is_allowed
 }
@@ -161,7 +166,23 @@ fn describe_process(admin: &Admin) -> Process {
         card: crate::flash::card(&admin.process),
         resident_bytes: ResidentMemory::default().bytes().unwrap_or(0),
         files: Vec::from_iter(lock(&admin.files).iter().map(|one| lock(one).clone())),
+        refused_logins: refused_logins(),
+        hides_clients: false,
     }
+}
+
+fn refused_logins() -> Vec<RefusedLogin> {
+    let entries = access::refused_logins::entries().into_iter();
+    let logins = entries.map(|entry| RefusedLogin {
+        address: entry.attempt.address.to_string(),
+        client_id: entry.attempt.client_id,
+        user: entry.attempt.user,
+        listener: entry.attempt.listener,
+        reason: entry.attempt.reason,
+        count: entry.count,
+        last_ms: entry.last_ms,
+    });
+    logins.collect()
 }
 
 async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors) {

@@ -134,9 +134,18 @@ pub(crate) fn missing_quorum(shard: &Shard) -> Option<String> {
         .filter(|id| !is_up(shard, *id))
         .collect();
     (2 * down.len() >= voters.len()).then(|| {
+        let catalog = shard.catalog();
+        let addresses = down
+            .iter()
+            .filter_map(|id| session::registered_address(&catalog, *id));
+        let addresses = Vec::from_iter(addresses.map(|address| address.to_string()));
+        let place = match addresses.is_empty() {
+            true => String::new(),
+            false => format!(", at {}", addresses.join(" and ")),
+        };
         format!(
             "no quorum: this node is in a minority and takes no replicated writes; it reaches {} \
-             of {} voters (unreachable: {})",
+             of {} voters (unreachable: {}{place})",
             voters.len() - down.len(),
             voters.len(),
             list(&down)
