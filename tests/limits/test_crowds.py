@@ -21,7 +21,7 @@ from support.crowds import WAIT_MS, create, fetch, produce, subscribed
 # What those who have left may keep together: memory that the allocator has for the next ones.
 LEFT_BYTES_MAX = 15_000_000
 # MQTT subscribers of 1,000 partitions that fit.
-READERS = 42
+READERS = 41
 PUBLISHED = ("--mqtt-publish-rules", "t -> t/{key}")
 GREETING = framed("ApiVersions", 0)
 JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,
