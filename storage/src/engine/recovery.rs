@@ -15,7 +15,7 @@ use crate::engine::recovered_logs::build_logs;
 use crate::engine::redistribute::restore_layout;
 use crate::engine::replay::Replay;
 use crate::engine::salvage::{
-    Salvaged, correct_bits, require_no_halted_log, salvage, salvage_in_memory,
+    SPARE_RING_INDEX, Salvaged, correct_bits, require_no_halted_log, salvage, salvage_in_memory,
 };
 use crate::engine::suspicion::Loss;
 use crate::engine::{EngineState, RecoveredLog, Suspicion, evidence};
@@ -441,6 +441,13 @@ async fn open_journal<D: Disk, C: Clock>(
         let place = files.iter().position(|file| Some(file.index) == current);
         end.0 = place.unwrap_or(0);
         if files.is_empty() {
+            if free_below > 1 {
+                let path = |index| ring_path(&shape.directory, index);
+                match disk.rename(&path(SPARE_RING_INDEX), &path(0)).await {
+                    Ok(()) | Err(DiskError::NotFound { .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
             files.push(create_ring_file(disk, &shape, 0).await?);
             end = (0, 0);
         }

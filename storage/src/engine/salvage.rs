@@ -29,6 +29,9 @@ use crate::limits;
 use crate::options::Options;
 use crate::partition::state::Log;
 
+/// The number of the file that a salvage reserves for the next ring. Scans ignore its five digits.
+pub(super) const SPARE_RING_INDEX: u32 = 10_000;
+
 /// What a salvage has found.
 #[derive(Debug)]
 pub(super) enum Salvaged {
@@ -66,20 +69,19 @@ pub(super) async fn salvage<D: Disk, C: Clock>(
         previous_crc: 0,
         incarnation: survived.chain.incarnation.saturating_add(1),
     };
-    let (index, shape) = (survived.ring.spare_index(), journal_shapes(disk, options).0);
-    let path = |index| ring_path(&shape.directory, index);
+    let (shape, _) = journal_shapes(disk, options);
     let paths = survived.ring.into_paths();
     // First of all, so that a full disk is left unchanged. The blocks of the old ring may not
     // become available to this process.
-    create_ring_file(disk, &shape, index).await?;
+    create_ring_file(disk, &shape, SPARE_RING_INDEX).await?;
     if let Err(error) = store((disk, clock), options, survived.replay, next).await {
-        disk.remove(&path(index)).await?;
+        let spare = ring_path(&shape.directory, SPARE_RING_INDEX);
+        disk.remove(&spare).await?;
         return Err(error);
     }
     for path in paths {
         disk.remove(&path).await?;
     }
-    disk.rename(&path(index), &path(0)).await?;
     Ok(Some(survived.outcome))
 }
 

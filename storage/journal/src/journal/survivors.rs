@@ -203,14 +203,6 @@ impl<D: Disk> DamagedRing<D> {
         self.files.values().map(SalvageReader::length_bytes).sum()
     }
 
-    /// A number that no file has. It is above those of a ring, whose lost files must stay missing.
-    pub fn spare_index(&self) -> u32 {
-        let mut indexes = 100..u32::MAX;
-        indexes
-            .find(|index| !self.files.contains_key(index))
-            .unwrap_or(0)
-    }
-
     /// Lets a journal continue after `chain` in these files; `None` if one cannot be opened.
     ///
     /// The salvage may have renumbered entries, so a replay must meet all of the old commits or
