@@ -19,6 +19,8 @@ pub enum Problem {
     Moving(usize),
     /// These members are being removed.
     Removing(Vec<i32>),
+    /// The node reaches no majority. The sentence is also that of the check `broker`.
+    NoQuorum(String),
     /// Any other problem, as a sentence.
     Other(String),
 }
@@ -33,6 +35,7 @@ impl Problem {
             }
             Self::Moving(count) => format!("the cluster is moving {count} of the partitions"),
             Self::Removing(nodes) => format!("the cluster is removing {}", list_nodes(nodes)),
+            Self::NoQuorum(_) => "this node has no quorum".to_owned(),
             Self::Other(sentence) => sentence.clone(),
         }
     }
@@ -48,7 +51,7 @@ impl fmt::Display for Problem {
             }
             Self::Moving(count) => write!(formatter, "partitions that are moving: {count}"),
             Self::Removing(nodes) => write!(formatter, "being removed: {}", list_nodes(nodes)),
-            Self::Other(sentence) => formatter.write_str(sentence),
+            Self::NoQuorum(sentence) | Self::Other(sentence) => formatter.write_str(sentence),
         }
     }
 }
@@ -129,7 +132,19 @@ fn judge(cluster: &Cluster) -> Finding {
     // Seeds and unreported clocks are not among the problems, on which a rolling upgrade waits.
     let seeds = cluster.seeds_missing.iter();
     let seeds = seeds.map(|seed| format!("the seed {seed} has not joined the cluster"));
-    let problems = cluster.problems.iter().map(Problem::sentence);
+    // Without a quorum, the state of the partitions is only a consequence.
+    let is_cause = |problem: &&Problem| {
+        cluster.has_quorum
+            || !matches!(
+                problem,
+                Problem::Leaderless(_) | Problem::UnderReplicated(_)
+            )
+    };
+    let problems = cluster
+        .problems
+        .iter()
+        .filter(is_cause)
+        .map(Problem::sentence);
     let mut problems = Vec::from_iter(problems.chain(seeds)).join("; ");
     if problems.is_empty() && !cluster.is_time_agreed && !cluster.clocks_unreported.is_empty() {
         let detail = "nothing expires on this node: nodes of an older release send no clock";

@@ -115,6 +115,9 @@ def test_a_minority_is_not_ready_and_says_why(make_cluster):
     assert code == 503
     assert "minority" in reason
     assert "node 2, node 3" in reason
+    addresses = [member["rpc"] for member in first.admin_json("/cluster")["members"][1:]]
+    assert all(address in reason for address in addresses)
+    assert f"nothing responds at {', '.join(addresses)}" in first.admin("GET", "/status")[1]
     wait_until(lambda: first.metrics().total("sluice_partitions_leaderless") == 3, "no leaders")
     assert first.metrics().total("sluice_cluster_quorum") == 0
 

@@ -116,6 +116,8 @@ pub(super) async fn run_doctor(admin: &Admin) -> Result<(), Refusal> {
         return Ok(());
     }
     let (mut facts, mirrors) = verdict::gather(admin, Scope::Site).await;
+    // The result is kept, and listeners without a login show it too.
+    facts.hide_clients();
     use_client_addresses(&mut facts.process);
     let mirrors = Vec::from_iter(mirrors.into_iter().map(|(status, _)| status));
     let (verdict, mirrors) = (health::examine(&facts), json!({ "mirrors": mirrors }));

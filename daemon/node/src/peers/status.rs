@@ -178,7 +178,7 @@ pub fn report(shard: &Shard) -> ClusterReport {
     health.has_quorum = missing_quorum.is_none();
     let (leaderless, under_replicated) = (health.leaderless, health.under_replicated);
     let problems = [
-        missing_quorum.map(Problem::Other),
+        missing_quorum.map(Problem::NoQuorum),
         controller
             .is_none()
             .then(|| Problem::Other("the controller has no leader".to_owned())),

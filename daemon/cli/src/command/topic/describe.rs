@@ -14,7 +14,7 @@ use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
 use crate::client::cluster::RESOURCE_TOPIC;
-use crate::client::error::check;
+use crate::client::error::{check, mqtt_topic_words};
 use crate::client::offsets::{TopicPartition, Wanted, list_same};
 use crate::client::{ClientError, Cluster, Topic};
 use crate::command::client::{CommandError, TableOptions, finish, topic_name};
@@ -53,7 +53,10 @@ impl DescribeArguments {
 }
 
 fn describe(cluster: &mut Cluster, topic: &Topic) -> Result<Report, ClientError> {
-    check(topic.error, None, || format!("topic {}", topic.name))?;
+    let words = mqtt_topic_words(&topic.name, topic.error);
+    check(topic.error, words.as_deref(), || {
+        format!("topic {}", topic.name)
+    })?;
     let replicas = topic.partitions.iter().map(|one| one.replicas.len()).max();
     let sizes = sizes(cluster, topic)?;
     let bytes = (!sizes.is_empty()).then(|| sizes.values().sum::<i64>());
