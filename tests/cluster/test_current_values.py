@@ -44,7 +44,7 @@ def fill_backlog(site):
 )
 def test_current_values_arrive_before_a_tenth_of_the_backlog(make_cluster, nodes, event):
     centre, site = single_centre(make_cluster), make_cluster(nodes, start=False)
-    settings = blocks(GUIDE, "toml")[0].text
+    settings = "".join(block.text for block in blocks(GUIDE, "toml"))
     if event == "redaction":
         settings += REDACTION.format("mqtt") + REDACTION.format("now")
     table = mirror_table(centre, **{"rate.bytes.per.second": "12K"})

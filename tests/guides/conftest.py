@@ -11,22 +11,25 @@ from support.machine import Machine
 from support.network import Network
 
 CENTRE = "kafka.example.com"
+NEW_CENTRE = "kafka.example.net"
 NAMES = ["gw1", "gw2", "gw3", "gw4", CENTRE]
+AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 
 
 @pytest.fixture
-def machine(tmp_path):
+def machine(tmp_path, request):
     """Boots a new machine with one of NAMES."""
+    names = [*NAMES, NEW_CENTRE] if "new_centre" in request.fixturenames else NAMES
     if reason := router.why_not():
         pytest.skip(reason)
     with contextlib.ExitStack() as stack:
-        network = stack.enter_context(contextlib.closing(Network(len(NAMES))))
-        hosts = {name: network.address(index) for index, name in enumerate(NAMES)}
+        network = stack.enter_context(contextlib.closing(Network(len(names))))
+        hosts = {name: network.address(index) for index, name in enumerate(names)}
         hosts["mqtt.example.com"] = hosts[CENTRE]
 
         def boot(name):
             directory = tmp_path / f"{len(list(tmp_path.iterdir()))}-{name}"
-            booted = Machine(directory, name, network.prefix(NAMES.index(name)), hosts)
+            booted = Machine(directory, name, network.prefix(names.index(name)), hosts)
             return stack.enter_context(contextlib.closing(booted))
 
         yield boot
@@ -40,37 +43,60 @@ def gateway(machine):
     return booted
 
 
-@pytest.fixture
-def empty_centre(machine):
-    """A Sluice with TLS and logins on 9093 and 8883, and the super user `admin`."""
-    booted = machine(CENTRE)
-    booted.run("""
+def start_centre(booted):
+    booted.run(f"""
         cd /etc/sluice
-        sluice tls init /etc/sluice/tls --host mqtt.example.com --listeners conf.d/tls.toml
-        echo 'super.users = "User:admin"' > conf.d/admin.toml
-        cp tls/ca.pem /etc/ssl/certs/ca-certificates.crt
+        sluice tls init /etc/sluice/tls --host {booted.name} --host mqtt.example.com \
+          --listeners conf.d/tls.toml
+        printf 'super.users = "User:admin"\\nmqtt.listen = "off"\\n' > conf.d/admin.toml
+        cp tls/ca.pem {AUTHORITIES}
         systemctl start sluice
     """)
     return booted
 
 
+def prepare_centre(booted):
+    booted.run("sluice user create admin; echo PASSWORD > admin.password")
+    for heading in ("Connect as an administrator", "Once for the fleet", "For each site"):
+        booted.follow("prepare-the-centre", heading, replace={CENTRE: booted.name})
+    return booted
+
+
+@pytest.fixture
+def empty_centre(machine):
+    """A Sluice with TLS and logins on 9093 and 8883, and the super user `admin`."""
+    return start_centre(machine(CENTRE))
+
+
 @pytest.fixture
 def centre(empty_centre):
     """Prepared for the site `plant-7`."""
-    empty_centre.run("sluice user create admin; umask 077; echo PASSWORD > admin.password")
-    for heading in ("Connect as an administrator", "Once for the fleet", "For each site"):
-        empty_centre.follow("prepare-the-centre", heading)
-    return empty_centre
+    return prepare_centre(empty_centre)
 
 
 @pytest.fixture
-def new_gateway(machine, centre):
-    """As `machine`, with the centre's authority as that of the system."""
+def new_centre(machine):
+    """A second centre, whose profile is `new-centre.toml`."""
+    booted = prepare_centre(start_centre(machine(NEW_CENTRE)))
+    booted.run("cp centre.toml new-centre.toml; echo PASSWORD > new-centre.password")
+    return booted
+
+
+@pytest.fixture
+def new_gateway(machine, centre, request):
+    """As `machine`. It trusts the centres' authorities, and has their administrators' profiles."""
+    centres = [centre]
+    if "new_centre" in request.fixturenames:
+        centres.insert(0, request.getfixturevalue("new_centre"))
 
     def boot(name):
         booted = machine(name)
-        authorities = "/etc/ssl/certs/ca-certificates.crt"
-        shutil.copy(centre.path(authorities), booted.path(authorities))
+        booted.path(AUTHORITIES).write_text(
+            "".join(c.path(AUTHORITIES).read_text() for c in centres)
+        )
+        for source in centres:
+            for file in [*source.home.glob("*centre.toml"), *source.home.glob("*.password")]:
+                shutil.copy(file, booted.home)
         return booted
 
     return boot
@@ -81,16 +107,16 @@ def make_site(new_gateway):
     """Follows docs/start/site.md. Every gateway sees the site's directory, as if it were copied."""
 
     def make(*names):
-        steps = blocks("docs/start/site.md", "sh", "Three gateways")
-        _, init, join, let_in, publish = (block.text for block in steps)
+        _, init, join, let_in, publish = blocks("docs/start/site.md", "sh", "Three gateways")
         first, *others = gateways = [new_gateway(name) for name in names]
-        first.run(init.replace("gw1,gw2,gw3", ",".join(names)))
+        first.step(init.replaced({"gw1,gw2,gw3": ",".join(names)}))
         for other in others:
             (other.home / "plant-7").symlink_to(first.home / "plant-7")
         for one in gateways:
-            one.run(join.replace("gw1", one.name))
+            one.step(join.replaced({"gw1": one.name}))
         first.run("sluice doctor --ready --wait 1m")
-        first.run(let_in + publish.replace("gw2", first.name))
+        first.step(let_in)
+        first.step(publish.replaced({"gw2": first.name}))
         return gateways
 
     return make

@@ -15,6 +15,11 @@ def test_only_the_table_of_releases_names_commits():
     assert [page.name for page in pages if commit.search(prose[page])] == ["releases.md"]
 
 
+def test_the_check_after_installing(gateway):
+    _, doctor = blocks("docs/start/install.md", "sh", "On a gateway")
+    gateway.step(doctor)
+
+
 def test_the_tour_of_the_readme(gateway):
     _, tour = blocks("README.md", "sh", "A short tour")
     # The verdict depends on the disk of this machine.

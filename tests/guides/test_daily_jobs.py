@@ -5,7 +5,14 @@ import re
 import pytest
 
 from support.guide import ROOT, blocks
-from support.guide_site import arrives, change_by_orders, publish
+from support.guide_site import (
+    add_pump,
+    arrives,
+    change_by_orders,
+    give_bridge_files,
+    publish,
+    replay_and_retire_the_key,
+)
 
 
 @pytest.mark.default
@@ -16,8 +23,12 @@ def test_every_section_with_commands_is_named_by_a_test():
         name = page.stem
         text = "".join(one for one in tests if f'"{name}"' in one or f"guides/{name}.md" in one)
         assert text, f"no test follows {name}"
-        if f'follow("{name}")' not in text and f"guides/{name}.md" not in text:
-            for block in blocks(f"docs/guides/{name}.md", "sh"):
+        if f"guides/{name}.md" in text:
+            continue
+        for block in blocks(f"docs/guides/{name}.md", "sh"):
+            if block.heading == "Undo it":
+                assert f'"{name}", "Undo it"' in text, f"no test undoes {name}"
+            elif f'follow("{name}")' not in text:
                 assert f'"{block.heading}"' in text, f"{name}: no test runs {block.heading}"
 
 
@@ -35,18 +46,39 @@ def test_a_site_is_set_up_changed_and_gets_a_command(site, centre):
     site.follow("send-commands", "On a gateway")
     site.follow("send-commands", "Subscribe")
     centre.follow("send-commands", "Send")
-    assert site.follow("send-commands", "Receive") == '{"id":17,"setpoint":65}\n'
+    site.follow("send-commands", "Receive")
+
+
+def test_commands_are_turned_off_again(site):
+    site.follow("send-commands")
+    site.follow("send-commands", "Undo it")
+    assert "to." not in site.run("sluice site export")
+    acls = site.run("sluice acl list")
+    assert "plant/%u/#" in acls and "cmd/" not in acls
+
+
+def test_the_finished_site_file(site, centre):
+    site.step(*blocks("docs/start/site.md", "sh", "See the reading at the centre"))
+    centre.follow("send-commands", "At the centre")
+    [file] = blocks("docs/start/site-file.md", "toml")
+    (site.home / "site.toml").write_text(file.text)
+    for block in blocks("docs/start/site-file.md", "sh"):
+        site.step(block)
+    site.run("""mosquitto_pub -q 1 -t plant/boiler/alarm -m '{"code":7,"operator":"Ada"}' """)
+    for value in ("30", "30.1", "31"):
+        publish(site, value)
+    arrives(centre, '{"code":7,"operator":null}', topic="plant-7.alarms")
+    arrives(centre, "30", "31", topic="plant-7.temperatures")
 
 
 def test_topics_and_other_keys_change(site):
     site.follow("change-a-site", "Change a topic")
-    shown = site.follow("change-a-site", "Change any other key")
-    assert re.search(r"storage\.bytes\.max +8G .*disk\.toml", shown)
+    site.follow("change-a-site", "Change any other key")
     assert str(30 * 86_400_000) in site.run("sluice topic describe mqtt")
 
 
 def test_a_sensor_is_added_read_and_locked_out(site, centre):
-    assert 'plant/pump/pressure {"bar":2.4}\n' in site.follow("add-a-sensor", "Let it in")
+    site.follow("add-a-sensor", "Let it in")
     site.follow("add-a-sensor", "A sensor without TLS")
     arrives(centre, "21.5", '{"bar":2.4}', '{"bar":2.5}')
     site.follow("add-a-sensor", "Let an application read")
@@ -54,14 +86,16 @@ def test_a_sensor_is_added_read_and_locked_out(site, centre):
     assert "21.5" in site.run(
         f"SLUICE_PASSWORD=PASSWORD sluice consume mqtt -g historian -n1 {login}"
     )
-    site.follow("add-a-sensor", "Lock it out")
+    site.follow("add-a-sensor", "Undo it")
     refused = site.attempt("mosquitto_pub -p 1884 -u pump -P PASSWORD -t plant/pump/x -m 1")
     assert "bad user name or password" in refused.stderr
 
 
 def test_a_collector_writes_lines(site, centre):
-    assert "modbus,name=press-1: modbus," in site.follow("modbus-and-opc-ua")
+    site.follow("modbus-and-opc-ua")
     arrives(centre, "modbus,name=press-1 bar=2.4", topic="plant-7.machines")
+    site.follow("modbus-and-opc-ua", "Undo it")
+    assert "8082" not in site.run("sluice config show --changed")
 
 
 def test_a_shared_topic_gets_old_and_new_records(site, centre):
@@ -70,6 +104,8 @@ def test_a_shared_topic_gets_old_and_new_records(site, centre):
     site.follow("prepare-the-centre", "On the gateway")
     publish(site, "22")
     arrives(centre, "21.5", "22", topic="readings")
+    centre.follow("prepare-the-centre", "Undo it")
+    assert "plant-7" not in centre.run("sluice user list; sluice acl list")
 
 
 def test_a_gateway_without_a_bundle_gets_a_mirror(new_gateway, centre):
@@ -81,67 +117,105 @@ def test_a_gateway_without_a_bundle_gets_a_mirror(new_gateway, centre):
 
 
 def test_a_bridge_forwards_and_replays(site, centre):
-    centre.run("sluice acl create --user plant-7 --allow write --mqtt 'site-7/plant/#'")
-    site.run("echo PASSWORD > cloud.password")
-    assert "FORWARDING" in site.follow("forward-to-mqtt", "Add the bridge")
+    give_bridge_files(site, centre)
+    # Only the file that the guide installs can vouch for the other broker.
+    site.run(": > /etc/ssl/certs/ca-certificates.crt")
+    site.follow("forward-to-mqtt", "Add the bridge")
     arrives(centre, "21.5", topic="mqtt")
-    site.wait_for("sluice status", r"bridge cloud.*lag 0")
     site.follow("forward-to-mqtt", "Send messages again")
     arrives(centre, "21.5", "21.5", topic="mqtt")
+    site.follow("forward-to-mqtt", "Undo it")
+    site.wait_for("sluice status", r"(?s)\A(?!.*cloud).*mirror headquarters")
 
 
 def test_a_metered_link_carries_only_changes(site, centre):
     arrives(centre, "21.5")
-    printed = site.follow("metered-link")
-    assert "MONTH-BYTES" in printed and "\n21.8\n22.4\n" in printed
+    site.follow("metered-link")
     for value in ("30", "30.1", "31"):
         publish(site, value)
     arrives(centre, "21.5", "30", "31")
     arrives(site, "21.5", "30", "30.1", "31", topic="mqtt")
+    site.follow("metered-link", "Undo it")
+    publish(site, "31.1")
+    arrives(centre, "21.5", "30", "31", "31.1")
 
 
 def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
-    centre.wait_for("sluice consume sluice-fleet -e", "plant-7/1")
-    assert re.search(r"plant-7 +1 ", centre.follow("watch-a-fleet", "List the gateways"))
+    centre.follow("watch-a-fleet", "List the gateways")
+    centre.follow("watch-a-fleet", "Open the page")
     centre.follow("watch-a-fleet", "Get alerts")
-    centre.wait_for("curl -s 127.0.0.1:9645/metrics", 'site="plant-7"')
     site.close()
     centre.follow("watch-a-fleet", "Remove a retired gateway")
-    assert "plant-7" not in centre.follow("watch-a-fleet", "List the gateways")
+    assert "plant-7" not in centre.attempt("sluice fleet status --profile centre.toml").stdout
+    centre.follow("watch-a-fleet", "Undo it")
+    centre.wait_for("curl -sS 127.0.0.1:9645/metrics", "Failed to connect")
 
 
 def test_a_site_is_changed_from_the_centre(site, centre):
     change_by_orders(site, centre)
+    replay_and_retire_the_key(site, centre)
+    site.follow("change-a-fleet", "Undo it")
+    assert "fleet.keys" not in site.run("sluice config show --changed")
 
 
 def test_missing_data_is_traced_and_sent_again(site, centre):
     def step(heading):
         return site.follow("data-does-not-arrive", heading)
 
-    arrives(centre, "21.5")
+    add_pump(site)
+    arrives(centre, "21.5", '{"bar":2.4}')
     sensor = "mosquitto_pub -h gw1 -p 8883 -u boiler -q 1 -t plant/other/x -m 1"
     site.attempt(f"{sensor} -P PASSWORD")
     site.attempt(f"{sensor} -P WRONG --cafile plant-7/ca.pem")
     site.run(f"{sensor} -P PASSWORD --cafile plant-7/ca.pem")
     site.wait_for("sluice status", "dropped")
-    with pytest.raises(AssertionError, match="Needs attention"):
-        step("Ask the gateway")
+    assert "Needs attention" in step("Ask the gateway")
     stored = step("Has the gateway stored it?")
-    for sign in ("plant/boiler/temperature 21.5", "LOGINS-REFUSED +1", "RULES", "TLS handshake"):
+    for sign in ("LOGINS-REFUSED +1", "TLS handshake"):
         assert re.search(sign, stored), stored
-    left = step("Has it left the gateway?")
-    assert {"LINK", "LINK-FAULT", "LAG-RECORDS", "DEAD-LETTERS", "TARGET"} <= set(left.split())
-    assert "PRESENT" in step("Does the centre have it?")
+    assert "DEAD-LETTERS" in step("Has it left the gateway?")
+    step("Does the centre have it?")
 
     centre.run("sluice topic delete plant-7.mqtt")
-    with pytest.raises(AssertionError, match="MISSING-RANGES"):
-        step("Does the centre have it?")
+    verified = site.attempt("sluice mirror verify headquarters --from -2h")
+    assert verified.returncode == 1 and "MISSING-RANGES" in verified.stdout
     step("Send it again")
-    arrives(centre, "21.5")
-    assert "No losses" in step("Is it lost?")
+    arrives(centre, "21.5", '{"bar":2.4}')
+    step("Is it lost?")
 
 
 def test_current_values_get_a_topic_of_their_own(site, centre):
     site.follow("current-values")
     arrives(centre, "21.5", topic="plant-7.now")
     arrives(centre, "21.5")
+    site.follow("current-values", "Undo it")
+    assert '"now"' not in site.run("sluice site export")
+
+
+def test_a_field_stays_at_the_site_until_that_is_undone(site, centre):
+    add_pump(site)
+    site.follow("keep-a-field-from-the-centre")
+    assert "Ada" in site.run("sluice consume mqtt -e")
+    assert "Ada" not in centre.run("sluice consume plant-7.mqtt -e")
+    assert "operator" in site.attempt("sluice site rollback").stderr
+    site.follow("keep-a-field-from-the-centre", "Undo it")
+    site.run("""mosquitto_pub -q 1 -t plant/pump/shift -m '{"operator":"Ada"}' """)
+    centre.wait_for("sluice consume plant-7.mqtt -e", "Ada")
+
+
+def test_a_microcontroller_can_check_the_gateway_by_its_address(site, centre):
+    guide = "connect-a-microcontroller"
+    check = blocks(f"docs/guides/{guide}.md", "sh")[1]
+    assert "IP address mismatch" in site.attempt(check.text).stdout
+    site.follow("connect-a-microcontroller")
+    arrives(centre, "21.5", "73")
+    site.follow("connect-a-microcontroller", "Undo it")
+
+
+def test_technicians_see_the_page_and_change_nothing(site):
+    site.follow("give-technicians-the-page")
+    curl = "curl -s --cacert plant-7/ca.pem -u technician:PASSWORD https://gw1:9645"
+    assert "21.5" in site.run(f"{curl}/ui/mqtt/topics?filter=plant/boiler/temperature")
+    assert site.run(f"{curl}/mirrors/headquarters/pause -X POST -w '%{{http_code}}'")[-3:] == "403"
+    site.follow("give-technicians-the-page", "Undo it")
+    assert site.attempt(curl).returncode == 7

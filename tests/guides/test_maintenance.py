@@ -7,16 +7,15 @@ import pytest
 
 from support.command import binary
 from support.guide import blocks
-from support.guide_site import arrives, publish
+from support.guide_site import arrives, move_to_a_card, publish
 from support.old_releases import old_binary
 
 THREE = ("gw1", "gw2", "gw3")
 
 
 def on_each(gateways, guide, heading):
-    [block] = blocks(f"docs/guides/{guide}.md", "sh", heading)
     for one in gateways:
-        one.run(block.text.replace("gw1", one.name))
+        one.follow(guide, heading, replace={"gw1": one.name})
 
 
 def test_a_backup_is_restored_on_another_machine(site, centre, new_gateway):
@@ -35,18 +34,27 @@ def test_a_backup_is_restored_on_another_machine(site, centre, new_gateway):
 
 
 def test_the_data_moves_to_a_card(site, centre):
-    """Device-mapper has no namespaces: `open` only tests the key, and both devices are files."""
-    site.run("truncate -s 32M partition; truncate -s 1G opened")
-    for block in blocks("docs/guides/choose-a-card.md", "sh"):
-        text = block.text.replace("/dev/sdX1", "partition")
-        text = text.replace("/dev/mapper/sluice", str(site.home / "opened"))
-        assert set(re.findall(r"/dev/(\w+)", text)) <= {"urandom", "stdin"}
-        site.run(text.replace("cryptsetup open", "cryptsetup open --test-passphrase"))
+    move_to_a_card(site)
     assert re.search(r"sluice UUID=[-\w]{36} ", site.run("cat /etc/crypttab"))
     assert "/dev/loop" in site.run("findmnt /var/lib/sluice")
     publish(site, "22")
     arrives(site, "21.5", "22", topic="mqtt")
     arrives(centre, "21.5", "22")
+    site.follow("choose-a-card", "Undo it")
+    assert "sluice" not in site.run("cat /etc/fstab /etc/crypttab; findmnt /var/lib/sluice || true")
+    arrives(site, "21.5", "22", topic="mqtt")
+
+
+def test_a_site_moves_to_a_new_centre_and_back(site, centre, new_centre):
+    arrives(centre, "21.5")
+    site.follow("move-to-a-new-centre", "Move the site")
+    publish(site, "22")
+    arrives(new_centre, "22")
+    site.follow("move-to-a-new-centre", "Send the history")
+    arrives(new_centre, "22", "21.5", "22")
+    site.follow("move-to-a-new-centre", "Undo it")
+    publish(site, "23")
+    arrives(centre, "21.5", "22", "23")
 
 
 def test_a_reading_takes_the_space_that_the_card_guide_says(site):
@@ -66,7 +74,7 @@ def test_an_upgrade_and_the_way_back(make_site, centre, monkeypatch, names):
     new, old = binary(), old_binary()
     monkeypatch.setenv("SLUICE", str(old))
     gateways, values = make_site(*names), ["21.5"]
-    for heading, program in [("Install the new package", new), ("Go back", old)]:
+    for heading, program in [("Install the new package", new), ("Undo it", old)]:
         for one in gateways:
             replace = f"mount --bind -o ro {program} /run/bin/sluice"
             one.provide("apt", f"{replace} && systemctl restart sluice")
@@ -105,7 +113,7 @@ def test_passwords_and_certificates_are_rotated(site, centre):
     publish(site, "22", "SECOND")
     # Applied settings replace those of the bundle, but name its password file.
     site.follow("change-a-site", "Edit and apply")
-    site.run("umask 077; echo THIRD > new.password")
+    site.run("echo THIRD > new.password")
     site.follow("rotate-secrets", "The password at the centre")
     site.follow("rotate-secrets", "Install the bundles")
     arrives(centre, "21.5", "22")

@@ -3,7 +3,7 @@
 import re
 
 PUBLISH = """
-    mosquitto_pub -i pump -q 1 -t plant/pump/pressure -m '{"bar":2.4,"motor":{"rpm":1480}}'
+    mosquitto_pub -i pump -q 1 -t plant/pump/pressure -m '{"bar":2.4}'
     mosquitto_pub -i boiler -q 1 -t plant/boiler/temperature -m 21.5
 """
 
@@ -19,6 +19,8 @@ def test_quiet_sensors(gateway):
 def test_export_csv(gateway):
     gateway.run(PUBLISH)
     gateway.follow("export-csv")
-    header, row = (gateway.home / "pump.csv").read_text().splitlines()
-    assert header == "time_utc,topic,partition,offset,key,bar,motor.rpm"
-    assert row.endswith(",mqtt,0,0,plant/pump/pressure,2.4,1480")
+    gateway.run("""mosquitto_pub -q 1 -t plant/pump/pressure -m '{"motor":{"rpm":1480}}' """)
+    header, _, row = gateway.run(
+        "sluice consume mqtt --key plant/pump/pressure --output csv"
+    ).splitlines()
+    assert header.endswith(",bar,motor.rpm") and row.endswith(",,1480")

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from support import free_port
 from support.guide import ROOT, Shell, blocks
+from support.guide_output import compare
 
 PAGE = "docs/start/tutorial.md"
 PORTS = ("1883", "9092", "9644", "19092", "19644")
@@ -40,14 +41,13 @@ def test_readings_reach_the_consumer_through_an_outage_and_a_crash(tmp_path):
             if block.language == "sh":
                 printed.append(shell.run(text).stdout)
             elif block.language == "text":
-                lines = printed[-1].splitlines()
-                assert [line for line in lines if not line.startswith("ok ")] == text.splitlines()
+                compare(block.heading, text, printed[-1])
                 compared += 1
             else:
                 (shell.cwd / names.pop(0)).write_text(text)
     finally:
         kill_brokers(shell.cwd)
-    assert (names, compared) == ([], 3)
+    assert (names, compared) == ([], 7)
     # The centre had three of the six readings when the gateway was killed.
     [status] = [one for one in printed if "LAG-RECORDS" in one]
     assert re.search(r"readings +0 +plant-7\.readings +0 +[0-3] +6\n", status), status

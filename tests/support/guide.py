@@ -1,5 +1,6 @@
 """The code blocks of the manual, and a shell that runs them as they are written."""
 
+import itertools
 import re
 import subprocess
 from collections.abc import Mapping
@@ -15,21 +16,34 @@ _HEADING_OR_BLOCK = re.compile(r"^#+ ([^\n]+)$|^```(\w*)\n(.*?)^```$", re.MULTIL
 
 @dataclass(frozen=True)
 class Block:
-    """A fenced block, with the nearest heading above it."""
+    """A fenced block, with the nearest heading above it.
+
+    `output` is the `text` block that follows an `sh` block in the same section, if there is one.
+    """
 
     heading: str
     language: str
     text: str
+    output: str | None = None
+
+    def replaced(self, words: Mapping[str, str]) -> "Block":
+        """The block with other words in its commands and in its output."""
+        text, output = self.text, self.output
+        for old, new in words.items():
+            text, output = text.replace(old, new), output and output.replace(old, new)
+        return Block(self.heading, self.language, text, output)
 
 
 def blocks(page: str, language: str | None = None, heading: str | None = None) -> list[Block]:
     """The blocks of a page such as `docs/start/site.md`, in order. Finding none fails the test."""
     found, current = [], ""
-    for match in _HEADING_OR_BLOCK.finditer((ROOT / page).read_text(encoding="utf-8")):
+    parts = list(_HEADING_OR_BLOCK.finditer((ROOT / page).read_text(encoding="utf-8")))
+    for match, following in itertools.zip_longest(parts, parts[1:]):
         if match[1]:
             current = match[1]
         elif language in (None, match[2]) and heading in (None, current):
-            found.append(Block(current, match[2], match[3]))
+            output = following[3] if following and following[2] == "text" else None
+            found.append(Block(current, match[2], match[3], output if match[2] == "sh" else None))
     if not found:
         raise AssertionError(f"{page} has no block with language {language} under {heading}")
     return found

@@ -21,10 +21,35 @@ def arrives(machine: Machine, *values: str, topic: str = "plant-7.mqtt") -> None
     machine.wait_for(rf"sluice consume {topic} -e -f '%v\n'", rf"\A{lines}\Z")
 
 
+def add_pump(gateway: Machine) -> None:
+    """Adds the sensor `pump`, which publishes one reading."""
+    gateway.follow("add-a-sensor", "Let it in")
+
+
+def give_bridge_files(gateway: Machine, centre: Machine) -> None:
+    """Provides what the guide to forwarding needs. The centre is the other MQTT broker."""
+    centre.run("sluice acl create --user plant-7 --allow write --mqtt 'site-7/plant/#'")
+    shutil.copy(centre.path("/etc/sluice/tls/ca.pem"), gateway.home / "cloud-ca.pem")
+    gateway.run("echo PASSWORD > cloud.password")
+
+
+def move_to_a_card(gateway: Machine) -> None:
+    """Device-mapper has no namespaces: `open` only tests the key, and both devices are files."""
+    gateway.run("truncate -s 32M partition; truncate -s 1G opened")
+    words = {
+        "/dev/sdX1": "partition",
+        "/dev/mapper/sluice": str(gateway.home / "opened"),
+        "cryptsetup open": "cryptsetup open --test-passphrase",
+    }
+    for block in blocks("docs/guides/choose-a-card.md", "sh"):
+        devices = set(re.findall(r"/dev/(\w+)", block.replaced(words).text))
+        assert devices <= {"urandom", "stdin"}, "the guide must not touch a real device"
+    gateway.follow("choose-a-card", replace=words)
+
+
 def change_by_orders(site: Machine, centre: Machine) -> None:
-    """Follows the guide to orders, with intervals of seconds in place of minutes."""
+    """Follows the guide to orders up to the rollout, with seconds in place of minutes."""
     guide = "change-a-fleet"
-    arrives(centre, "21.5")
     centre.follow(guide, "Make the keys")
     for name in ("fleet.pub", "spare.pub"):
         shutil.copy(centre.home / name, site.home / name)
@@ -33,16 +58,21 @@ def change_by_orders(site: Machine, centre: Machine) -> None:
         sed -i 's/^status.interval = .*/status.interval = "3s"/' plant-7/mirror.toml
     """)
     site.follow(guide, "Let a site take orders")
-    assert "LAG-RECORDS" in centre.follow(guide, "Ask a site")
-    assert '+ compression = "gzip"' in centre.follow(guide, "Change the settings")
+    centre.follow(guide, "Ask a site")
+    centre.follow(guide, "Change the settings")
     assert "gzip" not in site.run("sluice site export")
-    (rollout,) = blocks(f"docs/guides/{guide}.md", "sh", "Roll the change out")
-    assert "plant-7: applied" in centre.run(rollout.text.replace("10m", "3s"))
+    centre.follow(guide, "Roll the change out", replace={"10m": "3s"})
     assert "gzip" in site.run("sluice site export")
     centre.wait_for("sluice fleet status --profile centre.toml", r"order \d+")
+
+
+def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
+    """Follows the rest of the guide to orders, on a site that has published only 21.5."""
+    guide = "change-a-fleet"
+    arrives(centre, "21.5")
     centre.follow(guide, "Send records again")
     arrives(centre, "21.5", "21.5")
-    assert "plant-7: applied" in centre.follow(guide, "If a key is stolen")
+    centre.follow(guide, "If a key is stolen")
     centre.attempt(
         "sluice fleet get site plant-7 --key fleet.key --profile centre.toml --timeout 0"
     )

@@ -7,16 +7,26 @@ as root, and the broker as the user `sluice`. Needs root.
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from support.loop_disk import UNSHARE_MOUNTS
 
 from .command import binary
-from .guide import ROOT, blocks
+from .guide import ROOT, Block, blocks
+from .guide_edit import INSTRUCTION, edited
+from .guide_output import compare, matches
 from .waiting import PATIENCE_SECONDS, wait_until
 
 _PATH = "/run/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_ONLY_READS = re.compile(
+    r"(sudo )?sluice (consume|losses|(\w+ )?status|mqtt topics|\w+ list|cluster members)\b"
+    r"|sluice mirror verify |curl -s |grep "
+)
+# The verdict of these commands depends on the clock and the disk of this machine.
+_MAY_FAIL = re.compile(r"sluice (fleet )?status\b")
+_REPEAT_SECONDS = 0.2
 # Runs in the machine's directory. The machine ends when its standard input closes.
 _BOOT = """
 mount -t tmpfs -o mode=755 run /run
@@ -121,17 +131,47 @@ class Machine:
         except TimeoutError:
             raise AssertionError(f"no `{pattern}` from:\n{text}\n{output}") from None
 
-    def follow(self, guide: str, heading: str | None = None, answer: str = "PASSWORD") -> str:
-        """Runs the `sh` blocks of a page in docs/guides, or of one section. Returns their output.
+    def step(self, block: Block, answer: str = "PASSWORD") -> str:
+        """Runs an `sh` block, and compares what it prints with the manual. Returns the output.
 
-        `editor FILE` adds the latest `toml` block: keys of MQTT at the top, all else at the end.
+        Commands that only read are repeated until the output appears, as a reader would do.
+        """
+        text = f"exec 2>&1\n{block.text}"
+        if block.output is None:
+            return self.run(text, answer)
+        if not all(_ONLY_READS.match(line) for line in block.text.splitlines()):
+            printed = self.run(text, answer)
+            compare(block.text, block.output, printed)
+            return printed
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while True:
+            result = self.attempt(text, answer)
+            is_expected = result.returncode == 0 or _MAY_FAIL.match(block.text)
+            if is_expected and matches(block.output, result.stdout):
+                return result.stdout
+            if time.monotonic() > deadline:
+                compare(block.text, block.output, result.stdout)
+                raise AssertionError(f"exit code {result.returncode} of:\n{block.text}")
+            time.sleep(_REPEAT_SECONDS)
+
+    def follow(
+        self,
+        guide: str,
+        heading: str | None = None,
+        answer: str = "PASSWORD",
+        replace: Mapping[str, str] | None = None,
+    ) -> str:
+        """Follows one section of a page in docs/guides, or all but "Undo it". Returns the output.
+
+        `replace` exchanges words of the example for those of this test, such as a gateway's name.
         """
         output = ""
         for block in blocks(f"docs/guides/{guide}.md", heading=heading):
-            if block.language == "toml":
-                self.path("/run/edit").write_text(block.text, encoding="utf-8")
-                files = '/run/edit "$1"' if block.text.startswith("mqtt.") else '"$1" /run/edit'
-                self.provide("editor", f'cat {files} > /run/edited && cp /run/edited "$1"')
-            elif block.language == "sh":
-                output += self.run(block.text, answer)
+            if heading is None and block.heading == "Undo it":
+                continue
+            if block.language == "sh":
+                output += self.step(block.replaced(replace or {}), answer)
+            elif block.text.startswith(INSTRUCTION):
+                file = self.home / "site.toml"
+                file.write_text(edited(file.read_text(encoding="utf-8"), block.text), "utf-8")
         return output

@@ -1,0 +1,115 @@
+"""An owner follows the guides one after another, and each change keeps the earlier ones."""
+
+import re
+import shutil
+
+from support.guide import ROOT, blocks
+from support.guide_mosquitto import start_mosquitto
+from support.guide_site import change_by_orders, give_bridge_files, move_to_a_card, publish
+from support.machine import Machine
+
+# This guide is another way to install a gateway, and tests/containers follows it.
+LEFT_OUT = {"run-in-a-container"}
+
+
+def begin_with_mosquitto(gateway, centre):
+    """Mosquitto gets a certificate of the site's authority, so that `ca.pem` suits every guide."""
+    _, init, join, let_in, first_reading = blocks("docs/start/site.md", "sh", "Three gateways")
+    gateway.step(init.replaced({"gw1,gw2,gw3": "gw1"}))
+    gateway.run("""
+        mkdir tls; cp plant-7/ca.{pem,key} tls
+        sluice tls init tls --host gw1 --host 10.0.7.1
+    """)
+    start_mosquitto(gateway, centre)
+    gateway.run("mosquitto_pub -u scada -P PASSWORD -q 1 -r -t public/shift -m 1")
+    gateway.follow("from-mosquitto")
+    for block in (join, let_in, first_reading.replaced({"gw2": "gw1"})):
+        gateway.step(block)
+
+
+def connect_things(site, centre):
+    site.follow("add-a-sensor")
+    site.follow("connect-a-microcontroller")
+    site.follow("modbus-and-opc-ua")
+    site.follow("give-technicians-the-page")
+    give_bridge_files(site, centre)
+    site.follow("forward-to-mqtt")
+    site.follow("change-a-site")
+    site.follow("send-commands")
+    site.follow("current-values")
+    site.follow("keep-a-field-from-the-centre")
+    site.follow("metered-link")
+
+
+def operate(site, centre):
+    centre.follow("watch-a-fleet")
+    site.follow("quiet-sensors")
+    site.follow("export-csv")
+    for heading in (
+        "Ask the gateway",
+        "Has the gateway stored it?",
+        "Has it left the gateway?",
+        "Does the centre have it?",
+        "Is it lost?",
+    ):
+        site.follow("data-does-not-arrive", heading, replace={"-10m": "-2h"})
+    change_by_orders(site, centre)
+
+
+def maintain(site):
+    site.follow("back-up")
+    move_to_a_card(site)
+    site.provide("apt", "systemctl restart sluice")
+    site.follow("upgrade")
+    site.follow("rotate-secrets", "A sensor's password")
+    site.run("echo PASSWORD > new.password")
+    site.follow("rotate-secrets", "The password at the centre")
+    site.follow("rotate-secrets", "Install the bundles")
+    site.follow("move-to-a-new-centre")
+
+
+def add_a_gateway(site, added):
+    """The owner copies the files that the bridges need, as the guide says."""
+    init, join = blocks("docs/guides/replace-a-gateway.md", "sh", "Add one")
+    site.step(init)
+    site.run("sluice site join plant-7/gw1.tar")
+    (added.home / "plant-7").symlink_to(site.home / "plant-7")
+    for name in ("site-files", "conf.d/disk.toml", "conf.d/office.toml", "office.password"):
+        site.run(f"tar -C / -rf own.tar etc/sluice/{name}")
+    shutil.copy(site.home / "own.tar", added.home)
+    added.run("tar -C / -xf own.tar")
+    added.step(join)
+
+
+def test_all_guides_on_one_site(new_gateway, centre, new_centre, monkeypatch):
+    # The fixture `centre` has followed the first guide, and `add_a_gateway` runs the second.
+    followed, follow = {"prepare-the-centre", "replace-a-gateway"}, Machine.follow
+
+    def recording(machine, guide, *arguments, **options):
+        followed.add(guide)
+        return follow(machine, guide, *arguments, **options)
+
+    monkeypatch.setattr(Machine, "follow", recording)
+    site = new_gateway("gw1")
+    begin_with_mosquitto(site, centre)
+    connect_things(site, centre)
+    operate(site, centre)
+    maintain(site)
+    added = new_gateway("gw4")
+    add_a_gateway(site, added)
+    assert followed | LEFT_OUT == {page.stem for page in (ROOT / "docs/guides").glob("*.md")}
+
+    settings = added.run("sluice site export")
+    for kept in ("temperatures", "cmd/{key}", "downsample", "redact", "deadband", "gzip", "400M"):
+        assert kept in settings
+    publish(added, "80")
+    site.run("""
+        mosquitto_pub -p 1884 -u pump -P PASSWORD -q 1 -t plant/pump/last \
+          -m '{"bar":9,"operator":"Ada"}'
+    """)
+    read = "sluice consume {} -e -f '%k %v\\n'".format
+    new_centre.wait_for(read("plant-7.temperatures"), "boiler 80\n")
+    new_centre.wait_for(read("plant-7.mqtt"), re.escape('last {"bar":9,"operator":null}'))
+    new_centre.wait_for(read("plant-7.now"), "plant/pump/last")
+    assert "Ada" not in new_centre.run(f"{read('plant-7.mqtt')}; {read('plant-7.now')}")
+    centre.wait_for(read("mqtt"), "site-7/plant/boiler/temperature 80\n")
