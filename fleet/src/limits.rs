@@ -6,8 +6,9 @@ use std::time::Duration;
 /// is escaped twice. A larger record is rejected before its signature is checked.
 pub const ORDER_BYTES_MAX: usize = 256 << 10;
 
-/// Bytes of a route's response in a result, because the link may be metered. The rest is cut off.
-pub const RESULT_BODY_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a route's response in a result. With the escapes of JSON, it still fits Kafka's default
+/// limit of a batch. The rest is cut off.
+pub const RESULT_BODY_BYTES_MAX: usize = 500 << 10;
 
 /// Public keys of a site. Each costs a verification for every foreign record; more are refused.
 pub const KEYS_MAX: usize = 8;

@@ -21,7 +21,8 @@ use kafka_lite::api::produce::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{
-    BatchBuilder, BatchOptions, BatchReadError, BatchView, DecompressError, DecompressLimits,
+    BatchBuilder, BatchOptions, BatchReadError, BatchView, Compression, DecompressError,
+    DecompressLimits,
 };
 
 use crate::Meter;
@@ -38,6 +39,9 @@ const EARLIEST: i64 = -2;
 
 /// The size that a fetch asks for. A larger first batch is returned whole.
 const FETCH_BYTES: i32 = 256 << 10;
+
+/// The size from which a result is compressed, because the link may be metered.
+const COMPRESS_BYTES_MIN: usize = 4 << 10;
 
 /// It is below the timeout of the socket.
 const PRODUCE_TIMEOUT_MS: i32 = 8000;
@@ -94,9 +98,32 @@ impl OrderTopic {
     /// As [`Self::read`]. The record may have been stored.
     pub fn write(&mut self, key: &str, value: &[u8]) -> Result<(), Problem> {
         let mut connection = self.connection.take().ok_or_else(|| self.incomplete())?;
+        let mut is_stored = false;
+        if value.len() >= COMPRESS_BYTES_MIN && self.mirror.compression != Compression::None {
+            let code = self.produce(&mut connection, (key, value), Compression::Gzip)?;
+            is_stored = code.is_none();
+        }
+        // Some hosted services refuse every codec.
+        if !is_stored {
+            self.check(self.produce(&mut connection, (key, value), Compression::None)?)?;
+        }
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    /// Sends one record, and returns the partition's error code.
+    fn produce(
+        &self,
+        connection: &mut Connection,
+        (key, value): (&str, &[u8]),
+        compression: Compression,
+    ) -> Result<ErrorCode, Problem> {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
         let now_ms = i64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(0);
-        let mut builder = BatchBuilder::new(BatchOptions::default());
+        let mut builder = BatchBuilder::new(BatchOptions {
+            compression,
+            ..BatchOptions::default()
+        });
         let added = builder.append(now_ms, Some(key.as_bytes()), Some(value), &[]);
         let batch = added.and_then(|()| builder.finish());
         let batch = batch.map_err(|error| self.problem(&error.to_string()))?;
@@ -116,9 +143,7 @@ impl OrderTopic {
         let response: ProduceResponse<'_> = frame.decode()?;
         let partition =
             (response.responses.first()).and_then(|topic| topic.partition_responses.first());
-        self.check(partition.ok_or_else(|| self.incomplete())?.error_code)?;
-        self.connection = Some(connection);
-        Ok(())
+        Ok(partition.ok_or_else(|| self.incomplete())?.error_code)
     }
 
     /// Connects to the leader, or to any broker while the topic does not exist.

@@ -216,7 +216,7 @@ fn keys_results_and_the_ledger_survive_their_encoding() {
         text.parse::<PublicKey>().unwrap_err();
     }
     let result = OrderResult::new(1, 200, &"€".repeat(RESULT_BODY_BYTES_MAX));
-    assert!(result.truncated && result.body.len() == RESULT_BODY_BYTES_MAX - 1);
+    assert!(result.truncated && result.body.len() == RESULT_BODY_BYTES_MAX - 2);
     assert_eq!(OrderResult::decode(&result.encode()), Some(result));
     let ledger = Ledger::default().accept(&keys(), Slot::Settings, claim(1, 5), Some(3));
     let (ledger, bytes) = (ledger.unwrap(), ledger.unwrap().encode());

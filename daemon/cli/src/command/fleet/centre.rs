@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use config::fleet::order_topic;
 use config::value::{TimeUnit, duration};
-use fleet::limits::ORDER_BYTES_MAX;
+use fleet::limits::{ORDER_BYTES_MAX, RESULT_BODY_BYTES_MAX};
 use fleet::rollout::{Site, awaited};
 use fleet::{Order, OrderResult, SigningKey, Slot};
 use kafka_lite::api::create_topics::{
@@ -110,9 +110,10 @@ impl OrderOptions {
 pub(super) fn body_of(result: &OrderResult) -> Result<&str, String> {
     match result.body.trim() {
         _ if result.is_success() && !result.truncated => Ok(&result.body),
-        _ if result.is_success() => {
-            Err("the order has succeeded, but its response is above the limit of 64 KiB".to_owned())
-        }
+        _ if result.is_success() => Err(format!(
+            "the order has succeeded, but its response is above the limit of {} KiB",
+            RESULT_BODY_BYTES_MAX >> 10
+        )),
         "" => Err(format!("HTTP {}", result.status)),
         reason => Err(reason.to_owned()),
     }
