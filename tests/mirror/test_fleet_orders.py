@@ -231,6 +231,32 @@ def test_refusals_and_local_changes(operator):
         assert operator.apply(SITE, operator.mirror(SITE, linger_ms=2))[0] == "refused"
 
 
+def test_overwrite_repairs_a_local_change_that_has_stopped_the_status_records(operator):
+    with operator.gateway(SITE) as gateway:
+        assert operator.apply(SITE, operator.mirror(SITE))[0] == "applied"
+        for _ in range(2):
+            apply(gateway, "# No mirror.\n")
+            assert operator.apply(SITE, operator.mirror(SITE), "--overwrite")[0] == "applied"
+            assert "[[mirror]]" in export(gateway)
+
+
+def test_a_large_response_arrives_whole_and_compressed(any_operator):
+    operator, site = any_operator
+    with operator.gateway(site) as gateway:
+        at_centre(operator, "topic", "create", f"{site}.raw", "--partitions=1")
+        gateway.cli("topic", "create", "raw", "--partitions=1000")
+
+        def lanes():
+            return gateway.admin_json("/mirrors")["mirrors"][0]["lanes"]
+
+        wait_until(lambda: len(lanes()) == 1000, "all partitions to be mirrored")
+        assert operator.run("get", "mirrors", site).stdout.count(f"{site}.raw") == 1000
+        # The gateway reads its own result before the next order.
+        operator.run("get", "site", site)
+        assert gateway.metrics().total("sluice_orders_link_bytes_total") < 50_000
+        assert rejected(gateway) == {}
+
+
 def test_the_connection_follows_the_files_without_a_warning(operator):
     relay = Relay(operator.centre.bootstrap)
     with reloadable(operator.gateway(SITE)) as gateway:

@@ -92,6 +92,21 @@ def test_a_rollout_stops_at_its_first_site_also_when_it_is_run_again(make_fleet,
         assert not fleet.operator.records("plant-001")
 
 
+def test_a_site_where_the_file_changes_nothing_is_not_among_the_first(make_fleet):
+    fleet = make_fleet(4)
+    same, bad = fleet.files(), fleet.files(target="missing.{topic}", create_topics=False)
+    for _ in range(2):
+        result, states = fleet.apply(
+            lambda site: (same if site < "plant-002" else bad)(site), "--first=1", "--watch=30s"
+        )
+        assert result.returncode == 1 and "plant-002 has become worse" in result.stderr, states
+        assert states["not sent"] == ["plant-003"]
+    assert fleet.apply(same)[0].returncode == 0
+    # Only a comment differs, so no site is left to watch.
+    result, states = fleet.apply(lambda site: "# New.\n" + same(site), "--first=3", "--watch=1h")
+    assert (result.returncode, states) == (0, {"applied": list(fleet.gateways)})
+
+
 def test_an_interrupted_rollout_is_continued(make_fleet):
     fleet = make_fleet(3)
     files = fleet.files(linger_ms=77)

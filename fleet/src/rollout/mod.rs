@@ -6,6 +6,7 @@
 //! Invariants        1. no other site gets an order until every first site has applied its file,
 //!                      and has reported after the watch that it is no worse than before.
 //!                   2. a site without a current status record is never chosen as a first site.
+//!                   3. a site where the file changes nothing does not count as a first site.
 
 mod site;
 
@@ -125,7 +126,8 @@ impl Rollout {
         let (mut unsent, mut outstanding, mut expected) = (Vec::new(), Vec::new(), Vec::new());
         for (index, (wanted, site)) in orders.iter().zip(sites).enumerate() {
             let (is_unsent, is_waiting) = (
-                needs_order(wanted, site),
+                // Status records may be outdated: a local change can be what has stopped them.
+                needs_order(wanted, site) || wanted.overwrite && options.first.is_none(),
                 site.result(Slot::Settings).is_none(),
             );
             unsent.extend(is_unsent.then_some(index));
@@ -170,18 +172,7 @@ impl Rollout {
         let deadline = now + self.options.timeout;
         let first = Vec::from_iter(self.first.iter().map(|(index, _)| *index));
         self.phase = match &self.phase {
-            Phase::Start => {
-                self.first = self.choose_first(sites)?;
-                // Nothing is left to protect, but an earlier run may have ended badly.
-                if self.outstanding.is_empty() {
-                    return self.judge(sites).map(|()| Some(Step::Done));
-                }
-                self.phase = match self.first.is_empty() {
-                    true => Phase::Release,
-                    false => Phase::FirstResults { until: deadline },
-                };
-                return Ok(self.publish(false));
-            }
+            Phase::Start => return self.start_first(deadline, sites),
             Phase::FirstResults { until } => {
                 self.judge(sites)?;
                 let waiting = without_result(&first, sites);
@@ -190,6 +181,9 @@ impl Rollout {
                         true => Ok(Some(Step::AwaitResults(waiting))),
                         false => Err(Stop::NoResult(site.name.clone())),
                     };
+                }
+                if select(&first, sites).any(|(_, site)| site.was_unaffected()) {
+                    return self.start_first(deadline, sites);
                 }
                 let until = now + self.options.watch;
                 Phase::Watch { until }
@@ -226,8 +220,23 @@ impl Rollout {
         Ok(None)
     }
 
-    /// The first sites of an earlier run stay the first. The healthiest others fill their number,
-    /// because a change for the worse shows best there.
+    /// Chooses the first sites, and publishes the orders that they lack.
+    fn start_first(&mut self, deadline: Duration, sites: &[Site]) -> Result<Option<Step>, Stop> {
+        self.first = self.choose_first(sites)?;
+        // Nothing is left to protect, but an earlier run may have ended badly.
+        if self.outstanding.is_empty() {
+            return self.judge(sites).map(|()| Some(Step::Done));
+        }
+        self.phase = match self.first.is_empty() {
+            true => Phase::Release,
+            false => Phase::FirstResults { until: deadline },
+        };
+        Ok(self.publish(false))
+    }
+
+    /// The first sites that were chosen earlier stay the first, unless their file has changed
+    /// nothing. The healthiest others fill their number, because a change for the worse shows best
+    /// there.
     fn choose_first(&self, sites: &[Site]) -> Result<Vec<(usize, Health)>, Stop> {
         let stage_of = |site: &Site| {
             let stage = site.order(Slot::Settings)?.rollout.as_ref()?;
@@ -237,8 +246,11 @@ impl Rollout {
         let Some(count) = self.options.first.filter(|_| !is_released) else {
             return Ok(Vec::new());
         };
-        let earlier =
-            (sites.iter().enumerate()).filter_map(|(index, site)| Some((index, stage_of(site)??)));
+        // An order that is sent again, because of a local change, may have an effect this time.
+        let is_unsent = |index: &usize| self.unsent.binary_search(index).is_ok();
+        let earlier = (sites.iter().enumerate())
+            .filter(|(index, site)| is_unsent(index) || !site.was_unaffected())
+            .filter_map(|(index, site)| Some((index, stage_of(site)??)));
         let mut first = Vec::from_iter(earlier);
         let mut candidates = Vec::from_iter(
             select(&self.unsent, sites)

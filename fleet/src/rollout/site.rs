@@ -1,5 +1,6 @@
 //! What the centre knows of one site: its topic of orders, and its status records.
 
+use admin_api::site::Outcome;
 use serde::{Deserialize, Serialize};
 
 use crate::key::PublicKey;
@@ -143,6 +144,14 @@ impl Site {
                 problems: sum.problems.max(node.problems),
                 lost_records: sum.lost_records.saturating_add(node.lost_records),
             })
+    }
+
+    /// Whether the site has applied its last settings, and found that it already had them.
+    pub(super) fn was_unaffected(&self) -> bool {
+        let result = (self.result(Slot::Settings)).filter(|result| result.is_success());
+        let outcome = result.and_then(|result| serde_json::from_str::<Outcome>(&result.body).ok());
+        // A result that was restored from the ledger lists neither changes nor nodes.
+        outcome.is_some_and(|one| one.changes.is_empty() && !one.nodes_in_force.is_empty())
     }
 
     pub(super) fn live_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
