@@ -148,7 +148,7 @@ pub(crate) fn next_start(problem: &StartProblem) -> Finding {
         ),
         StartProblem::Damaged(files) => (
             format!("a file is damaged or missing: {}", files.join(", ")),
-            "restore it; `sluice config check` names the cause",
+            "restore it; `sluice config check` or the log names the cause",
         ),
     };
     Finding::warning("configuration", detail).advise(advice)

@@ -64,9 +64,17 @@ impl ConfigFiles {
             return Ok(None);
         }
         let variables = environment::as_text(std::env::vars_os());
-        let loaded = variables
-            .and_then(|variables| load::load_with_settings(&self.flags, variables.into_iter()));
-        loaded.map(Some).map_err(|error| error.to_string())
+        let variables = variables.map_err(|error| error.to_string())?;
+        let loaded = load::load_with_settings(&self.flags, variables.iter().cloned());
+        let loaded = loaded.map_err(|error| error.to_string())?;
+        let of_start = last_run::load(&self.flags, &variables).ok();
+        match of_start.as_ref().and_then(|start| start.damaged.first()) {
+            Some(file) => Err(format!(
+                "file {} is damaged; restore or delete it",
+                file.display()
+            )),
+            None => Ok(Some(loaded)),
+        }
     }
 }
 

@@ -35,7 +35,7 @@ pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::read_only::{is_marked_read_only, mark_read_only};
 pub use self::set_aside::{CorruptDirectory, SetAside, Spares, set_aside_directories};
-pub use self::settings::{SettingsEntries, read_settings, write_settings};
+pub use self::settings::{SETTINGS_STAMP, SettingsEntries, read_settings, write_settings};
 pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};

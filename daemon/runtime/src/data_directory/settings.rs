@@ -15,6 +15,9 @@ use crate::io::blocking::{reserve_own_pages, sync_directory};
 pub(super) const SETTINGS: &str = "sluice.settings";
 pub(super) const SETTINGS_NEW: &str = "sluice.settings.new";
 
+/// The start of the name of an entry that does no harm when it is outdated.
+pub const SETTINGS_STAMP: &str = "stamp ";
+
 const MAGIC: &[u8] = b"SLSETT01";
 
 /// Bytes that are read; a longer file counts as corrupt.
@@ -39,15 +42,24 @@ pub fn read_settings(root: &Path) -> Option<SettingsEntries> {
 /// Replaces the file atomically, unless it has these entries already. Blocks.
 ///
 /// # Errors
-/// The system's error. The previous file is then removed, so that it is never used again.
+/// The system's error. The previous file is then removed, so that it is never used again. If only
+/// its stamps are outdated, it stays, and there is no error.
 pub fn write_settings(root: &Path, entries: &SettingsEntries) -> io::Result<()> {
-    if read_settings(root).unwrap_or_default() == *entries {
+    let previous = read_settings(root).unwrap_or_default();
+    if previous == *entries {
         return Ok(());
     }
     replace(root, &encode(entries)).or_else(|error| {
+        if without_stamps(&previous).eq(without_stamps(entries)) {
+            return ignore_missing(fs::remove_file(root.join(SETTINGS_NEW)));
+        }
         ignore_missing(fs::remove_file(root.join(SETTINGS)))?;
         sync_directory(root).and(Err(error))
     })
+}
+
+fn without_stamps(entries: &SettingsEntries) -> impl Iterator<Item = (&String, &Vec<u8>)> {
+    (entries.iter()).filter(|(name, _)| !name.starts_with(SETTINGS_STAMP))
 }
 
 fn replace(root: &Path, bytes: &[u8]) -> io::Result<()> {
