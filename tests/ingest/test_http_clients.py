@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from influxdb_client import InfluxDBClient
 
+from support import wait_until
 from support.http_ingest import NDJSON, Http, listen, raw
 from support.transforms import read, texts
 
@@ -195,3 +196,26 @@ def test_a_pressure_in_the_url_is_not_taken_for_a_password(broker, client):
     records = client.get("/topics/weather/partitions/0/records").json
     names = [[header["name"] for header in one["headers"]] for one in records]
     assert names == [["t", "p"], ["t"], ["t"]]
+
+
+def test_telegraf_gets_no_error_that_it_would_repeat_for_ever(broker, client):
+    telegraf = {"User-Agent": "Telegraf/1.37.2 Go/1.25.6", "Content-Type": "text/plain"}
+    broker.cli("topic", "create", "table", "-c", "cleanup.policy=compact")
+    broker.cli("topic", "create", "small", "-c", "max.message.bytes=1000")
+    for path, body, status in [("/topics/small", "x" * 2000, 413), ("/topics/table", "x", 422)]:
+        dropped = client.post(path, body, telegraf)
+        assert (dropped.status, dropped.json["error_code"]) == (202, status)
+        wait_until(lambda: "dropped" in broker.status_text(), "the verdict")
+        assert client.post(path, body).status == status
+    # Its InfluxDB outputs handle errors, and a wrong URL can be corrected.
+    assert client.post("/write?db=small", f'a v="{"x" * 2000}"', telegraf).status == 413
+    assert client.post("/topics/small?Key=a", "x", telegraf).status == 400
+
+
+def test_a_refused_part_of_telegrafs_batch_does_not_drop_the_later_parts(broker, client):
+    configs = ["-c", "max.message.bytes=4000", "-c", "cleanup.policy=compact"]
+    broker.cli("topic", "create", "t", *configs)
+    records = [{"key": n or None, "value": n} for n in range(1000)]
+    headers = {"Content-Type": "application/vnd.kafka.json.v2+json", "User-Agent": "Telegraf/1.37"}
+    assert client.post("/topics/t", json.dumps({"records": records}), headers).status == 202
+    assert texts(read(broker, "t"))[-500:] == [str(n) for n in range(500, 1000)]

@@ -1,11 +1,12 @@
 """Telegraf with its default intervals, batch size and protocol versions."""
 
 import contextlib
+import json
 import re
 
 import pytest
 
-from support import wait_until
+from support import registry, wait_until
 from support.guide import blocks
 from support.machine import Machine
 from support.neighbours import (
@@ -23,6 +24,7 @@ from support.producers import publish
 FIELDS = ",".join(f"phase_voltage_{index}=231.25" for index in range(60))
 NUMBER = r'number"?[=:](\d+)'
 URL = "http://127.0.0.1:8082"
+SOURCE = '[[inputs.execd]]\ncommand = ["tail", "-n", "+1", "-f", "metrics"]'
 # By the topic that each writes to.
 OUTPUTS = {
     "v2": f'[[outputs.influxdb_v2]]\nurls = ["{URL}"]\nbucket = "v2"',
@@ -58,8 +60,7 @@ def test_every_output_delivers_its_backlog_after_a_kill(gateway, centre, telegra
             file.writelines(f"meter number={number}i,{FIELDS}\n" for number in numbers)
 
     collect(range(10))
-    source = '[[inputs.execd]]\ncommand = ["tail", "-n", "+1", "-f", "metrics"]'
-    agent = telegraf(source, *OUTPUTS.values())
+    agent = telegraf(SOURCE, *OUTPUTS.values())
     for topic in OUTPUTS:
         wait_for_numbers(centre, topic, NUMBER, 10)
     gateway.kill()
@@ -69,6 +70,21 @@ def test_every_output_delivers_its_backlog_after_a_kill(gateway, centre, telegra
     gateway.start()
     for topic in OUTPUTS:
         wait_for_numbers(centre, topic, NUMBER, 1500)
+
+
+def test_readings_arrive_after_a_batch_that_a_schema_refuses(gateway, centre, telegraf, tmp_path):
+    schema = {"properties": {"metrics": {"items": {"properties": {"name": {"const": "meter"}}}}}}
+    gateway.stop()
+    schemas = registry.listen(gateway)
+    gateway.start()
+    schemas.register("meter", {"schemaType": "JSON", "schema": json.dumps(schema)})
+    gateway.cli("topic", "create", "json", "-c", "sluice.value.schema.subject=meter")
+    (tmp_path / "metrics").write_text("other number=7i\n")
+    telegraf(SOURCE, OUTPUTS["json"])
+    wait_until(lambda: "422" in gateway.status_text(), "the verdict")
+    with (tmp_path / "metrics").open("a") as file:
+        file.write("meter number=0i\n")
+    wait_for_numbers(centre, "json", NUMBER, 1)
 
 
 @pytest.mark.parametrize("protocol", CONSUMERS)

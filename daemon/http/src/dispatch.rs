@@ -8,9 +8,11 @@ use http_api::route::{self, Head, Route};
 use http_api::spool::Bounds;
 use http_api::{Refusal, influx_api};
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, ALLOW, AsHeaderName, CONNECTION, CONTENT_TYPE, HeaderValue};
+use hyper::header::{
+    ACCEPT, ALLOW, AsHeaderName, CONNECTION, CONTENT_TYPE, HeaderValue, USER_AGENT,
+};
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, Request, Response};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use node::shard::Protocol;
 use runtime::task;
 use security::quota::Direction;
@@ -40,6 +42,9 @@ pub(crate) async fn handle(
     if is_influx {
         let version = HeaderValue::from_static(influx_api::VERSION);
         response.headers_mut().insert("x-influxdb-version", version);
+    }
+    if is_dropped(connection, &head, response.status().as_u16()) {
+        *response.status_mut() = StatusCode::ACCEPTED;
     }
     let status = response.status().as_u16();
     if status == 405 && connection.protocol == Protocol::Http {
@@ -171,10 +176,22 @@ fn check_quota(
     }
 }
 
+/// Whether records that can never be stored get 202 instead of their error. Telegraf's `http`
+/// output repeats a batch after any error, and its later batches wait. Its InfluxDB outputs do not.
+pub(crate) fn is_dropped(connection: &Connection, head: &Parts, status: u16) -> bool {
+    matches!(status, 413 | 422)
+        && connection.protocol == Protocol::Http
+        && !influx_api::has_path(head.uri.path())
+        && (head.headers.get(USER_AGENT))
+            .is_some_and(|name| name.as_bytes().starts_with(b"Telegraf/"))
+}
+
 /// Counts and logs an error, which `sluice status` then shows.
 pub(crate) fn report(connection: &Connection, head: &Parts, refusal: &Refusal) {
     let is_read = head.method.is_safe();
+    let is_dropped = is_dropped(connection, head, refusal.status);
     let limit = match refusal.status {
+        _ if is_dropped => &WRITE_FAILED,
         // Logins, ACLs and quotas have their own limits; browsers ask for icons.
         401 | 403 | 429 => return,
         404 | 405 if is_read => return,
@@ -184,7 +201,12 @@ pub(crate) fn report(connection: &Connection, head: &Parts, refusal: &Refusal) {
     };
     let (peer, path) = (connection.session().peer, head.uri.path());
     let (status, message) = (refusal.status, &refusal.message);
+    let result = if is_dropped {
+        "Telegraf's batch is dropped: "
+    } else {
+        ""
+    };
     limit.reached(format_args!(
-        "client {peer}: {status} {message:?} for {path:?}"
+        "client {peer}: {result}{status} {message:?} for {path:?}"
     ));
 }

@@ -118,7 +118,7 @@ pub(crate) async fn handle(
         parts = BodyParts::new(write, &body, context);
         part = parts.next_part()?;
     }
-    let client = (connection, session);
+    let client = (connection, session, head);
     let (summary, memory) = store_all(client, (write, &topic), (part, &mut parts), memory).await?;
     let inflated_bytes = parts.parsed_bytes().saturating_sub(body.bytes.len());
     session.charge(shard, Direction::Produce, inflated_bytes);
@@ -154,7 +154,7 @@ async fn check(
 
 /// Commits one part after the other.
 async fn store_all(
-    (connection, session): (&Connection, &Session),
+    (connection, session, head): (&Connection, &Session, &Parts),
     (write, topic): (&Write, &Arc<Topic>),
     (mut part, rest): (Batches, &mut BodyParts<'_>),
     mut memory: Memory,
@@ -162,7 +162,9 @@ async fn store_all(
     let (shard, mut summary) = (&connection.shard, Summary::default());
     loop {
         let (batches, mut outcomes) = (std::mem::take(&mut part.batches), Outcomes::new());
-        if !summary.has_failed() {
+        // Later parts wait for the client's retry, if there will be one.
+        let is_dropped = |refusal: Refusal| dispatch::is_dropped(connection, head, refusal.status);
+        if !summary.has_failed() || summary.refusal().is_some_and(is_dropped) {
             let urgency = connection.cadence.begin(shard, session.peer.ip());
             let urgency = if rest.is_done() {
                 urgency
