@@ -83,7 +83,8 @@ limits! {
         "use fewer groups, or raise shards";
     SUBSCRIBED_PARTITIONS = "mqtt_subscribed_partitions",
         "refusing or disconnecting an MQTT subscriber: no memory for the partitions it reads",
-        "map to fewer topics in mqtt.rules, or raise memory";
+        "begin mqtt.rules with a rule that stores the subscribed messages in one topic with few \
+         partitions, or raise memory";
     SUBSCRIPTION_START = "mqtt_subscription_start",
         "a new subscription also gets older messages that its client had not read yet",
         "subscribe in fewer packets; no key changes this limit";
