@@ -11,7 +11,7 @@
 //!                      acknowledgement has just left on this connection, is not published twice.
 //! Source            MQTT 5.0 §4.3, §4.4, §4.9; esp-mqtt resends on the same connection.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
 
@@ -43,8 +43,9 @@ pub struct Inbound {
     exactly_once: VecDeque<Entry>,
     /// Identifiers behind their PUBREC, each with whether its release is under way.
     received: VecDeque<(u16, bool)>,
-    /// Those of them that an earlier connection has left.
-    inherited: BTreeSet<u16>,
+    /// Those of them that an earlier connection has left, each with whether the client has
+    /// confirmed it on this connection, by its PUBLISH or its PUBREL.
+    inherited: BTreeMap<u16, bool>,
     acknowledged: VecDeque<Acknowledged>,
     next_token: u64,
 }
@@ -78,9 +79,10 @@ impl Inbound {
     /// The state of a session that is continued: identifiers that wait for their PUBREL.
     #[must_use]
     pub fn with_received(ids: impl IntoIterator<Item = u16>) -> Self {
-        let inherited: BTreeSet<u16> = ids.into_iter().collect_by_insert();
+        let unconfirmed = ids.into_iter().map(|id| (id, false));
+        let inherited: BTreeMap<u16, bool> = unconfirmed.collect_by_insert();
         Self {
-            received: inherited.iter().map(|id| (*id, false)).collect(),
+            received: inherited.keys().map(|id| (*id, false)).collect(),
             inherited,
             ..Self::default()
         }
@@ -127,7 +129,8 @@ impl Inbound {
 
     /// A stored message comes again. Its first PUBREC on this connection follows the earlier ones.
     fn handle_repeated(&mut self, packet_id: u16, is_releasing: bool) -> Admission {
-        if is_releasing || self.exactly_once.is_empty() || !self.inherited.contains(&packet_id) {
+        if is_releasing || self.exactly_once.is_empty() || !self.inherited.contains_key(&packet_id)
+        {
             return Admission::Again;
         }
         if !self
@@ -153,7 +156,7 @@ impl Inbound {
         }
         self.exactly_once
             .iter()
-            .filter(|one| self.inherited.contains(&one.packet_id))
+            .filter(|one| self.inherited.contains_key(&one.packet_id))
             .count()
     }
 
@@ -178,7 +181,7 @@ impl Inbound {
         let entry = queue.pop_front()?;
         if qos == Qos::ExactlyOnce
             && !reason.is_error()
-            && !self.inherited.contains(&entry.packet_id)
+            && !self.inherited.contains_key(&entry.packet_id)
         {
             self.received.push_back((entry.packet_id, false));
         } else if qos == Qos::AtLeastOnce && !reason.is_error() {
@@ -205,11 +208,29 @@ impl Inbound {
     /// known; `Some(false)` when its release is under way already.
     pub fn handle_pubrel(&mut self, packet_id: u16) -> Option<bool> {
         let (_, is_releasing) = self.received.iter_mut().find(|one| one.0 == packet_id)?;
-        if self.inherited.contains(&packet_id) {
+        if self.inherited.contains_key(&packet_id) {
             // A late PUBREC would acknowledge the next message with this identifier.
             self.exactly_once.retain(|one| one.packet_id != packet_id);
         }
         Some(!std::mem::replace(is_releasing, true))
+    }
+
+    /// The client still knows this identifier. True if it is inherited and was not confirmed yet.
+    pub fn confirm(&mut self, packet_id: u16) -> bool {
+        let inherited = self.inherited.get_mut(&packet_id);
+        inherited.is_some_and(|is_confirmed| !std::mem::replace(is_confirmed, true))
+    }
+
+    /// Inherited identifiers that the client has not confirmed.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = u16> {
+        let inherited = self.inherited.iter();
+        inherited.filter_map(|(id, is_confirmed)| (!is_confirmed).then_some(*id))
+    }
+
+    /// Whether an identifier is one of [`Inbound::unconfirmed`].
+    #[must_use]
+    pub fn is_unconfirmed(&self, packet_id: u16) -> bool {
+        self.inherited.get(&packet_id) == Some(&false)
     }
 
     /// The release is stored; PUBCOMP may leave.

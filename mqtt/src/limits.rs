@@ -139,6 +139,10 @@ pub const SUBSCRIBER_LAG_WARNING_MS: u64 = 30_000;
 /// when these are acknowledged, and sends the rest again.
 pub const RECEIVED_IDS_MAX: usize = RECEIVE_MAXIMUM as usize;
 
+/// Time in ms for a client at [`RECEIVED_IDS_MAX`] to confirm another identifier of its earlier
+/// connections. After it the others are released: a client that has restarted never releases them.
+pub const CONFIRMATION_TIMEOUT_MS: u64 = 3_000;
+
 /// Topic aliases of one connection, each up to [`TOPIC_BYTES_MAX`]. A higher one: 0x94.
 pub const TOPIC_ALIAS_MAX: u16 = 16;
 

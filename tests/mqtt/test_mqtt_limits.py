@@ -7,10 +7,10 @@ import pytest
 
 from support import Broker, wait_until
 from support.mqtt5_client import Client5
-from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, PUBREL, Client, packet
+from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, PUBREL, Client, packet, publish_packet
 from support.producers import publish
 from support.rules import findings
-from support.transforms import read
+from support.transforms import read, texts
 
 
 def readings(count):
@@ -106,3 +106,47 @@ def test_a_subscriber_that_keeps_falling_behind_is_in_the_verdict(tmp_path, topi
         for _ in backlog:
             slow.message()
         wait_until(lambda: not findings(broker, "mqtt subscribers"), "the warning's end")
+
+
+def leave_identifiers(broker, client_type, **options):
+    """Fills a session with QoS 2 messages that are stored but not released."""
+    sensor = client_type(broker.mqtt_port, "sensor", clean=False, **options)
+    for number in range(1, 1025):
+        sensor.publish("plant/press", "old", 2, number)
+    for number in range(1, 1025):
+        sensor.expect(PUBREC, number)
+    sensor.close()
+
+
+@pytest.mark.parametrize(
+    ("client_type", "options"), [(Client, {}), (Client5, {"session_expiry": 600})]
+)
+def test_a_client_that_has_forgotten_its_identifiers_continues(tmp_path, client_type, options):
+    with Broker(tmp_path) as broker:
+        leave_identifiers(broker, client_type, **options)
+        sensor = client_type(broker.mqtt_port, "sensor", clean=False, keep_alive=0, **options)
+        sensor.publish("plant/press", "new", 2, 5000)
+        assert not {PUBREC, PUBCOMP} & {kind for kind, *_ in sensor.ends(60)}
+        broker.kill()
+        broker.start()
+        sensor = client_type(broker.mqtt_port, "sensor", clean=False, **options)
+        for number in (5000, 1):
+            sensor.publish("plant/press", "new", 2, number)
+            sensor.expect(PUBREC, number)
+        assert texts(read(broker, "mqtt")) == ["old"] * 1024 + ["new"] * 2
+
+
+def test_identifiers_that_are_repeated_after_a_new_message_are_kept(tmp_path):
+    """Paho sends a new message before the old ones if it is published during a reconnect."""
+    new = publish_packet("plant/press", "new", 2, 5000)
+    old = [publish_packet("plant/press", "old", 2, number, dup=True) for number in range(1, 1025)]
+    with Broker(tmp_path) as broker:
+        leave_identifiers(broker, Client)
+        sensor = Client(broker.mqtt_port, "sensor", clean=False)
+        sensor.send(b"".join([new, *old]))
+        sensor.ends(60)
+        sensor = Client(broker.mqtt_port, "sensor", clean=False)
+        sensor.send(b"".join(old))
+        for number in range(1, 1025):
+            sensor.expect(PUBREC, number)
+        assert texts(read(broker, "mqtt")) == ["old"] * 1024

@@ -28,12 +28,19 @@ impl Connection {
         if self.inbound.waiting() >= WAITING_PUBLISHES_MAX {
             self.last_heard_ms = now_ms;
         }
-        if self.poll_timeout().is_some_and(|due_ms| due_ms <= now_ms) {
+        if self.silence_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             match self.state {
                 State::New => self.close(ReasonCode::KeepAliveTimeout),
                 State::Open => self.disconnect(ReasonCode::KeepAliveTimeout),
                 State::Opening | State::Closed => {}
             }
+        }
+        if self.is_open()
+            && self
+                .confirmation_due_ms
+                .is_some_and(|due_ms| due_ms <= now_ms)
+        {
+            self.release_forgotten(now_ms);
         }
     }
 

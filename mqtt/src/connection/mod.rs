@@ -135,6 +135,8 @@ pub struct Connection {
     /// No publish is taken any more. The connection ends with this reason when the earlier ones
     /// have their responses.
     ending: Option<ReasonCode>,
+    /// When the unconfirmed QoS 2 identifiers of a client that has too many are released.
+    confirmation_due_ms: Option<u64>,
     /// The last thing that was refused, for the log.
     fault: Option<Box<FramingError>>,
     /// The oversized message that is being discarded.
@@ -161,6 +163,7 @@ impl Connection {
             client_packet_bytes_max: u32::MAX,
             keeps_session: false,
             ending: None,
+            confirmation_due_ms: None,
             fault: None,
             skipped: None,
             out: Vec::new(),
@@ -352,6 +355,19 @@ impl Connection {
     /// When [`Connection::handle_timeout`] is due at the earliest, ms.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
+        let confirmation_due_ms = self.confirmation_due_ms.filter(|_| self.is_open());
+        let silence_due_ms = self.silence_due_ms();
+        silence_due_ms.into_iter().chain(confirmation_due_ms).min()
+    }
+
+    /// Whether a publish has brought [`Connection::poll_timeout`] forward.
+    #[must_use]
+    pub fn awaits_confirmations(&self) -> bool {
+        self.is_open() && self.confirmation_due_ms.is_some()
+    }
+
+    /// When a client that sends nothing is disconnected.
+    fn silence_due_ms(&self) -> Option<u64> {
         match self.state {
             State::New => Some(self.last_heard_ms + CONNECT_TIMEOUT_MS),
             State::Open if self.keep_alive_ms > 0 => Some(self.last_heard_ms + self.keep_alive_ms),

@@ -12,7 +12,7 @@ use super::{Connection, Dropped, Output, State};
 use crate::encode::{self, Acknowledgement};
 use crate::framing::FramingError;
 use crate::inbound::{Admission, PublishToken};
-use crate::limits::TOPIC_ALIAS_MAX;
+use crate::limits::{CONFIRMATION_TIMEOUT_MS, TOPIC_ALIAS_MAX};
 use crate::message::Qos;
 use crate::packet::Version;
 use crate::reason::ReasonCode;
@@ -67,7 +67,13 @@ impl Connection {
     }
 
     pub(super) fn accept<'a>(&mut self, publish: PublishView<'a>) -> Option<Accepted<'a>> {
+        if publish.message.qos == Qos::ExactlyOnce
+            && let Some(packet_id) = publish.packet_id
+        {
+            self.confirm(packet_id);
+        }
         if self.ending.is_some() {
+            self.end_when_answered();
             return None;
         }
         let PublishView {
@@ -191,6 +197,7 @@ impl Connection {
     }
 
     pub(super) fn handle_pubrel(&mut self, packet_id: u16) {
+        self.confirm(packet_id);
         match self.inbound.handle_pubrel(packet_id) {
             Some(true) => self.outputs.push(Output::Release(packet_id)),
             Some(false) => {}
@@ -200,9 +207,30 @@ impl Connection {
 
     /// The identifier is free again, durably.
     pub fn handle_released(&mut self, packet_id: u16) {
+        if !self.inbound.is_unconfirmed(packet_id) {
+            self.complete(packet_id, ReasonCode::Success);
+        }
         self.inbound.handle_released(packet_id);
-        self.complete(packet_id, ReasonCode::Success);
         self.end_when_answered();
+    }
+
+    fn confirm(&mut self, packet_id: u16) {
+        if self.inbound.confirm(packet_id)
+            && let Some(due_ms) = &mut self.confirmation_due_ms
+        {
+            *due_ms = self.last_heard_ms + CONFIRMATION_TIMEOUT_MS;
+        }
+    }
+
+    /// Releases the identifiers that the client has not confirmed. It must repeat all that it knows
+    /// after CONNACK [MQTT-4.4.0-1], so it has lost these, and they would block it for ever.
+    pub(super) fn release_forgotten(&mut self, now_ms: u64) {
+        self.confirmation_due_ms = Some(now_ms + CONFIRMATION_TIMEOUT_MS);
+        for packet_id in Vec::from_iter(self.inbound.unconfirmed()) {
+            if self.inbound.handle_pubrel(packet_id) == Some(true) {
+                self.outputs.push(Output::Release(packet_id));
+            }
+        }
     }
 
     fn complete(&mut self, packet_id: u16, reason: ReasonCode) {
@@ -219,19 +247,25 @@ impl Connection {
             Version::V5 => ReasonCode::ReceiveMaximumExceeded,
             Version::V31 | Version::V311 => ReasonCode::QuotaExceeded,
         });
+        if self.inbound.unconfirmed().next().is_some() {
+            self.confirmation_due_ms = Some(self.last_heard_ms + CONFIRMATION_TIMEOUT_MS);
+        }
         self.end_when_answered();
     }
 
     /// Disconnects a client once the publishes that were taken have their responses. Any earlier,
     /// it would repeat the same ones for ever. An MQTT 3 client that has sent too many must also
-    /// release them, which some only begin when all are sent.
+    /// release them, which some only begin when all are sent. Identifiers of earlier
+    /// connections must be confirmed or released.
     pub(super) fn end_when_answered(&mut self) {
         let Some(reason) = self.ending else { return };
         let open_count = match reason == ReasonCode::QuotaExceeded {
             true => self.inbound.unfinished(),
             false => self.inbound.waiting(),
         };
-        if open_count == 0 {
+        let is_unconfirmed =
+            self.awaits_confirmations() && self.inbound.unconfirmed().next().is_some();
+        if open_count == 0 && !is_unconfirmed {
             self.disconnect(reason);
         }
     }

@@ -4,7 +4,8 @@ use super::{Connection, ConnectionOptions, OpenedSession, Output};
 use crate::framing::FrameStatus;
 use crate::inbound::PublishToken;
 use crate::limits::{
-    CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM, RECEIVED_IDS_MAX, TOPIC_ALIAS_MAX, WAITING_PUBLISHES_MAX,
+    CONFIRMATION_TIMEOUT_MS, CONNECT_TIMEOUT_MS, RECEIVE_MAXIMUM, RECEIVED_IDS_MAX,
+    TOPIC_ALIAS_MAX, WAITING_PUBLISHES_MAX,
 };
 use crate::message::Qos;
 use crate::packet::{Connect, Version};
@@ -229,6 +230,15 @@ fn a_client_that_sends_too_much_hears_what_was_taken_before_it_has_to_come_again
     // One that knows nothing any more of what it has left does not wait for ever.
     let mut connection = open(&connect3(), (1..=most).collect());
     connection.handle_frame(1, &publish3(exactly(most + 1), false));
+    connection.handle_frame(2, &publish3(exactly(1), true));
+    connection.handle_timeout(1 + CONFIRMATION_TIMEOUT_MS);
+    assert_eq!(connection.poll_output(), None);
+    connection.handle_timeout(2 + CONFIRMATION_TIMEOUT_MS);
+    for id in 2..=most {
+        assert_eq!(connection.poll_output(), Some(Output::Release(id)));
+        connection.handle_released(id);
+    }
+    assert_eq!(connection.received_ids().collect::<Vec<_>>(), [1]);
     let reason = reason_of_close(&mut connection).0;
     assert_eq!(reason, ReasonCode::QuotaExceeded);
 }

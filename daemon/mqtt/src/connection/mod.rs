@@ -306,6 +306,9 @@ impl MqttConnection {
                 *self.held.borrow_mut() = Some(one.to_output());
             }
         }
+        if self.core.borrow().awaits_confirmations() {
+            self.watch_timeout(shard);
+        }
         if self.is_closed() { bytes.len() } else { used }
     }
 
