@@ -430,7 +430,7 @@ mod tests {
             ["requests failed 3 times, most recently 4 min ago (new)"]
         );
         assert!(at(500, 3).is_empty());
-        assert!(at(510, 4)[0].contains("1 time "));
+        assert!(at(510, 4)[0].contains("1 time,"));
     }
 
     /// The seconds with a warning within a day, if a limit is reached `times` with this period.
