@@ -23,8 +23,10 @@ def begin_with_mosquitto(gateway, centre):
     start_mosquitto(gateway, centre)
     gateway.run("mosquitto_pub -u scada -P PASSWORD -q 1 -r -t public/shift -m 1")
     gateway.follow("from-mosquitto")
-    for block in (join, let_in, first_reading.replaced({"gw2": "gw1"})):
-        gateway.step(block)
+    gateway.step(join)
+    # The user has come from Mosquitto.
+    gateway.step(let_in.replaced({"USER    STATUS\nboiler  created": "...\nboiler  replaced"}))
+    gateway.step(first_reading.replaced({"gw2": "gw1"}))
 
 
 def connect_things(site, centre):
