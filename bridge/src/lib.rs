@@ -465,7 +465,9 @@ impl Forwarder {
             in_flight: self.window.in_flight(),
             denied_topics: self.denials.count(),
             throttled_topics: self.throttles.count(),
-            fault: self.cursors.fault().or_else(|| self.denials.fault()),
+            fault: (self.cursors.fault())
+                .or_else(|| self.denials.fault())
+                .or_else(|| self.throttles.fault()),
         }
     }
 

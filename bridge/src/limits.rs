@@ -76,6 +76,9 @@ pub const BRIDGE_THROTTLE_KEPT_INTERVAL_MAX: Duration = Duration::from_millis(15
 /// A topic of which the broker has accepted nothing for this long counts as denied.
 pub const BRIDGE_THROTTLE_INTERVAL_MAX: Duration = Duration::from_secs(120);
 
+/// Time for which messages of a paced topic wait without a break before the status names it.
+pub const BRIDGE_THROTTLE_WARNING_TIME: Duration = Duration::from_secs(60);
+
 /// Time by which each resent byte delays the next resend of retained messages, at a broker that has
 /// kept no session since: about 9 MB a day, if it keeps none at all.
 pub const BRIDGE_RESEND_BYTE_TIME: Duration = Duration::from_millis(10);

@@ -9,6 +9,7 @@
 //!                   2. a topic has a throttle or a denial, never both.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mirror::{Now, SourceKey};
@@ -18,11 +19,18 @@ use super::refusal::Refusal;
 use super::{Entry, Forwarder, State};
 use crate::limits::{
     BRIDGE_QUEUE_BYTES, BRIDGE_THROTTLE_FIRST_INTERVAL, BRIDGE_THROTTLE_INTERVAL_MAX,
-    BRIDGE_THROTTLE_INTERVAL_MIN, BRIDGE_THROTTLE_KEPT_INTERVAL_MAX, BRIDGE_THROTTLED_TOPICS_MAX,
+    BRIDGE_THROTTLE_INTERVAL_MIN, BRIDGE_THROTTLE_KEPT_INTERVAL_MAX, BRIDGE_THROTTLE_WARNING_TIME,
+    BRIDGE_THROTTLED_TOPICS_MAX,
 };
 
 #[derive(Debug, Default)]
 struct Throttle {
+    /// The topic at the broker.
+    name: Arc<str>,
+    /// When it was last seen without waiting messages.
+    drained_at: Duration,
+    /// For how long it has had some since.
+    waiting_time: Duration,
     /// The time between two messages. It grows with each refusal, and shrinks otherwise.
     interval: Duration,
     next_at: Duration,
@@ -84,6 +92,21 @@ impl Throttles {
         self.topics.len()
     }
 
+    /// Names the topic whose messages have waited the longest, if that is worth a warning.
+    pub(super) fn fault(&self) -> Option<String> {
+        let throttles = self.topics.values();
+        let slow = throttles.filter(|topic| topic.waiting_time >= BRIDGE_THROTTLE_WARNING_TIME);
+        let name = &slow.clone().max_by_key(|topic| topic.waiting_time)?.name;
+        let others = match slow.count() - 1 {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "the broker's quota slows topic {name:?}{others}, so those messages wait; if the lag \
+             keeps growing, publish there less often or raise the quota"
+        ))
+    }
+
     /// When the next copy is due, if that is after `now`.
     pub(super) fn poll_timeout(&self, now: &Now) -> Option<Duration> {
         let throttles = self.topics.values();
@@ -104,14 +127,17 @@ impl Forwarder {
     pub(super) fn throttle(&mut self, now: &Now, number: u64) -> bool {
         let entry = self.entry(number);
         let entry = entry.filter(|entry| entry.late_attempts.is_none());
-        let Some(topic) = entry.map(|entry| entry.topic_key) else {
+        let Some(entry) = entry else {
             return false;
         };
+        let (topic, name) = (entry.topic_key, Arc::clone(&entry.message.topic));
         let is_full = self.throttles.count() >= BRIDGE_THROTTLED_TOPICS_MAX;
         if is_full || self.denials.refusal(topic).is_some() {
             return false;
         }
         let throttle = Throttle {
+            name,
+            drained_at: now.monotonic,
             interval: BRIDGE_THROTTLE_FIRST_INTERVAL,
             next_at: now.monotonic + BRIDGE_THROTTLE_FIRST_INTERVAL,
             ..Throttle::default()
@@ -245,6 +271,10 @@ impl Forwarder {
                 self.throttles.copied_bytes -= throttle.truncate(throttle.copies.len() - 1);
             }
             let is_waiting = self.cursors.has_deferred(*topic);
+            if !is_waiting {
+                throttle.drained_at = now.monotonic;
+            }
+            throttle.waiting_time = now.monotonic.saturating_sub(throttle.drained_at);
             needs_copies |= is_waiting && throttle.copies.is_empty();
             let is_busy = is_waiting || !throttle.copies.is_empty() || queued.contains(topic);
             is_busy || now.monotonic < throttle.next_at

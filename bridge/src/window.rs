@@ -266,6 +266,14 @@ impl Forwarder {
         true
     }
 
+    /// Whether the topic of the oldest message in flight is paced.
+    #[must_use]
+    pub fn is_oldest_paced(&self) -> bool {
+        let oldest = self.window.sent.front();
+        let entry = oldest.and_then(|sent| self.entry(sent.number));
+        entry.is_some_and(|entry| self.throttles.contains(entry.topic_key))
+    }
+
     /// The broker has sent a DISCONNECT. Returns whether its reason is a quota, which then counts
     /// for the oldest message in flight.
     pub fn handle_disconnect(&mut self, now: &Now, code: u8) -> bool {

@@ -222,6 +222,37 @@ def test_a_throttled_topic_is_paced_and_delays_no_other(tmp_path):
         assert list(dict.fromkeys(arrived[::-1]))[::-1] == states
 
 
+def test_a_lasting_quota_in_a_disconnect_costs_few_connections(tmp_path):
+    limits = Limits(retained_interval=3600, disconnects_at_quota=True)
+    with (
+        LimitedBroker(limits, speaks_5=True) as cloud,
+        Broker(tmp_path, tables=bridge_table(cloud.port)) as gateway,
+    ):
+        for number in (0, 1):
+            states = [(f"plant/{sensor}", b"%d" % number) for sensor in range(5)]
+            publish(gateway.mqtt_port, states, retain=True)
+        wait_for_counts(gateway, throttled_topics=5)
+        before = cloud.connections
+        time.sleep(15)
+        assert cloud.connections - before < 10
+        cloud.limits = Limits()
+        wait_for_counts(gateway, lag_records=0, dead_letters=0)
+        assert {arrival[:2] for arrival in cloud.arrivals} >= set(states)
+
+
+def test_the_status_names_a_topic_that_stays_above_its_quota(tmp_path):
+    with (
+        LimitedBroker(Limits(retained_interval=1), speaks_5=True) as cloud,
+        Broker(tmp_path, tables=bridge_table(cloud.port)) as gateway,
+    ):
+        publish(gateway.mqtt_port, numbered(0, 300), retain=True)
+        wait_for_counts(gateway, throttled_topics=1, fault=None)
+        time.sleep(60)
+        wait_until(lambda: 'quota slows topic "plant/a"' in gateway.status_text(), "the warning")
+        cloud.limits = Limits()
+        wait_for_counts(gateway, lag_records=0, fault=None)
+
+
 def test_a_dead_letter_of_a_bridge_is_not_the_mirrors(tmp_path):
     with LimitedBroker() as cloud, Broker(tmp_path / "centre") as centre:
         centre.cli("topic", "create", "mqtt", "--config", "max.message.bytes=5000")

@@ -37,6 +37,8 @@ class Limits(NamedTuple):
     takes_retained: bool = True
     # In MQTT 5, an earlier retained message of a topic gets the reason code "quota exceeded".
     retained_interval: float = 0
+    # That reason code comes in a DISCONNECT instead of a PUBACK.
+    disconnects_at_quota: bool = False
 
 
 AWS_IOT = Limits(128 << 10, 256, 7, 100, 512 << 10, connect_interval=1)
@@ -132,6 +134,11 @@ class LimitedBroker:
                 peer.send(packet(0x40, packet_id + b"\x87"))
                 return True
             if is_retained and not self._is_within_quota(topic):
+                if limits.disconnects_at_quota:
+                    peer.send(packet(0xE0, b"\x97"))
+                    # Unread packets would reset the connection before the DISCONNECT is read.
+                    while True:
+                        peer.receive()
                 peer.send(packet(0x40, packet_id + b"\x97"))
                 return True
         if (

@@ -40,6 +40,9 @@ pub(super) struct Session<'a> {
     stopping_since: Option<Instant>,
     /// The end of the connection says nothing about a message in flight.
     has_other_cause: bool,
+    /// The broker has ended it for the quota of a topic that was already paced. The pauses between
+    /// connections then grow until a message is accepted, since the quota may be used up for hours.
+    is_quota_repeated: bool,
 }
 
 impl<'a> Session<'a> {
@@ -63,6 +66,7 @@ impl<'a> Session<'a> {
             requested_at: Instant::now(),
             stopping_since: None,
             has_other_cause: false,
+            is_quota_repeated: false,
         }
     }
 
@@ -93,7 +97,7 @@ impl<'a> Session<'a> {
             }
             forward.wake();
         }
-        if self.has_other_cause {
+        if self.has_other_cause && !self.is_quota_repeated {
             core.handle_progress();
         }
     }
@@ -392,9 +396,12 @@ impl<'a> Session<'a> {
             }
             Received::Pong => self.own.handle_pong(),
             Received::Disconnected(code) => {
-                let is_quota =
-                    |forward: &Forward| forward.core().handle_disconnect(&forward.now(), code);
-                self.has_other_cause |= bridge.forward.as_deref().is_some_and(is_quota);
+                if let Some(forward) = &bridge.forward {
+                    let was_paced = forward.core().is_oldest_paced();
+                    let is_quota = forward.core().handle_disconnect(&forward.now(), code);
+                    self.has_other_cause |= is_quota;
+                    self.is_quota_repeated = is_quota && was_paced;
+                }
                 return Err(codec::explain(code));
             }
             Received::Nothing => {}
