@@ -196,6 +196,36 @@ def test_mosquitto_tells_a_bridge_the_retain_flag(tmp_path, make_mosquitto, has_
         assert retained_values(gateway.mqtt_port) == retained_values(mosquitto.port) == expected
 
 
+@pytest.mark.parametrize("event", ["outage", "restart", "expired session"])
+def test_a_setpoint_from_an_absence_wins_on_both_sides(tmp_path, make_mosquitto, request, event):
+    mosquitto = make_mosquitto()
+    link = Relay(f"127.0.0.1:{mosquitto.port}")
+    request.addfinalizer(link.close)
+    keys = {"client.id": "site"} | ({} if event == "expired session" else V3)
+    with Broker(tmp_path, tables=bridge_table(link.port, filters=["plant/#"], **keys)) as gateway:
+        wait_until_running(gateway)
+        topics = [f"plant/{number}" for number in range(600)]
+        publish(gateway.mqtt_port, [(topic, b"60") for topic in topics], retain=True)
+        wait_for_counts(gateway, messages=600, lag_records=0)
+        if event == "restart":
+            gateway.stop()
+        else:
+            link.cut()
+        if event == "expired session":
+            Client(mosquitto.port, "site").disconnect()
+        publish(mosquitto.port, [(topic, b"65") for topic in topics], retain=True)
+        if event == "restart":
+            gateway.start()
+        else:
+            # The link returns between an attempt as a bridge and the plain one that follows.
+            link.delay, refused = 0.05, link.refused
+            wait_until(lambda: link.refused > refused and link.refused % 2, "a failed attempt")
+            link.mend()
+        expected = dict.fromkeys(topics, b"65")
+        wait_until(lambda: retained_values(gateway.mqtt_port) == expected, "the setpoints")
+        assert retained_values(mosquitto.port) == expected
+
+
 def test_a_broker_that_refuses_bridges_gets_a_plain_client(tmp_path):
     with (
         LimitedBroker() as cloud,

@@ -40,6 +40,7 @@ class Relay:
         self.to_centre_bytes = 0
         self.from_centre_bytes = 0
         self.connections = 0
+        self.refused = 0
         self.idle_timeout = float("inf")
         self._forgotten_at = 0.0
         # Requests that a late copy was kept of, as frames with their length prefix.
@@ -112,6 +113,7 @@ class Relay:
         self._tasks.add(asyncio.current_task())
         asyncio.current_task().add_done_callback(self._tasks.discard)
         if self._is_cut:
+            self.refused += 1
             writer.transport.abort()
             return
         self._writers.add(writer)

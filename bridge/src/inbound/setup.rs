@@ -192,6 +192,13 @@ impl Setup {
         self.items.iter().any(|one| one.is_open)
     }
 
+    /// Whether a subscription has yet to be made or repeated.
+    #[must_use]
+    pub fn has_pending_subscription(&self) -> bool {
+        let mut pending = self.items.iter().filter(|item| !item.is_done);
+        pending.any(|item| matches!(item.kind, RequestKind::Subscribe | RequestKind::Renew))
+    }
+
     /// Whether each request was granted or refused.
     pub(super) fn is_settled(&self) -> bool {
         self.items

@@ -35,6 +35,8 @@ pub(super) struct Dialler<'a> {
     pub(super) packet_bytes_max: usize,
     /// In MQTT 3.1.1, it first tries to connect as a bridge.
     pub(super) tries_as_bridge: bool,
+    /// The broker has accepted it as a bridge before.
+    pub(super) was_bridge: bool,
     /// Set by any CONNACK without a session, since the next one finds an empty session.
     pub(super) has_new_session: &'a AtomicBool,
 }
@@ -188,7 +190,24 @@ impl Dialler<'_> {
         protocol: Protocol,
         will_topic: Option<&str>,
     ) -> Result<Client, Failure> {
-        if protocol == Protocol::V3 && self.tries_as_bridge {
+        let tries_as_bridge = protocol == Protocol::V3 && self.tries_as_bridge;
+        let client = self.attempt(protocol, tries_as_bridge, will_topic).await?;
+        if !tries_as_bridge || !self.was_bridge || client.terms.is_bridge {
+            return Ok(client);
+        }
+        // The link may have returned between the attempt as a bridge and the plain one.
+        client.disconnect().await;
+        tokio::time::sleep(CONNECT_INTERVAL).await;
+        self.attempt(protocol, true, will_topic).await
+    }
+
+    async fn attempt(
+        &self,
+        protocol: Protocol,
+        tries_as_bridge: bool,
+        will_topic: Option<&str>,
+    ) -> Result<Client, Failure> {
+        if tries_as_bridge {
             match Box::pin(self.exchange(protocol, true, will_topic)).await {
                 result @ (Ok(_) | Err(Failure::Unreachable(_))) => return result,
                 // The standard lets a broker refuse that protocol level, or close the connection.

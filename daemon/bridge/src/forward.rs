@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -68,6 +69,8 @@ pub(super) struct Forward {
     refused: Notify,
     /// The retained messages may have to be sent again.
     resend_requested: Notify,
+    /// The broker's retained messages are arriving, and may replace those of the site.
+    is_resend_delayed: AtomicBool,
     /// There may be something to send.
     pub(super) sendable: Notify,
 }
@@ -93,6 +96,7 @@ impl Forward {
             readable: Notify::new(),
             refused: Notify::new(),
             resend_requested: Notify::new(),
+            is_resend_delayed: AtomicBool::new(false),
             sendable: Notify::new(),
         }
     }
@@ -126,6 +130,7 @@ impl Forward {
 
     /// The broker has accepted a connection.
     pub(super) fn handle_connected(&self, terms: &Terms) {
+        self.delay_resend(super::inbound::precedes_resend(&self.config, terms));
         let mut core = self.core();
         core.handle_connected(terms.limits);
         if terms.session_present {
@@ -134,6 +139,10 @@ impl Forward {
             core.request_resend();
             self.resend_requested.notify_one();
         }
+    }
+
+    pub(super) fn delay_resend(&self, is_delayed: bool) {
+        self.is_resend_delayed.store(is_delayed, Ordering::Relaxed);
     }
 
     /// Gives the core the node's corrections. The clock is often set when the uplink returns.
@@ -371,7 +380,9 @@ impl Forward {
                 .faults()
                 .keys()
                 .any(|task| matches!(task, Task::Open(_)));
-            if !(has_fault || self.has_opened_all()) || !self.core().may_resend(&self.now()) {
+            let is_ready = (has_fault || self.has_opened_all())
+                && !self.is_resend_delayed.load(Ordering::Relaxed);
+            if !is_ready || !self.core().may_resend(&self.now()) {
                 return Ok(bridge::Chunk::default());
             }
             return resend::read(&shard, &self.config, &selector, next).await;

@@ -6,6 +6,7 @@
 //!
 //! A broker that takes a connection in MQTT 3.1.1 for a bridge also marks new messages as retained.
 //! There, the messages of a subscription have ended when a ping returns with none before it.
+//! The session's queued messages look the same, so they are taken before it subscribes again.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -13,10 +14,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bridge::echo::origin;
+use bridge::inbound::BridgeState;
 use bridge::limits::BRIDGE_ECHOES_MAX;
-use config::mqtt_bridge::Protocol;
+use config::mqtt_bridge::{BridgeConfig, Protocol};
 use crc32c::crc32c;
-use mqtt::filter::matches;
+use mqtt::filter::{matches, overlap};
 use mqtt::message::Message;
 use mqtt_server::bridging::{Deliverable, retained};
 use node::shard::Shard;
@@ -34,6 +36,11 @@ pub(super) struct OwnMessages<'a> {
     /// See [`Terms::is_bridge`].
     is_bridge: bool,
     snapshot: Snapshot,
+    /// The `snapshot` is that of the session's queue, and no subscription has been sent yet.
+    is_queue_arriving: bool,
+    /// In MQTT 5: the session is new, and its subscriptions may bring newer values of the retained
+    /// messages that the site is about to resend.
+    precedes_resend: bool,
     connected_at: Instant,
     /// When retained messages were last asked for.
     subscribed_at: Option<Instant>,
@@ -41,7 +48,7 @@ pub(super) struct OwnMessages<'a> {
     replaced: BTreeSet<u32>,
 }
 
-/// As a bridge in MQTT 3.1.1: whether the retained messages of a subscription are arriving.
+/// Whether the retained messages of a subscription are arriving, where that matters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Snapshot {
     Arriving,
@@ -72,11 +79,19 @@ impl<'a> OwnMessages<'a> {
                 .echoes()
                 .handle_connected(bridge.now_ms(), terms.session_present);
         }
+        let is_queue_arriving = terms.is_bridge
+            && terms.session_present
+            && bridge.core().setup.has_pending_subscription();
         Self {
             bridge,
             protocol: terms.protocol,
             is_bridge: terms.is_bridge,
-            snapshot: Snapshot::Ended,
+            snapshot: match is_queue_arriving {
+                true => Snapshot::Arriving,
+                false => Snapshot::Ended,
+            },
+            is_queue_arriving,
+            precedes_resend: precedes_resend(&bridge.config, terms),
             connected_at: Instant::now(),
             subscribed_at: (!terms.session_present).then(Instant::now),
             replaced: BTreeSet::new(),
@@ -85,14 +100,30 @@ impl<'a> OwnMessages<'a> {
 
     pub(super) fn expect_retained(&mut self) {
         self.subscribed_at = Some(Instant::now());
-        if self.is_bridge {
+        self.is_queue_arriving = false;
+        if self.is_bridge || self.precedes_resend {
             self.snapshot = Snapshot::Arriving;
         }
     }
 
+    /// Whether requests have to wait for the messages that the session has queued.
+    pub(super) fn awaits_queue(&self) -> bool {
+        self.is_queue_arriving
+            && self.snapshot != Snapshot::Ended
+            && self.connected_at.elapsed() < MQTT_BRIDGE_SNAPSHOT_TIME
+    }
+
+    /// Whether a resend has to wait for the broker's retained messages.
+    pub(super) fn delays_resend(&self) -> bool {
+        self.precedes_resend
+            && (self.bridge.core().state() == BridgeState::Connecting
+                || self.snapshot != Snapshot::Ended && self.has_just_subscribed())
+    }
+
     /// Whether to send a ping now that all messages are acknowledged.
     pub(super) fn poll_snapshot_ping(&mut self) -> bool {
-        let is_due = self.snapshot == Snapshot::Arriving && self.has_just_subscribed();
+        let is_due = self.snapshot == Snapshot::Arriving
+            && (self.has_just_subscribed() || self.awaits_queue());
         if is_due {
             self.snapshot = Snapshot::Pinged;
         }
@@ -100,7 +131,7 @@ impl<'a> OwnMessages<'a> {
     }
 
     pub(super) fn handle_received(&mut self, message: &Message) {
-        if message.retain && self.snapshot == Snapshot::Pinged {
+        if (message.retain || self.is_queue_arriving) && self.snapshot == Snapshot::Pinged {
             self.snapshot = Snapshot::Arriving;
         }
     }
@@ -233,6 +264,24 @@ impl<'a> OwnMessages<'a> {
             .map(|one| check(one).unwrap_or(Check::None))
             .collect()
     }
+}
+
+/// Whether the subscriptions of a new session in MQTT 5 may match topics that are forwarded. In
+/// MQTT 3.1.1 the site's value wins in any case.
+pub(super) fn precedes_resend(config: &BridgeConfig, terms: &Terms) -> bool {
+    let selection = &config.forward.selection;
+    let is_subscribed = |forwarded: &String| {
+        // A prefix that ends within a level makes no filter with a leading wildcard.
+        let remote = match selection.prefix.is_empty() || selection.prefix.ends_with('/') {
+            true => format!("{}{forwarded}", selection.prefix),
+            false => "#".to_owned(),
+        };
+        let mut filters = config.filters.iter();
+        filters.any(|subscription| overlap(&subscription.filter, &remote))
+    };
+    terms.protocol == Protocol::V5
+        && !terms.session_present
+        && selection.filters.iter().any(is_subscribed)
 }
 
 /// The retained message of a topic.

@@ -87,7 +87,9 @@ impl BridgeTask {
         let security = loaded.map_or_else(|| self.load(), Ok)?;
         // Forgotten if the attempt fails, like the fallback below.
         let was_refused = std::mem::take(&mut self.link().is_refused_as_bridge);
+        let was_bridge = self.link().has_bridge_subscriptions;
         let dialler = Dialler {
+            was_bridge,
             tries_as_bridge: !self.config.filters.is_empty() && !was_refused,
             config: &self.config,
             security: &security,

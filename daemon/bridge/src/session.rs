@@ -312,7 +312,10 @@ impl<'a> Session<'a> {
         if self.stopping_since.is_some() {
             return Ok(Duration::MAX);
         }
-        let request = bridge.core().setup.poll_request(now_ms);
+        let request = match self.own.awaits_queue() {
+            true => None,
+            false => bridge.core().setup.poll_request(now_ms),
+        };
         if let Some(request) = request {
             let is_subscription =
                 matches!(request.kind, RequestKind::Subscribe | RequestKind::Renew);
@@ -341,6 +344,9 @@ impl<'a> Session<'a> {
         };
         if is_quiet && self.own.poll_snapshot_ping() {
             self.ask(&Packet::V3(v4::Packet::PingReq))?;
+        }
+        if let Some(forward) = &bridge.forward {
+            forward.delay_resend(self.own.delays_resend());
         }
         self.queue_messages()
     }
