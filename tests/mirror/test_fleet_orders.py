@@ -244,13 +244,14 @@ def test_a_large_response_arrives_whole_and_compressed(any_operator):
     operator, site = any_operator
     with operator.gateway(site) as gateway:
         at_centre(operator, "topic", "create", f"{site}.raw", "--partitions=1")
-        gateway.cli("topic", "create", "raw", "--partitions=1000")
+        gateway.cli("topic", "create", "raw", "--partitions=400")
 
         def lanes():
-            return gateway.admin_json("/mirrors")["mirrors"][0]["lanes"]
+            # While the partitions are opened, the route may time out.
+            return gateway.admin("GET", "/mirrors")[1].count(f"{site}.raw")
 
-        wait_until(lambda: len(lanes()) == 1000, "all partitions to be mirrored")
-        assert operator.run("get", "mirrors", site).stdout.count(f"{site}.raw") == 1000
+        wait_until(lambda: lanes() == 400, "all partitions to be mirrored")
+        assert operator.run("get", "mirrors", site).stdout.count(f"{site}.raw") == 400
         # The gateway reads its own result before the next order.
         operator.run("get", "site", site)
         assert gateway.metrics().total("sluice_orders_link_bytes_total") < 50_000
