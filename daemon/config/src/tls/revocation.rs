@@ -32,9 +32,17 @@ pub fn read(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, S
         CertificateRevocationListDer::pem_slice_iter(pem.as_bytes()).collect();
     match all {
         Ok(all) if all.is_empty() => Err("the file has no revocation list (X509 CRL)".to_owned()),
-        Ok(all) => Ok(all),
-        Err(_) => Err("the PEM data is corrupt".to_owned()),
+        Ok(all) if !hides_list(&text_file::decode_lossy(&bytes), all.len()) => Ok(all),
+        Ok(_) | Err(_) => Err("the PEM data is corrupt".to_owned()),
     }
+}
+
+/// Whether damage may have hidden a list, since PEM skips all text outside an intact section.
+fn hides_list(text: &str, found_count: usize) -> bool {
+    let comments = (text.lines()).filter(|line| line.trim_start().starts_with(['#', ';', '/']));
+    let commented = comments.filter(|line| line.contains("-----BEGIN X509 CRL"));
+    text.matches("-----END X509 CRL").count() > found_count + commented.count()
+        || text.contains("\0\0")
 }
 
 /// The fields of each list, once its signature is verified.
