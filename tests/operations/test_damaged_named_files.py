@@ -1,7 +1,10 @@
 """A damaged file that the gateway has run with costs only what depends on it."""
 
+import os
 import shutil
 import signal
+import socket
+import ssl
 import subprocess
 
 import pytest
@@ -106,18 +109,71 @@ def test_a_damaged_configuration_file_is_replaced_and_an_edit_is_not(tmp_path):
         assert gateway.try_start("--data-dir", str(gateway.data_dir)) == REFUSED
 
 
-def test_the_files_of_the_package_are_replaced_even_if_all_are_zeroed(tmp_path):
+def test_damage_that_leaves_a_valid_file_lets_nobody_in(tmp_path):
+    gateway, _ = with_passwords(tmp_path)
+    login = f'mqtt.password.file = "{gateway.settings.pop("mqtt.password.file")}"\n'
+    gateway.tables = f"# Who may log in\n{login}"
+    gateway.prefix = ["nohup"]
+    with gateway:
+        intact = gateway.config_file.read_bytes()
+        for content in [intact.partition(b"log in")[0], intact.replace(b"log in\n", b"log in*")]:
+            gateway.kill()
+            gateway.config_file.write_bytes(content)
+            gateway.start()
+            assert admitted(gateway) == ["boiler", "pump"]
+            assert f"damaged or missing: {gateway.config_file}" in warning(gateway)
+        gateway.process.send_signal(signal.SIGHUP)
+        wait_until(lambda: "is damaged; restore or delete it" in gateway.log(), "the refusal")
+        gateway.kill()
+        gateway.config_file.write_bytes(intact.removesuffix(login.encode()))
+        gateway.start()
+        assert None in admitted(gateway)
+        assert not warning(gateway)
+
+
+def test_a_flipped_bit_is_no_edit_while_the_file_keeps_its_time(tmp_path):
+    gateway, _ = with_passwords(tmp_path)
+    keys = {"name": "private", "builtin": "redact", "on": "ingest", "input.topic": "people"}
+    gateway.tables = table("transform", keys | {"var.FIELDS": "ssn"})
+    with gateway:
+        gateway.cli("topic", "create", "people")
+        file = gateway.config_file
+        intact, before = file.read_bytes(), file.stat()
+        for count, text in enumerate([b'ssn"', b'passwords"', b'data"'], 1):
+            gateway.kill()
+            file.write_bytes(flipped(intact, text))
+            os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+            # The working directory of the package's service.
+            gateway.prefix = ["env", "--chdir", str(gateway.data_dir)]
+            gateway.start()
+            assert f"damaged or missing: {file}" in warning(gateway)
+            gateway.cli("produce", "people", stdin='{"name":"ada","ssn":"078-05-1120"}\n')
+            assert len(read(gateway, "people")) == count
+        assert not is_stored(gateway, "078-05-1120")
+        file.write_bytes(intact.replace(b"130M", b"131M"))
+        gateway.start()
+        assert not warning(gateway)
+
+
+def with_layout_of_the_package(directory):
+    """Returns the gateway, its `sluice.toml`, and the file in `conf.d` that has the login."""
     if subprocess.run(["unshare", "-m", "true"], check=False).returncode:
         pytest.skip("needs a mount namespace")
-    gateway, _ = with_passwords(tmp_path)
-    main, included = tmp_path / "etc/sluice/sluice.toml", tmp_path / "etc/sluice/conf.d/login.toml"
+    gateway, _ = with_passwords(directory)
+    main = directory / "etc/sluice/sluice.toml"
+    included = main.parent / "conf.d/login.toml"
     included.parent.mkdir(parents=True)
     included.write_text(f'mqtt.password.file = "{gateway.settings.pop("mqtt.password.file")}"\n')
     shutil.copy(gateway.write_config(), main)
     gateway.data_dir.mkdir()
     gateway.has_config_file, gateway.settings = False, {}
     as_the_service = 'mount --bind "$0/etc" /etc && cd "$0/data" && exec "$@"'
-    gateway.prefix = ["unshare", "-m", "sh", "-c", as_the_service, str(tmp_path)]
+    gateway.prefix = ["unshare", "-m", "sh", "-c", as_the_service, str(directory)]
+    return gateway, main, included
+
+
+def test_the_files_of_the_package_are_replaced_even_if_all_are_zeroed(tmp_path):
+    gateway, main, included = with_layout_of_the_package(tmp_path)
     with gateway:
         for file in (included, main):
             gateway.kill()
@@ -125,6 +181,26 @@ def test_the_files_of_the_package_are_replaced_even_if_all_are_zeroed(tmp_path):
             gateway.start()
             assert admitted(gateway) == ["boiler", "pump"]
             assert file.name in warning(gateway)
+
+
+def test_an_emptied_file_is_replaced_only_if_it_protected_something(tmp_path):
+    gateway, _, login = with_layout_of_the_package(tmp_path)
+    redaction, level = login.with_name("redaction.toml"), login.with_name("level.toml")
+    keys = {"name": "private", "builtin": "redact", "on": "ingest", "input.topic": "people"}
+    redaction.write_text(table("transform", keys | {"var.FIELDS": "ssn"}))
+    level.write_text('log.level = "info"\n')
+    with gateway:
+        gateway.cli("topic", "create", "people")
+        for file in (level, login, redaction):
+            gateway.kill()
+            intact = file.read_bytes()
+            file.write_bytes(b"")
+            gateway.start()
+            assert admitted(gateway) == ["boiler", "pump"]
+            assert (file.name in warning(gateway)) == (file != level)
+            gateway.cli("produce", "people", stdin='{"name":"ada","ssn":"078-05-1120"}\n')
+            file.write_bytes(intact)
+        assert not is_stored(gateway, "078-05-1120")
 
 
 def test_damage_does_not_undo_a_reload(tmp_path):
@@ -178,6 +254,41 @@ def test_a_damaged_module_passes_no_record(tmp_path, place, is_missing):
             gateway.cli("produce", "people", stdin=secret)
         wait_until(lambda: read(centre, output), "the redacted record")
         assert not is_stored(centre, "078-05-1120")
+
+
+def test_a_damaged_list_among_several_admits_no_revoked_certificate(tmp_path):
+    folders, port = [tmp_path / "first", tmp_path / "second"], free_port()
+    for folder in folders:
+        run_sluice("tls", "init", folder, "--client", "stolen", "--client", "pump")
+        run_sluice("tls", "revoke", folder, "--client", "stolen")
+    authorities, file = tmp_path / "authorities.pem", tmp_path / "lists.pem"
+    authorities.write_bytes(b"".join((folder / "ca.pem").read_bytes() for folder in folders))
+    first, second = ((folder / "ca.revoked.pem").read_bytes() for folder in folders)
+    file.write_bytes(first + second)
+    keys = {"name": "plant", "protocol": "mqtt", "listen": f"127.0.0.1:{port}"}
+    keys |= {"authentication": "mtls", "tls.client.ca": authorities, "tls.client.crl": file}
+    keys |= {"tls.certificate": folders[0] / "gateway.pem", "tls.key": folders[0] / "gateway.key"}
+
+    def completes_handshake(user):
+        context = ssl.create_default_context(cafile=authorities)
+        # With TLS 1.3, a client would hear of the refusal only after its handshake.
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.load_cert_chain(*(folders[1] / f"clients/{user}.{end}" for end in ("pem", "key")))
+        try:
+            with socket.create_connection(("127.0.0.1", port), 60) as plain:
+                context.wrap_socket(plain, server_hostname="localhost").close()
+        except OSError:
+            return False
+        return True
+
+    with Gateway(tmp_path, tables=table("listener", keys)) as gateway:
+        assert completes_handshake("pump")
+        assert not completes_handshake("stolen")
+        for damaged in (flipped(second, b"BEGIN"), flipped(second, b"CRL"), bytes(len(second))):
+            gateway.kill()
+            file.write_bytes(first + damaged)
+            gateway.start()
+            assert not completes_handshake("stolen")
 
 
 def test_a_member_without_its_secret_joins_once_that_is_back(make_cluster):

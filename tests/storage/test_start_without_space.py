@@ -153,3 +153,13 @@ def test_a_cluster_starts_and_forwards_with_all_disks_full(tmp_path, loop_disk, 
             wait_for_count(centre, "t", 301)
         cluster.wait_until_in_sync("t")
         assert not any((node.data_dir / "corrupt").exists() for node in cluster.nodes)
+
+
+def test_a_full_disk_keeps_the_stored_settings_when_only_the_time_of_a_file_changes(site):
+    gateway, _, ballast = site
+    gateway.start()
+    gateway.kill()
+    exhaust(ballast)
+    gateway.config_file.touch()
+    gateway.start()
+    assert (gateway.data_dir / "sluice.settings").exists()
