@@ -160,6 +160,26 @@ def test_a_range_is_entered_and_shown_in_local_time_across_a_change_of_the_clock
         assert len(download.value.path().read_text().splitlines()) == 781
 
 
+def test_another_key_is_plotted_in_the_same_range(broker, page):
+    broker.cli("topic", "create", "mqtt")
+    start = int(time.time()) - 7200
+    store(broker, [(key, start + second, second) for key in ("a", "b") for second in range(100)])
+    times = f"start={start * 1000}&end={(start + 10) * 1000}"
+    page.goto(f"http://{broker.admin_address}/ui/records?topic=mqtt&field=bar&key=a&{times}")
+    page.get_by_text("Change the search").click()
+    page.get_by_label("Key contains").fill("b")
+    page.get_by_role("button", name="Search").click()
+    expect(page.locator(".legend")).to_have_text("b")
+    assert "bar in 10 records" in page.inner_text("figcaption")
+
+
+def test_the_axis_tells_the_readings_of_a_large_counter_apart(broker):
+    broker.cli("topic", "create", "mqtt")
+    store(broker, [("meter", time.time(), 1_234_567_000 + step) for step in (0, 1000)])
+    plot = get(broker, "/ui/records", topic="mqtt", field="bar")
+    assert "1234568000 1234567500 1234567000" in plot.text
+
+
 def longest_pause(broker, work):
     """The result of `work`, and the longest time in seconds that a client waited meanwhile."""
     longest = 0.0

@@ -47,7 +47,7 @@ impl Scale {
     fn label(&self, number: f64) -> String {
         let is_enough = |decimals: &u8| self.step * 10_f64.powi(i32::from(*decimals)) >= 0.999;
         match (0..7_u8).find(is_enough).map(usize::from) {
-            Some(decimals) if number.abs() < 1e9 => format!("{number:.decimals$}"),
+            Some(decimals) if number.abs() < 1e15 => format!("{number:.decimals$}"),
             Some(_) | None => format!("{number:.3e}"),
         }
     }

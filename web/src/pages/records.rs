@@ -217,17 +217,25 @@ fn search_form(query: &Query) -> Markup {
     }
 }
 
+/// A plot keeps its range when another key or field is chosen.
 fn search_fields(query: &Query) -> Markup {
+    const RANGE: [&str; 3] = ["range", "start", "end"];
+    let has_range =
+        query.get("field").is_some() && RANGE.iter().any(|name| query.get(name).is_some());
     html! {
         form.fields.search role="search" action=(PATH) {
             input type="hidden" name="topic" value=(query.text("topic"));
             label { "Partition"
                 input type="number" min="0" name="partition" value=(query.text("partition")) placeholder="all";
             }
-            label { "From offset"
-                input type="number" min="0" name="offset" value=(query.text("offset")) placeholder="newest";
+            @if has_range {
+                @for name in RANGE { input type="hidden" name=(name) value=(query.text(name)); }
+            } @else {
+                label { "From offset"
+                    input type="number" min="0" name="offset" value=(query.text("offset")) placeholder="newest";
+                }
+                (time_field("From time", "time", query.time_ms("time").ok().flatten()))
             }
-            (time_field("From time", "time", query.time_ms("time").ok().flatten()))
             label { "Key contains" input name="key" value=(query.text("key")); }
             (mqtt_field(query))
             label { "Plot field" input name="field" value=(query.text("field")); }
