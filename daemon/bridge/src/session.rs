@@ -320,7 +320,8 @@ impl<'a> Session<'a> {
             let is_subscription =
                 matches!(request.kind, RequestKind::Subscribe | RequestKind::Renew);
             let terms = &self.client.terms;
-            if request.kind == RequestKind::Subscribe || is_subscription && terms.is_bridge {
+            let brings_retained = terms.is_bridge || !terms.session_present;
+            if request.kind == RequestKind::Subscribe || is_subscription && brings_retained {
                 self.own.expect_retained();
             }
             // Mosquitto keeps the options of a subscription that exists, so it is made anew, once.
