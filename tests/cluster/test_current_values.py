@@ -63,10 +63,14 @@ def test_current_values_arrive_before_a_tenth_of_the_backlog(make_cluster, nodes
         site.heal()
 
     def is_compacted():
-        sizes = [
-            sum(file.stat().st_size for file in node.data_dir.glob("logs/now-0~*/*.log"))
-            for node in site.live()
-        ]
+        try:
+            sizes = [
+                sum(file.stat().st_size for file in node.data_dir.glob("logs/now-0~*/*.log"))
+                for node in site.live()
+            ]
+        except FileNotFoundError:
+            # Compaction has just removed a segment.
+            return False
         return all(0 < size < 3 * 65536 for size in sizes)
 
     wait_until(is_compacted, "the compaction of the backlog", 120)
