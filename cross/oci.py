@@ -114,7 +114,11 @@ def image(root: dict[str, bytes], architecture: str, version: str, mtime: int) -
     }
     files["index.json"] = json.dumps({"schemaVersion": 2, "manifests": [descriptor]}).encode()
     # Docker's classic image store reads only this file.
-    entry = {"Config": blob_path(config_blob), "Layers": [blob_path(layer_blob)], "RepoTags": [name]}
+    entry = {
+        "Config": blob_path(config_blob),
+        "Layers": [blob_path(layer_blob)],
+        "RepoTags": [name],
+    }
     files["manifest.json"] = json.dumps([entry]).encode()
     return archive(files, mtime)
 
