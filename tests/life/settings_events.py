@@ -63,6 +63,7 @@ def variants(files):
     tuning |= {"unredacted": [ALARMS]}
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
     session |= {"unredacted": [ALARMS]}
+    session |= {"forward.properties": False, "forward.time.property": "time"}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}
     remote |= {"topic.prefix": "cloud/", "will.topic": "state", "will.retain": False}
     remote |= {"topic.strip": "in/"}
