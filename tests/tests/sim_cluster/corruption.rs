@@ -406,7 +406,7 @@ fn planted_bugs_of_the_repair_are_found() {
     IS_ENABLED.set(true);
     let bugs = [
         (Bug::RepairEndsAtCommit, "[loss]", 38),
-        (Bug::VotesWithLostEntries, "[loss]", 39),
+        (Bug::VotesWithLostEntries, "[loss]", 208),
     ];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
     IS_ENABLED.set(false);

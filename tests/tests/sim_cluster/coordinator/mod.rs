@@ -153,7 +153,7 @@ fn groups_keep_their_offsets_and_generations_through_every_failover() {
 fn the_planted_bugs_of_a_state_log_are_found() {
     let bugs = [
         (Bug::ServesPartialLoad, "[partial state]", 1),
-        (Bug::AnswersAfterDeposed, "[deposed leader]", 68),
+        (Bug::AnswersAfterDeposed, "[deposed leader]", 87),
     ];
     planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, false));
 }

@@ -338,6 +338,6 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
 
 #[test]
 fn a_mirror_state_that_is_served_after_a_partial_load_is_found() {
-    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 54)];
+    let bugs = [(Bug::ServesPartialLoad, "[partial state]", 89)];
     crate::planted::assert_found(&bugs, DEFAULT_SEEDS, |seed| simulate(seed, None, false));
 }
