@@ -615,7 +615,7 @@ fn an_alias_that_a_skipped_message_may_have_changed_is_not_used() {
     assert!(connection.skip_oversized(1, &large).is_some());
     connection.handle_frame(1, &aliased(0x32, ""));
     assert_eq!(connection.poll_send(), [0xe0, 1, 0x82]);
-    // A client that repeats it unchanged is told to give it up.
+    // A client that repeats it unchanged gets a reason code that ends its retries.
     let mut connection = open(&connect5(), Vec::new());
     connection.handle_frame(1, &aliased(0x3a, ""));
     assert_eq!(connection.poll_send(), [0x40, 3, 0, 5, 0x83, 0xe0, 1, 0x82]);
