@@ -99,7 +99,10 @@ impl Ledger {
             return Vec::new();
         }
         (loss.recorded_ms, loss.uptime_ms) = ((wall_ms, wall_ms), uptime_ms);
-        let listed = self.entries(|one| one.stream() == loss.stream() && one.touches(&loss));
+        let listed = self.entries(
+            |list| list.of_stream(loss.stream()),
+            |one| one.touches(&loss),
+        );
         let parts = loss.outside(&listed).into_iter();
         parts.flat_map(|part| self.add(part)).collect()
     }
@@ -107,9 +110,8 @@ impl Ledger {
     /// As [`Self::record`], for offsets that a reader has found missing. Where the log or another
     /// reader has lost them too, that entry supplies the cause.
     pub fn record_skip(&mut self, loss: Loss, wall_ms: i64, uptime_ms: i64) -> Vec<Loss> {
-        let known = self.entries(|one| {
-            one.key() == loss.key()
-                && !intersection(&one.offsets, &loss.offsets).is_empty()
+        let supplies_cause = |one: &Loss| {
+            !intersection(&one.offsets, &loss.offsets).is_empty()
                 && !matches!(
                     one.recipient.kind,
                     RecipientKind::Downlink | RecipientKind::MqttSession
@@ -118,9 +120,9 @@ impl Ledger {
                     one.cause,
                     Cause::Forgotten | Cause::Refused | Cause::CentreLost | Cause::CentreDeleted
                 )
-        });
+        };
         let mut added = Vec::new();
-        for other in known {
+        for other in self.entries(|list| list.of_partition(loss.key()), supplies_cause) {
             let offsets = intersection(&other.offsets, &loss.offsets);
             // Only damage leaves a doubt whether the offsets had records.
             let certainty = match other.cause == Cause::Damage {
@@ -144,7 +146,7 @@ impl Ledger {
             added.extend(self.record(part, wall_ms, uptime_ms));
         }
         // The deletion has been counted already if its entry has gone into a summary.
-        let summaries = self.select(|one| one.stream() == (None, &loss.recipient));
+        let summaries = self.entries(|list| list.of_stream((None, &loss.recipient)), |_| true);
         if !summaries.iter().any(|one| one.is_recent(uptime_ms)) {
             added.extend(self.record(loss, wall_ms, uptime_ms));
         }
@@ -154,10 +156,11 @@ impl Ledger {
     fn add(&mut self, loss: Loss) -> Vec<Loss> {
         let own = self.lists.entry(self.author).or_default();
         let class = |one: &Loss| (one.cause, one.is_withdrawal);
-        let is_alike = |one: &&Loss| one.stream() == loss.stream() && class(one) == class(&loss);
-        let parts = loss.clone().outside(own.entries.iter().filter(is_alike));
-        if !parts.is_empty() {
-            own.extend(parts.iter().cloned());
+        let is_alike = |one: &&Loss| class(one) == class(&loss);
+        let alike = own.of_stream(loss.stream()).iter().filter(is_alike);
+        let parts = loss.clone().outside(alike);
+        for part in &parts {
+            own.add(part.clone());
         }
         parts
     }
@@ -208,7 +211,10 @@ impl Ledger {
 
     /// The site's losses among the entries that are wanted, by partition, recipient and offset.
     pub fn select(&self, is_wanted: impl Fn(&Loss) -> bool) -> Vec<Loss> {
-        self.entries(|one| !one.is_cause_only() && is_wanted(one))
+        self.entries(
+            |list| &list.entries,
+            |one| !one.is_cause_only() && is_wanted(one),
+        )
     }
 
     /// Whether a deletion of a partition's records for this cause has been recorded.
@@ -223,10 +229,15 @@ impl Ledger {
         entries.any(|one| one.stream() == (key, recipient))
     }
 
-    fn entries(&self, is_wanted: impl Fn(&Loss) -> bool) -> Vec<Loss> {
+    /// Combines the wanted entries among the `candidates` of each list.
+    fn entries<'a>(
+        &'a self,
+        candidates: impl Fn(&'a List) -> &'a [Loss],
+        is_wanted: impl Fn(&Loss) -> bool,
+    ) -> Vec<Loss> {
         let mut streams: BTreeMap<_, Vec<(u64, &Loss)>> = BTreeMap::new();
         for (author, list) in &self.lists {
-            for entry in list.entries.iter().filter(|one| is_wanted(one)) {
+            for entry in candidates(list).iter().filter(|one| is_wanted(one)) {
                 streams
                     .entry(entry.stream())
                     .or_default()
@@ -270,10 +281,10 @@ impl Ledger {
         let entries = aged.into_iter().map(|(mut one, age_ms)| {
             one.uptime_ms = uptime_ms.saturating_sub(age_ms.max(0));
             // An unchanged entry keeps its time, so that it is not written again.
-            let mut earlier = known.iter().flat_map(|known| &known.entries);
-            let same = earlier.find(|old| {
-                (old.recorded_ms, &old.offsets, old.records, old.stream())
-                    == (one.recorded_ms, &one.offsets, one.records, one.stream())
+            let earlier = known.map(|known| known.of_stream(one.stream()));
+            let same = earlier.into_iter().flatten().find(|old| {
+                (old.recorded_ms, &old.offsets, old.records)
+                    == (one.recorded_ms, &one.offsets, one.records)
             });
             one.uptime_ms = same.map_or(one.uptime_ms, |old| old.uptime_ms);
             one

@@ -2,12 +2,16 @@
 //!
 //! Invariant         merging and summarising keep the sum of the records.
 
+use std::cmp::Ordering;
+use std::ops::Range;
+
 use kafka_lite::order::StableSort;
 
-use super::entry::{Loss, RecipientKind};
+use super::entry::{Loss, Recipient, RecipientKind};
 use crate::limits::{
     LOSS_CAUSES_MAX, LOSS_ENTRIES_MAX, LOSS_SESSION_ENTRIES_MAX, LOSS_SUMMARIES_MAX,
 };
+use crate::log_key::LogKey;
 
 /// One node's list.
 #[derive(Debug, Default)]
@@ -44,11 +48,46 @@ fn is_of_session(loss: &Loss) -> bool {
 }
 
 impl List {
+    /// The entries of one partition, or with `None` the summaries.
+    pub(super) fn of_partition(&self, key: Option<LogKey>) -> &[Loss] {
+        let range = self.find(|entry| entry.key().cmp(&key));
+        self.entries.get(range).unwrap_or_default()
+    }
+
+    /// The entries of one partition and recipient.
+    pub(super) fn of_stream(&self, stream: (Option<LogKey>, &Recipient)) -> &[Loss] {
+        let range = self.find(|entry| entry.stream().cmp(&stream));
+        self.entries.get(range).unwrap_or_default()
+    }
+
+    fn find(&self, compare: impl Fn(&Loss) -> Ordering) -> Range<usize> {
+        let start = self.entries.partition_point(|entry| compare(entry).is_lt());
+        start..self.entries.partition_point(|entry| compare(entry).is_le())
+    }
+
     /// Adds entries whose offsets it lacks.
     pub(super) fn extend(&mut self, entries: impl IntoIterator<Item = Loss>) {
-        self.version = self.version.saturating_add(1);
         self.entries.extend(entries);
         sort(&mut self.entries);
+        self.handle_changed();
+    }
+
+    /// As [`Self::extend`] for one entry, without sorting the other streams.
+    pub(super) fn add(&mut self, loss: Loss) {
+        self.insert(loss);
+        self.handle_changed();
+    }
+
+    fn insert(&mut self, loss: Loss) {
+        let range = self.find(|entry| entry.stream().cmp(&loss.stream()));
+        let mut stream = self.entries.get(range.clone()).unwrap_or_default().to_vec();
+        stream.push(loss);
+        sort(&mut stream);
+        self.entries.splice(range, stream);
+    }
+
+    fn handle_changed(&mut self) {
+        self.version = self.version.saturating_add(1);
         self.limit(LOSS_SESSION_ENTRIES_MAX, is_of_session);
         self.limit(LOSS_CAUSES_MAX, Loss::is_cause_only);
         self.limit(LOSS_ENTRIES_MAX, |one| {
@@ -56,8 +95,8 @@ impl List {
         });
     }
 
-    fn limit(&mut self, count_max: usize, is_counted: fn(&Loss) -> bool) {
-        let is_counted = |one: &Loss| one.source.is_some() && is_counted(one);
+    fn limit(&mut self, count_max: usize, is_counted: impl Fn(&Loss) -> bool) {
+        let is_counted = |one: &Loss| is_counted(one) && one.source.is_some();
         let count = self.entries.iter().filter(|one| is_counted(one)).count();
         for _ in count_max..count {
             if self.merge_nearest(is_counted).is_none() {
@@ -90,13 +129,12 @@ impl List {
             return;
         }
         (oldest.source, oldest.offsets) = (None, 0..0);
-        let summaries = || self.entries.iter().filter(|one| one.source.is_none());
-        let keeps_name = summaries().count() < LOSS_SUMMARIES_MAX
-            || summaries().any(|one| one.can_merge(&oldest));
+        let summaries = self.of_partition(None);
+        let keeps_name = summaries.len() < LOSS_SUMMARIES_MAX
+            || summaries.iter().any(|one| one.can_merge(&oldest));
         if is_of_session(&oldest) || !keeps_name {
             oldest.recipient.name.clear();
         }
-        self.entries.push(oldest);
-        sort(&mut self.entries);
+        self.insert(oldest);
     }
 }
