@@ -149,9 +149,21 @@ pub fn covers(wide: &str, narrow: &str) -> bool {
     matches(wide, narrow) && !levels.any(|pair| pair == ("+", "#"))
 }
 
+/// Whether two filters or names first differ in a byte that is no wildcard, so that no name matches
+/// both. That is much faster than comparing their levels, and excludes most pairs.
+pub(crate) fn diverge(left: &str, right: &str) -> bool {
+    let is_literal = |byte: u8| !matches!(byte, b'+' | b'#');
+    let mut pairs = left.bytes().zip(right.bytes());
+    let difference = pairs.find(|(left, right)| left != right);
+    difference.is_some_and(|(left, right)| is_literal(left) && is_literal(right))
+}
+
 /// Returns whether some name is matched by both filters.
 #[must_use]
 pub fn overlap(left: &str, right: &str) -> bool {
+    if diverge(left, right) {
+        return false;
+    }
     let (mut left, mut right) = (left.split('/'), right.split('/'));
     let mut is_first = true;
     loop {
@@ -182,9 +194,31 @@ fn is_measured(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{
-        MalformedShare, captures, is_shared, is_topic_filter, is_topic_name, matches, overlap,
-        split_shared,
+        MalformedShare, captures, diverge, is_shared, is_topic_filter, is_topic_name, matches,
+        overlap, split_shared,
     };
+    use crate::simulation::{Random, random_filter, random_topic};
+
+    #[test]
+    fn filters_that_match_the_same_name_never_diverge() {
+        let (mut random, mut diverging_count) = (Random(3), 0);
+        for _ in 0..20_000 {
+            let [left, right] = [(); 2].map(|()| random_filter(&mut random));
+            let name = random_topic(&mut random);
+            assert!(
+                !(diverge(&left, &name) && matches(&left, &name)),
+                "{left} {name}"
+            );
+            if diverge(&left, &right) {
+                assert!(
+                    !(matches(&left, &name) && matches(&right, &name)),
+                    "{left} {right}"
+                );
+                diverging_count += 1;
+            }
+        }
+        assert!(diverging_count > 1000);
+    }
 
     #[test]
     fn names_and_filters_are_told_apart() {

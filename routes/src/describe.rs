@@ -238,16 +238,22 @@ impl Routes {
     pub(crate) fn difference(&self, next: &Self) -> Vec<String> {
         let both = [self, next].map(|routes| {
             let topics = routes.topics();
-            (routes, topics, routes.site.settings.rules.targets("#"))
+            let known: BTreeSet<String> = topics.iter().cloned().collect_by_insert();
+            (
+                routes,
+                topics,
+                known,
+                routes.site.settings.rules.targets("#"),
+            )
         });
         let listed = both
             .iter()
-            .flat_map(|(_, topics, _)| topics.iter().take(LISTED_TOPICS_MAX));
+            .flat_map(|(_, topics, ..)| topics.iter().take(LISTED_TOPICS_MAX));
         let listed: BTreeSet<&String> = listed.collect_by_insert();
         let mut lines = Vec::new();
         for topic in listed {
-            let [before, after] = both.each_ref().map(|(routes, topics, targets)| {
-                let route = topics
+            let [before, after] = both.each_ref().map(|(routes, _, known, targets)| {
+                let route = known
                     .contains(topic)
                     .then(|| routes.route(topic, targets, ""));
                 route.map(|route| route.steps()).unwrap_or_default()

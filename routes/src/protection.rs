@@ -159,8 +159,9 @@ impl Protection {
             return Vec::new();
         }
         let letters = format!("{}{DEAD_LETTER_SUFFIX}", self.topic);
-        let known = site.existing_topics().chain(site.mirror_patterns());
-        let known = known.filter(|name| is_within(name, &self.topic));
+        let patterns = site.mirror_patterns();
+        let patterns = patterns.filter(|name| is_within(name, &self.topic));
+        let known = site.topics_within(&self.topic).into_iter().chain(patterns);
         // A name sorts before that of its dead letters.
         let topics: BTreeSet<&str> = known.chain([&*self.topic, &*letters]).collect_by_insert();
         let mut exposures = Vec::new();

@@ -262,10 +262,25 @@ impl Site {
         topics.map(|topic| &*topic.name)
     }
 
+    /// The names of the existing topics of users that are within a pattern, in no order.
+    pub(crate) fn topics_within(&self, pattern: &str) -> Vec<&str> {
+        if pattern.contains('*') || pattern.len() >= SOURCE_BYTES_MAX {
+            let all = self.existing_topics();
+            return all.filter(|name| is_within(name, pattern)).collect();
+        }
+        // Only the topic itself and the chain of its dead letters can match.
+        let (mut name, mut found) = (pattern.to_owned(), Vec::new());
+        while name.len() <= SOURCE_BYTES_MAX + DEAD_LETTER_SUFFIX.len() {
+            let topic = self.catalog.topic(&name);
+            found.extend(topic.filter(|topic| !topic.is_internal() && is_within(&name, pattern)));
+            name.push_str(DEAD_LETTER_SUFFIX);
+        }
+        found.into_iter().map(|topic| &*topic.name).collect()
+    }
+
     /// Whether a topic of this pattern exists, or a topic with its dead letters.
     pub(crate) fn has_topic(&self, pattern: &str) -> bool {
-        self.catalog.topic(pattern).is_some()
-            || self.existing_topics().any(|name| is_within(name, pattern))
+        self.catalog.topic(pattern).is_some() || !self.topics_within(pattern).is_empty()
     }
 
     /// The topics that rules and transforms name, with `*` for what depends on the message.

@@ -1,7 +1,7 @@
 //! Which messages two lists of rules route differently.
 
 use super::{CATCH_ALL_TOPIC, Mapping, Publisher, Rule};
-use crate::filter::overlap;
+use crate::filter::{diverge, overlap};
 
 /// Fills the wildcards of an example. It is valid in a Kafka topic, and no real filter has it.
 const ANY_LEVEL: &str = "-any-level-";
@@ -36,7 +36,7 @@ impl Mapping {
     #[must_use]
     pub fn targets<'a>(&'a self, source: &str) -> Vec<Diversion<'a>> {
         let filters = self.rules.iter().map(Rule::filter).chain([source]);
-        let levels_max = filters.map(|filter| filter.split('/').count()).max();
+        let levels_max = filters.map(level_count).max();
         let target_of = |rule: Option<&'a Rule>| {
             let filter = intersection(rule.map_or("#", Rule::filter), source)?;
             let topic = examples(&filter, levels_max.unwrap_or(0) + 1).find_map(|example| {
@@ -65,10 +65,26 @@ impl Mapping {
         if topic == CATCH_ALL_TOPIC {
             return self != next;
         }
-        self.filters_of(topic).any(|filter| {
+        let mut filters = self.filters_of(topic).peekable();
+        if filters.peek().is_none() {
+            return false;
+        }
+        let (mut old, mut new) = (self.rules.as_slice(), next.rules.as_slice());
+        // The equal rules at both ends cannot make the difference.
+        while let ([left, old_rest @ ..], [right, new_rest @ ..]) = (old, new)
+            && left.text() == right.text()
+        {
+            (old, new) = (old_rest, new_rest);
+        }
+        while let ([old_rest @ .., left], [new_rest @ .., right]) = (old, new)
+            && left.text() == right.text()
+        {
+            (old, new) = (old_rest, new_rest);
+        }
+        filters.any(|filter| {
             let is_related = |rule: &&Rule| overlap(rule.filter(), filter);
-            let old = self.rules.iter().filter(is_related);
-            old.ne(next.rules.iter().filter(is_related))
+            let related = old.iter().filter(is_related);
+            related.ne(new.iter().filter(is_related))
         })
     }
 
@@ -105,22 +121,21 @@ impl Mapping {
         prefixes: [&str; 2],
     ) -> Vec<Diversion<'a>> {
         let filters = self.rules.iter().chain(&next.rules).map(Rule::filter);
-        let depths = filters.chain([source]).map(|one| one.split('/').count());
+        let depths = filters.chain([source]).map(level_count);
         let (levels_max, [old_prefix, new_prefix]) = (depths.max().unwrap_or(0) + 1, prefixes);
-        let old_filters = match topic {
-            CATCH_ALL_TOPIC => vec!["#"],
-            _ => self.filters_of(topic).collect(),
-        };
+        // An old rule may name the catch-all topic, and be more specific than `#`.
+        let catch_all = (topic == CATCH_ALL_TOPIC).then_some("#");
+        let old_filters = catch_all.into_iter().chain(self.filters_of(topic));
+        let old_filters =
+            Vec::from_iter(old_filters.filter_map(|old| without_prefix(old, old_prefix)));
         let mut found: Vec<Diversion<'a>> = Vec::new();
         for rule in next.rules.iter().map(Some).chain([None]) {
             let own = without_prefix(rule.map_or("#", Rule::filter), new_prefix);
+            let own = own.filter(|own| old_filters.iter().any(|old| !diverge(old, own)));
             let Some(own) = own.and_then(|own| intersection(own, source)) else {
                 continue;
             };
-            // An old rule may name the catch-all topic, and be more specific than `#`.
-            let old = old_filters.iter().copied().chain(self.filters_of(topic));
-            for filter in old.filter_map(|old| intersection(without_prefix(old, old_prefix)?, &own))
-            {
+            for filter in old_filters.iter().filter_map(|old| intersection(old, &own)) {
                 let moved = examples(&filter, levels_max).find_map(|example| {
                     self.moved_to(
                         (next, rule),
@@ -159,6 +174,10 @@ impl Mapping {
     }
 }
 
+fn level_count(filter: &str) -> usize {
+    filter.bytes().filter(|byte| *byte == b'/').count() + 1
+}
+
 /// The filter of the names that `filter` matches once they have a prefix.
 fn without_prefix<'a>(filter: &'a str, prefix: &str) -> Option<&'a str> {
     let Some((level, other_levels)) = prefix.split_once('/').filter(|_| filter != "#") else {
@@ -175,6 +194,9 @@ fn without_prefix<'a>(filter: &'a str, prefix: &str) -> Option<&'a str> {
 
 /// The filter of the names that both match. Wildcards match `$` too, as the catch-all does.
 pub(super) fn intersection(left: &str, right: &str) -> Option<String> {
+    if diverge(left, right) {
+        return None;
+    }
     let (mut left, mut right, mut levels) = (left.split('/'), right.split('/'), Vec::new());
     loop {
         match (left.next(), right.next()) {

@@ -6,7 +6,7 @@ use thiserror::Error;
 use super::compare::{intersection, matches_pattern};
 use super::template::{Filling, Template};
 use super::{CATCH_ALL_TOPIC, Publisher, Target};
-use crate::filter::{captures, is_topic_filter, overlap};
+use crate::filter::{captures, diverge, is_topic_filter, overlap};
 use crate::limits::{RULE_HEADERS_MAX, RULES_MAX};
 use crate::record::RESERVED;
 
@@ -100,6 +100,9 @@ impl Rule {
 
     /// Fills an empty target if the rule matches the message, and returns whether it does.
     pub(super) fn fill(&self, target: &mut Target, topic: &str, publisher: Publisher<'_>) -> bool {
+        if diverge(&self.filter, topic) {
+            return false;
+        }
         let Some(wildcards) = &captures(&self.filter, topic) else {
             return false;
         };

@@ -21,8 +21,10 @@ use crate::limits::MQTT_BYPASSES_MAX;
 pub fn bypasses(shard: &Rc<Shard>, settings: &Config) -> Vec<String> {
     let present = shard.settings();
     let mut sentences = examine(shard, &history(shard), [&present, settings]).0;
-    for transform in topic_transforms(shard, settings) {
-        sentences.extend(of_prefixes([&present, settings], &transform));
+    if !settings.mqtt_bridges.is_empty() {
+        for transform in topic_transforms(shard, settings) {
+            sentences.extend(of_prefixes([&present, settings], &transform));
+        }
     }
     if let more @ 1.. = sentences.len().saturating_sub(MQTT_BYPASSES_MAX) {
         sentences.drain(..more);
@@ -67,16 +69,17 @@ fn examine(
     let mut earlier = [&history.bypassed[..], &state(shard).bypassed.borrow()].concat();
     // The default rules are never recorded.
     let default = (history.version() == 0).then(Mapping::default);
+    let all = default.iter().chain([&history.rules().incoming]);
+    let replaced = Vec::from_iter(all.filter(|rules| **rules != next.mqtt_rules));
+    if earlier.is_empty() && replaced.is_empty() {
+        return (Vec::new(), earlier);
+    }
     for one in topic_transforms(shard, before) {
-        let all = default.iter().chain([&history.rules().incoming]);
-        earlier.extend(
-            all.filter(|rules| **rules != next.mqtt_rules)
-                .map(|rules| Bypassed {
-                    transform: one.name.clone(),
-                    topic: one.topic.clone(),
-                    rules: rules.clone(),
-                }),
-        );
+        earlier.extend(replaced.iter().map(|&rules| Bypassed {
+            transform: one.name.clone(),
+            topic: one.topic.clone(),
+            rules: rules.clone(),
+        }));
     }
     let (transforms, mut sentences) = (topic_transforms(shard, next), Vec::new());
     earlier.retain(|old| {
