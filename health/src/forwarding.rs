@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use storage::readers::{Reader, ReaderKind};
 
@@ -68,7 +69,7 @@ pub struct MissingInput {
     /// That topic.
     pub topic: String,
     /// The topics that it could read.
-    pub others: Vec<String>,
+    pub others: Arc<[String]>,
 }
 
 /// A partition with dead letters that no command sends again.

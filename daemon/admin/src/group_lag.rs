@@ -35,33 +35,36 @@ struct Positions {
 }
 
 impl Positions {
-    fn add_all(&mut self, coordinator: &Coordinator) {
-        for listed in coordinator.list(&[], &[]).1 {
-            let group = listed.group_id;
-            if !self.may_describe(Resource::group(&group)) {
+    async fn add_all(&mut self, shard: &Rc<Shard>) {
+        let (_, groups) = coordinator(shard).inspect(|core| core.list(&[], &[]));
+        for listed in groups {
+            shard.yield_if_due().await;
+            if self.may_describe(Resource::group(&listed.group_id)) {
+                coordinator(shard).inspect(|core| self.add_group(core, &listed.group_id));
+            }
+        }
+    }
+
+    fn add_group(&mut self, coordinator: &Coordinator, group: &str) {
+        let topics = coordinator.fetch_offsets(group, None, false);
+        for topic in topics.unwrap_or_default() {
+            if !self.may_describe(Resource::topic(&topic.name)) {
                 continue;
             }
-            let topics = coordinator.fetch_offsets(&group, None, false);
-            for topic in topics.unwrap_or_default() {
-                if !self.may_describe(Resource::topic(&topic.name)) {
-                    continue;
-                }
-                let commits_count = self.commits_count + topic.partitions.len();
-                if self.kept.len() == GROUP_LAG_SERIES_MAX || commits_count > GROUP_LAG_COMMITS_MAX
-                {
-                    self.omitted += 1;
-                    continue;
-                }
-                let partitions = topic.partitions.into_iter();
-                let offsets =
-                    partitions.filter_map(|(index, fetched)| Some((index, fetched.ok()??.offset)));
-                self.commits_count = commits_count;
-                self.kept.push(Position {
-                    group: group.clone(),
-                    topic: topic.name,
-                    offsets: offsets.collect(),
-                });
+            let commits_count = self.commits_count + topic.partitions.len();
+            if self.kept.len() == GROUP_LAG_SERIES_MAX || commits_count > GROUP_LAG_COMMITS_MAX {
+                self.omitted += 1;
+                continue;
             }
+            let partitions = topic.partitions.into_iter();
+            let offsets =
+                partitions.filter_map(|(index, fetched)| Some((index, fetched.ok()??.offset)));
+            self.commits_count = commits_count;
+            self.kept.push(Position {
+                group: group.to_owned(),
+                topic: topic.name,
+                offsets: offsets.collect(),
+            });
         }
     }
 
@@ -79,8 +82,8 @@ pub(super) async fn samples(shard: Rc<Shard>, access: Access) -> Vec<Sample> {
         omitted: 0,
     };
     for id in 0..shard.shard_count() {
-        let added = shard.call(id, move |there| {
-            coordinator(there).inspect(|groups| positions.add_all(groups));
+        let added = shard.call_async(id, move |there| async move {
+            positions.add_all(&there).await;
             positions
         });
         positions = added.await;

@@ -47,8 +47,8 @@ use bridge_service::Bridges;
 use config::Config;
 use health::Finding;
 use health::certificates::Files;
-use node::shard::Process;
 use node::shard::control::Control;
+use node::shard::{Process, Shard};
 use runtime::io::disk::FileDriver;
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
@@ -87,7 +87,7 @@ impl Admin {
         let mut process = Collector::new(None);
         let mut samples = Vec::new();
         let mut silent = 0;
-        let ask = |id| self.control.ask(id, |shard| shard.samples());
+        let ask = |id| self.control.ask_async(id, Shard::samples);
         for response in futures_util::future::join_all(self.control.shards().map(ask)).await {
             match response {
                 Ok(mut of_shard) => samples.append(&mut of_shard),

@@ -114,6 +114,7 @@ async fn own_status(shard: &Rc<Shard>, bridges: &[Arc<BridgeTask>]) -> Value {
         false => Report::default(),
     };
     let offline = super::mqtt_topics::offline_clients(shard, TextSearch::default(), ROWS_MAX).await;
+    shard.yield_if_due().await;
     let mut status = status_json(parts, bridges, &readers);
     if let Some(fields) = status.as_object_mut() {
         fields.insert("offline".to_owned(), json!(offline));

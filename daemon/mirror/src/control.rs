@@ -74,6 +74,7 @@ pub async fn status(shard: &Rc<Shard>) -> Value {
     }
     let (mut nodes, mut missing) = (vec![(shard.node_id(), own)], Vec::new());
     for (node, response) in call_data_nodes(shard, Status).await {
+        shard.yield_if_due().await;
         let payload = response.ok().map(|((), payload)| payload);
         match payload.and_then(|payload| serde_json::from_slice(&payload).ok()) {
             Some(mirrors) => nodes.push((node, mirrors)),

@@ -106,7 +106,7 @@ impl Facts {
         let (health, problem) = health(verdict);
         let mut samples = Vec::new();
         for target in 0..shard.shard_count() {
-            samples.extend(shard.call(target, |there| there.samples()).await);
+            samples.extend(shard.call_async(target, Shard::samples).await);
         }
         let is_own = |one: &Value| one.get("name") == Some(&json!(config.name));
         let mirror = report::of_node_within(shard, 0)

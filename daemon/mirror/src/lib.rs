@@ -57,6 +57,7 @@ use node::partition::{Leadership, Partition};
 use node::readers::{self, Lag, PositionStore};
 use node::shard::Shard;
 use node::shard::service::{Loading, Service, SharedLink};
+use runtime::metrics::Collector;
 use runtime::notify::Notify;
 use runtime::task;
 
@@ -157,6 +158,10 @@ impl Service for MirrorService {
         facts::report(self, shard, &mut facts.forwarding);
     }
 
+    fn report_metrics(&self, lags: &readers::Report, collector: &mut Collector) {
+        metrics::collect_all(self, lags, collector);
+    }
+
     fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
         self.may_return(shard, partition, node)
     }
@@ -251,13 +256,9 @@ impl MirrorService {
     }
 
     /// What there is to say of every mirror of this shard.
-    pub(crate) fn reports(&self) -> Vec<MirrorReport> {
+    pub(crate) fn reports(&self, lags: &readers::Report) -> Vec<MirrorReport> {
         let runners = self.runners.borrow();
-        let all = runners
-            .first()
-            .map(|any| readers::of_shard(any.shard()))
-            .unwrap_or_default();
-        runners.iter().map(|runner| runner.report(&all)).collect()
+        runners.iter().map(|runner| runner.report(lags)).collect()
     }
 
     /// What every downlink of this shard says of itself.

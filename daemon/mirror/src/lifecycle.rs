@@ -39,7 +39,7 @@ use super::limits::{
 use super::lookup::Lookups;
 use super::runner::{self, Runner};
 use super::sources::Sources;
-use super::{MirrorService, fleet, handover, metrics, naming, pool, source_key, state};
+use super::{MirrorService, fleet, handover, naming, pool, source_key, state};
 
 /// What outlasts the mirrors of a shard.
 #[derive(Default)]
@@ -92,7 +92,6 @@ pub(super) async fn stop_changed(shard: Rc<Shard>, next: Arc<Config>) {
 impl MirrorService {
     pub(super) fn start_mirrors(&self, shard: &Rc<Shard>) {
         self.lifecycle.started_at.set(Some(shard.clock().now()));
-        metrics::register(shard, shard.service::<Self>());
         self.start_missing(shard, false);
     }
 

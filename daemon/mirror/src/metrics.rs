@@ -1,25 +1,20 @@
 //! The numbers of mirrors in `/metrics`.
 
-use std::rc::Rc;
-
 use mirror::downlink::{DownlinkStatus, InletStatus};
 use mirror::{LaneStatus, Limit, MirrorStatus};
-use node::shard::Shard;
+use node::readers::Report;
 use runtime::metrics::{Collector, Family, Kind};
 
 use super::{MirrorReport, MirrorService};
 
 /// Shows the mirrors of a shard.
-pub(super) fn register(shard: &Rc<Shard>, service: &Rc<MirrorService>) {
-    let service = Rc::clone(service);
-    shard.register_collector(move |collector| {
-        for report in service.reports() {
-            collect(collector, &report);
-        }
-        for status in service.downlink_status() {
-            collect_downlink(collector, &status);
-        }
-    });
+pub(super) fn collect_all(service: &MirrorService, lags: &Report, collector: &mut Collector) {
+    for report in service.reports(lags) {
+        collect(collector, &report);
+    }
+    for status in service.downlink_status() {
+        collect_downlink(collector, &status);
+    }
 }
 
 fn collect(collector: &mut Collector, report: &MirrorReport) {

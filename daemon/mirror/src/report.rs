@@ -42,9 +42,10 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     let mut by_name: BTreeMap<String, Vec<MirrorReport>> = BTreeMap::new();
     let mut downlinks: BTreeMap<String, Vec<DownlinkStatus>> = BTreeMap::new();
     for target in 0..shard.shard_count() {
-        let parts = shard.call(target, |there| {
+        let parts = shard.call_async(target, |there| async move {
+            let lags = node::readers::of_shard(&there).await;
             let mirrors = there.service::<MirrorService>();
-            (mirrors.reports(), mirrors.downlink_status())
+            (mirrors.reports(&lags), mirrors.downlink_status())
         });
         let (reports, of_downlinks) = parts.await;
         for status in of_downlinks {
@@ -56,20 +57,27 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
             parts.push(report);
         }
     }
-    let all = by_name.iter().map(|(name, parts)| {
+    let mut all = Vec::new();
+    for (name, parts) in &by_name {
+        shard.yield_if_due().await;
         let mut described = describe_mirror(name, parts, lanes_max);
         described.left_out = left_out(shard, name);
         described.left_out.truncate(lanes_max);
         described.downlink = (downlinks.get(name)).map(|parts| describe_downlink(parts, lanes_max));
-        let mut mirror = json!(described);
+        let mut lanes = Vec::with_capacity(described.lanes.len());
+        for lane in std::mem::take(&mut described.lanes) {
+            shard.yield_if_due().await;
+            lanes.push(json!(lane));
+        }
+        let mut mirror = with_list(json!(described), "lanes", lanes);
         if let Some(fields) = mirror.as_object_mut().filter(|_| shard.is_clustered()) {
             let statuses = parts.iter().map(|report| &report.status);
             let bytes = statuses.map(|one| one.month_bytes.saturating_add(one.others_month_bytes));
             fields.insert(STORED_MONTH_BYTES.to_owned(), bytes.max().into());
         }
-        mirror
-    });
-    all.collect()
+        all.push(mirror);
+    }
+    all
 }
 
 /// One object for each mirror, from those of the nodes. Each lane names its node.

@@ -227,6 +227,9 @@ pub(crate) const MQTT_WATCH_BYTES_MAX: usize = 4096;
 /// Time for another node to respond to a read; above [`MQTT_WATCH_WAIT`].
 pub const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Retained topics that the page's list examines at once. The shard may serve clients in between.
+pub const MQTT_RETAINED_PER_STEP: usize = 512;
+
 /// Time for the home node to send its status; below the admin API's own timeout.
 pub const MQTT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 

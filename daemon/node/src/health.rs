@@ -40,7 +40,20 @@ pub fn trouble(shard: &Shard) -> Option<String> {
 }
 
 /// What this shard and its services contribute to the health checks.
-pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
+#[inline(never)]
+pub fn facts(shard: Rc<Shard>) -> impl Future<Output = ShardFacts> {
+    task::boxed(async move {
+        let readers = crate::readers::of_shard(&shard).await;
+        let mut facts = node_facts(&shard, readers);
+        for service in shard.services() {
+            shard.yield_if_due().await;
+            service.report_health(&shard, &mut facts);
+        }
+        facts
+    })
+}
+
+fn node_facts(shard: &Shard, readers: crate::readers::Report) -> ShardFacts {
     let report = (shard.is_clustered() && shard.id() == 0).then(|| peers::status::report(shard));
     let mut facts = ShardFacts {
         refusal: trouble(shard),
@@ -53,9 +66,9 @@ pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
         kafka_connections: shard.metrics().open_connections(),
         repair: report.as_ref().map(|one| repair_facts(&one.repair)),
         cluster: report.map(cluster_facts),
+        readers,
         ..ShardFacts::default()
     };
-    facts.readers = crate::readers::of_shard(shard);
     facts.routes = crate::site::routes::findings(shard);
     let readers = facts.readers.readers.iter();
     facts.forwarding.waits = readers
@@ -64,9 +77,6 @@ pub fn facts(shard: &Rc<Shard>) -> ShardFacts {
     if shard.id() == 0 {
         facts.losses = crate::losses::report(shard).losses;
         facts.missing_listeners = crate::shared_settings::missing_listeners(shard);
-    }
-    for service in shard.services() {
-        service.report_health(shard, &mut facts);
     }
     facts
 }

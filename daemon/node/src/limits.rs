@@ -14,6 +14,12 @@ pub const TIGHT_BUDGET_BYTES_MIN: u64 = 1024 * 1024;
 /// come back by itself.
 pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BYTES) as u64;
 
+/// Time after which long work lets its shard serve the clients. Each pause costs a system call.
+pub(crate) const TIME_SLICE: Duration = Duration::from_millis(2);
+
+/// Partitions that a report examines between two checks of [`TIME_SLICE`].
+pub(crate) const PARTITIONS_PER_STEP: usize = 64;
+
 /// Partitions whose readers' positions one call loads; more take further calls.
 pub(crate) const POSITIONS_PER_CALL: usize = 256;
 

@@ -23,9 +23,12 @@ fn first_forwarded(
     mirror: &MirrorConfig,
     mut subjects: Vec<String>,
 ) -> Option<String> {
+    if subjects.is_empty() {
+        return None;
+    }
     let (catalog, mut forwards_any) = (shard.catalog(), false);
     let is_forwarded = |topic: &str| topic != SCHEMAS_TOPIC && mirror.priority_of(topic).is_some();
-    for topic in catalog.topics_by_name() {
+    for topic in catalog.topics() {
         forwards_any |= is_forwarded(&topic.name);
         // A subject that validates plain JSON puts no id into the records.
         let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());

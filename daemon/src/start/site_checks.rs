@@ -55,12 +55,16 @@ pub(super) async fn check(
     let settings = Arc::clone(&next);
     let on_shard = admin.control.run(0, |shard: Rc<Shard>| async move {
         let of_transforms = transform_service::manage::check_settings(&shard, &settings)?;
-        let mut review = routes::check_settings(&shard, &settings)?;
+        let check_routes = routes::settings_check(&shard, &settings);
+        shard.yield_if_due().await;
         let bypasses = mqtt_server::rules::bypasses(&shard, &settings);
-        review.warnings = [warnings, of_transforms, review.warnings, bypasses].concat();
-        Ok::<_, String>(review)
+        Ok::<_, String>((of_transforms, check_routes, bypasses))
     });
-    Ok((next, on_shard.await.map_err(|error| error.to_string())??))
+    let (of_transforms, check_routes, bypasses) =
+        on_shard.await.map_err(|error| error.to_string())??;
+    let mut review = blocking(check_routes).await?;
+    review.warnings = [warnings, of_transforms, review.warnings, bypasses].concat();
+    Ok((next, review))
 }
 
 fn check_on_disk(

@@ -1,6 +1,8 @@
 //! What the transforms of a shard contribute to the health checks.
 
+use std::cell::LazyCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use health::forwarding::{Forwarding, MissingInput, Rejected, Rejecter};
 use kafka_lite::catalog::{SCHEMAS_TOPIC, is_internal};
@@ -18,16 +20,16 @@ pub(super) fn report(shard: &Shard, transforms: &[Rc<Running>], facts: &mut Forw
         let is_output = definitions().any(|one| one.output_topics.contains(name));
         !(is_output || is_internal(name) || name == SCHEMAS_TOPIC || name.ends_with(TOPIC_SUFFIX))
     };
+    let others = LazyCell::new(|| {
+        let topics = catalog.topics_by_name().into_iter();
+        Arc::<[String]>::from_iter(topics.map(|one| one.name.to_string()).filter(may_be_input))
+    });
     for definition in definitions() {
         if shard.id() == 0 && catalog.topic(&definition.input_topic).is_none() {
-            let names = catalog
-                .topics_by_name()
-                .into_iter()
-                .map(|one| one.name.to_string());
             facts.missing_inputs.push(MissingInput {
                 transform: definition.name.clone(),
                 topic: definition.input_topic.clone(),
-                others: names.filter(may_be_input).collect(),
+                others: Arc::clone(&others),
             });
         }
     }

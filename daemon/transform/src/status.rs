@@ -311,12 +311,14 @@ async fn check_topic(shard: &Rc<Shard>, transform: &str, name: &str) -> Result<(
 pub async fn list(shard: &Rc<Shard>) -> Value {
     let (shards, silent) = of_cluster(shard, StatusCall::default()).await;
     let catalog = shard.catalog();
-    let registry = registry(&shard.settings().transforms, &catalog);
-    let all = registry.all();
+    let all = registry(&shard.settings().transforms, &catalog).all();
+    let mut in_order = Vec::from_iter(all.values());
+    in_order.stable_sort_by_key(|deployment| deployment.chain_order());
     let describe = |(name, deployment): (&String, &Deployment)| {
         let is_paused = catalog.entry(PAUSED, name).is_some();
-        let chain = registry.chain(&deployment.definition).into_iter();
-        let chain = Vec::from_iter(chain.map(|member| member.definition.name));
+        let definitions = in_order.iter().map(|member| &member.definition);
+        let chain = definitions.filter(|member| member.shares_chain_with(&deployment.definition));
+        let chain = Vec::from_iter(chain.map(|member| member.name.clone()));
         transform_json(deployment, is_paused, &chain, &shards)
     };
     json!({"transforms": Vec::from_iter(all.iter().map(describe)), "silent_nodes": silent})

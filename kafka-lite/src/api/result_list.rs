@@ -4,6 +4,8 @@
 //!                   configs of each of thousands of topics.
 //! What it is not    another form: the bytes are those of [`super::encode_response`].
 
+use std::collections::BTreeSet;
+
 use super::{ApiTable, create_topics, describe_configs};
 use crate::error::EncodeError;
 use crate::header::encode_response_header;
@@ -24,23 +26,31 @@ impl<'a> ListedResult<'a> for describe_configs::DescribeConfigsResult<'a> {
 }
 
 /// Encodes the response that has these results and no throttle time, with its header as one frame.
+/// It awaits `pause` between two results, so that the caller can do other work.
 ///
 /// # Errors
 /// If the version is not accepted, or a field has no form in it.
-pub fn encode_results<'a, R: ListedResult<'a>>(
+pub async fn encode_results<'a, R: ListedResult<'a>, F: Future<Output = ()>>(
     correlation_id: i32,
     version: i16,
     results: impl ExactSizeIterator<Item = R>,
+    pause: impl Fn() -> F,
 ) -> Result<EncodedFrame, EncodeError> {
     if !R::API.is_accepted(version) {
         return Err(EncodeError::new("the version is not supported"));
     }
     let (throttle_time_ms, tagged_fields_count) = (0_i32, 0);
-    let mut encoder = Encoder::new();
+    let (mut encoder, mut tails) = (Encoder::new(), BTreeSet::new());
     encode_response_header(&mut encoder, R::API, version, correlation_id);
     encoder.set_version(version, R::API.is_flexible(version));
     throttle_time_ms.encode(&mut encoder)?;
-    encoder.put_each(results)?;
+    encoder.put_array_length(results.len())?;
+    for (index, result) in results.enumerate() {
+        if index > 0 {
+            pause().await;
+        }
+        encoder.put_element(&result, &mut tails)?;
+    }
     if encoder.is_flexible() {
         encoder.put_unsigned_varint(tagged_fields_count);
     }
@@ -49,6 +59,10 @@ pub fn encode_results<'a, R: ListedResult<'a>>(
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
     use super::create_topics::{CreatableTopicResult, CreateTopicsResponse};
     use super::describe_configs::{DescribeConfigsResponse, DescribeConfigsResult};
     use super::{ListedResult, encode_results};
@@ -59,7 +73,13 @@ mod tests {
         results: &[R],
     ) {
         for version in R::API.first_accepted..=R::API.last {
-            let frame = encode_results(7, version, results.iter().cloned()).unwrap();
+            let encoded = pin!(encode_results(7, version, results.iter().cloned(), || {
+                ready(())
+            }));
+            let Poll::Ready(Ok(frame)) = encoded.poll(&mut Context::from_waker(Waker::noop()))
+            else {
+                panic!("version {version} was not encoded");
+            };
             let expected = encode_response(7, version, whole).unwrap();
             assert_eq!(frame.to_vec(), expected.to_vec(), "{version}");
             assert_eq!(frame.pieces[1].as_ptr(), frame.pieces[5].as_ptr());

@@ -56,31 +56,33 @@ impl Decoder<'_> {
 }
 
 impl Encoder {
-    /// Appends an array of which one element at a time is in memory. Long elements that are equal
-    /// after their heads, as the configs of most topics are, share those bytes.
-    pub(crate) fn put_each<'a, T: Wire<'a>>(
+    /// Begins an array whose elements follow with [`Self::put_element`].
+    pub(crate) fn put_array_length(&mut self, count: usize) -> Result<(), EncodeError> {
+        self.put_length(Some(count), LengthForm::Long)
+    }
+
+    /// Appends an element. Long elements that are equal after their heads, as the configs of most
+    /// topics are, share those bytes. `tails` has those of the earlier elements.
+    pub(crate) fn put_element<'a>(
         &mut self,
-        elements: impl ExactSizeIterator<Item = T>,
+        element: &impl Wire<'a>,
+        tails: &mut BTreeSet<Bytes>,
     ) -> Result<(), EncodeError> {
-        self.put_length(Some(elements.len()), LengthForm::Long)?;
-        let mut tails: BTreeSet<Bytes> = BTreeSet::new();
-        for element in elements {
-            let mut alone = Self::new();
-            alone.set_version(self.version(), self.is_flexible());
-            element.encode(&mut alone)?;
-            let frame = alone.finish()?.to_vec();
-            let bytes = frame.get(LENGTH_PREFIX_BYTES..).unwrap_or_default();
-            if bytes.len() < ELEMENT_HEAD_BYTES + SPLICE_BYTES_MIN {
-                self.put_slice(bytes);
-                continue;
-            }
-            let (head, tail) = bytes.split_at(ELEMENT_HEAD_BYTES);
-            let known = tails.get(tail).cloned();
-            let tail = known.unwrap_or_else(|| Bytes::copy_from_slice(tail));
-            self.put_slice(head);
-            self.put_bytes(&tail);
-            tails.insert(tail);
+        let mut alone = Self::new();
+        alone.set_version(self.version(), self.is_flexible());
+        element.encode(&mut alone)?;
+        let frame = alone.finish()?.to_vec();
+        let bytes = frame.get(LENGTH_PREFIX_BYTES..).unwrap_or_default();
+        if bytes.len() < ELEMENT_HEAD_BYTES + SPLICE_BYTES_MIN {
+            self.put_slice(bytes);
+            return Ok(());
         }
+        let (head, tail) = bytes.split_at(ELEMENT_HEAD_BYTES);
+        let known = tails.get(tail).cloned();
+        let tail = known.unwrap_or_else(|| Bytes::copy_from_slice(tail));
+        self.put_slice(head);
+        self.put_bytes(&tail);
+        tails.insert(tail);
         Ok(())
     }
 }

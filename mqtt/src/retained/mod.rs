@@ -413,6 +413,22 @@ impl Retained {
         entry.map(Entry::located)
     }
 
+    /// Examines `count` topics that sort after `after`. Returns the messages that match a filter,
+    /// and the last of those topics unless no more follow.
+    #[must_use]
+    pub fn list(&self, filter: &str, after: &str, count: usize) -> (Vec<Located>, Option<String>) {
+        let bounds = (Bound::Excluded(after.as_bytes()), Bound::Unbounded);
+        let mut entries = self.entries.range::<[u8], _>(bounds);
+        let (mut found, mut last) = (Vec::new(), None);
+        for entry in entries.by_ref().take(count) {
+            last = Some(entry.topic());
+            if matches(filter, entry.topic()) {
+                found.push(entry.located());
+            }
+        }
+        (found, entries.next().and(last).map(str::to_owned))
+    }
+
     fn find(&self, filter: &str, from: &str, end: i64) -> Option<&Entry> {
         if !filter.contains(['+', '#']) {
             let entry = self.entries.get(filter.as_bytes());

@@ -296,6 +296,21 @@ fn what_has_expired_makes_room() {
 }
 
 #[test]
+fn a_list_continues_after_each_step_whether_or_not_it_has_matches() {
+    let mut retained = index(20, 1000);
+    for topic in ["a/x", "b/y", "c/y", "d/y", "e/x", "f/x"] {
+        publish(&mut retained, &retained_message(topic, "1"), 0).unwrap();
+    }
+    let (mut steps, mut after) = (Vec::new(), Some(String::new()));
+    while let Some(last) = after {
+        let (found, next) = retained.list("+/x", &last, 2);
+        steps.push(Vec::from_iter(found.iter().map(|located| &*located.topic)).join(" "));
+        after = next;
+    }
+    assert_eq!(steps, ["a/x", "", "e/x f/x"]);
+}
+
+#[test]
 fn what_is_missing_comes_in_the_order_of_topics() {
     let mut retained = index(20, 1000);
     for topic in ["$SYS/a", "a", "a/b", "a/b/c", "a/d", "a0", "ab", "b/b"] {

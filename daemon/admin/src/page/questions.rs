@@ -168,7 +168,11 @@ where
     let mut all = Vec::new();
     for id in 0..shard.shard_count() {
         let question = question.clone();
-        all.extend(shard.call(id, move |there| part(&question, there)).await);
+        let answer = shard.call_async(id, move |there| async move {
+            there.yield_if_due().await;
+            part(&question, &there)
+        });
+        all.extend(answer.await);
     }
     all
 }

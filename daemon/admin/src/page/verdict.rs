@@ -126,7 +126,7 @@ async fn wait_for_services(admin: &Admin) {
 
 /// The facts of the shards that respond, and the others.
 async fn ask_shards(admin: &Admin) -> (Vec<ShardFacts>, Vec<u16>) {
-    let ask = |id| admin.control.ask(id, node::health::facts);
+    let ask = |id| admin.control.ask_async(id, node::health::facts);
     let (mut shards, mut silent) = (Vec::new(), Vec::new());
     for response in join_all(admin.control.shards().map(ask)).await {
         match response {

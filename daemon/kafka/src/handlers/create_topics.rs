@@ -83,7 +83,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
                 ..CreatableTopicResult::default()
             },
         });
-        reply.send_results(topics);
+        Box::pin(reply.send_results(&shard, topics)).await;
     });
 }
 

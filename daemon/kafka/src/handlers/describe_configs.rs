@@ -66,7 +66,7 @@ async fn answer(shard: Rc<Shard>, request: RequestContext, reply: Reply) {
                 .collect(),
         }
     });
-    reply.send_results(results);
+    Box::pin(reply.send_results(&shard, results)).await;
 }
 
 /// The errors of the node's clock, by which `sluice consume` corrects the times of an export.

@@ -197,6 +197,9 @@ where
     let mut answers = Vec::with_capacity(questions.len());
     let mut questions = questions.into_iter().peekable();
     while questions.peek().is_some() {
+        if !answers.is_empty() {
+            shard.yield_if_due().await;
+        }
         let asked: Vec<_> = questions
             .by_ref()
             .take(PARTITION_QUESTIONS_AT_ONCE)

@@ -302,9 +302,14 @@ impl Reply {
     }
 
     /// Answers with results of which one at a time is built.
-    fn send_results<'a, R: ListedResult<'a>>(self, results: impl ExactSizeIterator<Item = R>) {
+    async fn send_results<'a, R: ListedResult<'a>>(
+        self,
+        shard: &Shard,
+        results: impl ExactSizeIterator<Item = R>,
+    ) {
         debug_assert_eq!(R::API.key, self.key, "the response is of the request's API");
-        let frame = api::encode_results(self.correlation_id, self.version, results);
+        let pause = || shard.yield_if_due();
+        let frame = api::encode_results(self.correlation_id, self.version, results, pause).await;
         self.send_encoded(frame);
     }
 

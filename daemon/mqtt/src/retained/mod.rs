@@ -35,7 +35,7 @@ pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
 pub(super) use self::publisher::{retain_member, write_accepted};
 use self::writer::Report;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
-use super::limits::MQTT_RETAINED_LOAD_WAIT;
+use super::limits::{MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PER_STEP};
 use super::messages::{self, Deliverable};
 use super::{MqttService, home, leader_reads, refusals};
 
@@ -387,15 +387,18 @@ pub async fn list_retained(
     after: &str,
     count: usize,
 ) -> Vec<Located> {
-    let (filter, mut listed): (Arc<str>, Vec<Located>) = (filter.into(), Vec::new());
-    while listed.len() < count {
-        let last = listed.last().map_or(after, |last| &*last.topic);
-        let (from, end) = (format!("{last}\0").into(), i64::MAX);
-        match next(shard, Arc::clone(&filter), Missing { from, end }).await {
-            Some(located) => listed.push(located),
-            None => break,
-        }
+    let (mut listed, mut after) = (Vec::new(), Some(after.to_owned()));
+    while let Some(last) = after.take().filter(|_| listed.len() < count) {
+        shard.yield_if_due().await;
+        let filter = filter.to_owned();
+        let (found, next) = ask(shard, move |core| {
+            core.list(&filter, &last, MQTT_RETAINED_PER_STEP)
+        })
+        .await;
+        listed.extend(found);
+        after = next;
     }
+    listed.truncate(count);
     listed
 }
 

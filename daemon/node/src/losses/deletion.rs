@@ -283,6 +283,7 @@ pub(crate) async fn record_deleted_topics(shard: &Rc<Shard>, applied: &[Applied]
             (0..).take(topic.partitions.len()),
         );
         for partition in indexes.filter_map(|index| partitions.get(Uuid(topic.topic_id), index)) {
+            shard.yield_if_due().await;
             let offsets = partition.offsets_to_account_for(shard);
             if may_wait && partition.is_ready() && !offsets.is_empty() {
                 may_wait = partition.wait_for_positions().await;

@@ -17,12 +17,15 @@ use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{LOSS_COPY_INTERVAL, LOSS_COPY_PAUSE, LOSS_COPY_TIMEOUT, LOSS_FLUSH_TIMEOUT};
 use crate::peers::{self, Call};
 use crate::shard::Shard;
+use crate::shard::long_work::Coalesced;
 
 /// Wakes the tasks of shard 0.
 #[derive(Default)]
 pub(crate) struct Signals {
     unstored: Notify,
     uncopied: Notify,
+    /// A trim of many partitions has as many tasks that wait for the list to be stored.
+    storing: Coalesced<bool>,
 }
 
 impl Signals {
@@ -91,9 +94,12 @@ pub fn flush(shard: &Rc<Shard>) -> impl Future<Output = ()> {
 
 /// Returns false if the journal has failed, which ends the process.
 async fn store(zero: &Shard) -> bool {
-    let cursors = locked(zero).0.ledger.to_cursors();
-    let engine = zero.state().engine();
-    engine.replace_cursors(CURSOR_PREFIX, cursors).await.is_ok()
+    let write = async {
+        let cursors = locked(zero).0.ledger.to_cursors();
+        let engine = zero.state().engine();
+        engine.replace_cursors(CURSOR_PREFIX, cursors).await.is_ok()
+    };
+    zero.state().loss_signals().storing.run(zero, write).await
 }
 
 async fn keep_storing(zero: Rc<Shard>) {

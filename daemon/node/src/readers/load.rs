@@ -234,6 +234,7 @@ impl Loader {
         });
         partitions.sort_unstable_by_key(|one| one.log().key());
         for chunk in partitions.chunks(POSITIONS_PER_CALL) {
+            shard.yield_if_due().await;
             let roles = Vec::from_iter(chunk.iter().map(|one| one.role()));
             let keys = chunk.iter().map(|one| one.log().key()).collect();
             let loaded = call_store(shard, store, StoreRequest::Load(keys)).await;

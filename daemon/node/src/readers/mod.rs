@@ -28,10 +28,11 @@ use storage::room::Unmirrored;
 pub use self::forget::{ForgetError, forget};
 pub(crate) use self::load::refresh;
 pub use self::load::{announce, reload};
-pub(crate) use self::report::sample;
+pub(crate) use self::report::{collect, sample};
 pub use self::report::{of_cluster, of_node, of_shard};
 use crate::partition::{Partition, remote_log};
 use crate::shard::Shard;
+use crate::shard::long_work::Coalesced;
 use crate::shard::service::Service;
 
 /// Work on a state topic; the error is a sentence for the operator.
@@ -89,6 +90,8 @@ pub(crate) struct ShardReaders {
     is_reading: Cell<bool>,
     /// It has to make another round.
     is_read_due: Cell<bool>,
+    /// One status request needs the report several times.
+    report: Coalesced<Report>,
 }
 
 /// What a partition keeps for its readers.
@@ -107,7 +110,6 @@ pub(crate) fn serve(shard: &Shard) {
 
 /// Starts to load positions, after the services have started.
 pub(crate) fn start(shard: &Rc<Shard>) {
-    report::register_metrics(shard);
     task::spawn(load::run(Rc::clone(shard)));
 }
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::record_batch::BatchView;
-use runtime::metrics::{Family, Kind};
+use runtime::metrics::{Collector, Family, Kind};
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::disk::Clock;
@@ -13,7 +13,7 @@ use storage::readers::Backlog;
 use super::load::is_overdue;
 use super::{Lag, ReaderState, Report, store_of, stores};
 use crate::housekeeping::ages;
-use crate::limits::{BACKLOG_READ_TIMEOUT, READERS_REPORT_TIMEOUT};
+use crate::limits::{BACKLOG_READ_TIMEOUT, PARTITIONS_PER_STEP, READERS_REPORT_TIMEOUT};
 use crate::partition::{Isolation, Partition};
 use crate::peers::{self, Call};
 use crate::shard::Shard;
@@ -34,17 +34,30 @@ pub(super) fn serve(shard: &Shard) {
     });
 }
 
-/// The readers of the partitions that this shard leads.
-pub fn of_shard(shard: &Shard) -> Report {
+/// The readers of the partitions that this shard leads. The caller continues in a time slice.
+#[inline(never)]
+pub fn of_shard(shard: &Shard) -> impl Future<Output = Report> {
+    task::boxed(async move {
+        let report = shard.readers.report.run(shard, measure(shard)).await;
+        shard.yield_if_due().await;
+        report
+    })
+}
+
+async fn measure(shard: &Shard) -> Report {
     let mut report = Report::default();
     let kinds = stores(shard).map(super::PositionStore::kind);
     report
         .unloaded
         .extend(kinds.filter(|kind| is_overdue(shard, *kind)));
-    for partition in shard.state().partitions().all() {
-        for state in observe(shard, &partition) {
-            let lag = lag(shard, &partition, &state);
-            report.add(partition.topic(), state, lag.unwrap_or_default());
+    let partitions = shard.state().partitions().all();
+    for step in partitions.chunks(PARTITIONS_PER_STEP) {
+        shard.yield_if_due().await;
+        for partition in step.iter().filter(|partition| !partition.is_deleted()) {
+            for state in observe(shard, partition) {
+                let lag = lag(shard, partition, &state);
+                report.add(partition.topic(), state, lag.unwrap_or_default());
+            }
         }
     }
     report
@@ -56,7 +69,8 @@ pub fn of_node(shard: &Rc<Shard>) -> impl Future<Output = Report> {
     task::boxed(async move {
         let mut report = Report::default();
         for target in 0..shard.shard_count() {
-            report.merge(shard.call(target, |there| of_shard(there)).await);
+            let part = shard.call_async(target, |there| async move { of_shard(&there).await });
+            report.merge(part.await);
         }
         report
     })
@@ -195,23 +209,17 @@ async fn timestamp_at(partition: &Partition, offset: i64) -> Option<i64> {
     Some(first.header().max_timestamp)
 }
 
-pub(super) fn register_metrics(shard: &Rc<Shard>) {
-    let weak = Rc::downgrade(shard);
-    shard.register_collector(move |collector| {
-        for one in weak
-            .upgrade()
-            .iter()
-            .flat_map(|shard| of_shard(shard).readers)
-        {
-            let labels = [
-                ("kind", one.reader.kind.name()),
-                ("reader", one.reader.name.as_str()),
-            ];
-            collector.number(&LAG, &labels, one.lag.records);
-            collector.number(&AGE, &labels, one.lag.age_seconds);
-            collector.number(&ORPHANED, &labels, one.orphaned_topics.len() as u64);
-        }
-    });
+/// Adds the metrics of a shard's report.
+pub(crate) fn collect(report: &Report, collector: &mut Collector) {
+    for one in &report.readers {
+        let labels = [
+            ("kind", one.reader.kind.name()),
+            ("reader", one.reader.name.as_str()),
+        ];
+        collector.number(&LAG, &labels, one.lag.records);
+        collector.number(&AGE, &labels, one.lag.age_seconds);
+        collector.number(&ORPHANED, &labels, one.orphaned_topics.len() as u64);
+    }
 }
 
 static LAG: Family = Family {

@@ -15,6 +15,7 @@ pub mod control;
 pub(crate) mod core_options;
 pub mod engine_plan;
 pub mod failure;
+pub(crate) mod long_work;
 pub mod pace;
 mod pressure;
 pub mod service;
@@ -53,6 +54,7 @@ use self::service::{Service, Services};
 use crate::controller::Controller;
 use crate::intake::Intake;
 use crate::peers::{Endpoint, Peers};
+use crate::readers;
 use crate::shard_state::ShardState;
 use crate::state::StateLogs;
 
@@ -159,12 +161,13 @@ pub struct Shard {
     transform_bytes: Cell<u64>,
     outgoing: RefCell<Vec<Outgoing>>,
     wake_ups: wake_ups::WakeUps,
+    time_slice: long_work::TimeSlice,
     pressure: Pressure,
     congested: Cell<usize>,
     congestion_ended: Notify,
     next_connection_id: Cell<ConnectionId>,
     metrics: ShardMetrics,
-    pub(crate) readers: crate::readers::ShardReaders,
+    pub(crate) readers: readers::ShardReaders,
     pub(crate) intake: Intake,
     pub(crate) load_meter: crate::bottleneck::LoadMeter,
     pub(crate) state_logs: StateLogs,
@@ -231,12 +234,13 @@ impl Shard {
             process: parts.process,
             outgoing: RefCell::new((0..shards).map(|_| Outgoing::default()).collect()),
             wake_ups: wake_ups::WakeUps::default(),
+            time_slice: long_work::TimeSlice::default(),
             pressure: Pressure::default(),
             congested: Cell::new(0),
             congestion_ended: Notify::default(),
             next_connection_id: Cell::new(0),
             metrics: ShardMetrics::default(),
-            readers: crate::readers::ShardReaders::default(),
+            readers: readers::ShardReaders::default(),
             intake: Intake::default(),
             load_meter: crate::bottleneck::LoadMeter::default(),
             state_logs: StateLogs::default(),
@@ -504,8 +508,17 @@ impl Shard {
     }
 
     /// All numbers of this shard.
-    pub fn samples(&self) -> Vec<Sample> {
+    #[inline(never)]
+    pub fn samples(self: Rc<Self>) -> impl Future<Output = Vec<Sample>> {
+        task::boxed(async move { self.collect(&readers::of_shard(&self).await) })
+    }
+
+    fn collect(&self, lags: &readers::Report) -> Vec<Sample> {
         let mut collector = Collector::new(Some(self.id));
+        readers::collect(lags, &mut collector);
+        for service in self.services() {
+            service.report_metrics(lags, &mut collector);
+        }
         self.metrics.collect(&mut collector);
         self.intake.collect(&mut collector);
         self.budgets.collect(&mut collector);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use config::Config;
 use kafka_lite::catalog::{CatalogSnapshot, Topic};
 use kafka_lite::record_batch::TimestampedOffset;
+use runtime::metrics::Collector;
 use security::kafka::publish::SubscribedTopic;
 use tier::extent::Batches;
 use tier::{State, TierError};
@@ -22,7 +23,7 @@ use tier::{State, TierError};
 use super::Shard;
 use crate::ingest::{Incoming, TopicTransform};
 use crate::partition::{Leadership, Partition};
-use crate::readers::PositionStore;
+use crate::readers::{PositionStore, Report};
 use crate::site::routes::TransformList;
 
 /// Loading that must finish before the shard continues to open or to apply a catalog change.
@@ -99,6 +100,10 @@ pub trait Service: 'static {
 
     /// Adds what the service knows on this shard to the facts of the health checks.
     fn report_health(&self, _shard: &Rc<Shard>, _facts: &mut health::ShardFacts) {}
+
+    /// Adds the metrics that depend on the lags of this shard's readers. Other metrics come from
+    /// [`Shard::register_collector`].
+    fn report_metrics(&self, _lags: &Report, _collector: &mut Collector) {}
 
     /// Logins may have been revoked: a front end closes their connections.
     fn handle_rights_changed(&self, _shard: &Rc<Shard>) {}

@@ -167,12 +167,15 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
     routes
 }
 
-/// Judges a change of the site settings.
-///
-/// # Errors
-/// The way by which it would let a redacted field leave.
-pub fn check_settings(shard: &Shard, next: &Arc<Config>) -> Result<Review, String> {
-    shown_routes(shard).check(shown_site(shard, next))
+/// Returns a function that judges a change of the site settings. It may compute for a long time,
+/// so the caller runs it on another thread. Its error is the way by which the change would let a
+/// redacted field leave.
+pub fn settings_check(
+    shard: &Shard,
+    next: &Arc<Config>,
+) -> impl FnOnce() -> Result<Review, String> + Send + use<> {
+    let (routes, site) = (shown_routes(shard), shown_site(shard, next));
+    move || routes.check(site)
 }
 
 /// Judges a change of the deployed transforms, after which there are `transforms`.
