@@ -28,7 +28,7 @@ use tracing::error;
 
 use crate::controller::CONTROLLER_SHARD;
 use crate::shard::{Process, Shard};
-use crate::{peers, readers};
+use crate::{peers, readers, shared_settings};
 
 /// The time after the start within which a node expects links to the others.
 const LINK_GRACE: Duration = Duration::from_millis(750);
@@ -216,7 +216,8 @@ pub fn pending_version(shard: &Shard) -> Option<u64> {
 }
 
 /// On shard 0: waits until a node that has started has the settings that were applied while it was
-/// away. A node that reaches no majority cannot learn them, and does not wait until it does.
+/// away, and until the catalog says that it reads such settings. Without that entry, nothing could
+/// be applied while the node is down. A node that reaches no majority does not wait until it does.
 #[inline(never)]
 pub fn wait_until_current(shard: &Shard) -> impl Future<Output = ()> {
     task::outlined(async move {
@@ -228,7 +229,11 @@ pub fn wait_until_current(shard: &Shard) -> impl Future<Output = ()> {
                 return;
             }
             let wanted = shard.catalog().entries_changed_at(SITE_SPACE);
-            if controller.has_caught_up() && shard.process().site_source().catalog_version >= wanted
+            let is_registered = !shard.is_clustered()
+                || shared_settings::reads_site(&shard.catalog(), shard.node_id());
+            if controller.has_caught_up()
+                && is_registered
+                && shard.process().site_source().catalog_version >= wanted
             {
                 return ends_at.set(Some(now));
             }
