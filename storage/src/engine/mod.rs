@@ -6,6 +6,7 @@
 //!                   workers.
 //! Reading order     [`Engine::open`], `recovery.rs`, then `write_back.rs`.
 
+mod announcements;
 mod contacts;
 mod early;
 mod evidence;

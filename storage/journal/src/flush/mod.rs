@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-pub(crate) use self::budget::FlushBudget;
+pub(crate) use self::budget::{FlushBudget, REPLICA_DELAY};
 pub use self::cadence::Cadence;
 pub use self::pump::Pump;
 pub use self::reactions::Reactions;

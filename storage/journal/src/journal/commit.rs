@@ -73,14 +73,14 @@ impl<D: Disk, C: Clock> Journal<D, C> {
     /// Somebody waits for so many records that were just added to the open commit.
     pub fn request_flush(&self, records: u32, urgency: Urgency) {
         let mut guard = self.state.borrow_mut();
+        let (before, fills_pages) = (guard.due_at(), guard.fills_pages());
         let State { open, budget, .. } = &mut *guard;
         open.waiters = open.waiters.saturating_add(records);
         open.is_awaited |= matches!(urgency, Urgency::Awaited | Urgency::Paced(_));
-        // A larger commit fills its pages, so waiting would save no wear.
-        let may_wait = !open.is_urgent && open.buffer.len() < limits::FLUSH_EQUIVALENT_BYTES;
+        let may_wait = !open.is_urgent && !fills_pages;
         if let Some(budget) = budget.as_mut().filter(|_| may_wait) {
             let now = self.clock.now();
-            let due_at = budget.due_at(now, urgency, open.due_at);
+            let due_at = budget.due_at(now, urgency, before);
             open.is_urgent = due_at <= now;
             if open.due_at.replace(due_at) == Some(due_at) {
                 return;

@@ -12,6 +12,7 @@
 //! Reading order     `commit.rs` (forming), `scheduler.rs`, `writer.rs`, `release.rs`,
 //!                   `ring_keeper.rs`; then `format.rs`, `mask.rs`, `ring.rs`, `scan.rs`.
 
+mod announced;
 mod appends;
 mod commit;
 mod compression;
@@ -32,6 +33,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use announced::Collector;
 pub use appends::appends_in;
 pub use release::{CommitSink, Release};
 pub use ring_keeper::{RING_MODE, create_ring_file, renew_ring_file, ring_path, zero_piece};
@@ -40,6 +42,7 @@ use crate::aligned_buffer::AlignedBuffer;
 use crate::disk::{Clock, Disk, DiskError};
 use crate::disk_pacer::DiskPacer;
 use crate::flush::FlushBudget;
+use crate::journal::announced::Announced;
 use crate::journal::commit::Commit;
 use crate::journal::compression::Compressor;
 use crate::journal::release::InFlight;
@@ -93,6 +96,8 @@ pub struct JournalStats {
 #[derive(Debug)]
 struct State<F> {
     open: Commit,
+    announced: Announced,
+    collector: Option<Collector>,
     sealed: VecDeque<Commit>,
     in_flight: VecDeque<InFlight>,
     /// Number of the commit that is written next.
@@ -154,6 +159,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             incarnation: start.incarnation,
             state: RefCell::new(State {
                 open: Commit::new(AlignedBuffer::with_capacity(capacity), Vec::new()),
+                announced: Announced::default(),
+                collector: None,
                 sealed: VecDeque::new(),
                 in_flight: VecDeque::new(),
                 next_number: start.next_number,

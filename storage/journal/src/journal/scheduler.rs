@@ -92,6 +92,14 @@ impl CommitScheduler {
         self.commit_cost() >= SLOW_FLUSH_TIME
     }
 
+    /// Whether an append may find others before its commit starts.
+    pub(super) fn may_gather(&self, is_writing: bool) -> bool {
+        match self.interval {
+            CommitInterval::Fixed(interval) => !interval.is_zero(),
+            CommitInterval::Auto => self.is_disk_slow() && (is_writing || self.expected > 1),
+        }
+    }
+
     /// How long a commit that is due stays open while background work has the disk. It would wait
     /// in the disk's queue otherwise, where no append can join it.
     pub(super) fn wait_for_background(&mut self, now: Duration) -> Option<Duration> {

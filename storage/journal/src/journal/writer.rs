@@ -22,6 +22,8 @@ enum Step<F> {
     Pause(Duration),
     /// For the flush budget. Background work may use the disk meanwhile.
     Hold(Duration),
+    /// Announced records have to join the open commit first.
+    Collect,
     RingFull,
     Stop,
     Write {
@@ -55,6 +57,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                     run_first(self.clock.sleep(pause), self.work.after(work_seen)).await
                 }
                 Step::Pause(pause) => self.pause(pause, work_seen).await,
+                Step::Collect => self.collect_announced(),
                 Step::RingFull => self.ring_changed.after(ring_seen).await,
                 Step::Stop => return,
                 Step::Nothing { number, buffer } => {
@@ -98,7 +101,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
     /// Reports a finished write to the scheduler and, if it carried records, to the pacer.
     fn measure(&self, took: Duration, bytes: usize, waiters: u32, batch_bytes: Option<usize>) {
         let mut state = self.state.borrow_mut();
-        let queued = state.open.waiters;
+        let queued = state.waiters();
         state
             .scheduler
             .handle_finished(took, bytes, waiters, queued);
@@ -110,11 +113,18 @@ impl<D: Disk, C: Clock> Journal<D, C> {
 
     fn next_step(&self) -> Step<D::File> {
         let mut state = self.state.borrow_mut();
+        let has_announced = state.announced.due_at.is_some();
         if state.poisoned.is_some() {
-            return Step::Stop;
+            return if has_announced {
+                Step::Collect
+            } else {
+                Step::Stop
+            };
         }
         if state.sealed.is_empty() {
-            if state.open.entries == 0 {
+            if state.open.entries == 0 && !has_announced {
+                // All announced records may have been refused.
+                (state.open.is_urgent, state.open.due_at) = (false, None);
                 return if state.stopping {
                     Step::Stop
                 } else {
@@ -123,7 +133,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             }
             let is_due = state.open.is_urgent || state.stopping || self.shape.store_nothing;
             if !is_due {
-                let Some(due_at) = state.open.due_at else {
+                let Some(due_at) = state.due_at() else {
                     return Step::Idle;
                 };
                 let pause = due_at.saturating_sub(self.clock.now());
@@ -145,7 +155,10 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         {
             return Step::Pause(pause);
         }
-        self.take_commit(&mut state)
+        match has_announced {
+            true => Step::Collect,
+            false => self.take_commit(&mut state),
+        }
     }
 
     fn wait_before_commit(&self, state: &mut State<D::File>) -> Option<Step<D::File>> {
@@ -153,7 +166,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             return None;
         }
         let (now, is_writing) = (self.clock.now(), !state.in_flight.is_empty());
-        match state.scheduler.decide(now, state.open.waiters, is_writing) {
+        let waiters = state.waiters();
+        match state.scheduler.decide(now, waiters, is_writing) {
             Decision::Write => None,
             Decision::WaitUntil(due) => Some(Step::Pause(due.saturating_sub(now))),
             // The writer of that commit takes the next step.
