@@ -29,7 +29,7 @@ pub(super) struct System {
     flags: Option<&'static [&'static str]>,
 }
 
-/// The name of the system that runs the second binary.
+/// The start of the name of a system that runs the second binary.
 pub(super) const SECOND_BINARY: &str = "sluice-baseline";
 
 const SLUICE: System = System {
@@ -39,7 +39,7 @@ const SLUICE: System = System {
     flags: Some(&[]),
 };
 
-pub(super) const SYSTEMS: [System; 8] = [
+pub(super) const SYSTEMS: [System; 9] = [
     SLUICE,
     System {
         name: SECOND_BINARY,
@@ -47,6 +47,11 @@ pub(super) const SYSTEMS: [System; 8] = [
     },
     System {
         name: "sluice-3",
+        nodes: 3,
+        ..SLUICE
+    },
+    System {
+        name: "sluice-baseline-3",
         nodes: 3,
         ..SLUICE
     },
@@ -142,9 +147,9 @@ impl Broker {
         clients: usize,
     ) -> Command {
         let address = |port: u16| format!("127.0.0.1:{port}");
-        let mut command = Command::new(match name {
-            SECOND_BINARY => &places.baseline,
-            _ => &places.sluice,
+        let mut command = Command::new(match name.starts_with(SECOND_BINARY) {
+            true => &places.baseline,
+            false => &places.sluice,
         });
         command.args([
             "start",

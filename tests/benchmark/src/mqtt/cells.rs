@@ -33,6 +33,8 @@ pub(super) enum Cell {
     Saturated(usize, usize),
     /// So many subscribers get all of 200 messages/s.
     FanOut(usize),
+    /// One subscriber gets the messages of so many publishers, which have one in flight each.
+    FanIn(usize),
     /// Publishers alone: their number, the messages in flight of each, and the payload bytes.
     Publish(usize, usize, usize),
     /// So many persistent sessions return after a backlog for others.
@@ -45,7 +47,7 @@ pub(super) enum Cell {
     Idle(usize),
 }
 
-pub(super) const CELLS: [(&str, Cell); 20] = [
+pub(super) const CELLS: [(&str, Cell); 21] = [
     ("pairs-90", Cell::Pairs(90)),
     ("pairs-900", Cell::Pairs(900)),
     ("pairs-2400", Cell::Pairs(2_400)),
@@ -55,6 +57,7 @@ pub(super) const CELLS: [(&str, Cell); 20] = [
     ("saturated-5000", Cell::Saturated(5_000, 1)),
     ("pipelined-900", Cell::Saturated(900, WINDOW)),
     ("fan-out-200", Cell::FanOut(200)),
+    ("fan-in-200", Cell::FanIn(200)),
     ("publishers-200", Cell::Publish(200, 1, PAYLOAD_BYTES)),
     ("publishers-5000", Cell::Publish(5_000, 1, PAYLOAD_BYTES)),
     ("window-50", Cell::Publish(50, WINDOW, PAYLOAD_BYTES)),
@@ -88,6 +91,7 @@ impl Cell {
             Self::Devices(_) => Self::Devices(count),
             Self::Saturated(_, window) => Self::Saturated(count, window),
             Self::FanOut(_) => Self::FanOut(count),
+            Self::FanIn(_) => Self::FanIn(count),
             Self::Publish(_, window, bytes) => Self::Publish(count, window, bytes),
             Self::Return(_) => Self::Return(count),
             Self::Restart(_) => Self::Restart(count),
@@ -103,7 +107,8 @@ impl Cell {
     fn connections(self) -> usize {
         match self {
             Self::Pairs(count) | Self::Saturated(count, _) => 2 * count,
-            Self::FanOut(count) | Self::Return(count) | Self::Restart(count) => count + 1,
+            Self::FanOut(count) | Self::FanIn(count) => count + 1,
+            Self::Return(count) | Self::Restart(count) => count + 1,
             Self::Publish(count, ..) | Self::Sensors(count) => count,
             Self::Devices(count) | Self::Idle(count) => count,
         }
@@ -148,6 +153,12 @@ impl Run<'_> {
             Cell::FanOut(count) => {
                 let crowd = crowd(1, count, PAYLOAD_BYTES)?;
                 load(&broker, crowd, paced(200), count as u64)
+            }
+            Cell::FanIn(count) => {
+                let mut crowd = Crowd::new(&broker.ports, PAYLOAD_BYTES)?;
+                crowd.add_subscribers(1, false, |_| Some("plant/#".to_owned()))?;
+                crowd.add_publishers(count, topic)?;
+                load(&broker, crowd, saturated(1), 1)
             }
             Cell::Publish(count, window, bytes) => {
                 load(&broker, crowd(count, 0, bytes)?, saturated(window), 0)

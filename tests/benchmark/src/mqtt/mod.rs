@@ -30,7 +30,8 @@ pub(crate) fn compare(places: &Places, arguments: &Arguments, backlog: u64) -> R
     let system_of = |name: &str| SYSTEMS.into_iter().find(|system| system.name == name);
     let systems = choose(&arguments.systems, &SYSTEMS.map(|one| one.name), system_of)?;
     let mut systems: Vec<System> = systems.into_iter().map(|(_, system)| system).collect();
-    systems.retain(|system| arguments.baseline.is_some() || system.name != SECOND_BINARY);
+    systems
+        .retain(|system| arguments.baseline.is_some() || !system.name.starts_with(SECOND_BINARY));
     let cells = choose(&arguments.cells, &CELLS.map(|one| one.0), Cell::of_name)?;
     let flush_us = raw_write::paced_median_us(&places.work, Duration::from_millis(500));
     let (mut results, mut failures) = (Results::new(), Vec::new());
