@@ -55,8 +55,9 @@ class Closed(Exception):
 class Client:
     """One connection."""
 
-    def __init__(self, port, client_id="", host="127.0.0.1", timeout=60, connect=True, **options):
-        self.socket = socket.create_connection((host, port), timeout=timeout)
+    def __init__(self, port, client_id="", host="127.0.0.1", timeout=60, connect=True, source=None,
+                 **options):
+        self.socket = socket.create_connection((host, port), timeout, source and (source, 0))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = b""
         self.session_present = False

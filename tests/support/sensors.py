@@ -7,6 +7,8 @@ import threading
 import time
 from typing import Self
 
+from kafka.record.memory_records import MemoryRecords
+
 from support.broker import Broker
 from support.kafka import LATEST, Connection
 from support.mqtt_client import Client
@@ -35,16 +37,42 @@ def mirrored(centre: Broker) -> int:
         )
 
 
+def batch_sizes(leader: Broker, topic: str = TOPIC, partition: int = 0) -> list[int]:
+    """The number of offsets in each batch of a partition."""
+    sizes: list[int] = []
+    with Connection(leader.bootstrap) as connection:
+        end = connection.offset(topic, partition, LATEST)
+        while sum(sizes) < end:
+            batches = MemoryRecords(connection.fetch(topic, partition, sum(sizes)))
+            while (found := batches.next_batch()) is not None:
+                sizes.append(found.last_offset_delta + 1)
+    return sizes
+
+
 class Sensors:
     """Inside `with`, each of `count` devices sends one JSON reading a second."""
 
-    def __init__(self, ports: list[int], qos: int, retain: bool = False, count: int = 100) -> None:
+    def __init__(
+        self,
+        ports: list[int],
+        qos: int,
+        retain: bool = False,
+        count: int = 100,
+        *,
+        own_addresses: bool = False,
+    ) -> None:
+        def address(index: int) -> str | None:
+            return f"127.1.{index >> 8}.{index & 255}" if own_addresses else None
+
         self.qos, self.retain = qos, retain
         self.clients = [
-            Client(ports[index % len(ports)], f"sensor-{index}", clean=qos < 2)
+            Client(ports[index % len(ports)], f"sensor-{index}", clean=qos < 2, source=address(index))
             for index in range(count)
         ]
         self.sent = 0
+        self.payload_bytes = 0
+        # Each reading has these too.
+        self.more_fields: dict[str, str] = {}
         # Seconds from a publish to its last acknowledgement.
         self.latencies: list[float] = []
         self._unanswered: dict[int, float] = {}
@@ -85,7 +113,9 @@ class Sensors:
                     self._receive(key.data)
 
     def _publish(self, index: int, celsius: float) -> None:
-        reading = json.dumps({"device": index, "time": time.time(), "celsius": round(celsius, 2)})
+        fields = {"device": index, "time": time.time(), "celsius": round(celsius, 2)}
+        reading = json.dumps(fields | self.more_fields)
+        self.payload_bytes += len(reading)
         packet_id = self.sent % 65_535 + 1
         if self.qos:
             self._unanswered[packet_id] = time.monotonic()

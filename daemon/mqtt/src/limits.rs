@@ -17,9 +17,8 @@ pub const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
 pub(crate) const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
 
-/// Bytes of one batch of MQTT messages; a larger message is alone. It stays in the journal, and a
-/// subscriber that lags reads no more than this for one message.
-pub(crate) const MQTT_SHARED_BATCH_BYTES: usize = 32 * 1024;
+/// Bytes of one batch of MQTT messages.
+pub(crate) const MQTT_SHARED_BATCH_BYTES: usize = node::limits::JOINED_BATCH_BYTES;
 
 /// Bytes of empty buffers that a shard keeps for the records of its next batches, and again for
 /// their lists of publishers.
@@ -120,9 +119,8 @@ pub(crate) const MQTT_FILTERS_PER_TURN: usize = 256;
 /// Bytes of session records that are sent to their owner shards at once during start-up.
 pub(crate) const MQTT_LOADED_BYTES_PER_MESSAGE: usize = 64 * 1024;
 
-/// Bytes of one batch in `__mqtt_retained`, and of a read for a single message: a retained message
-/// that is not cached costs a read of its whole batch. A larger message is alone in its batch.
-pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize = 8 * 1024;
+/// Bytes of one batch in `__mqtt_retained`, and of a read for a single message.
+pub(crate) const MQTT_RETAINED_BATCH_BYTES: usize = node::limits::JOINED_STATE_BATCH_BYTES;
 
 /// Longest wait for `__mqtt_retained` to open and load. After it a retained publish is refused, and
 /// a subscriber's connection ends.

@@ -20,6 +20,13 @@ pub(crate) const TIME_SLICE: Duration = Duration::from_millis(2);
 /// Partitions that a report examines between two checks of [`TIME_SLICE`].
 pub(crate) const PARTITIONS_PER_STEP: usize = 64;
 
+/// Bytes of one batch of MQTT or HTTP readings; a larger reading is alone. The batch stays in the
+/// journal, and a subscriber that lags reads no more than this for one message.
+pub const JOINED_BATCH_BYTES: usize = 32 * 1024;
+
+/// The same for `__mqtt_retained`: a retained message that is not cached costs a read of its batch.
+pub const JOINED_STATE_BATCH_BYTES: usize = 8 * 1024;
+
 /// Partitions whose readers' positions one call loads; more take further calls.
 pub(crate) const POSITIONS_PER_CALL: usize = 256;
 

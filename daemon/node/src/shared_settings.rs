@@ -27,6 +27,9 @@ const HOSTS_SPACE: &str = "hosts";
 /// The [`config::Config::client_listeners`] of each node, under the same key.
 const LISTENERS_SPACE: &str = "client-listeners";
 
+/// One byte under the same key: 1 if the node has a flush budget, else 0.
+const FLASH_SPACE: &str = "flash";
+
 /// What the checksums are of, in their order.
 const PARTS: [&str; 5] = [
     "mirror",
@@ -44,6 +47,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn register(shard: Rc<Shard>) {
     let (host, changed) = (config::machine_name().into_bytes(), &shard.site.changed);
     let listeners = shard.config().client_listeners().into_bytes();
+    let flash = vec![u8::from(shard.process().is_on_flash)];
     loop {
         let (seen, mut value) = (changed.seen(), Vec::new());
         if !shard.config().is_witness {
@@ -55,6 +59,7 @@ pub(crate) async fn register(shard: Rc<Shard>) {
             let entries = [
                 (HOSTS_SPACE, &host),
                 (LISTENERS_SPACE, &listeners),
+                (FLASH_SPACE, &flash),
                 (SPACE, &value),
             ];
             let is_stored = store(&shard, entries).await;
@@ -94,6 +99,14 @@ pub(crate) fn are_routes_shared(shard: &Shard) -> bool {
     })
 }
 
+/// Whether all data nodes have registered a flush budget.
+pub(crate) fn is_all_flash(catalog: &CatalogSnapshot) -> bool {
+    catalog.nodes().keys().all(|node| {
+        let entry = catalog.entry(FLASH_SPACE, &node.to_string());
+        catalog.is_removed(*node) || catalog.is_witness(*node) || entry == Some(&[1])
+    })
+}
+
 /// The host name of a node, if it has registered one.
 pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Option<String> {
     if node == shard.node_id() {
@@ -104,7 +117,7 @@ pub(crate) fn host(shard: &Shard, catalog: &CatalogSnapshot, node: i32) -> Optio
 }
 
 /// Sets this node's entries in these spaces; returns whether the catalog had them already.
-async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 3]) -> bool {
+async fn store(shard: &Rc<Shard>, entries: [(&'static str, &Vec<u8>); 4]) -> bool {
     let (key, catalog) = (shard.node_id().to_string(), shard.catalog());
     let mut missing = Vec::from(entries.map(|(space, value)| (space, value.clone())));
     missing.retain(|(space, value)| catalog.entry(space, &key) != Some(value));

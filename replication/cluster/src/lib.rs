@@ -11,6 +11,7 @@ mod first_batches;
 pub mod forward;
 mod groups;
 mod host;
+mod join;
 pub mod leaders;
 pub mod link;
 pub mod liveness;
@@ -26,6 +27,7 @@ pub use host::{
     Event, GroupOptions, Host, LeaderStatus, Leadership, Members, Moving, Observer, Outcome,
     Refusal, Roles, Settings,
 };
+pub use join::JoinedBatch;
 pub use message::{GroupFrame, GroupHeader};
 pub use replica::{
     Admission, BatchRequest, CommittedMarker, CompactionPermit, Conditions, CopyProgress,

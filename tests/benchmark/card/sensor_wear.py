@@ -44,11 +44,11 @@ def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tupl
         edge.program = Path(program) if program else None
         stack.enter_context(edge)
         # The first readings create the topics and their files.
-        with sensors.Sensors([edge.mqtt_port], 1, retain, devices) as warm_up:
+        with sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True) as warm_up:
             time.sleep(2)
         edge.stop()
         edge.start()
-        readings = sensors.Sensors([edge.mqtt_port], 1, retain, devices)
+        readings = sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True)
         readings.more_fields = MORE_FIELDS
         card.sync()
         before = card.written_bytes()

@@ -106,15 +106,27 @@ impl Partition {
         if let Err(refusal) = self.replica.check_leadership(request.term) {
             return observer.handle_append(place, Err(AppendFault::of_refusal(&refusal)));
         }
-        let must_wait = !self.queue.borrow().is_empty()
-            || self.needs_newer_format(&request.batch)
-            || !self.log().has_room(request.batch.len()) && !request.batch.is_empty();
         let append = QueuedAppend {
             stored_bytes: request.batch.len(),
             request,
             observer,
             place,
         };
+        if let Some(append) = self.join(append) {
+            self.append_in_turn(append);
+        }
+    }
+
+    /// Whether a batch has to wait in the queue.
+    pub(super) fn must_queue(&self, batch: &Bytes) -> bool {
+        !self.queue.borrow().is_empty()
+            || self.needs_newer_format(batch)
+            || !self.log().has_room(batch.len()) && !batch.is_empty()
+    }
+
+    /// Appends a batch as it is, after those in the queue.
+    pub(super) fn append_in_turn(self: &Rc<Self>, append: QueuedAppend) {
+        let must_wait = self.must_queue(&append.request.batch);
         if must_wait && self.is_refused(&append.request) {
             // Whoever waits for the broker's own records, or with MQTT, hears of it at once.
             refusals::DISK_SPACE.reached(format_args!("partition {self:?}"));
@@ -298,7 +310,7 @@ impl Partition {
         AppendFault::of_batch(fault)
     }
 
-    fn rules(&self, request: &AppendRequest) -> AppendRules {
+    pub(super) fn rules(&self, request: &AppendRequest) -> AppendRules {
         let config = self.config.borrow();
         // While the nodes' clocks disagree, a producer may agree with any of them.
         let margin_ms = (self.shard.upgrade()).map_or(0, |shard| shard.clock_uncertainty_ms());

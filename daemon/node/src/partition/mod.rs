@@ -7,6 +7,7 @@
 
 mod append;
 mod engine;
+pub(crate) mod join;
 mod leadership;
 mod log_config;
 mod observe;
@@ -238,6 +239,8 @@ impl Partition {
 
     fn refuse_queue_unless_leader(&self) {
         if let Err(refusal) = self.replica.check_leadership(None) {
+            // They are refused for the same reason.
+            self.append_open_batches();
             self.refuse_queue(&AppendFault::of_refusal(&refusal));
         }
     }

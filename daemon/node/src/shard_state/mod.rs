@@ -25,6 +25,7 @@ pub(crate) use self::moves::moving_partitions;
 use crate::controller::{self, CONTROLLER_SHARD, Controller, PlanContext};
 use crate::health;
 use crate::housekeeping::{self, RoomOrders};
+use crate::partition::join::{self, OpenBatches};
 use crate::partition::set::PartitionSet;
 use crate::partition::{Groups, LogEngine, RemoteWaits};
 use crate::shard::Shard;
@@ -35,6 +36,7 @@ use crate::{losses, shared_settings, storage_metrics};
 pub struct ShardState {
     partitions: Rc<PartitionSet>,
     pub(crate) first_batches: RefCell<cluster::FirstBatches>,
+    pub(crate) open_batches: OpenBatches,
     remote_waits: RemoteWaits,
     room_orders: RoomOrders,
     loss_signals: losses::Signals,
@@ -91,6 +93,7 @@ impl ShardState {
         Self {
             partitions: PartitionSet::new(shard),
             first_batches: RefCell::default(),
+            open_batches: OpenBatches::default(),
             remote_waits: RemoteWaits::default(),
             room_orders: RoomOrders::default(),
             loss_signals: losses::Signals::default(),
@@ -144,6 +147,7 @@ impl ShardState {
             let is_first = state.engine.set(opened.engine).is_ok();
             assert!(is_first, "a shard is opened once");
             crate::clock::load(shard, &opened.logs).await;
+            join::start(shard);
             health::register(shard);
             crate::repair::start(shard);
             crate::peers::start(shard)?;
@@ -252,6 +256,7 @@ impl ShardState {
             let Some(engine) = self.engine.get() else {
                 return;
             };
+            engine.collect_announced();
             if let Err(error) = engine.shutdown().await {
                 warn!(%error, "the log engine failed during shutdown; acknowledged records are safe");
             }
