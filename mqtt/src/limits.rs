@@ -82,6 +82,16 @@ pub const SUBSCRIBER_READS_MAX: usize = 32;
 /// the log is matched again for the subscriber when it has taken these.
 pub const MATCHED_RANGES_MAX: usize = 32;
 
+/// Partitions in which a subscriber gets a cursor before it has a message there. If its filters
+/// reach more, a shared scan finds those that hold its messages.
+pub const UNDISCOVERED_PARTITIONS_MAX: usize = 8;
+
+/// Members of that scan whose records are written in one batch.
+pub const DISCOVERY_RECORDS_PER_BATCH: usize = 128;
+
+/// Entries that one deletion adds to the loss list before other tasks run, some 50 µs each.
+pub const SESSION_LOSSES_PER_TURN: usize = 32;
+
 /// Other records between two matches that still share a range: one read covers them anyway.
 pub const MATCHED_GAP_MAX: i64 = 4;
 

@@ -35,6 +35,12 @@ const WILL: u8 = b'L';
 /// First byte of the key of a bridge's cursor.
 const FORWARD: u8 = b'F';
 
+/// First byte of the key of the partitions that were found for a subscriber.
+const DISCOVERED: u8 = b'D';
+
+/// First byte of the key of a position of the scan that finds them.
+const SCANNED: u8 = b'P';
+
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -246,6 +252,10 @@ pub enum SessionKey {
     Will(String),
     /// Of how far a bridge has forwarded a partition: its name.
     Forward(String, PartitionName),
+    /// Of a member of [`crate::routing::Discovery`]: its name.
+    Discovered(String),
+    /// Of how far a partition is scanned for these members.
+    Scanned(PartitionName),
 }
 
 /// Why a record cannot be read.
@@ -273,6 +283,7 @@ impl SessionKey {
             | Self::Window(name)
             | Self::Forward(name, _)
             | Self::Will(name) => name,
+            Self::Discovered(_) | Self::Scanned(_) => "",
         }
     }
 
@@ -298,6 +309,11 @@ impl SessionKey {
                 .concat()
             }
             Self::Group(filter) => [&[GROUP], filter.as_bytes()].concat(),
+            Self::Discovered(name) => [&[DISCOVERED], name.as_bytes()].concat(),
+            Self::Scanned(name) => {
+                let partition = name.partition.to_be_bytes();
+                [&[SCANNED][..], &name.topic_id, &partition].concat()
+            }
         }
     }
 
@@ -318,15 +334,19 @@ impl SessionKey {
             }
             [WINDOW, client_id @ ..] => Ok(Self::Window(text(client_id)?)),
             [WILL, client_id @ ..] => Ok(Self::Will(text(client_id)?)),
-            [FORWARD, rest @ ..] => {
+            [kind @ (FORWARD | SCANNED), rest @ ..] => {
                 let (topic_id, rest) = rest.split_first_chunk().ok_or(SessionFormatError::Key)?;
                 let (index, bridge) = rest.split_first_chunk().ok_or(SessionFormatError::Key)?;
                 let name = PartitionName {
                     topic_id: *topic_id,
                     partition: i32::from_be_bytes(*index),
                 };
-                Ok(Self::Forward(text(bridge)?, name))
+                match *kind {
+                    SCANNED => Ok(Self::Scanned(name)),
+                    _ => Ok(Self::Forward(text(bridge)?, name)),
+                }
             }
+            [DISCOVERED, name @ ..] => Ok(Self::Discovered(text(name)?)),
             [GROUP, filter @ ..] => Ok(Self::Group(text(filter)?)),
             _ => Err(SessionFormatError::Key),
         }
@@ -586,6 +606,8 @@ mod tests {
             SessionKey::Session("c".to_owned()),
             SessionKey::Session(String::new()),
             SessionKey::Window("c".to_owned()),
+            SessionKey::Discovered("Sc".to_owned()),
+            SessionKey::Scanned(NAME),
             SessionKey::Intent("c".to_owned(), 0x5349),
         ] {
             assert_eq!(SessionKey::decode(&key.encode()), Ok(key));

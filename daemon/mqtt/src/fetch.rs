@@ -6,10 +6,13 @@
 //! Only a scan waits for the bucket: delivery shares its memory and turns with other topics.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
+use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use mqtt::session::PartitionName;
 use node::append::Location;
 use node::housekeeping;
 use node::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
@@ -134,6 +137,35 @@ async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Un
     wait_for_commit(&partition).await;
     let start = fetch_here(shard, place, Isolation::ReadUncommitted, i64::MAX, 0).await?;
     Ok(start.high_watermark)
+}
+
+/// The offsets up to which these partitions are readable now or soon, as far as this node's
+/// replicas know. Unlike [`start_offset`], it asks no leader.
+pub(super) async fn stable_ends(
+    shard: &Rc<Shard>,
+    names: Vec<PartitionName>,
+) -> Vec<(PartitionName, i64)> {
+    let (names, mut ends) = (Arc::new(names), Vec::new());
+    for target in 0..shard.shard_count() {
+        let names = Arc::clone(&names);
+        let found = shard.call(target, move |there| {
+            Vec::from_iter(names.iter().filter_map(|name| stable_end(there, *name)))
+        });
+        ends.extend(found.await);
+    }
+    ends
+}
+
+fn stable_end(shard: &Shard, name: PartitionName) -> Option<(PartitionName, i64)> {
+    let partitions = shard.state().partitions();
+    let partition = partitions.get(Uuid(name.topic_id), name.partition)?;
+    let stable = partition.last_stable_offset();
+    // A follower learns of a commit later than the publisher.
+    let end = match shard.is_clustered() && stable == partition.high_watermark() {
+        true => partition.log_end_offset(),
+        false => stable,
+    };
+    partition.failure().is_none().then_some((name, end))
 }
 
 /// Waits briefly until what is appended now is committed.

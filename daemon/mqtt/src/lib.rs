@@ -195,6 +195,7 @@ impl MqttService {
         self.stopping.set(true);
         wills::delete_published(shard);
         router::offline::save_cursors(shard, true);
+        task::spawn(router::scanner::save(Rc::clone(shard)));
         for connection in self.connections() {
             connection.end_when_idle(shard);
         }
@@ -291,6 +292,7 @@ impl Service for MqttService {
             // Without a listener of its own a node may still lead partitions, or be the home.
             leader_reads::register(shard);
             relay::register(shard);
+            router::membership::register(shard);
             activity::register(shard);
         } else if !shard.settings().serves_mqtt() {
             return self.is_dormant.set(true);
@@ -370,6 +372,7 @@ impl Service for MqttService {
     }
 
     fn handle_topic_created(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
+        router::scanner::handle_topic_created(shard, topic);
         deliver::handle_topic_created(shard, topic);
         shares::handle_topic_created(shard, topic);
     }
@@ -384,6 +387,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         users::sweep(&shard).await;
         router::offline::sweep(&shard);
         router::offline::save_cursors(&shard, false);
+        Box::pin(router::scanner::save(Rc::clone(&shard))).await;
         Box::pin(shares::open_loaded(&shard)).await;
         Box::pin(router::misses::check_offline_sessions(&shard)).await;
     }

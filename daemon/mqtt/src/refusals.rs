@@ -82,9 +82,8 @@ limits! {
     SHARED_SUBSCRIPTIONS = "mqtt_shared_subscriptions", "too many shared subscriptions",
         "use fewer groups, or raise shards";
     SUBSCRIBED_PARTITIONS = "mqtt_subscribed_partitions",
-        "refusing or disconnecting an MQTT subscriber: no memory for the partitions it reads",
-        "begin mqtt.rules with a rule that stores the subscribed messages in one topic with few \
-         partitions, or raise memory";
+        "disconnecting an MQTT subscriber: no memory for the partitions that hold its messages",
+        "raise memory, or subscribe to fewer topics";
     SUBSCRIPTION_START = "mqtt_subscription_start",
         "a new subscription also gets older messages that its client had not read yet",
         "subscribe in fewer packets; no key changes this limit";

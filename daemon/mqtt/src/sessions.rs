@@ -36,7 +36,7 @@ use super::fetch::CORRUPT_STATE;
 use super::host::ShardHost;
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
 use super::registry::owner_of;
-use super::router::offline;
+use super::router::{membership, offline, scanner};
 use super::{MqttService, home, refusals, shares, wills};
 
 /// A key with its value; `None` is a tombstone.
@@ -160,6 +160,7 @@ pub(super) fn unload(shard: &Shard) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
     wills::unload(shard);
+    scanner::unload(shard);
     shard.service::<MqttService>().bridge_cursors.unload();
 }
 
@@ -176,6 +177,9 @@ pub fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
                 let cursors = &shard.service::<MqttService>().bridge_cursors;
                 cursors.receive(name, *partition, value);
                 continue;
+            }
+            SessionKey::Discovered(_) | SessionKey::Scanned(_) => {
+                scanner::current(shard).core.borrow_mut().load(key, value)
             }
             SessionKey::Will(client_id) => wills::load(shard, client_id, value),
             SessionKey::Session(_) | SessionKey::Window(_) | SessionKey::Intent(..) => {
@@ -202,7 +206,13 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
     shares::settle_loaded(shard, &members);
     sessions.is_loaded.set(true);
     sessions.loaded.take();
+    task::spawn(membership::probe_nodes(Rc::clone(shard)));
     task::spawn(offline::add_loaded(Rc::clone(shard)));
+}
+
+/// Whether this shard has all its stored sessions and groups.
+pub(super) fn is_loaded(shard: &Shard) -> bool {
+    sessions(shard).is_loaded.get()
 }
 
 /// Returns when this shard knows the stored sessions and groups.

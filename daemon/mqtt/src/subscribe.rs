@@ -20,7 +20,6 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
-use super::router::offline::{self, Known};
 use super::{home, member, open, owed, refusals, retained, sessions, sys};
 use crate::MqttService;
 use crate::limits::MQTT_FILTERS_PER_TURN;
@@ -68,7 +67,7 @@ pub(super) async fn subscribe(
         );
     }
     if request.is_changed {
-        deliver::open_sources(shard, connection, &deliveries, Known::new()).await;
+        deliver::open_sources(shard, connection, &deliveries, None).await;
     }
     if deliveries.has_ended() || connection.sequence.is_aborted() {
         return;
@@ -136,10 +135,6 @@ impl Request<'_> {
         }
         let earlier = deliveries.subscription(filter);
         let is_new = earlier.is_none();
-        if is_new && !is_shared(filter) && !deliver::has_room_for(shard, deliveries, filter) {
-            refusals::SUBSCRIBED_PARTITIONS.reached(detail());
-            return ReasonCode::QuotaExceeded;
-        }
         if !self.put(request, earlier.as_ref()) {
             refusals::SUBSCRIPTIONS.reached(detail());
             return ReasonCode::QuotaExceeded;
@@ -236,8 +231,7 @@ pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
         return;
     }
     let deliveries = connection.deliveries(shard);
-    let known = offline::take(shard, connection.client_id(), session).await;
-    deliver::open_sources(shard, connection, &deliveries, known).await;
+    deliver::open_sources(shard, connection, &deliveries, Some(session)).await;
     sys::start(shard, connection, &deliveries, &[]);
     // Behind that, as for new filters: what is published in between comes as retained.
     for (filter, from) in &session.retained {

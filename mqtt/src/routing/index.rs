@@ -83,7 +83,16 @@ impl<T: Copy + Ord> FilterIndex<T> {
     }
 
     pub(crate) fn contains(&self, filter: &str) -> bool {
-        self.exact.contains_key(filter) || self.wildcards.contains_key(filter)
+        !self.values(filter).is_empty()
+    }
+
+    /// The sorted values of one filter.
+    pub(crate) fn values(&self, filter: &str) -> &[T] {
+        let values = self
+            .exact
+            .get(filter)
+            .or_else(|| self.wildcards.get(filter));
+        values.map_or(&[], Values::as_slice)
     }
 
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
@@ -143,9 +152,14 @@ impl<T: Copy + Ord> FilterIndex<T> {
     }
 
     fn map_of(&mut self, filter: &str) -> &mut BTreeMap<Arc<str>, Values<T>> {
-        match filter.contains(['+', '#']) {
+        match has_wildcard(filter) {
             true => &mut self.wildcards,
             false => &mut self.exact,
         }
     }
+}
+
+/// Searches bytes, because a search for characters is slow in builds that are optimised for size.
+fn has_wildcard(filter: &str) -> bool {
+    filter.ends_with('#') || filter.as_bytes().contains(&b'+')
 }

@@ -20,6 +20,7 @@
 //! [`MATCHED_RANGES_MAX`]: crate::limits::MATCHED_RANGES_MAX
 
 mod backpressure;
+mod discovery;
 mod dispatch;
 mod index;
 mod lag;
@@ -32,6 +33,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub use self::backpressure::{Backpressure, ReadKind};
+pub use self::discovery::{Discovery, Holder};
 pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead, passes_checkpoint};
 pub(crate) use self::index::FilterIndex;
 pub use self::lag::Lag;
@@ -155,6 +157,12 @@ impl Router {
         };
         let names = subscriber.partitions.into_iter();
         names.filter_map(detach).collect()
+    }
+
+    /// Whether a subscriber has been added and not removed.
+    #[must_use]
+    pub fn contains(&self, id: SubscriberId) -> bool {
+        self.subscribers.contains_key(&id)
     }
 
     /// Adds a filter, without `$share/GROUP/`. It applies to records that are not matched yet.

@@ -174,7 +174,11 @@ impl SessionStore {
         value: Option<&[u8]>,
     ) -> Result<(), SessionFormatError> {
         match key {
-            SessionKey::Group(_) | SessionKey::Will(_) | SessionKey::Forward(..) => {}
+            SessionKey::Group(_)
+            | SessionKey::Will(_)
+            | SessionKey::Forward(..)
+            | SessionKey::Discovered(_)
+            | SessionKey::Scanned(_) => {}
             SessionKey::Session(name) => {
                 let session = value.map(Session::decode).transpose()?;
                 self.update(name, |client| client.set_session(session));

@@ -17,14 +17,13 @@ mod window;
 
 pub(super) use self::outbox::{release, send};
 pub(super) use self::saving::{Unsaved, schedule_save};
-pub(super) use self::sources::{
-    handle_rules_changed, handle_topic_created, has_room_for, open_sources,
-};
+pub(super) use self::sources::{handle_rules_changed, handle_topic_created, open_sources};
 pub(super) use self::window::SharedWindow;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
@@ -260,7 +259,14 @@ impl Deliveries {
     pub(super) fn snapshot(&self, session: &mut Session) {
         session.cursors = self.current_cursors();
         self.subscriptions.borrow_mut().snapshot(session);
-        session.catalog_version = session.catalog_version.min(self.made_behind.get());
+        let version_max = self
+            .registration
+            .get()
+            .map_or(u64::MAX, Registration::catalog_version_max);
+        session.catalog_version = session
+            .catalog_version
+            .min(self.made_behind.get())
+            .min(version_max);
         session.retained = self.owed.backlog.borrow().snapshot();
         session.set_window(self.outbound.borrow().window());
     }
@@ -293,10 +299,15 @@ impl Deliveries {
     }
 
     /// The first unsent offset of a partition. While the session resumes, any may still be opened.
-    fn position(&self, name: PartitionName) -> Option<i64> {
-        let attached = self.registration.get().and_then(|one| one.cursor(name));
-        let is_resuming = self.made_behind.get() < u64::MAX;
-        attached.or_else(|| is_resuming.then(|| self.cursor(name).unwrap_or(0)))
+    fn position(&self, shard: &Shard, name: PartitionName) -> Option<i64> {
+        let registration = self.registration.get()?;
+        let may_open = || self.made_behind.get() < u64::MAX || registration.may_find_older(shard);
+        let unopened = || may_open().then(|| self.cursor(name).unwrap_or(0));
+        registration.cursor(name).or_else(unopened)
+    }
+
+    fn is_member(&self) -> bool {
+        self.registration.get().is_some_and(Registration::is_member)
     }
 
     /// Calls `visit` with the filters that are not shared.
@@ -307,14 +318,14 @@ impl Deliveries {
     }
 
     /// The filters, not shared, whose partitions are not read yet: all while the session resumes.
-    fn unopened_filters(&self) -> Vec<String> {
+    fn unopened_filters(&self) -> Vec<Arc<str>> {
         let subscriptions = self.subscriptions.borrow();
         let unopened = match self.made_behind.get() {
             u64::MAX => subscriptions.inactive(),
             _ => subscriptions.all(),
         };
         let own = unopened.iter().filter(|it| !it.is_shared());
-        own.map(|it| it.filter.clone()).collect()
+        own.map(|it| it.filter.as_str().into()).collect()
     }
 
     /// How the message at an offset is delivered; `None` when no subscription matches.

@@ -22,6 +22,7 @@ use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_r
 use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, wait_until_retry};
 use crate::messages::{self, Messages, Read};
+use crate::router::membership::Found;
 use crate::router::{Subscriber, lagging};
 use crate::sessions::name_of;
 
@@ -54,6 +55,10 @@ impl Subscriber for MqttConnection {
         let deliveries = self.deliveries(shard);
         let source = deliveries.sources.borrow().get(&name).cloned();
         source.map_or(0, |source| serve(shard, &self, &deliveries, &source, read))
+    }
+
+    fn handle_found(self: Rc<Self>, shard: &Rc<Shard>, found: Found) {
+        super::sources::handle_found(shard, &self, found);
     }
 
     fn persistent_name(&self) -> Option<Arc<str>> {
@@ -148,11 +153,9 @@ impl Context<'_> {
     /// The pending records that may be sent now, or the partition whose older ones come first.
     fn sendable(self) -> Option<Result<Pending, PartitionName>> {
         let (deliveries, pending) = (self.deliveries, (self.name(), self.pending()?));
-        Some(
-            deliveries
-                .gate
-                .admit(self.shard, pending, |name| deliveries.position(name)),
-        )
+        Some(deliveries.gate.admit(self.shard, pending, |name| {
+            deliveries.position(self.shard, name)
+        }))
     }
 
     /// The pending records below `end` are sent or skipped.

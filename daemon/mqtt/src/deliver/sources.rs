@@ -1,7 +1,7 @@
 //! The partitions that are read for a subscriber.
 //!
-//! Invariant: a subscriber that is connected misses no partition. Where there is no memory for one
-//! it is disconnected, and its session keeps its position.
+//! Invariant: a subscriber that is connected misses no partition that holds a message for it. Where
+//! there is no memory for one it is disconnected, and its session keeps its position.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,35 +12,21 @@ use kafka_lite::catalog::Topic;
 use mqtt::history::History;
 use mqtt::reason::ReasonCode;
 use mqtt::routing::Progress;
-use mqtt::session::{Cursor, PartitionName};
+use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
 use node::shard::Shard;
+use runtime::task;
 
 use super::{Deliveries, Source, pending, quota};
 use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, end_offset, start_offset};
 use crate::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
+use crate::router::membership::{self, Found, Request};
 use crate::router::offline::{self, Known};
 use crate::router::remote::confirm_filters;
-use crate::rules::order::{self, Opening};
+use crate::rules::order;
 use crate::sessions::name_of;
-use crate::{MqttService, messages, refusals, rules};
-
-/// Whether there is memory for the partitions that a further filter would have read.
-pub(crate) fn has_room_for(shard: &Rc<Shard>, deliveries: &Deliveries, filter: &str) -> bool {
-    let (budget, sources) = (&shard.budgets().mqtt_sources, deliveries.sources.borrow());
-    let (free_bytes, catalog) = (budget.limit_bytes() - budget.used_bytes(), shard.catalog());
-    if catalog.partitions_count() as u64 * MQTT_SOURCE_BYTES <= free_bytes {
-        return true;
-    }
-    let of_topic = |topic| messages::places(shard, topic, std::iter::once(filter));
-    let names = catalog.topics().flat_map(of_topic).map(|(_, name)| name);
-    let new = names.filter(|name| !sources.contains_key(name));
-    let bytes = (sources.len()..)
-        .zip(new)
-        .map(|(count, name)| source_bytes(shard, count, name));
-    bytes.sum::<u64>() <= free_bytes
-}
+use crate::{MqttService, home, messages, refusals, rules};
 
 /// The memory of a further partition for a subscriber that reads `count` others. Most of it belongs
 /// to the partition's feed, and is charged to its first subscriber.
@@ -61,16 +47,11 @@ pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
         let Some(deliveries) = connection.deliveries_if_any() else {
             continue;
         };
-        for (place, name) in places(shard, &deliveries, topic) {
-            let next = deliveries.cursor(name).unwrap_or(0);
-            add_source(
-                shard,
-                &connection,
-                &deliveries,
-                place,
-                (next, Some(0)),
-                None,
-            );
+        if !deliveries.is_member() {
+            let places = places(shard, &deliveries, topic).into_iter();
+            let gained = places.map(|(place, _)| (place, 0)).collect();
+            let since = topic.partitions_made_at.saturating_sub(1);
+            add_gained(shard, &connection, &deliveries, gained, since);
         }
     }
 }
@@ -81,20 +62,82 @@ pub(crate) fn handle_rules_changed(shard: &Rc<Shard>, previous: &History, topics
         let Some(deliveries) = connection.deliveries_if_any() else {
             continue;
         };
+        if deliveries.is_member() {
+            continue;
+        }
         let since = deliveries.made_behind.get();
         let gained = deliveries.with_filters(|filters| {
             let of_topic =
                 |one: &Arc<Topic>| order::gained(shard, (previous, one), (filters, since));
             Vec::from_iter(topics.iter().flat_map(of_topic))
         });
-        for (place, start) in gained {
-            let range = (
-                deliveries.cursor(name_of(place)).unwrap_or(start),
-                Some(start),
-            );
-            add_source(shard, &connection, &deliveries, place, range, None);
-        }
+        add_gained(shard, &connection, &deliveries, gained, previous.version());
     }
+}
+
+/// Reads the partitions that a subscriber has gained after the catalog's version `since`, each from
+/// its offset. If it then reaches many, the scan finds those that hold its messages instead.
+fn add_gained(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    gained: Vec<(Location, i64)>,
+    since: u64,
+) {
+    let count = deliveries.sources.borrow().len() + gained.len();
+    if gained.is_empty() || deliveries.has_ended() || !membership::is_wide(shard, count) {
+        for (place, start) in gained {
+            let next = deliveries.cursor(name_of(place)).unwrap_or(start);
+            add_source(
+                shard,
+                connection,
+                deliveries,
+                place,
+                (next, Some(start)),
+                None,
+            );
+        }
+        return;
+    }
+    let mut request = request(connection, deliveries);
+    request.since = request.since.min(since);
+    let joined = deliveries.register(shard, connection).join(shard, request);
+    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    let deliveries = Rc::clone(deliveries);
+    task::spawn(async move {
+        match joined.await.and_then(|_| deliveries.registration.get()) {
+            Some(registration) => registration.handle_joined(),
+            None => give_up(&shard, &connection),
+        }
+    });
+}
+
+/// The scan has found a subscriber's first message in a partition.
+pub(super) fn handle_found(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, found: Found) {
+    let deliveries = connection.deliveries(shard);
+    let next = deliveries.cursor(name_of(found.place));
+    let range = (next.unwrap_or(found.offset), found.live_from);
+    add_source(shard, connection, &deliveries, found.place, range, None);
+}
+
+fn request(connection: &MqttConnection, deliveries: &Deliveries) -> Request {
+    let since = deliveries.made_behind.get();
+    Request {
+        name: membership::session_name(&connection.client_id()),
+        cursors: deliveries.current_cursors(),
+        since,
+        is_persistent: connection.expiry_seconds.get() > 0,
+        is_resuming: since < u64::MAX,
+        ..Request::default()
+    }
+}
+
+/// Ends a connection for which the scan could not read a partition or store its state.
+fn give_up(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
+    connection.end(
+        shard,
+        home::failure_reason(shard, ReasonCode::QuotaExceeded),
+    );
 }
 
 /// The partitions of a topic that may hold messages of the subscriber and are not read yet.
@@ -118,48 +161,51 @@ pub(crate) async fn open_sources(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    mut progress: Known,
+    resumed: Option<&Session>,
 ) {
-    if !deliveries.has_ended() {
-        deliveries.register(shard, connection);
-        quota::charge(shard, connection, deliveries, 0);
+    if deliveries.has_ended() {
+        return;
     }
-    let catalog = shard.catalog();
-    let topics: Vec<Arc<Topic>> = catalog.topics().cloned().collect();
+    let registration = deliveries.register(shard, connection);
+    quota::charge(shard, connection, deliveries, 0);
+    let request = Request {
+        filters: deliveries.unopened_filters(),
+        may_release: resumed.is_some(),
+        ..request(connection, deliveries)
+    };
+    let Some(openings) = Box::pin(registration.openings(shard, request)).await else {
+        return give_up(shard, connection);
+    };
+    let mut progress = match resumed {
+        Some(session) => offline::take(shard, connection.client_id(), session).await,
+        None => {
+            begin_filters(shard, deliveries).await;
+            Known::new()
+        }
+    };
     let last_cut = |name| rules::history(shard).last_cut(name);
-    begin_filters(shard, deliveries).await;
-    let filters = deliveries.unopened_filters();
-    let filters = Vec::from_iter(filters.iter().map(String::as_str));
-    for topic in topics {
-        let (since, cursor) = (deliveries.made_behind.get(), |name| deliveries.cursor(name));
-        for opening in order::openings(shard, &topic, (&filters, since), cursor) {
-            let Opening {
-                place,
-                start: known,
-                is_retired,
-            } = opening;
-            let name = name_of(place);
-            if deliveries.sources.borrow().contains_key(&name) {
+    for opening in openings {
+        let (place, name) = (opening.place, name_of(opening.place));
+        if deliveries.sources.borrow().contains_key(&name) {
+            continue;
+        }
+        let end = match opening.start {
+            Some(_) => end_offset(shard, place).await,
+            None => start_offset(shard, place).await,
+        };
+        let range = match (opening.start, end) {
+            (Some(next), Ok(end)) if opening.is_retired && next >= end.max(last_cut(name)) => {
                 continue;
             }
-            let end = match known {
-                Some(_) => end_offset(shard, place).await,
-                None => start_offset(shard, place).await,
-            };
-            let range = match (known, end) {
-                (Some(next), Ok(end)) if is_retired && next >= end.max(last_cut(name)) => continue,
-                // The position in an unreadable partition must not be forgotten.
-                (Some(next), end) => (next, end.ok()),
-                (None, Ok(end)) => (end, Some(end)),
-                // The partition may get a leader again, and must not be missed then.
-                (None, Err(Unreadable)) if shard.is_clustered() => {
-                    return connection.give_up(shard);
-                }
-                (None, Err(Unreadable)) => continue,
-            };
-            let progress = progress.remove(&name);
-            add_source(shard, connection, deliveries, place, range, progress);
-        }
+            // The position in an unreadable partition must not be forgotten.
+            (Some(next), end) => (next, end.ok()),
+            (None, Ok(end)) => (end, Some(end)),
+            // The partition may get a leader again, and must not be missed then.
+            (None, Err(Unreadable)) if shard.is_clustered() => return connection.give_up(shard),
+            (None, Err(Unreadable)) => continue,
+        };
+        let progress = progress.remove(&name);
+        add_source(shard, connection, deliveries, place, range, progress);
     }
     // When the connection has ended meanwhile, they are still to be kept.
     if !deliveries.ended.get() && !connection.is_closed() {

@@ -80,8 +80,13 @@ impl Drop for InFlight {
 impl Link {
     /// The dispatcher's position, unless it has sent more than `handled_count` updates.
     pub(super) fn position(&self, handled_count: u64) -> Option<i64> {
-        let position = self.position.get()?.load(Ordering::Acquire);
+        let position = self.selected_end()?;
         (self.sent.load(Ordering::Relaxed) == handled_count).then_some(position)
+    }
+
+    /// The dispatcher's position.
+    pub(super) fn selected_end(&self) -> Option<i64> {
+        Some(self.position.get()?.load(Ordering::Acquire))
     }
 
     fn send(self: &Arc<Self>, shard: &Rc<Shard>, to: (ShardId, Location), update: Update) {

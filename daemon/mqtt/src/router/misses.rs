@@ -6,9 +6,11 @@
 use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::BatchHeader;
+use mqtt::limits::SESSION_LOSSES_PER_TURN;
 use mqtt::message::Qos;
 use mqtt::routing::SubscriberId;
 use mqtt::session::{Cursor, PartitionName};
@@ -40,7 +42,11 @@ impl Gone {
     }
 }
 
+/// Offsets that the session of this name has missed.
+type Miss = (Arc<str>, (Certainty, Range<i64>));
+
 /// What the reads of one partition have shown.
+#[derive(Clone)]
 pub(super) struct Observed {
     name: PartitionName,
     topic: String,
@@ -80,9 +86,24 @@ impl Observed {
 
     pub(super) fn handle_gone(&self, shard: &Rc<Shard>, gone: &Range<i64>, cause: Cause) {
         let ids = router(shard).core.borrow().subscribers_of(self.name);
-        for id in ids {
-            self.record(shard, id, gone, cause);
+        let misses = ids.into_iter().flat_map(|id| self.misses(shard, id, gone));
+        let mut misses = Vec::from_iter(misses).into_iter();
+        for (session, part) in misses.by_ref().take(SESSION_LOSSES_PER_TURN) {
+            self.list(shard, &session, part, cause);
         }
+        if misses.as_slice().is_empty() {
+            return;
+        }
+        // Each entry sorts the loss list, and thousands of them would delay the other clients.
+        let (shard, observed) = (Rc::clone(shard), self.clone());
+        task::spawn(async move {
+            while !misses.as_slice().is_empty() {
+                shard.yield_now().await;
+                for (session, part) in misses.by_ref().take(SESSION_LOSSES_PER_TURN) {
+                    observed.list(&shard, &session, part, cause);
+                }
+            }
+        });
     }
 
     /// `None` if the matches were all of QoS 0, which no session is owed.
@@ -96,6 +117,12 @@ impl Observed {
     }
 
     fn record(&self, shard: &Rc<Shard>, id: SubscriberId, gone: &Range<i64>, cause: Cause) {
+        for (session, part) in self.misses(shard, id, gone) {
+            self.list(shard, &session, part, cause);
+        }
+    }
+
+    fn misses(&self, shard: &Shard, id: SubscriberId, gone: &Range<i64>) -> Vec<Miss> {
         let (router, name) = (router(shard), self.name);
         let missed = router.core.borrow().missed(id, name, gone);
         let mut returned = router
@@ -106,21 +133,25 @@ impl Observed {
         let missed = missed.filter(|one| {
             !one.matched.is_empty() || !one.unscanned.is_empty() || !returned.is_empty()
         });
-        let Some(missed) = missed else { return };
+        let Some(missed) = missed else {
+            return Vec::new();
+        };
         let session = match router.subscriber(id) {
             Some(online) => online.persistent_name(),
             None => router.offline.client_id(id),
         };
-        let Some(session) = session else { return };
+        let Some(session) = session else {
+            return Vec::new();
+        };
         let matched = missed.matched.into_iter();
         let matched = matched.filter_map(|one| Some((self.certainty_of(&one)?, one)));
         let possible = returned
             .into_iter()
             .map(|offset| offset..offset + 1)
             .chain([missed.unscanned]);
-        for part in matched.chain(possible.map(|one| (Certainty::Possible, one))) {
-            self.list(shard, &session, part, cause);
-        }
+        let parts = matched.chain(possible.map(|one| (Certainty::Possible, one)));
+        let parts = parts.filter(|(_, offsets)| !offsets.is_empty());
+        parts.map(|part| (Arc::clone(&session), part)).collect()
     }
 
     fn list(

@@ -11,9 +11,11 @@
 mod dispatch;
 mod feed;
 pub(super) mod lagging;
+pub(super) mod membership;
 pub(super) mod misses;
 pub(super) mod offline;
 pub(super) mod remote;
+pub(super) mod scanner;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,7 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
-use mqtt::session::PartitionName;
+use mqtt::session::{Cursor, PartitionName};
 use node::append::Location;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -30,8 +32,10 @@ use runtime::task;
 use self::dispatch::Dispatchers;
 use self::feed::Feed;
 use self::lagging::Lagging;
+use self::membership::{Found, Membership, ScanStatus};
 use self::offline::OfflineSessions;
 use self::remote::Announcements;
+use self::scanner::Scanner;
 use crate::MqttService;
 use crate::clients::Backlog;
 use crate::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
@@ -48,6 +52,9 @@ pub(super) trait Subscriber {
         name: PartitionName,
         read: Option<&Messages>,
     ) -> usize;
+
+    /// The [`scanner`] has found its first message in a partition.
+    fn handle_found(self: Rc<Self>, shard: &Rc<Shard>, found: Found);
 
     /// Its name in the loss list; `None` if its position ends with its connections.
     fn persistent_name(&self) -> Option<Arc<str>>;
@@ -73,6 +80,8 @@ pub(super) struct Router {
     core: RefCell<mqtt::routing::Router>,
     online: RefCell<BTreeMap<SubscriberId, Rc<dyn Subscriber>>>,
     offline: OfflineSessions,
+    scanner: RefCell<Rc<Scanner>>,
+    scan_status: ScanStatus,
     lagging: Lagging,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
     dispatchers: Dispatchers,
@@ -151,6 +160,7 @@ impl Router {
 pub(super) struct Registration {
     router: Rc<Router>,
     pub(super) id: SubscriberId,
+    membership: Membership,
 }
 
 impl Registration {
@@ -160,7 +170,11 @@ impl Registration {
         let id = router.core.borrow_mut().add(subscriber.is_some());
         let entry = subscriber.map(|subscriber| (id, subscriber));
         router.online.borrow_mut().extend(entry);
-        Self { router, id }
+        Self {
+            router,
+            id,
+            membership: Membership::default(),
+        }
     }
 
     pub(super) fn subscribe(&self, filter: &Arc<str>) {
@@ -170,6 +184,36 @@ impl Registration {
     pub(super) fn unsubscribe(&self, filter: &str) {
         self.router.core.borrow_mut().unsubscribe(self.id, filter);
         self.router.announcements.removed.notify();
+        self.membership.handle_unsubscribed(filter);
+    }
+
+    fn filters(&self) -> Vec<Arc<str>> {
+        self.router.core.borrow().filters(self.id).to_vec()
+    }
+
+    fn partitions(&self) -> Vec<PartitionName> {
+        self.router.core.borrow().partitions(self.id).to_vec()
+    }
+
+    fn cursors(&self) -> Vec<Cursor> {
+        let cursor = |name| {
+            let offset = self.cursor(name)?;
+            Some(Cursor { name, offset })
+        };
+        self.partitions().into_iter().filter_map(cursor).collect()
+    }
+
+    /// The offset from which a filter that is added now applies to a partition.
+    fn matched_end(&self, name: PartitionName) -> Option<i64> {
+        let missed = self
+            .router
+            .core
+            .borrow()
+            .missed(self.id, name, &(0..i64::MAX))?;
+        let feeds = self.router.feeds.borrow();
+        let remote = feeds.get(&name).and_then(|feed| feed.remote.as_ref());
+        let selected_end = remote.and_then(|remote| remote.selected_end());
+        selected_end.max(Some(missed.unscanned.start))
     }
 
     /// Reads a partition from here on.
@@ -237,8 +281,9 @@ impl Registration {
     /// Removes the subscriber, and returns its progress in each partition.
     pub(super) fn end(&self) -> Vec<(PartitionName, Progress)> {
         let router = &self.router;
-        let names = router.core.borrow().partitions(self.id).to_vec();
-        names.into_iter().for_each(|name| router.refresh(name));
+        self.partitions()
+            .into_iter()
+            .for_each(|name| router.refresh(name));
         let progress = router.core.borrow_mut().remove(self.id);
         router.announcements.removed.notify();
         for (name, _) in &progress {
@@ -248,6 +293,7 @@ impl Registration {
         }
         let subscriber = router.online.borrow_mut().remove(&self.id);
         drop(subscriber);
+        self.membership.handle_ended();
         progress
     }
 }

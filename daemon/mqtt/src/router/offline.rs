@@ -22,7 +22,8 @@ use node::shard::Shard;
 use runtime::task;
 use storage::Urgency;
 
-use super::{Registration, misses, router};
+use super::membership::{self, Found, Request};
+use super::{Registration, misses, router, scanner};
 use crate::clients::Backlog;
 use crate::limits::{
     MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SAVE_RECORDS_MIN, MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION,
@@ -49,6 +50,8 @@ struct Entry {
     registration: Registration,
     /// Where matching began in each partition.
     starts: Vec<Cursor>,
+    /// The partitions that its filters reach, until it is a member of the scan.
+    reached_count: usize,
     bytes: u64,
 }
 
@@ -91,8 +94,7 @@ impl Entry {
     }
 
     fn filters(&self) -> Vec<Arc<str>> {
-        let Registration { router, id } = &self.registration;
-        router.core.borrow().filters(*id).to_vec()
+        self.registration.filters()
     }
 
     /// The offline session with its cursors at its first matches, if one moves by `distance_min`.
@@ -113,8 +115,10 @@ impl Entry {
             offset: start,
         } in &self.starts
         {
-            // Without a cursor, a partition is read from 0 unless its rules have changed.
-            let unchanged_start = (!history.has_spans(&name.topic_id)).then_some(0);
+            // Without a cursor, a partition is read from 0, unless its rules have changed or the
+            // scan finds the session's partitions.
+            let is_from_0 = !history.has_spans(&name.topic_id) && !membership::is_used(shard);
+            let unchanged_start = is_from_0.then_some(0);
             let stored = cursors.get(&name).copied().or(unchanged_start);
             let in_flight = session.in_flight.iter().filter(|it| it.name == name);
             let offset = self.registration.cursor(name).unwrap_or(0);
@@ -131,15 +135,48 @@ impl Entry {
         })
     }
 
-    fn attach_new_topic(&mut self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
+    fn attach_new_topic(&mut self, shard: &Rc<Shard>, client_id: &str, topic: &Arc<Topic>) {
+        if self.registration.is_member() {
+            return;
+        }
         let filters = self.filters();
-        for (place, _) in messages::places(shard, topic, filters.iter().map(|one| &**one)) {
-            self.attach(shard, place, 0);
+        let places = messages::places(shard, topic, filters.iter().map(|one| &**one));
+        self.reached_count += places.len();
+        if !membership::is_wide(shard, self.reached_count) {
+            for (place, _) in places {
+                self.attach(shard, place, 0);
+            }
+        } else if let Some(request) = request(shard, client_id) {
+            // If this fails, the client asks again when it returns.
+            drop(self.registration.join(shard, request));
         }
     }
 }
 
-fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
+/// The request that lets the scan find partitions for a session, if it is offline.
+fn request(shard: &Shard, client_id: &str) -> Option<Request> {
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let session = store.session(client_id)?;
+    session.ended_at_ms.map(|_| Request {
+        name: membership::session_name(client_id),
+        cursors: session.cursors.clone(),
+        since: session.catalog_version,
+        is_persistent: true,
+        is_resuming: true,
+        ..Request::default()
+    })
+}
+
+/// The scan has found the first message of an offline session in a partition.
+pub(super) fn handle_found(shard: &Rc<Shard>, id: SubscriberId, found: Found) {
+    let offline = &router(shard).offline;
+    let mut entries = offline.entries.borrow_mut();
+    if let Some(entry) = offline.client_id(id).and_then(|id| entries.get_mut(&id)) {
+        entry.attach(shard, found.place, found.offset);
+    }
+}
+
+pub(super) fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
     let own = session.subscriptions.iter().filter(|one| !one.is_shared());
     own.map(|one| one.filter.as_str())
 }
@@ -155,6 +192,7 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
     let mut entry = Entry {
         registration: Registration::new(shard, None),
         starts: Vec::new(),
+        reached_count: session.cursors.len(),
         bytes,
     };
     if session.subscriptions.iter().any(|one| one.qos > 0) {
@@ -172,8 +210,14 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
     }
     for topic in catalog.topics() {
         if topic.partitions_made_at > session.catalog_version {
-            entry.attach_new_topic(shard, topic);
+            entry.attach_new_topic(shard, client_id, topic);
         }
+    }
+    if membership::is_used(shard)
+        && !entry.registration.is_member()
+        && let Some(request) = request(shard, client_id)
+    {
+        drop(entry.registration.request(shard, request, false));
     }
     let mut entries = offline.entries.borrow_mut();
     entries.insert(Arc::clone(client_id), entry);
@@ -202,12 +246,16 @@ pub(crate) fn record_backlog(shard: &Rc<Shard>, client_id: &str, session: &Sessi
     if filters.is_empty() {
         return;
     }
-    let id = offline
-        .entries
-        .borrow()
-        .get(client_id)
-        .map(|one| one.registration.id);
-    let reading = (&filters[..], session.catalog_version);
+    let entries = offline.entries.borrow();
+    let registration = entries.get(client_id).map(|entry| &entry.registration);
+    let id = registration.map(|registration| registration.id);
+    // The newer partitions that hold messages for a member have been found.
+    let since = match registration.is_some_and(Registration::is_member) {
+        true => u64::MAX,
+        false => session.catalog_version,
+    };
+    drop(entries);
+    let reading = (&filters[..], since);
     misses::record_backlog(shard, (client_id, id), reading, &session.cursors, cause);
     offline.remove(client_id);
 }
@@ -220,8 +268,8 @@ pub(crate) fn waiting_records(shard: &Shard, client_id: &str) -> Option<Backlog>
 
 /// A topic was created, or has more partitions.
 pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    for entry in router(shard).offline.entries.borrow_mut().values_mut() {
-        entry.attach_new_topic(shard, topic);
+    for (client_id, entry) in router(shard).offline.entries.borrow_mut().iter_mut() {
+        entry.attach_new_topic(shard, client_id, topic);
     }
 }
 
@@ -259,6 +307,7 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Sessi
 pub(crate) async fn add_loaded(shard: Rc<Shard>) {
     task::sleep(MQTT_OFFLINE_SCAN_DELAY).await;
     if shard.is_clustered() || shard.settings().serves_mqtt() {
+        scanner::open_loaded(&shard).await;
         router(&shard).offline.is_complete.set(false);
         add_all(&shard);
         shares::open_loaded(&shard).await;

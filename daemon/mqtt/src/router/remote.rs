@@ -64,6 +64,11 @@ impl Remote {
         self.changed.notify();
     }
 
+    /// The offset up to which the dispatcher has selected records, including updates on their way.
+    pub(super) fn selected_end(&self) -> Option<i64> {
+        self.link.borrow().selected_end()
+    }
+
     /// Moves the head past the records in which the dispatcher has found nothing for this shard.
     pub(super) fn refresh(&self, router: &Router, name: PartitionName) {
         if let Some(position) = self.link.borrow().position(self.handled_count.get()) {

@@ -252,6 +252,7 @@ async fn follow(shard: Rc<Shard>, mut previous: Arc<History>) {
             };
             let topics = Vec::from_iter(shard.catalog().topics().filter(is_gaining).cloned());
             shard.service::<MqttService>().reads.clear();
+            crate::router::scanner::handle_rules_changed(&shard, &previous, &topics);
             deliver::handle_rules_changed(&shard, &previous, &topics);
             shares::handle_rules_changed(&shard, &previous, &topics);
         }

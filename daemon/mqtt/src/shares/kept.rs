@@ -19,7 +19,7 @@ use super::super::registry::owner_of;
 use super::super::sessions;
 use super::{Group, Member, reading};
 use crate::limits::MQTT_CURSOR_SAVE_INTERVAL;
-use crate::router::misses;
+use crate::router::{Registration, misses};
 use crate::{MqttService, home, rules};
 
 /// Takes a group that was kept.
@@ -216,9 +216,15 @@ async fn save_with(shard: &Rc<Shard>, group: &Rc<Group>, urgency: Urgency) -> bo
         }
     }
     group.is_kept.set(true);
+    let registration = group.registration.get();
+    let version_max = registration.map_or(u64::MAX, Registration::catalog_version_max);
     let kept = KeptGroup {
         cursors: group.rules.borrow().cursors(),
-        catalog_version: shard.catalog().version().min(group.made_behind.get()),
+        catalog_version: shard
+            .catalog()
+            .version()
+            .min(group.made_behind.get())
+            .min(version_max),
     };
     let key = SessionKey::Group(group.name.to_string());
     let written = sessions::write_with(shard, &[(key, Some(kept.encode()))], urgency).await;

@@ -396,6 +396,12 @@ pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
     kept::settle(shard, &group).await;
 }
 
+/// The filter of a group, without `$share/GROUP/`, if the group exists.
+pub(super) fn filter_of(shard: &Shard, name: &str) -> Option<Arc<str>> {
+    let group = shard.service::<MqttService>().shares.group(name)?;
+    Some(Arc::clone(&group.filter))
+}
+
 /// A topic was made: groups whose messages it may hold read it from its beginning.
 pub(super) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
     for group in shard.service::<MqttService>().shares.all() {

@@ -24,10 +24,12 @@ use runtime::task;
 
 use super::super::fetch::{start_offset, wait_until_retry};
 use super::super::messages::{self, Deliverable, Messages};
+use super::super::router::membership::{self, Found, Request};
 use super::super::router::{Registration, Subscriber, lagging, misses};
 use super::super::rules::order::{self, Opening};
 use super::super::sessions::name_of;
 use super::{Group, kept};
+use crate::limits::MQTT_UNREADABLE_PAUSE;
 
 /// A partition that is read for a group.
 pub(super) struct Source {
@@ -44,32 +46,28 @@ pub(super) struct Source {
 /// from its beginning what was made while the group was there, else from the end. False if in a
 /// cluster one of them has no leader.
 pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -> bool {
-    let topics: Vec<Arc<Topic>> = shard.catalog().topics().cloned().collect();
-    for topic in topics {
-        let cursor = |name| group.rules.borrow().next_offset(name);
-        let openings = order::openings(
-            shard,
-            &topic,
-            (&[&*group.filter], group.made_behind.get()),
-            cursor,
-        );
-        for Opening { place, start, .. } in openings {
-            let name = name_of(place);
-            if let Some(start) = start {
-                let _next: i64 = group.rules.borrow_mut().handle_opened(name, start);
+    let Some(registration) = group.register(shard) else {
+        return true;
+    };
+    let Some(openings) = Box::pin(registration.openings(shard, group.request())).await else {
+        return false;
+    };
+    for Opening { place, start, .. } in openings {
+        let name = name_of(place);
+        if let Some(start) = start {
+            let _next: i64 = group.rules.borrow_mut().handle_opened(name, start);
+        }
+        let Ok(end) = start_offset(shard, place).await else {
+            if shard.is_clustered() {
+                return false;
             }
-            let Ok(end) = start_offset(shard, place).await else {
-                if shard.is_clustered() {
-                    return false;
-                }
-                continue;
-            };
-            let known = group.sources.borrow().get(&name).cloned();
-            match known {
-                Some(source) if was_idle => source.live_from.set(end),
-                Some(_) => {}
-                None => add_source(shard, group, place, (end, end)),
-            }
+            continue;
+        };
+        let known = group.sources.borrow().get(&name).cloned();
+        match known {
+            Some(source) if was_idle => source.live_from.set(end),
+            Some(_) => {}
+            None => add_source(shard, group, place, (end, end)),
         }
     }
     group.made_behind.set(u64::MAX);
@@ -79,17 +77,51 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -
 
 /// Reads a topic that was made.
 pub(super) fn open_new(shard: &Rc<Shard>, group: &Rc<Group>, topic: &Arc<Topic>) {
-    for (place, _) in messages::places(shard, topic, [&*group.filter].into_iter()) {
-        add_source(shard, group, place, (0, 0));
-    }
+    let places = messages::places(shard, topic, [&*group.filter].into_iter());
+    let gained = places.into_iter().map(|(place, _)| (place, 0)).collect();
+    add_gained(
+        shard,
+        group,
+        gained,
+        topic.partitions_made_at.saturating_sub(1),
+    );
 }
 
 /// Reads a topic that new rules fill for the group.
 pub(super) fn open_gained(shard: &Rc<Shard>, group: &Rc<Group>, change: (&History, &Topic)) {
-    for (place, start) in order::gained(shard, change, (&[&*group.filter], group.made_behind.get()))
-    {
-        add_source(shard, group, place, (start, start));
+    let gained = order::gained(shard, change, (&[&*group.filter], group.made_behind.get()));
+    add_gained(shard, group, gained, change.0.version());
+}
+
+/// Reads the partitions that a group has gained after the catalog's version `since`, each from its
+/// offset. If it then reaches many, the scan finds those that hold its messages instead.
+fn add_gained(shard: &Rc<Shard>, group: &Rc<Group>, gained: Vec<(Location, i64)>, since: u64) {
+    let registration = (!gained.is_empty()).then(|| group.register(shard));
+    let Some(registration) = registration.flatten().filter(|it| !it.is_member()) else {
+        return;
+    };
+    let count = group.sources.borrow().len() + gained.len();
+    if !membership::is_wide(shard, count) {
+        for (place, start) in gained {
+            add_source(shard, group, place, (start, start));
+        }
+        return;
     }
+    let (shard, group) = (Rc::clone(shard), Rc::clone(group));
+    let request = move |group: &Group| Request {
+        since: since.min(group.made_behind.get()),
+        ..group.request()
+    };
+    let mut joined = registration.join(&shard, request(&group));
+    task::spawn(async move {
+        while let Some(registration) = group.register(&shard) {
+            if joined.await.is_some() {
+                return registration.handle_joined();
+            }
+            task::sleep(MQTT_UNREADABLE_PAUSE).await;
+            joined = registration.join(&shard, request(&group));
+        }
+    });
 }
 
 fn add_source(
@@ -112,13 +144,9 @@ fn add_source(
     });
     sources.insert(name, source);
     drop(sources);
-    let registration = group.registration.get_or_init(|| {
-        let subscriber: Rc<dyn Subscriber> = Rc::<Group>::clone(group);
-        let registration = Registration::new(shard, Some(subscriber));
-        registration.subscribe(&group.filter);
-        registration
-    });
-    registration.attach(shard, place, Progress::at(next));
+    if let Some(registration) = group.register(shard) {
+        registration.attach(shard, place, Progress::at(next));
+    }
     group.gate.forget_passed();
 }
 
@@ -151,6 +179,11 @@ impl Subscriber for Group {
             });
         }
         count.unwrap_or(0)
+    }
+
+    fn handle_found(self: Rc<Self>, shard: &Rc<Shard>, found: Found) {
+        let live_from = found.live_from.unwrap_or(found.offset);
+        add_source(shard, &self, found.place, (found.offset, live_from));
     }
 
     fn persistent_name(&self) -> Option<Arc<str>> {
@@ -215,7 +248,8 @@ fn admit(
     pending: (PartitionName, Pending),
 ) -> Result<Pending, PartitionName> {
     // Until the group is open, any partition may still be added.
-    let unopened = (group.made_behind.get() < u64::MAX).then_some(0);
+    let may_open = group.made_behind.get() < u64::MAX || registration.may_find_older(shard);
+    let unopened = may_open.then_some(0);
     group.gate.admit(shard, pending, |other| {
         registration.cursor(other).or(unopened)
     })
@@ -385,6 +419,31 @@ fn give_returned_later(shard: &Rc<Shard>, group: &Rc<Group>, place: Location, of
 }
 
 impl Group {
+    /// Its entry in the router; `None` once the group has ended.
+    fn register(self: &Rc<Self>, shard: &Shard) -> Option<&Registration> {
+        let add = || {
+            let subscriber: Rc<dyn Subscriber> = Rc::<Self>::clone(self);
+            let registration = Registration::new(shard, Some(subscriber));
+            registration.subscribe(&self.filter);
+            registration
+        };
+        (!self.ended.get()).then(|| self.registration.get_or_init(add))
+    }
+
+    fn request(&self) -> Request {
+        let (since, members) = (self.made_behind.get(), self.members.borrow());
+        let is_member = self.registration.get().is_some_and(Registration::is_member);
+        Request {
+            name: membership::group_name(&self.name),
+            filters: Vec::from_iter((!is_member).then(|| Arc::clone(&self.filter))),
+            cursors: self.rules.borrow().cursors(),
+            since,
+            is_persistent: self.is_kept.get() || members.values().any(|member| member.is_kept),
+            is_resuming: since < u64::MAX,
+            ..Request::default()
+        }
+    }
+
     fn can_give(&self, is_returned: bool) -> bool {
         let rules = self.rules.borrow();
         rules.has_ready() && (is_returned || rules.returned().is_none())
