@@ -87,6 +87,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
             while let Some((_, open)) = next() {
                 open.append(deadline);
             }
+            crate::peers::send_deferred(&shard, deadline);
         }
     })));
     if shard.is_clustered() && shard.process().is_on_flash {
@@ -207,15 +208,23 @@ impl Partition {
         None
     }
 
+    /// Whether this writer's batches may wait for others until the next commit.
+    pub(crate) fn joins(&self, shard: &Shard, author: Author, urgency: Urgency) -> bool {
+        let config = self.config.borrow();
+        !matches!(author, Author::Producer | Author::Broker)
+            // The append time is one for a whole batch.
+            && config.message_timestamp_type == TimestampType::CreateTime
+            && (config.is_durable_before_acknowledge() || is_internal(&self.topic))
+            && commit_may_wait(shard, urgency)
+    }
+
     /// The batch of an append that may wait in a joined one, and that this partition would accept.
     fn joinable<'a>(&self, shard: &Shard, append: &'a QueuedAppend) -> Option<BatchView<'a>> {
         let request = &append.request;
-        if matches!(request.author, Author::Producer | Author::Broker)
-            || !commit_may_wait(shard, request.urgency)
-        {
+        if !self.joins(shard, request.author, request.urgency) {
             return None;
         }
-        let (view, config) = (BatchView::new(&request.batch).ok()?, self.config());
+        let view = BatchView::new(&request.batch).ok()?;
         let mut rules = AppendRules {
             record_walk: RecordWalk::Always,
             ..self.rules(request)
@@ -227,9 +236,6 @@ impl Partition {
         }
         let is_joinable = JoinedBatch::is_joinable(view.header())
             && request.batch.len() <= self.joined_bytes_max() >> 1
-            // The append time is one for a whole batch.
-            && config.message_timestamp_type == TimestampType::CreateTime
-            && (config.is_durable_before_acknowledge() || is_internal(&self.topic))
             && self.is_ready()
             && !self.must_queue(&request.batch)
             && !append.observer.is_aborted()

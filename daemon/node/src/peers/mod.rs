@@ -53,6 +53,7 @@ pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_r
 pub use self::endpoint::Endpoint;
 pub use self::fence::{FencedWriter, Order, Sequence, current_fence};
 use self::forward::Forwards;
+pub(crate) use self::forward::send_deferred;
 pub use self::forward::{append_fenced, append_to_leader};
 use self::inbound::ReceiveBudget;
 pub(crate) use self::inbound::owner;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cluster::forward::{ChainPosition, Chains, Destination, Forwarded, Pipeline, Step, Verdict};
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::primitive::Uuid;
 use runtime::notify::Notify;
 use runtime::promise::{Promise, promise};
 use runtime::task;
@@ -28,6 +29,7 @@ use super::limits::{
     LEADER_WAIT,
 };
 use crate::append::{Location, append_request, own_request};
+use crate::ingest::judges_records;
 use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use crate::route::{Route, route};
 use crate::shard::Shard;
@@ -37,6 +39,8 @@ use crate::shard::Shard;
 pub(super) struct Forwards {
     /// A partition is listed while its task runs.
     queues: RefCell<BTreeMap<LogKey, Rc<Queue>>>,
+    /// The queues whose next call waits for this shard's commit.
+    deferred: RefCell<Vec<Rc<Queue>>>,
     last_chain: Cell<Option<u64>>,
     chains: RefCell<Chains<(Sender, LogKey)>>,
 }
@@ -45,6 +49,19 @@ pub(super) struct Forwards {
 struct Queue {
     pipeline: RefCell<Pipeline<Waiting>>,
     changed: Notify,
+    /// The size of the unsent batches that are announced to the journal.
+    announced_bytes: Cell<usize>,
+    /// The least urgency of the next call, whose batches have waited already.
+    deadline: Cell<Option<Urgency>>,
+}
+
+impl Queue {
+    /// Ends the wait of the unsent batches, and returns the urgency that it asks for.
+    fn take_deadline(&self, shard: &Shard) -> Option<Urgency> {
+        let announced = Some(self.announced_bytes.take()).filter(|bytes| *bytes > 0);
+        let early = announced.and_then(|bytes| shard.state().engine().withdraw(0, bytes));
+        self.deadline.take().or(early)
+    }
 }
 
 struct Waiting {
@@ -204,8 +221,35 @@ fn enqueue(shard: &Rc<Shard>, key: LogKey, waiting: Waiting) {
         task::spawn_unboxed(forward_all(Rc::clone(shard), key, Rc::clone(&queue)));
         queue
     });
+    if may_defer(shard, key, &waiting) {
+        let (bytes, before) = (waiting.batch.len(), queue.announced_bytes.get());
+        shard.state().engine().announce(0, bytes, waiting.urgency);
+        queue.announced_bytes.set(before + bytes);
+        let mut deferred = shard.peers().forwards.deferred.borrow_mut();
+        deferred.extend((before == 0).then(|| Rc::clone(queue)));
+    } else {
+        queue.changed.notify();
+    }
     queue.pipeline.borrow_mut().push(waiting);
-    queue.changed.notify();
+}
+
+/// Whether the leader would only join this batch with others. A follower commits together with its
+/// leader, so it can send them in one call. A transform or a schema needs the time until then.
+fn may_defer(shard: &Rc<Shard>, key: LogKey, waiting: &Waiting) -> bool {
+    let topic_id = Uuid(key.topic_id);
+    let replica = shard.state().partitions().get(topic_id, key.partition);
+    replica.is_some_and(|it| !it.is_ready() && it.joins(shard, waiting.author, waiting.urgency))
+        && !judges_records(shard, topic_id)
+}
+
+/// The shard's commit is about to start: sends the batches that have waited for it.
+pub(crate) fn send_deferred(shard: &Shard, deadline: Option<Urgency>) {
+    for queue in shard.peers().forwards.deferred.borrow_mut().drain(..) {
+        if queue.announced_bytes.take() > 0 {
+            queue.deadline.set(deadline);
+            queue.changed.notify();
+        }
+    }
 }
 
 /// Works on the queue of a partition. An empty one stays if it is small and one of few.
@@ -233,6 +277,7 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
                 // A full window must not wait for other appends.
                 let urgencies = pipeline.last_call().iter().map(|one| one.urgency);
                 let urgency = urgencies
+                    .chain(queue.take_deadline(&shard))
                     .reduce(Urgency::max)
                     .filter(|_| !pipeline.is_full());
                 let batches = (batches, urgency.unwrap_or_default());
