@@ -182,6 +182,10 @@ pub(super) fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
 }
 
 fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
+    if shard.service::<MqttService>().stopping.get() {
+        // No client returns before the next start.
+        return;
+    }
     let (offline, catalog) = (&router(shard).offline, shard.catalog());
     let length = |text: &str| u64::try_from(text.len()).unwrap_or(0) + MQTT_OFFLINE_ENTRY_BYTES;
     let filter_bytes: u64 = own_filters(session).map(length).sum();
