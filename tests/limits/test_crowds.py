@@ -14,14 +14,14 @@ from support.mqtt_client import Client, Closed
 from support.crowds import MEMORY_BYTES, new_topic, skip_frame
 from support.crowds import anonymous_bytes
 from support.bridges import until
-from support.crowds import peak_bytes
+from support.crowds import memory_used, peak_bytes
 from wire import Wire, framed
 from support.crowds import WAIT_MS, create, fetch, produce, subscribed
 
 # What those who have left may keep together: memory that the allocator has for the next ones.
 LEFT_BYTES_MAX = 15_000_000
-# MQTT subscribers of 1,000 partitions that fit.
-READERS = 41
+# MQTT subscribers with messages in 1,000 partitions that fit.
+READERS = 43
 PUBLISHED = ("--mqtt-publish-rules", "t -> t/{key}")
 GREETING = framed("ApiVersions", 0)
 JOIN = framed("JoinGroup", 3, group_id="g", session_timeout_ms=WAIT_MS, rebalance_timeout_ms=WAIT_MS,
@@ -139,30 +139,38 @@ def test_a_small_read_needs_little_of_the_memory_that_slow_consumers_keep(gatewa
 
 def test_subscribers_of_many_partitions_end_at_a_bound(gateway):
     broker = gateway({"t": 1_000}, *PUBLISHED)
-    clients = [Client(broker.mqtt_port, f"reader-{number}") for number in range(60)]
-    codes = [one.subscribe(1, ("t/#", 1))[0] for one in clients]
-    assert codes == [1] * READERS + [0x80] * (60 - READERS)
-    assert clients[-1].subscribe(2, ("other/#", 1)) == [1]
+    clients = [subscribed(broker, f"reader-{number}") for number in range(2 * READERS)]
     produce(broker, "t", [999], 10)
-    assert all(one.message() for one in clients[:READERS])
-    assert peak_bytes(broker) < MEMORY_BYTES // 2
+    assert all(one.message() for one in clients)
+    assert memory_used(broker, "mqtt_sources") == 0
+    # Only partitions with messages count.
+    produce(broker, "t", range(999), 10)
+    complete_count = 0
+    for client in clients:
+        with contextlib.suppress(Closed):
+            complete_count += all(client.message() for _ in range(999))
+    assert 0 < complete_count <= READERS
+    assert peak_bytes(broker) < MEMORY_BYTES
 
 
 def test_a_subscriber_that_outgrows_the_bound_is_disconnected_and_misses_nothing(gateway):
-    broker = gateway({"t": 1_000}, "--mqtt-publish-rules", "t -> t/{key}\nu -> u/{key} qos=1")
+    broker = gateway({"t": 1_000}, "--mqtt-publish-rules", "t -> t/{key} qos=0\nu -> u/{key} qos=1")
     others = [subscribed(broker, f"reader-{number}") for number in range(READERS)]
+    produce(broker, "t", range(1_000), 10)
+    assert all(other.message() for other in others for _ in range(1_000))
     lasting = Client(broker.mqtt_port, "lasting", clean=False)
     assert lasting.subscribe(1, ("u/#", 1)) == [1]
     create(broker, {"u": 1_000})
+    produce(broker, "u", range(1_000), 10)
     with pytest.raises(Closed):
-        lasting.receive()
+        while lasting.message(acknowledge=False):
+            pass
     assert "mqtt_subscribed_partitions" in broker.log()
-    produce(broker, "u", [0, 999], 10)
     for other in others:
         other.close()
     until(lambda: broker.metrics().total("sluice_mqtt_connections") == 0)
     lasting = Client(broker.mqtt_port, "lasting", clean=False)
-    assert lasting.message() and lasting.message()
+    assert all(lasting.message() for _ in range(1_000))
 
 
 def test_slow_subscribers_keep_messages_of_one_partition_only(gateway):

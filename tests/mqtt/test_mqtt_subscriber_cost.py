@@ -39,7 +39,9 @@ def test_a_device_reads_only_its_own_topic_also_over_a_change_of_rules(tmp_path,
         for device, (topic, _) in zip(devices, commands, strict=True):
             assert receive(device, 2) == [(topic, b"open"), (topic, b"close")]
         assert partition_bytes(broker) == 0
-        session(broker, "historian", "plant/#")
+        historian = session(broker, "historian", "plant/#")
+        publish(broker.mqtt_port, commands)
+        assert len(receive(historian, DEVICES)) == DEVICES
         assert partition_bytes(broker) > 0
 
 

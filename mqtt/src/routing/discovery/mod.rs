@@ -12,6 +12,9 @@
 //!
 //! Layout: `docs/formats/mqtt-sessions.md`.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
