@@ -53,6 +53,7 @@ use kafka_lite::catalog::{MIRROR_TOPIC, Topic, is_internal};
 use kafka_lite::primitive::Uuid;
 use mirror::downlink::DownlinkStatus;
 use mirror::{Downlink, Login, Mirror, MirrorStatus, SourceKey};
+use node::limits::PARTITIONS_PER_STEP;
 use node::partition::{Leadership, Partition};
 use node::readers::{self, Lag, PositionStore};
 use node::shard::Shard;
@@ -206,44 +207,60 @@ impl MirrorService {
     async fn run(shard: Rc<Shard>) {
         let service = shard.service::<Self>();
         loop {
-            service.add_sources(&shard);
+            service.add_sources(&shard).await;
             service.changed.wait().await;
         }
     }
 
     /// Gives every mirror and downlink the partitions that this shard leads and that it wants.
-    fn add_sources(&self, shard: &Rc<Shard>) {
-        let mut runners = self.runners.borrow().clone();
-        runners.retain(|one| !one.is_stopped());
+    async fn add_sources(&self, shard: &Rc<Shard>) {
+        let runners = self.running();
         if runners.is_empty() {
             return;
         }
-        let downlinks = self.downlinks.borrow().clone();
-        for runner in &runners {
-            naming::check_patterns(shard, runner);
+        for runner in runners {
+            naming::check_patterns(shard, &runner);
             runner.register_topics();
             runner.selection_changed.notify();
         }
-        for partition in shard.state().partitions().all() {
-            if !partition.is_ready() || self.lifecycle.is_still_used(&partition) {
+        let partitions = shard.state().partitions().all();
+        for (index, step) in partitions.chunks(PARTITIONS_PER_STEP).enumerate() {
+            if index > 0 {
+                shard.yield_if_due().await;
+            }
+            self.add_partitions(shard, step);
+        }
+    }
+
+    fn running(&self) -> Vec<Rc<Runner>> {
+        let mut runners = self.runners.borrow().clone();
+        runners.retain(|one| !one.is_stopped());
+        runners
+    }
+
+    fn add_partitions(&self, shard: &Rc<Shard>, partitions: &[Rc<Partition>]) {
+        let (runners, downlinks) = (self.running(), self.downlinks.borrow().clone());
+        for partition in partitions {
+            let is_led = partition.is_ready() && !partition.is_deleted();
+            if !is_led || self.lifecycle.is_still_used(partition) {
                 continue;
             }
-            self.letter_writers.follow(shard, &partition);
+            self.letter_writers.follow(shard, partition);
             for runner in &runners {
                 let selection = runner.select(partition.topic());
                 if let Some(priority) = selection.priority() {
                     runner.register_topic(partition.topic_id(), selection);
-                    runner.follow_settings(&partition);
-                    runner.forward(&partition, priority);
+                    runner.follow_settings(partition);
+                    runner.forward(partition, priority);
                 }
-                runner.serve_retries(&partition);
+                runner.serve_retries(partition);
             }
             // The audit trail may be forwarded, but no internal topic is ever filled.
             if is_internal(partition.topic()) {
                 continue;
             }
             for downlink in &downlinks {
-                downlink.fill(&partition);
+                downlink.fill(partition);
             }
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::catalog::{CatalogSnapshot, TopicId};
 use node::leader_call::{Answered, LeaderCall, LeaderError, serve_leader};
+use node::limits::PARTITIONS_PER_STEP;
 use node::partition::Partition;
 use node::peers::Call;
 use node::shard::Shard;
@@ -160,7 +161,13 @@ pub async fn queue(shard: &Rc<Shard>, requests: Vec<Replay>) -> Vec<(i32, Result
             (partition, outcome)
         })
     };
-    let calls: Vec<_> = requests.into_iter().map(start).collect();
+    let mut calls = Vec::with_capacity(requests.len());
+    for (request, number) in requests.into_iter().zip(1_usize..) {
+        calls.push(start(request));
+        if number.is_multiple_of(PARTITIONS_PER_STEP) {
+            shard.yield_now().await;
+        }
+    }
     let mut outcomes = Vec::new();
     for call in calls {
         outcomes.push(call.await);

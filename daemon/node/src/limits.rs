@@ -17,8 +17,8 @@ pub const MQTT_READS_BYTES_MIN: u64 = (2 * MQTT_SHARED_READS_MAX * MQTT_FETCH_BY
 /// Time after which long work lets its shard serve the clients. Each pause costs a system call.
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(2);
 
-/// Partitions that a report examines between two checks of [`TIME_SLICE`].
-pub(crate) const PARTITIONS_PER_STEP: usize = 64;
+/// Partitions that long work examines between two checks of its time slice.
+pub const PARTITIONS_PER_STEP: usize = 64;
 
 /// Bytes of one batch of MQTT or HTTP readings; a larger reading is alone. The batch stays in the
 /// journal, and a subscriber that lags reads no more than this for one message.

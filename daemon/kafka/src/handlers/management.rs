@@ -23,7 +23,7 @@ pub(super) fn describe(shard: &Rc<Shard>, request: &RequestContext, reply: Reply
         let body = request.decode_any(shard)?;
         let response = match is_disabled(shard, request.key) {
             true => Some(management::refuse(&body, ErrorCode::SecurityDisabled)),
-            false => management::describe(&body, &shard.catalog()),
+            false => management::describe(&body, &shard.catalog(), || shard.yield_if_due()).await,
         };
         let response = response.ok_or_else(|| EncodeError::new("the API has no description"));
         Ok(response.and_then(|one| one.encode(request.correlation_id, request.version)))

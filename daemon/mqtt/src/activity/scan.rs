@@ -10,6 +10,7 @@ use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use mqtt::activity::Extent;
 use mqtt::session::PartitionName;
+use node::limits::PARTITIONS_PER_STEP;
 use node::shard::{Shard, ShardId};
 use runtime::task;
 use storage::disk::Clock as _;
@@ -40,7 +41,7 @@ pub(super) async fn run(shard: &Rc<Shard>, deadline: Duration, pace: Pace) {
     for id in 0..shard.shard_count() {
         // Offsets that arrived out of order would seem to be those of a restored log.
         let _turn = state.read_turn.reserve(1).await;
-        let extents = shard.call(id, |there| extents(there)).await;
+        let extents = shard.call_async(id, extents).await;
         let (mut tables, now_ms) = (state.tables.borrow_mut(), shard.wall_clock_ms());
         for (name, extent) in extents {
             tables.handle_extent(name, extent, now_ms);
@@ -70,26 +71,27 @@ pub(super) async fn run(shard: &Rc<Shard>, deadline: Duration, pace: Pace) {
 }
 
 /// The partitions that a shard leads and that may hold messages.
-fn extents(shard: &Shard) -> Vec<(PartitionName, Extent)> {
-    let history = rules::history(shard);
-    let all = shard.state().partitions().all().into_iter();
-    let led = all.filter(|one| one.is_ready() && one.high_watermark() > 0);
-    let extents = led.filter_map(|one| {
+async fn extents(shard: Rc<Shard>) -> Vec<(PartitionName, Extent)> {
+    let (history, mut extents) = (rules::history(&shard), Vec::new());
+    for (partition, number) in shard.state().partitions().all().into_iter().zip(1_usize..) {
+        if number.is_multiple_of(PARTITIONS_PER_STEP) {
+            shard.yield_if_due().await;
+        }
         let name = PartitionName {
-            topic_id: one.topic_id().0,
-            partition: one.index(),
+            topic_id: partition.topic_id().0,
+            partition: partition.index(),
         };
-        let extent = || Extent {
-            start: one.first_offset(),
-            local_start: one.first_local_offset(),
-            end: one.last_stable_offset(),
-        };
-        history
-            .decoder(one.topic(), name)
-            .has_messages()
-            .then(|| (name, extent()))
-    });
-    extents.collect()
+        let has_records = partition.is_ready() && partition.high_watermark() > 0;
+        if has_records && history.decoder(partition.topic(), name).has_messages() {
+            let extent = Extent {
+                start: partition.first_offset(),
+                local_start: partition.first_local_offset(),
+                end: partition.last_stable_offset(),
+            };
+            extents.push((name, extent));
+        }
+    }
+    extents
 }
 
 /// One read; `None` if the partition has nothing more for now.

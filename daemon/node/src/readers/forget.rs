@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kafka_lite::primitive::Uuid;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use tracing::info;
@@ -176,12 +177,8 @@ impl ForgetCall {
         let mut survey = Survey::default();
         for target in (0..shard.shard_count()).filter(|_| !shard.config().is_witness) {
             let call = self.clone();
-            survey.merge(
-                shard
-                    .call(target, move |there| call.on_shard(there))
-                    .await
-                    .unwrap_or_default(),
-            );
+            let part = shard.call_async(target, |there| async move { call.on_shard(&there).await });
+            survey.merge(part.await.unwrap_or_default());
         }
         if self.step == Step::RecordLosses {
             losses::flush(shard).await;
@@ -189,11 +186,20 @@ impl ForgetCall {
         survey
     }
 
-    fn on_shard(&self, shard: &Shard) -> Option<Survey> {
+    async fn on_shard(&self, shard: &Shard) -> Option<Survey> {
         let (store, mut survey) = (store_of(shard, self.kind)?, Survey::default());
         let reader = store.reader(&self.stored_name)?;
-        let is_meant = |topic: &str| self.topic.as_ref().is_none_or(|only| only == topic);
-        for topic in shard.catalog().topics().filter(|one| is_meant(&one.name)) {
+        // A load that is under way may still bring the position.
+        let needs_reload = self.step == Step::Release && shard.readers.call_count.get() > 0;
+        let (catalog, mut partitions) = (shard.catalog(), Vec::new());
+        let topics = match &self.topic {
+            Some(name) => Vec::from_iter(catalog.topic(name)),
+            None => Vec::from_iter(catalog.topics()),
+        };
+        for topic in topics {
+            shard.yield_if_due().await;
+            let find = |index| shard.state().partitions().get(Uuid(topic.topic_id), index);
+            partitions.extend((0..).take(topic.partitions.len()).filter_map(find));
             if store
                 .selected(shard, &topic.name)
                 .iter()
@@ -204,13 +210,8 @@ impl ForgetCall {
                     .insert(String::from(&*topic.name), shard.node_id());
             }
         }
-        for partition in shard
-            .state()
-            .partitions()
-            .all()
-            .iter()
-            .filter(|one| is_meant(one.topic()))
-        {
+        for partition in partitions {
+            shard.yield_if_due().await;
             let topic = partition.topic().to_string();
             let orphan = partition
                 .readers()
@@ -230,8 +231,7 @@ impl ForgetCall {
                     .extend(partition.awaits_load(shard, store).then_some(topic)),
             }
         }
-        if self.step == Step::Release {
-            // A load that is under way may still bring the position.
+        if needs_reload {
             reload(shard);
         }
         Some(survey)

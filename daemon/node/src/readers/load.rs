@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::catalog::CatalogSnapshot;
+use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
 use runtime::task;
 use serde::{Deserialize, Serialize};
@@ -129,6 +130,7 @@ pub(super) async fn call_store(
 ) -> Result<Vec<StoredPosition>, String> {
     let state_topic = store.state_topic().to_owned();
     let failed = |reason: String| format!("topic {}: {reason}", store.state_topic());
+    shard.readers.call_count.update(|count| count + 1);
     let called = call_leader(
         shard,
         StoreCall {
@@ -138,6 +140,7 @@ pub(super) async fn call_store(
         Bytes::new(),
     )
     .await;
+    shard.readers.call_count.update(|count| count - 1);
     let (result, payload) = called.map_err(|error| failed(error.to_string()))?;
     result.map_err(failed)?;
     postcard::from_bytes(&payload.concat()).map_err(|error| failed(error.to_string()))
@@ -237,7 +240,10 @@ impl Loader {
             shard.yield_if_due().await;
             let roles = Vec::from_iter(chunk.iter().map(|one| one.role()));
             let keys = chunk.iter().map(|one| one.log().key()).collect();
-            let loaded = call_store(shard, store, StoreRequest::Load(keys)).await;
+            let mut loaded = call_store(shard, store, StoreRequest::Load(keys)).await;
+            if let Ok(all) = &mut loaded {
+                all.stable_sort_by_key(|(key, ..)| *key);
+            }
             if let Err(reason) = &loaded {
                 self.refresh_later(shard);
                 if !is_led_by_older_release(shard, store).await {
@@ -250,7 +256,8 @@ impl Loader {
                     store.selected(shard, partition.topic()),
                 );
                 let own = loaded.as_ref().ok().map(|all| {
-                    let own = all.iter().filter(|(of, ..)| *of == key);
+                    let rest = all.iter().skip(all.partition_point(|(of, ..)| *of < key));
+                    let own = rest.take_while(|(of, ..)| *of == key);
                     own.filter_map(|(_, name, at)| Some((store.reader(name)?, *at)))
                         .collect()
                 });

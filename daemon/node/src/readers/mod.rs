@@ -84,6 +84,8 @@ pub(crate) struct ShardReaders {
     pub(crate) changed: Notify,
     /// All partitions do.
     is_outdated: Cell<bool>,
+    /// Calls to the leaders of state topics that are under way.
+    call_count: Cell<usize>,
     /// Since when the loads of a kind have failed.
     failing_since: RefCell<BTreeMap<ReaderKind, Duration>>,
     /// A task reads the timestamps of backlogs.

@@ -183,6 +183,7 @@ async fn read_round(shard: &Shard, is_bucket_silent: &mut bool) {
                 .find_map(|(_, one)| one.due_read(now))
         };
         while let Some(offset) = due().filter(|_| !shard.is_stopping()) {
+            shard.yield_if_due().await;
             let (is_remote, mut timestamp_ms) = (partition.is_remote(offset), None);
             if !is_remote {
                 timestamp_ms = timestamp_at(&partition, offset).await;

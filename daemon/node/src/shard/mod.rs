@@ -85,7 +85,7 @@ pub enum Protocol {
 /// What one thread sends to a shard: run it there.
 pub type Message = Box<dyn FnOnce(&Rc<Shard>) + Send>;
 
-type CollectorFunction = Box<dyn Fn(&mut Collector)>;
+type CollectorFunction = Rc<dyn Fn(&mut Collector)>;
 
 /// What all shards and the control thread share.
 #[derive(Debug)]
@@ -330,7 +330,7 @@ impl Shard {
 
     /// Adds a function that shows the numbers of a room in `/metrics`.
     pub fn register_collector(&self, collector: impl Fn(&mut Collector) + 'static) {
-        self.collectors.borrow_mut().push(Box::new(collector));
+        self.collectors.borrow_mut().push(Rc::new(collector));
     }
 
     /// Number of this shard.
@@ -510,10 +510,10 @@ impl Shard {
     /// All numbers of this shard.
     #[inline(never)]
     pub fn samples(self: Rc<Self>) -> impl Future<Output = Vec<Sample>> {
-        task::boxed(async move { self.collect(&readers::of_shard(&self).await) })
+        task::boxed(async move { self.collect(&readers::of_shard(&self).await).await })
     }
 
-    fn collect(&self, lags: &readers::Report) -> Vec<Sample> {
+    async fn collect(&self, lags: &readers::Report) -> Vec<Sample> {
         let mut collector = Collector::new(Some(self.id));
         readers::collect(lags, &mut collector);
         for service in self.services() {
@@ -530,7 +530,9 @@ impl Shard {
             outgoing.iter().map(|way| way.waiting.len()).sum()
         };
         collector.number(&WAITING, &[], u64::try_from(waiting).unwrap_or(0));
-        for collect in self.collectors.borrow().iter() {
+        let collectors = self.collectors.borrow().clone();
+        for collect in collectors {
+            self.yield_if_due().await;
             collect(&mut collector);
         }
         collector.into_samples()

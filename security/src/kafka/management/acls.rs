@@ -68,9 +68,10 @@ fn stored(catalog: &CatalogSnapshot) -> impl Iterator<Item = Acl> {
         .filter_map(|(key, _)| Acl::from_key(key))
 }
 
-pub(super) fn describe(
+pub(super) async fn describe<F: Future<Output = ()>>(
     body: &DescribeAclsRequest<'_>,
     catalog: &CatalogSnapshot,
+    pause: impl Fn() -> F,
 ) -> Response<'static> {
     let filter = AclFields {
         resource_type: body.resource_type_filter,
@@ -85,7 +86,11 @@ pub(super) fn describe(
         return refuse_description(ErrorCode::InvalidRequest);
     }
     let mut resources: Vec<DescribeAclsResource<'static>> = Vec::new();
-    for acl in stored(catalog).filter(|acl| filter.matches(acl)) {
+    for acl in stored(catalog) {
+        pause().await;
+        if !filter.matches(&acl) {
+            continue;
+        }
         let description = AclDescription {
             principal: acl.principal().into(),
             host: acl.host.to_string().into(),

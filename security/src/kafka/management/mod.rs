@@ -80,16 +80,22 @@ pub fn plan(
     Some((edits.commands, response))
 }
 
-/// Answers a request that changes nothing; `None` for a request of another API.
-#[must_use]
+/// Answers a request that changes nothing; `None` for a request of another API. It awaits `pause`
+/// before each ACL and each user, so that the caller can do other work.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "only these APIs are routed here"
 )]
-pub fn describe(request: &Request<'_>, catalog: &CatalogSnapshot) -> Option<Response<'static>> {
+pub async fn describe<F: Future<Output = ()>>(
+    request: &Request<'_>,
+    catalog: &CatalogSnapshot,
+    pause: impl Fn() -> F,
+) -> Option<Response<'static>> {
     match request {
-        Request::DescribeAcls(body) => Some(acls::describe(body, catalog)),
-        Request::DescribeUserScramCredentials(body) => Some(users::describe(body, catalog)),
+        Request::DescribeAcls(body) => Some(acls::describe(body, catalog, pause).await),
+        Request::DescribeUserScramCredentials(body) => {
+            Some(users::describe(body, catalog, pause).await)
+        }
         Request::DescribeClientQuotas(body) => Some(quotas::describe(body, catalog)),
         _ => None,
     }

@@ -35,9 +35,10 @@ const EXTENSIONS_VERSION: u16 = 3;
 /// The number of a mechanism with its new credential, or with `None` to delete it.
 type Edit<'a, 'b> = (i8, Option<&'a ScramCredentialUpsertion<'b>>);
 
-pub(super) fn describe(
+pub(super) async fn describe<F: Future<Output = ()>>(
     body: &DescribeUserScramCredentialsRequest<'_>,
     catalog: &CatalogSnapshot,
+    pause: impl Fn() -> F,
 ) -> Response<'static> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for user in body.users.iter().flatten() {
@@ -46,7 +47,9 @@ pub(super) fn describe(
     if counts.is_empty() {
         counts.extend(catalog.entries(SPACE).map(|(name, _)| (name, 1)));
     }
-    let results = counts.into_iter().map(|(name, count)| {
+    let mut results = Vec::with_capacity(counts.len());
+    for (name, count) in counts {
+        pause().await;
         let stored = catalog.entry(SPACE, name).filter(|_| count == 1);
         let (error_code, error_message) = outcome(match stored {
             Some(_) => Ok(()),
@@ -59,15 +62,15 @@ pub(super) fn describe(
                 "The user does not exist".into(),
             )),
         });
-        DescribeUserScramCredentialsResult {
+        results.push(DescribeUserScramCredentialsResult {
             user: name.to_owned().into(),
             error_code,
             error_message,
             credential_infos: infos(stored.unwrap_or_default()),
-        }
-    });
+        });
+    }
     Response::DescribeUserScramCredentials(DescribeUserScramCredentialsResponse {
-        results: results.collect(),
+        results,
         ..DescribeUserScramCredentialsResponse::default()
     })
 }
