@@ -402,7 +402,12 @@ impl Topic {
     /// The partition of a number.
     #[must_use]
     pub fn partition(&self, id: i32) -> Option<&Partition> {
-        self.partitions.iter().find(|partition| partition.id == id)
+        let has_id = |partition: &&Partition| partition.id == id;
+        let usual = self
+            .partitions
+            .get(usize::try_from(id).ok()?)
+            .filter(has_id);
+        usual.or_else(|| self.partitions.iter().find(has_id))
     }
 
     /// How many partitions there are.

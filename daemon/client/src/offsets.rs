@@ -124,9 +124,11 @@ pub fn by_leader<'p>(
     let mut names: Vec<String> = partitions.clone().map(|one| one.topic.clone()).collect();
     names.dedup();
     let topics = cluster.topics(Some(&names), false)?;
+    let mut by_name: BTreeMap<&str, _> = BTreeMap::new();
+    by_name.extend(topics.iter().map(|topic| (topic.name.as_str(), topic)));
     let mut leaders: BTreeMap<i32, Vec<TopicPartition>> = BTreeMap::new();
     for one in partitions {
-        let topic = topics.iter().find(|topic| topic.name == one.topic);
+        let topic = by_name.get(one.topic.as_str());
         let topic = topic.ok_or_else(|| missing_topic(&one.topic))?;
         check(topic.error, None, || format!("topic {}", one.topic))?;
         let partition = topic.partition(one.partition);
@@ -144,8 +146,10 @@ pub fn by_leader<'p>(
 #[must_use]
 pub fn by_topic(partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
     let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
+    let mut indexes = BTreeMap::new();
     for one in partitions {
-        match topics.iter_mut().find(|(topic, _)| *topic == one.topic) {
+        let index = *indexes.entry(one.topic.as_str()).or_insert(topics.len());
+        match topics.get_mut(index) {
             Some((_, numbers)) => numbers.push(one.partition),
             None => topics.push((&one.topic, vec![one.partition])),
         }

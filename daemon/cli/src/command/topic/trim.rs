@@ -23,6 +23,15 @@ use crate::command::time::{now_ms, parse_time};
 /// Kafka's offset for "everything".
 const OFFSET_END: i64 = -1;
 
+/// Partitions in one request. They share flushes, and even a slow disk trims them in time.
+const PARTITIONS_PER_REQUEST: usize = 64;
+
+/// The first offset to keep of each partition.
+type Offsets = BTreeMap<TopicPartition, i64>;
+
+/// A partition and its new first offset.
+type Trimmed = (i32, Result<i64, ClientError>);
+
 const EXAMPLES: &str = "\
 Examples:
   sluice topic trim orders --offset 1000 --partition 0
@@ -72,14 +81,14 @@ impl TrimArguments {
         let offsets = self.offsets(&mut cluster, &wanted)?;
         let mut table = Table::new(&["PARTITION", "STATUS", "START"]);
         let mut errors = Vec::new();
-        for (one, offset) in &offsets {
-            match cluster.search(|cluster| trim(cluster, one, *offset)) {
-                Ok(start) => table.push(vec![json!(one.partition), json!("trimmed"), json!(start)]),
-                Err(error) => {
-                    table.push(vec![json!(one.partition), json!("failed"), json!(null)]);
-                    errors.push(error);
-                }
-            }
+        let mut starts = trim_together(&mut cluster, &offsets, &mut errors);
+        for one in offsets.keys() {
+            let start = starts.remove(&one.partition).unwrap_or_else(|| {
+                let trimmed = cluster.search(|cluster| trim_alone(cluster, one, &offsets));
+                trimmed.map_err(|error| errors.push(error)).ok()
+            });
+            let status = if start.is_some() { "trimmed" } else { "failed" };
+            table.push(vec![json!(one.partition), json!(status), json!(start)]);
         }
         self.options.output().table(&table)?;
         finish(errors)
@@ -90,7 +99,7 @@ impl TrimArguments {
         &self,
         cluster: &mut Cluster,
         partitions: &[TopicPartition],
-    ) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
+    ) -> Result<Offsets, ClientError> {
         match self.before {
             Some(time) => list_same(cluster, partitions, Wanted::Time(time)),
             None => {
@@ -104,32 +113,84 @@ impl TrimArguments {
     }
 }
 
-/// Deletes records of one partition and returns its new first offset.
-fn trim(cluster: &mut Cluster, one: &TopicPartition, offset: i64) -> Result<i64, ClientError> {
-    let leaders = by_leader(cluster, std::iter::once(one))?;
-    let request = DeleteRecordsRequest {
-        topics: vec![DeleteRecordsTopic {
-            name: one.topic.as_str().into(),
-            partitions: vec![DeleteRecordsPartition {
-                partition_index: one.partition,
-                offset,
-            }],
-        }],
-        timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
-    };
-    let mut start = offset;
-    for leader in leaders.into_keys() {
-        let answer = cluster.node(leader)?.call(&request)?;
-        let response: DeleteRecordsResponse<'_> = answer.read()?;
-        for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let words = internal_topic_words(&one.topic, result.error_code);
-            check(result.error_code, words, || {
-                format!("{one}, offset {offset}")
-            })?;
-            start = result.low_watermark;
+/// Trims many partitions with each request. Returns the new first offset of each, or `None` after
+/// an error. Partitions that need a search for their leader are left out.
+fn trim_together(
+    cluster: &mut Cluster,
+    offsets: &Offsets,
+    errors: &mut Vec<ClientError>,
+) -> BTreeMap<i32, Option<i64>> {
+    let mut starts = BTreeMap::new();
+    for (leader, led) in by_leader(cluster, offsets.keys()).unwrap_or_default() {
+        for partitions in led.chunks(PARTITIONS_PER_REQUEST) {
+            match trim(cluster, leader, partitions, offsets) {
+                Ok(results) => {
+                    for (index, result) in results {
+                        if !result.as_ref().is_err_and(ClientError::is_stale_metadata) {
+                            starts.insert(index, result.map_err(|error| errors.push(error)).ok());
+                        }
+                    }
+                }
+                Err(ClientError::Unreachable { .. }) => break,
+                Err(error) if error.is_stale_metadata() => break,
+                // The request may have arrived, and a second one could delete newer records.
+                Err(error) => {
+                    starts.extend(partitions.iter().map(|one| (one.partition, None)));
+                    errors.push(error);
+                }
+            }
+        }
+    }
+    starts
+}
+
+/// Finds the leader of one partition, trims it, and returns its new first offset.
+fn trim_alone(
+    cluster: &mut Cluster,
+    one: &TopicPartition,
+    offsets: &Offsets,
+) -> Result<i64, ClientError> {
+    let mut start = offsets.get(one).copied().unwrap_or(0);
+    for (leader, partitions) in by_leader(cluster, std::iter::once(one))? {
+        for (_, result) in trim(cluster, leader, &partitions, offsets)? {
+            start = result?;
         }
     }
     Ok(start)
+}
+
+/// Sends one request for partitions of one topic.
+fn trim(
+    cluster: &mut Cluster,
+    leader: i32,
+    partitions: &[TopicPartition],
+    offsets: &Offsets,
+) -> Result<Vec<Trimmed>, ClientError> {
+    let name = partitions.first().map_or("", |one| one.topic.as_str());
+    let offset_of = |one: &TopicPartition| offsets.get(one).copied().unwrap_or(0);
+    let wanted = partitions.iter().map(|one| DeleteRecordsPartition {
+        partition_index: one.partition,
+        offset: offset_of(one),
+    });
+    let request = DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic {
+            name: name.into(),
+            partitions: wanted.collect(),
+        }],
+        timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
+    };
+    let answer = cluster.node(leader)?.call(&request)?;
+    let response: DeleteRecordsResponse<'_> = answer.read()?;
+    let results = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let results = results.map(|result| {
+        let one = TopicPartition::new(name, result.partition_index);
+        let words = internal_topic_words(name, result.error_code);
+        let checked = check(result.error_code, words, || {
+            format!("{one}, offset {}", offset_of(&one))
+        });
+        (one.partition, checked.map(|()| result.low_watermark))
+    });
+    Ok(results.collect())
 }
 
 fn parse_offset(text: &str) -> Result<i64, String> {
