@@ -202,6 +202,11 @@ impl Baseline {
         &self.rules
     }
 
+    /// Whether `site` has the same rules and subscriptions, and so moves no messages.
+    pub(crate) fn has_rules_of(&self, site: &Site) -> bool {
+        self.rules == site.settings.rules && self.subscriptions == site.settings.subscriptions
+    }
+
     /// The messages that `site` takes away from the topics of a pattern, by its rules or by a
     /// bridge's prefix.
     pub(crate) fn moves<'a>(&self, site: &'a Site, pattern: &str) -> Vec<Diversion<'a>> {

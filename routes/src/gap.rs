@@ -120,7 +120,8 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<Gap> {
         .gaps
         .iter()
         .map(|gap| (&gap.topic, &gap.destination));
-    for (from, destination) in delivered.chain(missed) {
+    let has_moves = !previous.has_rules_of(site);
+    for (from, destination) in delivered.chain(missed).filter(|_| has_moves) {
         for diversion in previous.moves(site, from) {
             let (filter, from) = (diversion.filter, from.clone());
             gaps.insert(Gap {
