@@ -128,6 +128,17 @@ def test_a_new_session_or_filter_gets_no_older_messages(tmp_path):
         assert new_payloads(device, 1) == [b"new"] and device.is_quiet()
 
 
+@pytest.mark.parametrize("prefix", ["", "$share/g/"])
+def test_a_backlog_from_before_the_topics_became_many_survives_a_crash(tmp_path, prefix):
+    with Broker(tmp_path, BY_CLIENT) as broker:
+        session(broker, "historian", prefix + "plant/#").disconnect()
+        report(broker, range(DEVICES))
+        broker.kill()
+        broker.start()
+        topics = {topic for topic, _ in receive(session(broker, "historian"), DEVICES)}
+        assert len(topics) == DEVICES
+
+
 def test_a_returning_session_drops_the_cursors_of_quiet_partitions(tmp_path):
     with Broker(tmp_path, BY_CLIENT) as broker:
         report(broker, range(DEVICES))

@@ -270,9 +270,13 @@ impl Scanner {
             } else {
                 request.since
             };
-            let passed = self
+            let mut passed = self
                 .add_filters(shard, (request, holder), &filters, since)
                 .await?;
+            if !was_admitted {
+                // Its own record may lack these cursors, and its version stops standing for them.
+                passed.extend_from_slice(&request.cursors);
+            }
             let mut core = self.core.borrow_mut();
             core.admit(name, &passed, request.is_persistent);
         }
