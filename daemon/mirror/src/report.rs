@@ -61,6 +61,7 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     for (name, parts) in &by_name {
         shard.yield_if_due().await;
         let mut described = describe_mirror(name, parts, lanes_max);
+        shard.yield_if_due().await;
         described.left_out = left_out(shard, name);
         described.left_out.truncate(lanes_max);
         described.downlink = (downlinks.get(name)).map(|parts| describe_downlink(parts, lanes_max));

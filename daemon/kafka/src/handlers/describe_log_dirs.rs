@@ -11,6 +11,7 @@ use kafka_lite::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
+use kafka_lite::primitive::Uuid;
 use node::shard::Shard;
 use runtime::task;
 
@@ -109,16 +110,19 @@ async fn sizes_of_all(
 
 /// Sizes of the wanted logs of this shard that belong to topics of the catalog.
 fn sizes_here(shard: &Rc<Shard>, wanted: &Wanted) -> Vec<Size> {
-    let is_wanted = |topic: &str, index: i32| match wanted {
-        None => true,
-        Some(wanted) => wanted
-            .get(topic)
-            .is_some_and(|partitions| partitions.contains(&index)),
-    };
-    let catalog = shard.catalog();
-    let partitions = shard.state().partitions().all().into_iter();
+    let (catalog, all) = (shard.catalog(), shard.state().partitions());
+    let mut partitions = Vec::new();
+    for (name, indexes) in wanted.iter().flatten() {
+        if let Some(topic) = catalog.topic(name) {
+            let find = |index: &i32| all.get(Uuid(topic.topic_id), *index);
+            partitions.extend(indexes.iter().filter_map(find));
+        }
+    }
+    if wanted.is_none() {
+        partitions = all.all();
+    }
     partitions
-        .filter(|one| is_wanted(one.topic(), one.index()))
+        .into_iter()
         .filter(|one| catalog.topic_by_id(&one.topic_id().0).is_some())
         .map(|one| (Arc::clone(one.topic()), one.index(), one.stored_bytes()))
         .collect()
