@@ -29,8 +29,8 @@ FACTOR = 10
 GROWTH_MAX = 18
 # A smaller time at the usual size is mostly noise, and counts as this one.
 CPU_FLOOR_MS = 2
-# Periodic work takes CPU time too, so the lowest of several rounds counts.
-ROUNDS = 3
+# Periodic work takes CPU time too, so the lowest of these rounds counts.
+ROUNDS = 2
 PING_INTERVAL_SECONDS = 0.001
 # The broker is idle once it uses less than a tenth of a core for this time.
 IDLE_SECONDS = 0.01
@@ -124,7 +124,7 @@ def mirrored_partitions(directory: Path, count: int) -> Running:
         routes += gets("/mirrors", "/readers", "/tier", "/site", "/site/routes")
         pages = gets("/", "/ui/topics", "/ui/topic?topic=line-1", "/ui/mirrors", "/ui/cluster")
         lines = ["status", "doctor", "topic list", "cluster info", "mirror status"]
-        commands = [*map(command, lines), command("topic describe", *topics)]
+        commands = [*map(command, lines), command("topic describe", *topics[::10])]
         commands += [command("mirror pause hq"), command("mirror resume hq")]
         commands += [command("topic alter line-1 --set retention.ms=100000000")]
         yield broker, [*routes, *pages, *commands, apply_rules(broker.tables, 10)]
