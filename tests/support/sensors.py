@@ -66,7 +66,9 @@ class Sensors:
 
         self.qos, self.retain = qos, retain
         self.clients = [
-            Client(ports[index % len(ports)], f"sensor-{index}", clean=qos < 2, source=address(index))
+            Client(
+                ports[index % len(ports)], f"sensor-{index}", clean=qos < 2, source=address(index)
+            )
             for index in range(count)
         ]
         self.sent = 0

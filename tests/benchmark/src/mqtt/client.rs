@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 /// Bytes at the start of a payload: when it was sent.
 const STAMP_BYTES: usize = 8;
@@ -31,9 +33,24 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects, and queues the CONNECT.
-    pub(super) fn connect(port: u16, id: &str, is_persistent: bool) -> std::io::Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
+    /// Connects from an address of its own, as a device does, and queues the CONNECT. On flash,
+    /// Sluice takes the connections of one address for a pool that may wait for its responses.
+    pub(super) fn connect(
+        port: u16,
+        (number, id): (usize, &str),
+        is_persistent: bool,
+    ) -> std::io::Result<Self> {
+        let [low, high, ..] = number.to_le_bytes();
+        let socket = rustix::net::socket_with(
+            AddressFamily::INET,
+            SocketType::STREAM,
+            SocketFlags::CLOEXEC,
+            None,
+        )?;
+        let own = SocketAddrV4::new(Ipv4Addr::new(127, 1, high, low), 0);
+        rustix::net::bind(&socket, &own)?;
+        rustix::net::connect(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;
+        let stream = TcpStream::from(socket);
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
         let mut client = Self {

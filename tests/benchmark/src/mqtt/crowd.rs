@@ -158,7 +158,8 @@ impl Crowd {
     ) -> Result<(), String> {
         let mut expected = self.tally.accepted;
         for (number, port) in (0..count).zip(self.ports.clone().into_iter().cycle()) {
-            let client = Client::connect(port, &format!("{role}-{number}"), is_persistent);
+            let id = format!("{role}-{number}");
+            let client = Client::connect(port, (self.clients.len(), &id), is_persistent);
             let mut client = client.map_err(|error| format!("connect: {error}"))?;
             expected += prepare(number, &mut client);
             client.send()?;
