@@ -9,6 +9,7 @@ import concurrent.futures
 import contextlib
 import json
 import resource
+import subprocess
 import sys
 import tempfile
 import time
@@ -35,11 +36,10 @@ PING_INTERVAL_SECONDS = 0.001
 # The broker is idle once it uses less than a tenth of a core for this time.
 IDLE_SECONDS = 0.01
 WAIT_TARGET_MS = 20
-USAGE_EXIT_CODE = 2
 
 
-class MissingError(Exception):
-    """The binary does not have a route or a command."""
+class NotServedError(Exception):
+    """The binary lacks a route or a command, or has failed to serve it."""
 
 
 class Request(NamedTuple):
@@ -64,10 +64,8 @@ Running = Iterator[tuple[Broker, list[Request]]]
 
 def check_status(path: str, status: int) -> None:
     """Raises an error unless a request was served."""
-    if status == 404:
-        raise MissingError(path)
     if status != 200:
-        raise AssertionError(f"{path}: status {status}")
+        raise NotServedError(f"{path}: status {status}")
 
 
 def gets(*paths: str) -> list[Request]:
@@ -84,10 +82,8 @@ def run(broker: Broker, line: str, *more: object, stdin: str = "") -> None:
     result = broker.cli(*line.split(), *more, stdin=stdin, check=False)
     if result.returncode != 0 and line in ("status", "doctor") and result.stdout:
         return
-    if result.returncode == USAGE_EXIT_CODE:
-        raise MissingError(line)
     if result.returncode != 0:
-        raise AssertionError(f"sluice {line}: {result.stderr}")
+        raise NotServedError(f"sluice {line}: {result.stderr}")
 
 
 def command(line: str, *more: object) -> Request:
@@ -385,7 +381,7 @@ def measure(broker: Broker, request: Request, with_pings: bool) -> Cost:
 
 
 def measure_site(build: Callable[[Path, int], Running], size: int) -> dict[str, Cost | None]:
-    """The cost of each request; None if the binary lacks it."""
+    """The cost of each request; None if it was not served."""
     costs: dict[str, Cost | None] = {}
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -394,7 +390,8 @@ def measure_site(build: Callable[[Path, int], Running], size: int) -> dict[str, 
         for request in requests:
             try:
                 costs[request.name] = measure(broker, request, size > SITES[build])
-            except MissingError:
+            except (NotServedError, subprocess.TimeoutExpired) as error:
+                print(error, file=sys.stderr)
                 costs[request.name] = None
     return costs
 

@@ -23,9 +23,7 @@ var.FIELDS = "celsius"
 
 @contextlib.contextmanager
 def site_of(directory, nodes, settings=None, tables="", configs=None):
-    cluster = Cluster(
-        directory, nodes, sensors.SETTINGS | (settings or {"storage.flash": "on"})
-    )
+    cluster = Cluster(directory, nodes, sensors.SETTINGS | (settings or {"storage.flash": "on"}))
     for node in cluster.nodes:
         node.tables, node.seeds = tables, node.seeds if nodes > 1 else []
         http_ingest.listen(node)
