@@ -129,6 +129,27 @@ def test_a_paused_transform_has_lag_and_holds_until_it_is_deleted(tmp_path):
         wait_for_entries(gateway, (TOPIC, 1, 2, "transform", "copy", "forgotten", "lost"))
 
 
+def test_forgetting_a_mirror_of_many_topics_stores_the_loss_list_once(tmp_path):
+    topics = [f"line-{number}" for number in range(60)]
+    commits = "sluice_storage_journal_commits_total"
+    with Broker(tmp_path, tables=mirror_table(topic="line-*")) as gateway:
+        gateway.cli("topic", "create", *topics)
+        with Connection(gateway.bootstrap) as kafka:
+            for topic in topics:
+                kafka.produce(topic, 0, batch([Record(None, b"1", -1)]))
+        wait_for_readers(gateway, "lag_records", mirror=len(topics))
+        wait_for_lane(gateway)
+        restart(gateway, "")
+        wait_for_readers(gateway, "orphaned_records", mirror=len(topics))
+        before = gateway.metrics().total(commits)
+        gateway.cli(*FORGET["mirror"])
+        # The position in each topic takes one commit.
+        assert gateway.metrics().total(commits) - before < len(topics) * 1.5
+        losses = json.loads(gateway.cli("losses", "--output=json").stdout)["losses"]
+        assert sorted(loss["topic"] for loss in losses) == sorted(topics)
+        assert readers(gateway, "name") == {}
+
+
 def test_a_forgotten_mirror_that_returns_sends_nothing_twice(tmp_path):
     with Broker(tmp_path / "centre") as centre, Broker(tmp_path) as gateway:
         gateway.cli("topic", "create", TOPIC)

@@ -60,6 +60,7 @@ pub(super) async fn list_forgotten(
     let Some(topic) = catalog.topic_by_id(&topic_id) else {
         return Ok(());
     };
+    let mut has_losses = false;
     for partition in (0..).take(topic.partitions.len()) {
         let source = SourceKey {
             topic_id: Uuid(topic_id),
@@ -81,8 +82,11 @@ pub(super) async fn list_forgotten(
                 shard,
                 Loss::new(LostFrom { key, topic }, mirror, offsets, Cause::Forgotten),
             );
+            has_losses = true;
         }
     }
-    losses::flush(shard).await;
+    if has_losses {
+        losses::flush(shard).await;
+    }
     Ok(())
 }

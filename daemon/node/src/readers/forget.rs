@@ -109,7 +109,7 @@ pub fn forget<'a>(
             orphaned,
             selected,
             unloaded,
-        } = call(topic, Step::Survey).on_cluster(shard).await?;
+        } = call(topic.clone(), Step::Survey).on_cluster(shard).await?;
         if let Some(topic) = unloaded.first() {
             return Err(ForgetError::Unavailable(format!(
                 "the positions in topic {topic} are not loaded"
@@ -120,22 +120,17 @@ pub fn forget<'a>(
         if let Some((topic, node)) = selected.into_iter().find(is_conflict) {
             return Err(ForgetError::Selected(reader.clone(), topic, node));
         }
+        if orphaned.is_empty() {
+            return Err(no_position());
+        }
+        check_leaders(shard, &orphaned)?;
+        // One call covers all topics, because each call stores the whole loss list.
+        call(topic, Step::RecordLosses).on_cluster(shard).await?;
         let catalog = shard.catalog();
         for (name, records) in &orphaned {
             let Some(topic) = catalog.topic(name) else {
                 continue;
             };
-            let mut indexes = (0..).take(topic.partitions.len());
-            if let Some(index) =
-                indexes.find(|one| route::leader_and_epoch(shard, topic, *one).is_none())
-            {
-                return Err(ForgetError::Unavailable(format!(
-                    "partition {name}-{index} has no leader"
-                )));
-            }
-            call(Some(name.clone()), Step::RecordLosses)
-                .on_cluster(shard)
-                .await?;
             let request = StoreRequest::Forget(stored_name.clone(), topic.topic_id);
             call_store(shard, store, request)
                 .await
@@ -148,10 +143,27 @@ pub fn forget<'a>(
                     .await,
             );
         }
-        Some(orphaned)
-            .filter(|all| !all.is_empty())
-            .ok_or_else(no_position)
+        Ok(orphaned)
     })
+}
+
+/// Fails if a partition of these topics has no leader, which would have to record its losses.
+fn check_leaders(shard: &Shard, topics: &BTreeMap<String, u64>) -> Result<(), ForgetError> {
+    let catalog = shard.catalog();
+    for name in topics.keys() {
+        let Some(topic) = catalog.topic(name) else {
+            continue;
+        };
+        let mut indexes = (0..).take(topic.partitions.len());
+        if let Some(index) =
+            indexes.find(|index| route::leader_and_epoch(shard, topic, *index).is_none())
+        {
+            return Err(ForgetError::Unavailable(format!(
+                "partition {name}-{index} has no leader"
+            )));
+        }
+    }
+    Ok(())
 }
 
 impl ForgetCall {
