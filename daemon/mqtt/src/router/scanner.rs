@@ -282,7 +282,9 @@ impl Scanner {
         }
         let (mut released, registration) = (Vec::new(), self.registration()?);
         for &cursor in request.cursors.iter().filter(|_| request.may_release) {
+            // A read examines its messages before it moves the position past them.
             if let Some(position) = registration.cursor(cursor.name)
+                && !self.reading.borrow().contains(&cursor.name)
                 && self.core.borrow_mut().take_over(name, cursor, position)
             {
                 released.push(cursor.name);
