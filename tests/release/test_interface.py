@@ -7,6 +7,7 @@ import json
 import signal
 import subprocess
 from collections import defaultdict
+from functools import cache
 from pathlib import Path
 
 import json_file
@@ -33,6 +34,16 @@ def released(request):
 
 
 @pytest.fixture(scope="module")
+def releases():
+    return [json_file.read(HERE / name) for name in LISTS]
+
+
+@pytest.fixture(scope="module")
+def released_keys(releases):
+    return [entry for release in releases for entry in release["keys"].items()]
+
+
+@pytest.fixture(scope="module")
 def current(tmp_path_factory):
     return observe(tmp_path_factory.mktemp("observed"))
 
@@ -45,6 +56,8 @@ def broker(tmp_path):
     broker.kill()
 
 
+# The lists of the releases overlap, so most commands would run several times.
+@cache
 def exit_code(*arguments):
     return run_sluice(*arguments, check=False).returncode
 
@@ -81,9 +94,9 @@ def test_commands_and_flags(released):
     assert refused == []
 
 
-def test_configuration_keys(released, tmp_path):
+def test_configuration_keys(released_keys, tmp_path):
     assert check_config(tmp_path, 'unknown = "1"\n').returncode == EXIT_USAGE
-    lines = [f'{name} = "{key["default"]}"\n' for name, key in released["keys"].items()]
+    lines = sorted({f'{name} = "{key["default"]}"\n' for name, key in released_keys})
     refused = [line for line in lines if check_config(tmp_path, line).returncode != 0]
     # Some keys are only for a cluster.
     seeds = 'cluster.seeds = "127.0.0.1:1"\n'
@@ -108,7 +121,7 @@ def test_flags_and_variables_override_the_file(released, broker, tmp_path, sourc
     assert not file.data_dir.exists()
 
 
-def test_each_variable_is_read(released, broker):
+def test_each_variable_is_read(releases, released_keys, broker):
     # No key accepts bytes that are not UTF-8, while an unknown variable does not stop a start.
     def is_read(variable):
         code = broker.try_start(variables={variable: "\udcff"})
@@ -116,11 +129,12 @@ def test_each_variable_is_read(released, broker):
         return code == EXIT_USAGE
 
     assert not is_read("SLUICE_UNKNOWN")
-    variables = [key["variable"] for key in released["keys"].values()]
+    variables = sorted({key["variable"] for _, key in released_keys})
     assert [variable for variable in variables if not is_read(variable)] == []
 
     broker.start()
-    for variable, command in released["client_variables"].items():
+    uses = {use for release in releases for use in release["client_variables"].items()}
+    for variable, command in sorted(uses):
         run_sluice(*command.split(), variables={variable: broker.client_variables()[variable]})
 
 
@@ -155,7 +169,7 @@ def test_keys_of_tables(released, tmp_path):
             assert result.returncode == 0, (name, change, result.stderr)
 
 
-def test_exit_codes(released, broker, tmp_path):
+def test_exit_codes(releases, broker, tmp_path):
     def failed_start(name, settings):
         return exit_code("start", "--config", Broker(tmp_path / name, settings).write_config())
 
@@ -183,7 +197,8 @@ def test_exit_codes(released, broker, tmp_path):
             codes[number.name] = broker.send_signal(number)
     finally:
         signal.signal(signal.SIGHUP, inherited)
-    assert {case: codes[case] for case in released["exit_codes"]} == released["exit_codes"]
+    for release in releases:
+        assert {case: codes[case] for case in release["exit_codes"]} == release["exit_codes"]
 
 
 def test_admin_routes(released, current):
