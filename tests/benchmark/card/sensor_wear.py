@@ -2,7 +2,8 @@
 """Device bytes for each payload byte of MQTT sensors on flash, with a mirror.
 
 Called by ./tests/bench wear; needs root. The kernel counts the bytes from the first reading to the
-end of a clean stop, which includes all write-back. BASELINE alternates with SLUICE in each round.
+end of a clean stop, which includes all write-back. The zeros that fill a new journal file are
+subtracted: a gateway writes them only once. BASELINE alternates with SLUICE in each round.
 """
 
 import argparse
@@ -20,7 +21,7 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
 import report  # noqa: E402
-from disk import mounted_card  # noqa: E402
+from disk import Card, mounted_card  # noqa: E402
 
 from support import Broker, sensors, wait_until  # noqa: E402
 
@@ -29,6 +30,13 @@ LOADS = ((1000, False), (100, False), (100, True))
 
 # They bring a reading to about 93 bytes.
 MORE_FIELDS = {"unit": "C", "state": "running"}
+
+
+def recurring_bytes(card: Card) -> int:
+    """The bytes written so far, without the zeros that have filled the journal's files."""
+    card.sync()
+    files = card.mount.glob("data/journal/*/*.journal")
+    return card.written_bytes() - sum(file.stat().st_size for file in files)
 
 
 def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tuple[float, float]:
@@ -50,16 +58,14 @@ def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tupl
         edge.start()
         readings = sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True)
         readings.more_fields = MORE_FIELDS
-        card.sync()
-        before = card.written_bytes()
+        before = recurring_bytes(card)
         with readings:
             time.sleep(seconds)
         sent = warm_up.sent + readings.sent
         wait_until(lambda: sensors.mirrored(centre) == sent, f"{sent} readings at the centre")
         batch_size = statistics.mean(sensors.batch_sizes(edge))
         edge.stop()
-        card.sync()
-        return (card.written_bytes() - before) / readings.payload_bytes, batch_size
+        return (recurring_bytes(card) - before) / readings.payload_bytes, batch_size
 
 
 def spread(values: tuple[float, ...]) -> str:
