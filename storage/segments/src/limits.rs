@@ -106,8 +106,8 @@ pub const GATHER_BACKOFF_COMMITS_MAX: u32 = 32;
 /// 1.5 ms). It is also the smallest piece of paced background work.
 pub const FLUSH_EQUIVALENT_BYTES: usize = 64 * 1024;
 
-/// A commit of up to one flash page is not compressed.
-pub const COMPRESSED_COMMIT_BYTES_MIN: usize = 16 * 1024;
+/// A commit of up to one block is not compressed: it would seldom touch fewer flash pages.
+pub const COMPRESSED_COMMIT_BYTES_MIN: usize = 4 * 1024;
 
 /// Mean bytes of a commit from which producers nearly saturate a card. Throughput then counts for
 /// more than the wait behind one write.
