@@ -285,8 +285,25 @@ impl Routes {
 
     /// Whether a bridge may send the retained message of an MQTT topic outside the log's order.
     #[must_use]
-    pub fn admits_resend(&self, destination: &Destination, mqtt_topic: &str) -> bool {
+    pub fn admits_resend(
+        &self,
+        destination: &Destination,
+        mqtt_topic: &str,
+        payload: &[u8],
+    ) -> bool {
         let (site, uplink) = (&self.site, self.site.uplink(destination));
+        // A retained message can be older than a redaction on ingest, and outlasts its Kafka topic.
+        let is_unredacted = site.transforms.definitions.iter().any(|transform| {
+            let topic = transform.input_topic.as_str();
+            transform.on == Place::Ingest
+                && !uplink.is_some_and(|uplink| uplink.allows(topic))
+                && transform.would_redact(payload)
+                && (site.settings.rules.targets(mqtt_topic).iter())
+                    .any(|target| matches_pattern(&target.topic, topic))
+        });
+        if is_unredacted {
+            return false;
+        }
         let mut protections = self.baseline.protections.iter();
         !protections.any(|protection| {
             let topic = &*protection.topic;

@@ -177,6 +177,26 @@ def test_a_resend_is_no_way_round_a_redaction(tmp_path, make_mosquitto):
         assert retained_values(mosquitto.port) == {"plant/a": b"on"}
 
 
+@pytest.mark.parametrize(
+    ("builtin", "fields", "redacted"),
+    [("redact", "ssn", b'{"a":1,"ssn":null}'), ("keep", "a", b'{"a":1}')],
+)
+def test_a_resend_leaves_out_originals_that_have_outlasted_their_topic(
+    tmp_path, make_mosquitto, builtin, fields, redacted
+):
+    mosquitto, original = make_mosquitto(), b'{"a":1,"ssn":1}'
+    keys = {"name": "r", "builtin": builtin, "var.FIELDS": fields, "input.topic": "mqtt"}
+    redaction = table("transform", keys | {"on": "ingest"})
+    with Broker(tmp_path) as gateway:
+        publish(gateway.mqtt_port, [("plant/old", original)], retain=True)
+        apply(gateway, redaction)
+        publish(gateway.mqtt_port, [("plant/new", original)], retain=True)
+        gateway.cli("topic", "delete", "mqtt")
+        apply(gateway, redaction + bridge_table(mosquitto.port))
+        wait_until(lambda: "plant/new" in retained_values(mosquitto.port), "the resend")
+        assert retained_values(mosquitto.port) == {"plant/new": redacted}
+
+
 @pytest.mark.parametrize("has_older_session", [False, True])
 def test_mosquitto_tells_a_bridge_the_retain_flag(tmp_path, make_mosquitto, has_older_session):
     mosquitto = make_mosquitto()

@@ -71,7 +71,7 @@ pub(super) async fn read(
         if current.is_none_or(|current| current.offset != message.offset) {
             continue;
         }
-        match routes.admits_resend(&destination, topic) {
+        match routes.admits_resend(&destination, topic, &message.payload) {
             true => chunk.messages.push((message, defect)),
             false => withheld += 1,
         }

@@ -129,6 +129,33 @@ impl Builtin {
     }
 }
 
+impl Definition {
+    /// Whether this transform is a `redact` or `keep` that would not let a value pass as it is.
+    /// That is false for its own outputs.
+    #[must_use]
+    pub fn would_redact(&self, value: &[u8]) -> bool {
+        let Some(builtin) = self.builtin.filter(|builtin| builtin.removes_data()) else {
+            return false;
+        };
+        if value.is_empty() {
+            return false;
+        }
+        let mut output = Vec::new();
+        let variables = Variables::new(&self.variables, builtin.variables());
+        let decision = variables.and_then(|variables| {
+            Ok(match builtin == Builtin::Keep {
+                true => Rewrite::for_keep(variables)?.keep(value, &mut output),
+                false => Rewrite::for_redact(variables)?.redact(value, &mut output),
+            })
+        });
+        match decision {
+            Ok(Decision::Pass) => false,
+            Ok(Decision::Replace) => output.as_slice() != value,
+            Ok(Decision::Drop | Decision::Reject(_)) | Err(_) => true,
+        }
+    }
+}
+
 /// What becomes of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
