@@ -114,7 +114,9 @@ impl Baseline {
                 let is_older = self.tolerates(&uplink.destination, &topic, protection)
                     || is_new && self.had_selected(uplink, &topic);
                 // Another centre gets the new records, and not those that were already sent.
-                if is_older && (is_for_earlier_records || !self.has_moved(uplink)) {
+                let is_unchanged =
+                    || !self.has_moved(uplink) && !self.has_widened(site, uplink, &topic);
+                if is_older && (is_for_earlier_records || is_unchanged()) {
                     next.tolerated.insert(Tolerated {
                         destination: uplink.destination.clone(),
                         topic,
@@ -156,6 +158,18 @@ impl Baseline {
                 && !earlier.is_empty()
                 && !earlier.iter().any(|known| uplink.addresses.contains(known))
         })
+    }
+
+    /// Whether a bridge has a new filter that may match further messages of a topic.
+    fn has_widened(&self, site: &Site, uplink: &Uplink, topic: &str) -> bool {
+        let mut selections = self.selections.iter();
+        let earlier = selections.find(|(destination, _)| *destination == uplink.destination);
+        let Some((Destination::Bridge(_), earlier)) = earlier else {
+            return false;
+        };
+        let mut added = uplink.selection.clone();
+        added.retain(|filter| !earlier.iter().any(|wide| covers(wide, filter)));
+        !added.is_empty() && site.is_bridged(&added, topic)
     }
 
     fn had_selected(&self, uplink: &Uplink, topic: &str) -> bool {

@@ -195,7 +195,7 @@ impl Site {
     }
 
     /// Whether a topic holds messages that these filters match, under present or earlier rules.
-    fn is_bridged(&self, filters: &[String], name: &str) -> bool {
+    pub(crate) fn is_bridged(&self, filters: &[String], name: &str) -> bool {
         let (settings, history) = (&self.settings, &self.history);
         let filters = Vec::from_iter(filters.iter().map(String::as_str));
         let is_fed = |filter: &&str| {

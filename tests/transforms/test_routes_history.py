@@ -136,3 +136,20 @@ def test_a_private_topic_that_a_wildcard_leaves_out_is_not_shown_as_sent(tmp_pat
         assert "mirror hq" not in gateway.cli("site", "routes", name).stdout.split("topic mqtt")[0]
         outcome = apply(gateway, mirror(centre, topics=["*", name]))
         assert outcome["routes"] == [f"+ topic {name} to mirror hq: as stored"]
+
+
+def test_an_older_bridge_gets_no_further_originals_by_a_new_filter(tmp_path, centre):
+    with LimitedBroker() as hub:
+
+        def tables(*filters):
+            return mirror(centre) + bridge_table(hub.port, forward=list(filters))
+
+        with Broker(tmp_path / "gateway", {}, tables("other/#")) as gateway:
+            publish(gateway.mqtt_port, [("other/a", b"1")])
+            wait_until(lambda: hub.arrivals, "the first message")
+            apply(gateway, tables("other/#") + redaction("hq"))
+            for wider in (tables("#"), tables("other/#", "plant/gate")):
+                assert "bridge cloud would get" in refusal(gateway, wider + redaction("hq"))
+            apply(gateway, tables("other/a") + redaction("hq"))
+            publish(gateway.mqtt_port, [("other/a", b"2")])
+            wait_until(lambda: b"2" in hub.first_copies(), "a message of the narrower filter")
