@@ -82,6 +82,7 @@ pub(crate) enum Origin {
     /// It is an output of the transform with this name.
     Output(String),
     /// It was an output of a built-in that may be gone, as [`crate::TransformList::copies`] says.
+    /// Or it has records from before a redaction on ingest that has moved to another topic.
     Copy,
     /// It holds the dead letters of the transform with this name. No mirror or bridge sends them.
     DeadLetters(String),
@@ -225,6 +226,11 @@ impl Protection {
                 // Without stored originals, a redaction may move along with its messages, and may
                 // end if nothing leaves.
                 let has_moved = !is_fed && previous.rules().may_make(&self.topic);
+                if has_moved && exists && self.has_earlier_records && !self.has_originals {
+                    // No originals follow, so only the records from before the redaction remain.
+                    (next.origin, next.has_originals) = (Origin::Copy, false);
+                    return (!next.is_released(previous, site)).then_some(next);
+                }
                 let may_end = || has_moved || !next.is_needed(previous, site);
                 let is_written = site
                     .transforms

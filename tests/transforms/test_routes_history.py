@@ -153,3 +153,24 @@ def test_an_older_bridge_gets_no_further_originals_by_a_new_filter(tmp_path, cen
             apply(gateway, tables("other/a") + redaction("hq"))
             publish(gateway.mqtt_port, [("other/a", b"2")])
             wait_until(lambda: b"2" in hub.first_copies(), "a message of the narrower filter")
+
+
+def test_earlier_records_stay_protected_when_the_redaction_moves_with_its_rule(tmp_path, centre):
+    def tables(topic):
+        rules = f'mqtt.rules = "plant/# -> {topic}"\n'
+        return rules + mirror(centre) + redaction("ingest").replace('"mqtt"', f'"{topic}"')
+
+    settings = {"mqtt.rules": "plant/# -> gate"}
+    with Broker(tmp_path / "gateway", settings, mirror(centre)) as gateway:
+        publish(gateway.mqtt_port, [MESSAGE])
+        read_until(centre, "hq.gate", ORIGINAL)
+        apply(gateway, tables("gate"))
+        apply(gateway, tables("doors"))
+        publish(gateway.mqtt_port, [MESSAGE])
+        read_until(centre, "hq.doors", REDACTED)
+        restart(gateway, gateway.tables)
+        assert not findings(gateway, "transform ingest")
+        second = tables("doors") + mirror(centre, "new")
+        assert "topic gate had records before its redaction" in refusal(gateway, second)
+        gateway.cli("topic", "delete", "gate")
+        apply(gateway, second)
