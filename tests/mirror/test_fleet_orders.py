@@ -337,6 +337,26 @@ def test_a_recreated_topic_and_a_restored_gateway(any_operator):
         assert "paused" not in operator.run("get", "mirrors", site).stdout
 
 
+def test_a_restored_centre_does_not_take_its_last_order_for_the_sites_settings(operator):
+    centre, earlier = operator.centre, operator.mirror(SITE, linger_ms=11)
+    at_centre(operator, "topic", "create", "sluice-fleet")
+    with operator.gateway(SITE) as gateway:
+        assert operator.apply(SITE, earlier)[0] == "applied"
+        centre.stop()
+        shutil.copytree(centre.data_dir, backup := operator.directory / "backup")
+        centre.start()
+        assert operator.apply(SITE, operator.mirror(SITE, linger_ms=12))[0] == "applied"
+        *_, order = (record for record in operator.records(SITE) if record.key == b"settings")
+        serial = str(json.loads(order.value[65:])["serial"])
+        centre.stop()
+        shutil.rmtree(centre.data_dir)
+        backup.rename(centre.data_dir)
+        centre.start()
+        wait_until(lambda: serial in "".join(texts(read(centre, "sluice-fleet"))), "a status")
+        assert operator.apply(SITE, earlier)[0] == "applied"
+        assert "linger.ms = 11" in export(gateway)
+
+
 def test_a_gateway_that_returns_with_its_clock_at_1970_takes_the_newest_order(any_operator):
     operator, site = any_operator
     gateway, clock = operator.gateway(site), WallClock(operator.directory)

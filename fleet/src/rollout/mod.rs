@@ -377,8 +377,11 @@ fn needs_order(wanted: &Order, site: &Site) -> bool {
     else {
         return true;
     };
-    let is_changed =
-        |node: &NodeStatus| node.serial == Some(order.serial) && node.is_changed_locally;
+    // A restored centre lacks the later order that a node reports.
+    let is_changed = |node: &NodeStatus| {
+        node.serial > Some(order.serial)
+            || node.serial == Some(order.serial) && node.is_changed_locally
+    };
     match site.result(Slot::Settings) {
         None => wanted.overwrite && !order.overwrite,
         Some(result) => !result.is_success() || site.live_nodes().any(is_changed),
