@@ -357,6 +357,20 @@ def test_a_restored_centre_does_not_take_its_last_order_for_the_sites_settings(o
         assert "linger.ms = 11" in export(gateway)
 
 
+def test_a_file_that_was_copied_from_another_site_is_not_sent(operator):
+    at_centre(operator, "topic", "create", "sluice-fleet")
+    with operator.gateway(SITE), operator.gateway("plant-8"):
+        wait_until(
+            lambda: len({record.key for record in read(operator.centre, "sluice-fleet")}) == 2,
+            "the status records",
+        )
+        file = operator.write(SITE, operator.mirror("plant-8"))
+        result = operator.run("apply", file, check=False)
+        assert result.returncode == 2 and "another site of the fleet" in result.stderr
+        assert not operator.records(SITE)
+        assert operator.apply(SITE, operator.mirror("unused"))[0] == "applied"
+
+
 def test_a_gateway_that_returns_with_its_clock_at_1970_takes_the_newest_order(any_operator):
     operator, site = any_operator
     gateway, clock = operator.gateway(site), WallClock(operator.directory)

@@ -106,6 +106,9 @@ impl ApplyArguments {
         let names = Vec::from_iter(orders.iter().map(|order| order.site.as_str()));
         let mut centre = self.options.open(&names)?;
         centre.read_status(&self.topic)?;
+        for (site, file) in centre.sites.iter().zip(&self.files) {
+            check_site_names(&centre, site, file).map_err(CommandError::Usage)?;
+        }
         if self.dry_run {
             centre.request(orders, self.options.timeout)?;
             let rows = centre.sites.iter().map(|site| row_of(site, Slot::Request));
@@ -274,6 +277,27 @@ fn read_file(file: &Path) -> Result<(String, String), String> {
         ));
     }
     Ok((site, text))
+}
+
+/// Refuses a file that was copied from another site, because the records of both sites would then
+/// arrive under one name. A site that does not report under its own name may use any name.
+fn check_site_names(centre: &Centre, site: &Site, file: &Path) -> Result<(), String> {
+    let name = file.display().to_string();
+    let (_, text) = read_file(file)?;
+    let mirrors = parse_site(&name, text.as_bytes())?.mirrors;
+    let names = Vec::from_iter(mirrors.iter().filter_map(|mirror| mirror.site.as_deref()));
+    if names.contains(&site.name.as_str()) || site.health().nodes == 0 {
+        return Ok(());
+    }
+    match names.into_iter().find(|other| centre.has_status(other)) {
+        None => Ok(()),
+        Some(other) => Err(format!(
+            "{name}: its mirror has site = \"{}\", which is another site of the fleet; write \
+             site = \"{}\"",
+            printable(other),
+            site.name
+        )),
+    }
 }
 
 fn row_of(site: &Site, slot: Slot) -> Row {

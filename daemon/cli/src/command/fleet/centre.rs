@@ -188,6 +188,11 @@ impl Centre {
         Ok(())
     }
 
+    /// Whether a status record of the site with this name has been read.
+    pub(super) fn has_status(&self, site: &str) -> bool {
+        self.status.of_site(site).next().is_some()
+    }
+
     /// Signs and writes each order, for the site at its index, and reads the orders back.
     pub(super) fn publish(&mut self, orders: Vec<(usize, Order)>) -> Result<(), CommandError> {
         let indexes = Vec::from_iter(orders.iter().map(|(index, _)| *index));
