@@ -135,6 +135,25 @@ def test_two_clusters_never_merge(make_cluster):
     assert not (third.data_dir / "sluice.meta").exists()
 
 
+def test_a_grown_node_keeps_its_topics_if_a_new_node_with_test_data_started_first(make_cluster):
+    cluster = make_cluster(start=False)
+    old, new, _ = cluster.nodes
+    seeds = old.seeds
+    for node, topic in ((old, "readings"), (new, "test")):
+        node.seeds = []
+        node.start()
+        assert create(node, topic).error_code == 0
+        node.stop()
+        node.seeds = seeds
+    cluster.start(new)
+    assert_refused(old, "to keep this node's, stop that seed and the nodes that have joined it")
+
+    new.stop()
+    shutil.rmtree(new.data_dir)
+    cluster.start()
+    cluster.wait_for_partitions("readings", lambda state: len(state.in_sync) == 3, "three replicas")
+
+
 def test_a_node_starts_without_a_quorum_and_changes_nothing(make_cluster):
     cluster = make_cluster()
     alone = cluster.nodes[1]

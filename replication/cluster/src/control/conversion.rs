@@ -68,8 +68,9 @@ fn refuse(own: &Candidate, seed: &Seed, other: &str) -> ConversionStep {
         ),
         false => format!(
             "it holds the data of cluster {cluster_id}, but the seed {address} belongs to cluster \
-             {other}, and two clusters never merge; to join that cluster, start on an empty \
-             directory"
+             {other}, and two clusters never merge; choose whose records and users to keep: to \
+             keep this node's, stop that seed and the nodes that have joined it, and empty their \
+             data directories; to keep the seed's, start this node on an empty directory"
         ),
     })
 }
