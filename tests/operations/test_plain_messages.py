@@ -101,6 +101,22 @@ def test_site_init_says_whether_the_site_is_new(tmp_path):
     assert "Updated the site plant-7" in second and "NEW" not in second
 
 
+def test_site_join_keeps_the_authority_that_the_sensors_trust(tmp_path):
+    (tmp_path / "etc").mkdir()
+    original, second = tmp_path / "plant-7", tmp_path / "elsewhere/plant-7"
+    second.parent.mkdir()
+    installed = tmp_path / "etc/sluice/site/ca.pem"
+    for site in (original, original, second):
+        run_sluice("site", "init", site, "--nodes", "gw1")
+        join = ("site", "join", site / "gw1.tar", "--root", tmp_path)
+        result = run_sluice(*join, check=False)
+        assert result.returncode == (0 if site == original else 2), result.stderr
+        assert installed.read_text() == (original / "ca.pem").read_text()
+    assert "certificate authority differs" in result.stderr
+    run_sluice(*join, "--force")
+    assert installed.read_text() == (second / "ca.pem").read_text()
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
 def test_the_support_bundle_belongs_to_the_user_of_sudo(broker, tmp_path):
     archive = tmp_path / "support.tar.gz"

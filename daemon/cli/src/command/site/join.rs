@@ -18,7 +18,8 @@ use kafka_lite::order::StableSort;
 use runtime::data_directory::{DataDirectoryError, inspect};
 
 use super::bundle::{
-    ARCHIVE_BYTES_MAX, Bundle, DIRECTORY, FILES, MIRROR, Manifest, NODE, SECRET, is_secret,
+    ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MIRROR, Manifest, NODE, SECRET,
+    is_secret,
 };
 use super::init::remove_if_present;
 use super::plan::{DISK_LIMIT, Node, sets_disk_limit, without_listener};
@@ -44,7 +45,7 @@ pub struct JoinArguments {
     /// Install into the system that is mounted here, and restart nothing
     #[arg(long, value_name = "DIR", value_parser = path_parser())]
     root: Option<PathBuf>,
-    /// Install a bundle that seems to be for another machine, or that has another secret
+    /// Install a bundle that seems to be for another machine or site, or has another secret
     #[arg(long)]
     force: bool,
 }
@@ -113,14 +114,26 @@ impl JoinArguments {
         if self.force {
             return Ok(config);
         }
-        let installed = fs::read_to_string(directory.join(SECRET)).ok();
-        let new = bundle.0.get(SECRET).map(|secret| secret.trim());
-        if installed.is_some_and(|old| Some(old.trim()) != new) {
+        let replaces = |name: &str| {
+            let installed = fs::read_to_string(directory.join(name)).ok();
+            let new = bundle.0.get(name).map(|text| text.trim());
+            installed.is_some_and(|old| Some(old.trim()) != new)
+        };
+        if replaces(SECRET) {
             return Err(
                 "this machine has the secret of another site, and would lose its cluster; \
                         to replace the secret, add --force"
                     .to_owned(),
             );
+        }
+        // The bundle of a witness has no authority.
+        if bundle.0.contains_key(AUTHORITY) && replaces(AUTHORITY) {
+            return Err(format!(
+                "its certificate authority differs from {}, so clients that trust that file could \
+                 no longer connect; make the bundle in the site's original directory, or add \
+                 --force and give every client the new ca.pem",
+                directory.join(AUTHORITY).display()
+            ));
         }
         if self.root.is_some() || is_this_machine(&manifest.node) {
             return Ok(config);
