@@ -328,7 +328,9 @@ impl<'a> Building<'a> {
         if timestamp != record.timestamp {
             headers.push(header(TIMESTAMP_HEADER, &original));
         }
-        if correction == Correction::Unverified {
+        // No period covers the time before a cluster's clocks first agreed.
+        let is_unagreed = tag == ClockTag::UNKNOWN_PERIOD && correction == Correction::None;
+        if correction == Correction::Unverified || is_unagreed {
             headers.push(header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1));
         }
         if let Some(gap) = &gap {

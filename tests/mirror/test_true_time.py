@@ -190,6 +190,33 @@ def test_a_new_leader_corrects_what_the_old_one_has_stamped(stack, tmp_path, ste
     assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -3)] * 3
 
 
+def test_readings_from_before_the_clocks_of_a_cluster_agree_are_marked(stack, tmp_path):
+    uplink, cluster, clocks = Uplink(stack, tmp_path), Cluster(tmp_path / "site"), []
+    for node in cluster.nodes:
+        clock = WallClock(node.config_file.parent)
+        clock.boot(0)
+        node.tables, node.environment = uplink.mirror, clock.environment
+        clocks.append(clock)
+    stack.enter_context(cluster)
+    cluster.create_topic("mqtt", 1)
+    cluster.wait_until_in_sync("mqtt")
+    for node, clock in zip(cluster.nodes, clocks, strict=True):
+        node.kill()
+        clock.boot(-(2 + node.node_id) * HOUR)
+    for node in cluster.nodes:
+        node.spawn()
+    gateway = cluster.leader("mqtt")
+    wait_until(lambda: "no majority of clocks" in str(findings(gateway, "cluster")), "a warning")
+    uplink.publish(gateway, b"disputed")
+    for clock in clocks:
+        clock.set(0)
+    wait_until(lambda: not findings(gateway, "cluster"), "the clocks to agree")
+    uplink.link.mend()
+    [record] = uplink.received(1)
+    assert uplink.errors([record]) == [(b"disputed", -3, None)]
+    assert is_marked(record)
+
+
 @pytest.mark.parametrize("source", ["status", pytest.param("quorum", marks=pytest.mark.default)])
 def test_without_a_time_server_the_clock_of_the_centre_counts(stack, tmp_path, source):
     keys = {"status.interval": "60s"} if source == "status" else {}
