@@ -2,6 +2,7 @@
 
 import contextlib
 import signal
+import subprocess
 
 from support import PATIENCE_SECONDS, Broker
 from support.mqtt5_client import Client5
@@ -25,3 +26,24 @@ def test_a_shard_that_has_closed_its_logs_causes_no_reason_code(tmp_path):
             assert {body[2:] for kind, _, body in packets if kind in (PUBACK, PUBREC)} == {b""}
             assert broker.process.wait(PATIENCE_SECONDS) == 0
             broker.start()
+
+
+def test_libmosquitto_reconnects_after_a_stop(tmp_path):
+    def retain(topic):
+        client = Client5(broker.mqtt_port, "sensor")
+        client.publish(topic, topic, 1, 1, retain=True)
+        assert client.acknowledged(PUBACK, 1) == 0
+
+    with Broker(tmp_path) as broker:
+        retain("plant/before")
+        command = ["mosquitto_sub", "-V", "5", "-p", str(broker.mqtt_port), "-t", "plant/#"]
+        command += ["-W", str(int(PATIENCE_SECONDS))]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as subscriber:
+            try:
+                assert subscriber.stdout.readline() == b"plant/before\n"
+                broker.stop()
+                broker.start()
+                retain("plant/after")
+                assert b"plant/after\n" in subscriber.stdout
+            finally:
+                subscriber.kill()

@@ -98,7 +98,7 @@ def test_a_paused_transform_lets_nothing_pass_and_a_deleted_one_everything(broke
     assert refused.error_code == REQUEST_TIMED_OUT and "paused" in refused.error_message
     sensor = Client5(broker.mqtt_port, "sensor")
     sensor.publish("a", person("secret"), 1, 1)
-    assert sensor.ends_with(PATIENCE_SECONDS) == 0x88
+    assert sensor.ends(PATIENCE_SECONDS) == []
     broker.cli("transform", "resume", "redact")
     produce(broker, "raw", [person("secret")])
     broker.cli("transform", "delete", "redact")

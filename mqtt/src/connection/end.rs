@@ -60,8 +60,17 @@ impl Connection {
     }
 
     /// Says why, where the version can, and closes; the will is published.
+    ///
+    /// A client that only has to reconnect gets no DISCONNECT, because libmosquitto never
+    /// reconnects after one. Besides, 0x88 is no valid code of a DISCONNECT [MQTT 5.0 §3.14.2.1].
     pub(super) fn disconnect(&mut self, reason: ReasonCode) {
-        if self.state == State::Open {
+        let must_reconnect = matches!(
+            reason,
+            ReasonCode::ServerShuttingDown
+                | ReasonCode::ServerUnavailable
+                | ReasonCode::KeepAliveTimeout
+        );
+        if self.state == State::Open && !must_reconnect {
             encode::disconnect(&mut self.out, self.version, reason);
         }
         self.close(reason);

@@ -237,9 +237,9 @@ def test_enhanced_authentication_is_refused(port):
     assert [(kind, body[:2]) for kind, _, body in said] == [(CONNACK, b"\0\x8c")]
 
 
-def test_a_silent_client_hears_why(port):
+def test_a_silent_client_gets_no_disconnect_packet(port):
     one = Client5(port, fresh("c"), keep_alive=1)
-    assert one.ends_with() == 0x8D
+    assert one.ends() == []
 
 
 def test_the_response_topic_and_user_properties_go_through(port):
