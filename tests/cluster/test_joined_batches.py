@@ -1,9 +1,11 @@
 """Readings that wait for the same commit are stored as one batch."""
 
 import contextlib
+import itertools
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
 
 import pytest
 
@@ -32,22 +34,40 @@ def site_of(directory, nodes, settings=None, tables="", configs=None):
         yield cluster
 
 
-def commits(site):
-    name = "sluice_storage_journal_commits_total"
+def commits(site, kind="commits"):
+    name = f"sluice_storage_journal_{kind}_total"
     return max(node.metrics().total(name) for node in site.nodes)
 
 
-def batch_count(site, topic=TOPIC):
-    return len(sensors.batch_sizes(site.leader(topic), topic))
+def batch_count(site, topic=TOPIC, start=0):
+    """The batches that begin at or above an offset."""
+    sizes = sensors.batch_sizes(site.leader(topic), topic)
+    return sum(offset >= start for offset in itertools.accumulate([0, *sizes[:-1]]))
+
+
+class Steady(NamedTuple):
+    """What a site has stored since each device sent its first reading."""
+
+    readings: int
+    batches: dict[str, int]
+    batches_max: float
 
 
 def run_sensors(site, qos=1, retain=False):
-    """Returns the commits during which 300 devices have sent two readings each."""
-    ports, before = [node.mqtt_port for node in site.nodes], commits(site)
+    """300 devices send three readings each. The flush budget serves many first ones at once."""
+    topics = [TOPIC, "__mqtt_retained"] if retain else [TOPIC]
+    ports = [node.mqtt_port for node in site.nodes]
     with Sensors(ports, qos, retain, count=300, own_addresses=True) as load:
-        wait_until(lambda: load.sent > 600, "the readings")
+        wait_until(lambda: site.end_offset(TOPIC) > 300, "the first readings")
+        before = commits(site), commits(site, "prompt_commits")
+        starts = {topic: site.end_offset(topic) for topic in topics}
+        wait_until(lambda: load.sent > starts[TOPIC] + 600, "the readings")
     wait_until(lambda: site.end_offset(TOPIC) == load.sent, "all readings in the log")
-    return commits(site) - before
+    # A reading that is served at once ends the wait, and follows the joined batch.
+    batches_max = (commits(site) - before[0]) * BATCHES_PER_COMMIT[len(site.nodes)]
+    batches_max += commits(site, "prompt_commits") - before[1]
+    batches = {topic: batch_count(site, topic, start) for topic, start in starts.items()}
+    return Steady(load.sent - starts[TOPIC], batches, batches_max)
 
 
 def post_all(site, paths):
@@ -73,9 +93,9 @@ BATCHES_PER_COMMIT = {1: 1, 3: 4}
 def test_retained_readings_form_one_batch_for_each_commit(tmp_path, nodes):
     with site_of(tmp_path, nodes) as site:
         # Retained values have smaller batches, and a commit that is late holds more of them.
-        batches_max = run_sensors(site, retain=True) * BATCHES_PER_COMMIT[nodes]
-        assert batch_count(site) <= batches_max + 10
-        assert batch_count(site, "__mqtt_retained") <= batches_max + 30
+        steady = run_sensors(site, retain=True)
+        assert steady.batches[TOPIC] <= steady.batches_max + 10
+        assert steady.batches["__mqtt_retained"] <= steady.batches_max + 30
         assert len({record.key for record in site.read("__mqtt_retained")}) == 300
 
 
@@ -84,9 +104,9 @@ def test_retained_readings_form_one_batch_for_each_commit(tmp_path, nodes):
 @pytest.mark.parametrize("qos", [0, 1])
 def test_a_batch_has_the_readings_of_a_flush_interval(tmp_path, nodes, qos):
     with site_of(tmp_path, nodes) as site:
-        run_sensors(site, qos)
+        steady = run_sensors(site, qos)
         records = site.read(TOPIC)
-        assert len(records) / batch_count(site) >= 8
+        assert steady.readings / steady.batches[TOPIC] >= 8
         delays = [one.timestamp - json.loads(one.value)["time"] * 1000 for one in records[1:]]
         assert sorted(map(abs, delays))[len(delays) * 9 // 10] < 20, "each has its own time"
 
@@ -94,16 +114,16 @@ def test_a_batch_has_the_readings_of_a_flush_interval(tmp_path, nodes, qos):
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_readings_are_joined_after_a_transform_on_ingest(tmp_path, nodes):
     with site_of(tmp_path, nodes, tables=REDACTION) as site:
-        batches_max = run_sensors(site) * BATCHES_PER_COMMIT[nodes]
-        assert batch_count(site) <= batches_max
+        steady = run_sensors(site)
+        assert steady.batches[TOPIC] <= steady.batches_max
         values = [json.loads(record.value).get("celsius") for record in site.read(TOPIC)]
         assert not any(isinstance(value, float) for value in values)
 
 
 def test_readings_are_joined_within_a_fixed_commit_interval(tmp_path):
     with site_of(tmp_path, 1, {"storage.commit.interval.ms": 50}) as site:
-        batches_max = run_sensors(site)
-        assert batch_count(site) <= batches_max
+        steady = run_sensors(site)
+        assert steady.batches[TOPIC] <= steady.batches_max
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -128,8 +148,8 @@ def test_each_http_request_gets_its_own_offset_time_and_refusal(tmp_path, nodes)
 
 def test_a_topic_with_append_times_stamps_each_reading_on_arrival(tmp_path):
     with site_of(tmp_path, 1, configs={"message.timestamp.type": "LogAppendTime"}) as site:
-        batches_min = run_sensors(site) * 3
-        assert batch_count(site) > batches_min
+        steady = run_sensors(site)
+        assert steady.batches[TOPIC] > steady.batches_max * 3
 
 
 def test_a_stop_stores_the_readings_that_wait_for_their_commit(tmp_path):
