@@ -2,8 +2,7 @@
 """Device bytes for each payload byte of MQTT sensors on flash, with a mirror.
 
 Called by ./tests/bench wear; needs root. The kernel counts the bytes from the first reading to the
-end of a clean stop, which includes all write-back. The zeros that fill a new journal file are
-subtracted: a gateway writes them only once. BASELINE alternates with SLUICE in each round.
+end of a clean stop, which includes all write-back. BASELINE alternates with SLUICE in each round.
 """
 
 import argparse
@@ -21,22 +20,28 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
 import report  # noqa: E402
-from disk import Card, mounted_card  # noqa: E402
+from disk import mounted_card  # noqa: E402
 
 from support import Broker, sensors, wait_until  # noqa: E402
+from support.kafka import Connection, Record, batch  # noqa: E402
 
 # The devices, each with one reading a second, and the retain flag.
 LOADS = ((1000, False), (100, False), (100, True))
+
+# More than the journal holds, in batches that are small enough to pass through it.
+FILLER_BATCHES, FILLER_BATCH_BYTES = 700, 50_000
 
 # They bring a reading to about 93 bytes.
 MORE_FIELDS = {"unit": "C", "state": "running"}
 
 
-def recurring_bytes(card: Card) -> int:
-    """The bytes written so far, without the zeros that have filled the journal's files."""
-    card.sync()
-    files = card.mount.glob("data/journal/*/*.journal")
-    return card.written_bytes() - sum(file.stat().st_size for file in files)
+def grow_journal(broker: Broker) -> None:
+    """A new journal still fills its files with zeros, and compresses nothing."""
+    broker.cli("topic", "create", "filler", "-p", 1)
+    with Connection(broker.bootstrap) as connection:
+        for _ in range(FILLER_BATCHES):
+            record = Record(None, os.urandom(FILLER_BATCH_BYTES), int(time.time() * 1000))
+            connection.produce("filler", 0, batch([record]))
 
 
 def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tuple[float, float]:
@@ -51,6 +56,7 @@ def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tupl
         edge = Broker(directory / "edge", settings, sensors.mirror_table(centre))
         edge.program = Path(program) if program else None
         stack.enter_context(edge)
+        grow_journal(edge)
         # The first readings create the topics and their files.
         with sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True) as warm_up:
             time.sleep(2)
@@ -58,14 +64,16 @@ def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tupl
         edge.start()
         readings = sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True)
         readings.more_fields = MORE_FIELDS
-        before = recurring_bytes(card)
+        card.sync()
+        before = card.written_bytes()
         with readings:
             time.sleep(seconds)
         sent = warm_up.sent + readings.sent
         wait_until(lambda: sensors.mirrored(centre) == sent, f"{sent} readings at the centre")
         batch_size = statistics.mean(sensors.batch_sizes(edge))
         edge.stop()
-        return (recurring_bytes(card) - before) / readings.payload_bytes, batch_size
+        card.sync()
+        return (card.written_bytes() - before) / readings.payload_bytes, batch_size
 
 
 def spread(values: tuple[float, ...]) -> str:
