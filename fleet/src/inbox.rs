@@ -90,6 +90,13 @@ impl Inbox {
         slots.all(|state| state.order.is_none() && state.unsent.is_none())
     }
 
+    /// Whether an order for settings has been neither applied nor refused for good.
+    pub fn has_pending_settings(&self, ledger: &Ledger) -> bool {
+        self.settings.order.as_ref().is_some_and(|(order, claim)| {
+            order.is_allowed() && ledger.standing(&self.keys, order.slot, claim) == Standing::New
+        })
+    }
+
     /// The number of records that were rejected for this reason.
     pub fn rejected(&self, reason: Rejection) -> u64 {
         self.rejected.get(&reason).copied().unwrap_or(0)

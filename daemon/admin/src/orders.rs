@@ -14,7 +14,10 @@ use config::mirror::MirrorConfig;
 use fleet::{Action, Claim, Inbox, Ledger, Order, OrderResult, Rejection, Slot};
 use health::Finding;
 use kafka_lite::backoff::Backoff;
+use kafka_lite::catalog::SITE_SPACE;
+use mirror::limits::RECONNECT_PAUSE;
 use node::site::apply::Refusal;
+use node::site::first_orders;
 use node::site::ledger::{self, Ticket};
 use outbound::Meter;
 use outbound::kafka::Problem;
@@ -43,8 +46,10 @@ struct Progress {
     executed: u64,
     rejected: [u64; Rejection::ALL.len()],
     last_rejection: Option<Rejection>,
-    /// Why the topic cannot be used, after [`FAILURES_REPORTED`] attempts.
+    /// Why the topic cannot be used, after [`FAILURES_REPORTED`] attempts or a denial.
     problem: Option<Problem>,
+    /// An attempt has ended, and the node still waits for its [`first_orders`].
+    is_holding: bool,
 }
 
 /// What moves to a helper thread for each call to the centre.
@@ -78,7 +83,17 @@ impl OrderStatus {
         let progress = lock(&self.0).clone()?;
         let (sent, received) = progress.meter.totals();
         Some(match (progress.problem, progress.last_rejection) {
-            (Some(Problem { detail, advice }), _) => {
+            (problem, _) if progress.is_holding => {
+                let Problem { detail, advice, .. } = problem.unwrap_or_else(|| {
+                    Problem::new(
+                        "the ordered settings cannot be applied yet",
+                        "the node tries again; its log and the order's result name the cause",
+                    )
+                });
+                let detail = format!("{}: {detail}", first_orders::REASON);
+                Finding::warning(CHECK, detail).advise(advice)
+            }
+            (Some(Problem { detail, advice, .. }), _) => {
                 Finding::warning(CHECK, format!("cannot take orders: {detail}")).advise(advice)
             }
             (None, Some(reason)) => {
@@ -130,22 +145,26 @@ pub async fn take_orders<F: Future<Output = Arc<Config>>>(
         if let Some(mirror) = find(own_files().await) {
             lock(&task.link).topic.set_mirror(&mirror);
         }
-        let pause = match Box::pin(task.serve()).await {
-            Ok(()) => {
-                backoff.reset();
-                task.progress.problem = None;
-                settings.interval
-            }
-            Err(problem) => {
-                let pause = backoff.fail(&mut random, settings.interval, longest);
-                if backoff.failures() == 1 || pause > Duration::from_secs(60) {
-                    warn!(reason = ?problem.detail, "failed to take orders; trying again later");
-                }
-                task.progress.problem =
-                    (backoff.failures() >= FAILURES_REPORTED).then_some(problem);
-                pause
-            }
+        let served = Box::pin(task.serve()).await;
+        let is_holding = task.progress.is_holding;
+        let (first, last) = match is_holding {
+            true => RECONNECT_PAUSE,
+            false => (settings.interval, longest),
         };
+        let pause = if served.is_err() || is_holding {
+            backoff.fail(&mut random, first, last)
+        } else {
+            backoff.reset();
+            settings.interval
+        };
+        if let Err(problem) = &served
+            && (backoff.failures() == 1 || pause > Duration::from_secs(60))
+        {
+            warn!(reason = ?problem.detail, "failed to take orders; trying again later");
+        }
+        task.progress.problem = served.err().filter(|problem| {
+            is_holding || problem.is_denied || backoff.failures() >= FAILURES_REPORTED
+        });
         task.report();
         tokio::time::sleep(pause).await;
     }
@@ -165,10 +184,40 @@ impl Task {
         *lock(&self.admin.orders.0) = Some(self.progress.clone());
     }
 
-    /// Reads the topic, and does all that the inbox asks for.
+    /// Reads the topic, does all that the inbox asks for, and ends a new node's wait if it can.
     async fn serve(&mut self) -> Result<(), Problem> {
-        self.at_centre(|link| link.topic.read(&mut link.inbox))
-            .await?;
+        let read = (self.at_centre(|link| link.topic.read(&mut link.inbox))).await;
+        let has_response = read.as_ref().err().is_none_or(|problem| problem.is_denied);
+        let served = match read {
+            Ok(()) => self.follow_inbox().await,
+            Err(problem) => Err(problem),
+        };
+        let process = Arc::clone(&self.admin.process);
+        if process.site.is_awaiting_orders() && self.may_send(has_response).await {
+            let end_wait = spawn_blocking(move || process.site.end_wait_for_orders());
+            end_wait.await.map_err(local_problem)?;
+        }
+        self.progress.is_holding = self.admin.process.site.is_awaiting_orders();
+        served
+    }
+
+    /// Whether a new node has the settings that its site's orders ask for. One that has joined a
+    /// site with ordered settings needs no response from the centre.
+    async fn may_send(&self, has_response: bool) -> bool {
+        let Ok((ledger, _)) = self.ledger().await else {
+            return false;
+        };
+        let is_settled = ledger.in_force().is_some()
+            || has_response && !lock(&self.link).inbox.has_pending_settings(&ledger);
+        // Another node may have committed the settings a moment ago.
+        let is_in_force = self.admin.control.execute(0, |shard| {
+            let committed = shard.catalog().entries_changed_at(SITE_SPACE);
+            shard.process().site_source().catalog_version >= committed
+        });
+        is_settled && is_in_force.await.unwrap_or(false)
+    }
+
+    async fn follow_inbox(&mut self) -> Result<(), Problem> {
         if lock(&self.link).inbox.is_empty() {
             return Ok(());
         }

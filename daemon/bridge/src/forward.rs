@@ -371,6 +371,7 @@ impl Forward {
         selector: Arc<Selector>,
         next: (SourceKey, i64),
     ) -> Result<bridge::Chunk, String> {
+        shard.process().site.admit_sending()?;
         if self.config.forward.selection.time_property.is_some() {
             (self.core()).set_corrections(shard.clock_status().corrections.clone());
         }

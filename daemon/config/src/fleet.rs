@@ -7,6 +7,7 @@ use fleet::limits::KEYS_MAX;
 use mirror::TargetName;
 use mirror::downlink::ORDER_TOPIC;
 
+use crate::Config;
 use crate::check::Fault;
 use crate::mirror::MirrorConfig;
 use crate::value::{clean, expected, list};
@@ -22,6 +23,13 @@ pub struct FleetConfig {
     pub mirror: Option<String>,
     /// `fleet.interval`
     pub interval: Duration,
+}
+
+impl Config {
+    /// Whether this node fetches the orders of its site.
+    pub fn takes_orders(&self) -> bool {
+        self.fleet.is_enabled() && !self.is_witness && !self.is_rehearsal
+    }
 }
 
 impl FleetConfig {

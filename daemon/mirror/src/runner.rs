@@ -409,7 +409,7 @@ impl Runner {
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, String> {
         let destination = Destination::Mirror(self.config.name.clone());
-        routes::current(&self.shard).admit(&destination, partition.topic())?;
+        routes::admit(&self.shard, &destination, partition.topic())?;
         let (first, end) = (range.start, range.end);
         // An earlier leader's batch is rebuilt whole, so this one waits until it has the markers.
         if partition.last_stable_offset() < end.min(partition.high_watermark()) {

@@ -25,6 +25,8 @@ pub struct Problem {
     pub detail: String,
     /// What to do.
     pub advice: String,
+    /// The cluster has accepted the login, and has denied access to a topic.
+    pub is_denied: bool,
 }
 
 /// An open and authenticated connection.
@@ -42,8 +44,11 @@ pub struct Frame {
 impl Problem {
     /// From its two parts.
     pub fn new(detail: impl Into<String>, advice: impl Into<String>) -> Self {
-        let (detail, advice) = (detail.into(), advice.into());
-        Self { detail, advice }
+        Self {
+            detail: detail.into(),
+            advice: advice.into(),
+            is_denied: false,
+        }
     }
 }
 

@@ -323,7 +323,10 @@ impl OrderTopic {
     fn check(&self, code: ErrorCode) -> Result<(), Problem> {
         match code.is_none() {
             true => Ok(()),
-            false => Err(self.problem(code.name())),
+            false => Err(Problem {
+                is_denied: code == ErrorCode::TopicAuthorizationFailed,
+                ..self.problem(code.name())
+            }),
         }
     }
 

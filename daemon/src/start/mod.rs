@@ -303,7 +303,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         clock: node::clock::NodeClock::new(data.root()),
         losses: node::losses::Losses::default(),
         repairs: node::repair::Repairs::new(data.root()),
-        site: node::site::SiteState::default(),
+        site: node::site::SiteState::new(data.root()),
         settings: Mutex::new(Arc::new(config.clone())),
         config,
     };

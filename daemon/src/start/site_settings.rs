@@ -103,8 +103,7 @@ impl SiteSettings {
 
     /// Takes orders from the centre until `tasks` is dropped, if the node has keys for them.
     pub(super) fn start_orders(self: &Arc<Self>, tasks: &mut JoinSet<()>) {
-        let config = &self.admin.process.config;
-        if !config.fleet.is_enabled() || config.is_witness || config.is_rehearsal {
+        if !self.admin.process.config.takes_orders() {
             return;
         }
         let site = Arc::clone(self);

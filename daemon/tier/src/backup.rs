@@ -276,6 +276,7 @@ async fn save(
     ) {
         return Ok(None);
     }
+    (shard.process().site.admit_sending()).map_err(TierError::Local)?;
     let Some(owned) = site::verify(shard).await?.filter(|_| is_controller(shard)) else {
         return Ok(None);
     };

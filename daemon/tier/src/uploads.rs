@@ -310,8 +310,7 @@ impl Uploads {
         let (began, settings) = (clock.now(), self.settings);
         let step = lane.uploader.poll(began, &log, &settings)?;
         if matches!(step, Step::Upload | Step::Repair)
-            && let Err(reason) =
-                routes::current(&shard).admit(&Destination::Bucket, led.partition.topic())
+            && let Err(reason) = routes::admit(&shard, &Destination::Bucket, led.partition.topic())
         {
             self.finish(lane, step, Err(TierError::Local(reason)));
             return Some(false);

@@ -5,6 +5,7 @@
 
 pub mod apply;
 pub mod edits;
+pub mod first_orders;
 pub mod ledger;
 pub mod order;
 pub mod requests;
@@ -12,7 +13,9 @@ pub mod routes;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -67,6 +70,20 @@ pub struct SiteState {
     assumed_routes: OnceLock<::routes::Baseline>,
     /// The topic id and index of each open partition that has never had a record.
     empty_partitions: Mutex<BTreeSet<([u8; 16], i32)>>,
+    /// The data directory.
+    root: PathBuf,
+    /// See [`first_orders`].
+    is_awaiting_orders: AtomicBool,
+}
+
+impl SiteState {
+    /// The state of a process whose data directory is at `root`.
+    pub fn new(root: &Path) -> Self {
+        Self {
+            root: root.to_owned(),
+            ..Self::default()
+        }
+    }
 }
 
 /// What each shard keeps.
@@ -151,6 +168,7 @@ impl Process {
 pub(crate) fn load(shard: &Rc<Shard>, catalog: &Arc<CatalogSnapshot>) {
     let (process, version) = (shard.process(), catalog.entries_changed_at(SITE_SPACE));
     shard.site.loaded_at.set(shard.clock().now());
+    first_orders::load(process, catalog);
     if version == 0 {
         return routes::load(shard, catalog, &shard.settings());
     }

@@ -167,6 +167,15 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
     routes
 }
 
+/// The gate that a destination passes before each read of a topic.
+///
+/// # Errors
+/// Why the topic is held back.
+pub fn admit(shard: &Shard, destination: &Destination, topic: &str) -> Result<(), String> {
+    shard.process().site.admit_sending()?;
+    current(shard).admit(destination, topic)
+}
+
 /// Returns a function that judges a change of the site settings. It may compute for a long time,
 /// so the caller runs it on another thread. Its error is the way by which the change would let a
 /// redacted field leave.

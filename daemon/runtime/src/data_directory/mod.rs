@@ -14,6 +14,7 @@ mod addresses;
 mod barrier;
 mod bit_flips;
 mod file_identity;
+mod first_orders;
 mod identity;
 mod inspect;
 mod marker_copy;
@@ -28,6 +29,7 @@ mod unused;
 pub use self::addresses::{read_addresses, write_addresses};
 pub(crate) use self::barrier::raise_format;
 pub use self::bit_flips::correct_flipped_bits;
+pub use self::first_orders::{is_marked_awaiting_orders, mark_awaiting_orders};
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
 pub use self::marker_copy::require_intact_marker;
@@ -82,7 +84,8 @@ const CORRUPT: &str = "corrupt";
 const MARKER_BYTES_MAX: u64 = 4096;
 
 /// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 13] = [
+const HARMLESS: [&str; 14] = [
+    first_orders::AWAITING_ORDERS,
     settings::SETTINGS,
     settings::SETTINGS_NEW,
     crate::activity_files::DIRECTORY,
