@@ -256,6 +256,14 @@ impl Routes {
         held.map_or(Ok(()), |exposure| Err(exposure.detail(&self.site)))
     }
 
+    /// Why one of the topics that [`Self::admit`] refuses is held back; `None` if there is none.
+    #[must_use]
+    pub fn first_held(&self) -> Option<String> {
+        let mut exposures = self.exposures().into_iter();
+        let held = exposures.find(|exposure| exposure.treatment == Treatment::Held)?;
+        Some(held.detail(&self.site))
+    }
+
     /// Whether the retained message of an MQTT topic may be saved in the bucket.
     #[must_use]
     pub fn admits_retained(&self, mqtt_topic: &str) -> bool {

@@ -21,11 +21,13 @@ mod not_started;
 mod prepare;
 mod read_only;
 mod reload;
+mod rollback_guard;
 mod served;
 mod site_checks;
 mod site_settings;
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -61,6 +63,7 @@ use self::not_started::{NotStarted, failure, no_answer, refused, usage};
 pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use self::reload::{ConfigFiles, Reloader};
+use self::rollback_guard::RollbackGuard;
 use self::site_settings::SiteSettings;
 use crate::acceptor;
 use crate::limits::{FAILURE_LINGER, START_SIGNAL_PAUSE, STOP_TIMEOUT};
@@ -231,7 +234,7 @@ fn serve_all(
         kafka,
         listeners,
         &signals,
-        process,
+        (process, data.root()),
     ))?;
     runtime
         .block_on(async { data.mark_clean() })
@@ -417,7 +420,7 @@ async fn serve(
     kafka: TcpListener,
     mut listeners: Listeners,
     signals: &AsyncFd<StopSignals>,
-    process: &Arc<Process>,
+    (process, root): (&Arc<Process>, &Path),
 ) -> Result<(), NotStarted> {
     let admin_listener = listeners.admin.take();
     let tables = std::mem::take(&mut listeners.tables);
@@ -426,6 +429,8 @@ async fn serve(
     let watch = FileWatch::start(&admin, &secured).await?;
     let site = SiteSettings::new(Arc::clone(&admin), supervision.files, watch);
     let mut tasks = site.start();
+    let guard = RollbackGuard::new(Arc::clone(&admin), root);
+    tasks.spawn(Arc::clone(&guard).run());
     let current = control.run(0, |shard| async move {
         node::site::wait_until_current(&shard).await
     });
@@ -460,10 +465,10 @@ async fn serve(
     membership::record_rejection(process);
     let Some(line) = reason else {
         service_manager::stopping();
-        return stop(&control, wait_for_another_signal(signals)).await;
+        return stop(&control, &guard, wait_for_another_signal(signals)).await;
     };
     // Not reported as stopping: the process may go on as a degraded broker.
-    stop(&control, wait_for_signal(signals)).await?;
+    stop(&control, &guard, wait_for_signal(signals)).await?;
     membership::restart_if_outdated(process);
     read_only::degrade_if_read_only(&process.config.data_dir);
     Err(NotStarted { line, code: 1 })
@@ -504,11 +509,17 @@ async fn accept(
 }
 
 /// Stops all shards. If `signal` completes first, the process ends at once.
-async fn stop(control: &Control, signal: impl Future) -> Result<(), NotStarted> {
+async fn stop(
+    control: &Control,
+    guard: &RollbackGuard,
+    signal: impl Future,
+) -> Result<(), NotStarted> {
     let stopping = tokio::time::timeout(STOP_TIMEOUT, async {
         control.run_on_all(mirror_service::store_progress).await?;
         // Clients are served until no shard leads what another node can take.
         control.run_on_all(node::peers::hand_over).await?;
+        // A rollback may follow the last change at once.
+        guard.update().await;
         control.run_on_all(shard_thread::stop).await
     });
     tokio::select! {

@@ -9,6 +9,8 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::progress::ProgressFault;
+use super::rollback::{CHANGING, NO_ROLLBACK, is_rollback_refused};
+use super::set_aside::ignore_missing;
 use super::{
     DataDirectoryError, Identity, JOINING, JOURNALS, MARKER, MARKER_NEW, OUTDATED, PROGRESS,
     Progress, REFUSED, is_present, read_small_file, replace_file,
@@ -30,7 +32,7 @@ pub(super) fn check(
             "{MARKER} is a single node's, but {PROGRESS} shows that the directory has been in a \
              cluster; start it with --seeds"
         )
-    } else if is_present(&root.join(REFUSED)) {
+    } else if is_present(&root.join(REFUSED)) && !is_rollback_refused(root) {
         let reason = read_small_file(&root.join(REFUSED)).ok().flatten();
         let reason = reason.unwrap_or_default();
         let reason = reason.lines().next().unwrap_or("its cluster refused it");
@@ -47,6 +49,8 @@ pub(super) fn check(
 /// # Errors
 /// What the system says.
 pub fn mark_refused(root: &Path, reason: &str) -> io::Result<()> {
+    let _turn = crate::lock::lock(&CHANGING);
+    ignore_missing(fs::remove_file(root.join(NO_ROLLBACK)))?;
     replace_file(root, MARKER_NEW, REFUSED, &format!("{reason}\n"))
 }
 
