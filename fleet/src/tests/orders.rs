@@ -224,3 +224,19 @@ fn keys_results_and_the_ledger_survive_their_encoding() {
     let changes = [Some(3), Some(4), None].map(|applied| ledger.is_changed_locally(applied));
     assert_eq!(changes, [false, true, true]);
 }
+
+#[test]
+fn settings_are_pending_until_the_ledger_has_them() {
+    let (empty, inbox_with_order) = (Ledger::default(), inbox(&[(&settings(5), 1)]));
+    assert!(!inbox(&[]).has_pending_settings(&empty));
+    assert!(inbox_with_order.has_pending_settings(&empty));
+    for (serial, revision, is_pending) in
+        [(4, Some(1), true), (5, Some(1), false), (5, None, false)]
+    {
+        let ledger = empty.accept(&keys(), Slot::Settings, claim(1, serial), revision);
+        assert_eq!(
+            inbox_with_order.has_pending_settings(&ledger.unwrap()),
+            is_pending
+        );
+    }
+}
