@@ -11,7 +11,7 @@ mod timeline;
 mod timeline_tests;
 
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
-pub use timeline::{BootSample, CLOCK_TOLERANCE_MS, ClockStatus, Timeline};
+pub use timeline::{BootSample, CLOCK_TOLERANCE_MS, ClockStatus, Standing, Timeline};
 
 /// Times before 2001-09-09, ms since 1970, are those of a clock that was never set.
 pub const CLOCK_SET_MS: i64 = 1_000_000_000_000;

@@ -328,9 +328,7 @@ impl<'a> Building<'a> {
         if timestamp != record.timestamp {
             headers.push(header(TIMESTAMP_HEADER, &original));
         }
-        // No period covers the time before a cluster's clocks first agreed.
-        let is_unagreed = tag == ClockTag::UNKNOWN_PERIOD && correction == Correction::None;
-        if correction == Correction::Unverified || is_unagreed {
+        if correction == Correction::Unverified {
             headers.push(header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1));
         }
         if let Some(gap) = &gap {

@@ -366,15 +366,12 @@ impl Forward {
 
     /// The next messages of a partition, or none while older ones of another come first.
     async fn read_in_order(
-        self: Arc<Self>,
+        &self,
         shard: Rc<Shard>,
         selector: Arc<Selector>,
         next: (SourceKey, i64),
     ) -> Result<bridge::Chunk, String> {
         shard.process().site.admit_sending()?;
-        if self.config.forward.selection.time_property.is_some() {
-            (self.core()).set_corrections(shard.clock_status().corrections.clone());
-        }
         if self.core().is_resend(next.0) {
             // A partition that cannot be opened must not hold back the retained messages.
             let has_fault = self
@@ -477,8 +474,15 @@ impl Forward {
             };
             let (forward, selector) = (Arc::clone(self), Arc::clone(&selector));
             let mut read = self
-                .on_shard(control, move |shard| {
-                    forward.read_in_order(shard, selector, next)
+                .on_shard(control, move |shard| async move {
+                    let read = forward
+                        .read_in_order(Rc::clone(&shard), selector, next)
+                        .await;
+                    // After the read, because a period of the clock may begin with its records.
+                    if forward.config.forward.selection.time_property.is_some() {
+                        (forward.core()).set_corrections(shard.clock_status().corrections.clone());
+                    }
+                    read
                 })
                 .await;
             if let Ok(chunk) = &mut read {

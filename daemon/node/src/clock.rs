@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, O
 use std::sync::{Arc, Mutex};
 
 use cluster::time::{LocalTime, SKEW_MAX_MS, in_words};
-use kafka_lite::wall_clock::ClockStatus;
+use kafka_lite::wall_clock::{ClockStatus, Timeline};
 use runtime::clock_files;
 use runtime::lock::lock;
 use runtime::task;
@@ -20,9 +20,10 @@ use storage::RecoveredLog;
 use storage::age::{Ages, ClockHistory, Sample};
 use tracing::{info, warn};
 
-pub(crate) use self::timeline::serve;
+pub(crate) use self::timeline::{handle_no_agreement, serve};
 use crate::controller::CONTROLLER_SHARD;
 use crate::housekeeping::ages::note_arrivals;
+use crate::limits::TIMELINE_SAVE_INTERVAL;
 use crate::shard::Shard;
 
 /// The state, and copies of what is needed for each record, so that no record takes the mutex.
@@ -39,7 +40,15 @@ pub struct NodeClock {
     continuous_since_ms: AtomicI64,
     /// [`ClockHistory::distrusted_jump_ms`], or 0.
     distrusted_jump_ms: AtomicI64,
-    /// What follows from the timeline. It is locked after `ages`.
+    /// `None` until it is loaded. It is locked after `ages`, which gets a copy for each save.
+    timeline: Mutex<Option<Timeline>>,
+    /// The time has been agreed since the start. That of a single node always is.
+    was_agreed: AtomicBool,
+    /// Before that agreement: a majority of the voters is up, and no clock differs.
+    is_unopposed: AtomicBool,
+    /// Before that agreement: the number of [`TIMELINE_SAVE_INTERVAL`]s at the last periodic save.
+    saved_intervals: AtomicU64,
+    /// What follows from the timeline. It is locked after `timeline`.
     status: Mutex<Arc<ClockStatus>>,
     /// [`ClockStatus::tag`]
     tag: AtomicU8,
@@ -108,12 +117,34 @@ impl NodeClock {
     /// Blocks.
     fn store(&self) -> io::Result<()> {
         let _files = lock(&self.files);
-        let Some(bytes) = lock(&self.ages).as_ref().map(Ages::encode) else {
-            return Ok(());
-        };
-        let bytes = bytes.map_err(|error| io::Error::other(error.to_string()))?;
-        clock_files::store(&self.root, bytes)
+        match self.encode() {
+            Some(bytes) => clock_files::store(&self.root, bytes?),
+            None => Ok(()),
+        }
     }
+
+    /// The contents of the files; `None` if there is nothing to save.
+    fn encode(&self) -> Option<io::Result<Vec<u8>>> {
+        let mut started = lock(&self.ages);
+        let timeline = lock(&self.timeline).clone()?;
+        let mut stored;
+        let ages = match started.as_mut() {
+            Some(ages) => ages,
+            // Before the first agreement, the history is written back as it was found.
+            None if timeline.has_provisional_period() => {
+                stored = decode(lock(&self.copies).as_ref()?)?;
+                &mut stored
+            }
+            None => return None,
+        };
+        ages.timeline = Some(timeline);
+        let bytes = ages.encode();
+        Some(bytes.map_err(|error| io::Error::other(error.to_string())))
+    }
+}
+
+fn decode(copies: &[Vec<u8>]) -> Option<Ages> {
+    Ages::decode(copies.iter().map(Vec::as_slice))
 }
 
 fn sample(now: LocalTime) -> Sample {
@@ -138,7 +169,7 @@ pub(crate) fn with_ages<T>(shard: &Shard, work: impl FnOnce(&mut Ages) -> T) -> 
     let ages = ages.as_mut()?;
     let now = sample(shard.site_time());
     // After that sample, so that the timeline has each step that the history has.
-    timeline::follow(shard, ages);
+    timeline::follow(shard);
     let history = &mut ages.history;
     let is_steady = now.jump_ms(history.origin_ms()).is_none();
     let urgent_jump_ms = history.handle_sample(now);
@@ -161,6 +192,8 @@ pub(crate) async fn load(shard: &Shard, logs: &[RecoveredLog]) {
     let clock = &shard.process().clock;
     let root = clock.root.clone();
     let copies = shard.helper().run(move || clock_files::load(&root)).await;
+    clock.was_agreed.store(!shard.is_clustered(), SeqCst);
+    timeline::start(shard, decode(&copies).and_then(|ages| ages.timeline));
     match shard.is_clustered() {
         true => *lock(&clock.copies) = Some(copies),
         false => start(shard, &copies, logs),
@@ -171,6 +204,7 @@ pub(crate) async fn load(shard: &Shard, logs: &[RecoveredLog]) {
 pub(crate) fn handle_agreement(shard: &Shard) {
     let copies = lock(&shard.process().clock.copies).take();
     if let Some(copies) = copies {
+        shard.process().clock.was_agreed.store(true, SeqCst);
         start(shard, &copies, &[]);
         shard.post(shard.id(), Box::new(spawn_save));
     }
@@ -181,7 +215,7 @@ pub(crate) fn handle_agreement(shard: &Shard) {
 fn start(shard: &Shard, copies: &[Vec<u8>], logs: &[RecoveredLog]) {
     let clock = &shard.process().clock;
     let now = sample(shard.site_time());
-    let mut ages = match Ages::decode(copies.iter().map(Vec::as_slice)) {
+    let ages = match decode(copies) {
         Some(mut ages) => {
             ages.history.handle_start(now);
             ages
@@ -195,7 +229,7 @@ fn start(shard: &Shard, copies: &[Vec<u8>], logs: &[RecoveredLog]) {
             Ages::new(ClockHistory::after_loss(now))
         }
     };
-    timeline::start(shard, &mut ages);
+    timeline::follow(shard);
     (clock.first_origin_ms).store(ages.history.origin_ms(), SeqCst);
     clock.publish(&ages.history);
     if !shard.is_clustered() && !ages.history.is_trusted() {
@@ -239,7 +273,12 @@ async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {
 
 /// Saves the state if that is due.
 pub(crate) async fn save_if_due(shard: &Shard) {
-    if with_ages(shard, |ages| ages.history.poll_save()) == Some(true) {
+    let is_due = with_ages(shard, |ages| ages.history.poll_save()).unwrap_or_else(|| {
+        let running_seconds = shard.local_time().monotonic.as_secs();
+        let intervals = running_seconds.div_euclid(TIMELINE_SAVE_INTERVAL.as_secs());
+        (shard.process().clock.saved_intervals).swap(intervals, SeqCst) != intervals
+    });
+    if is_due {
         timeline::refresh(shard);
         save(shard).await;
     }

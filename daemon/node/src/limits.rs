@@ -217,6 +217,10 @@ pub const TIER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// exchanged their timelines, the other does not correct the records that this one has stamped.
 pub const TIMELINE_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time between two saves of the timeline before the cluster agrees on the time. After a power cut,
+/// its last period covers two hours beyond the last save.
+pub const TIMELINE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
+
 /// Time for one exchange of timelines. After it, the exchange is repeated.
 pub const TIMELINE_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 

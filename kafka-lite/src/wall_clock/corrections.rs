@@ -3,12 +3,15 @@
 //! Invariants        1. only a batch with a [`ClockTag`] is corrected, so a producer's own
 //!                      timestamp never is.
 //!                   2. a timestamp that fits periods with different errors is not changed.
+//!                   3. a provisional timestamp counts as right only if its period is known.
 
 use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
+
+use super::timeline::STEP_MIN_MS;
 
 /// The read-only config under which DescribeConfigs returns [`Corrections::to_text`], if it is
 /// requested alone and by name for one topic.
@@ -22,11 +25,25 @@ pub struct ClockTag(pub u8);
 impl ClockTag {
     /// The timestamps are the producer's, or an older release has set them.
     pub const NONE: Self = Self(0);
-    /// The broker has set them before its cluster agreed on the time.
+    /// The broker has set them, in any of its periods.
     pub const UNKNOWN_PERIOD: Self = Self(u8::MAX);
 
-    pub(super) fn of_period(id: u64) -> Self {
-        Self(u8::try_from(id.rem_euclid(254)).unwrap_or(0) + 1)
+    /// The tags of periods on whose time the cluster has agreed, and of those of a single node.
+    const AGREED: RangeInclusive<u8> = 1..=158;
+    /// The tags of periods before that agreement.
+    const PROVISIONAL: RangeInclusive<u8> = 159..=254;
+
+    pub(super) fn of_period(id: u64, is_agreed: bool) -> Self {
+        let tags = match is_agreed {
+            true => Self::AGREED,
+            false => Self::PROVISIONAL,
+        };
+        let index = id.rem_euclid(u64::from(tags.end() - tags.start()) + 1);
+        Self(tags.start() + u8::try_from(index).unwrap_or(0))
+    }
+
+    pub(super) fn is_provisional(self) -> bool {
+        Self::PROVISIONAL.contains(&self.0)
     }
 }
 
@@ -50,6 +67,19 @@ impl Correction {
             Self::None | Self::Unverified => timestamp_ms,
         }
     }
+
+    /// The correction for a timestamp that fits two periods. Nodes measure a shift separately.
+    fn combine(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::None, Self::None) => Self::None,
+            (Self::Shift(first_ms), Self::Shift(second_ms))
+                if first_ms.abs_diff(second_ms) < STEP_MIN_MS =>
+            {
+                other
+            }
+            _ => Self::Unverified,
+        }
+    }
 }
 
 /// The correction for the timestamps of one period of the clock.
@@ -63,7 +93,8 @@ pub struct PeriodCorrection {
     pub correction: Correction,
 }
 
-/// What a node knows about the errors of its clock. Empty while none is known.
+/// What a node knows about the errors of its clock. Empty while none is known and no period is
+/// provisional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corrections {
     /// All periods, also those in which the clock was right.
@@ -102,18 +133,27 @@ impl Corrections {
             let periods = self.periods.iter();
             periods.filter(move |period| period.stored_ms.contains(&timestamp_ms))
         };
-        if let Some(period) = containing().rfind(|period| period.tag == tag) {
-            return period.correction;
+        let tagged = containing().filter(|period| period.tag == tag);
+        if let Some(correction) =
+            (tagged.map(|period| period.correction)).reduce(Correction::combine)
+        {
+            return correction;
+        }
+        if tag.is_provisional() {
+            return Correction::Unverified;
         }
         // A message may be stamped before a step and put into a batch after it.
-        let is_known =
-            tag == ClockTag::UNKNOWN_PERIOD || self.periods.iter().any(|period| period.tag == tag);
-        let mut candidates = containing().map(|period| period.correction);
-        match candidates.next().filter(|_| is_known) {
-            None => Correction::None,
-            Some(first) if candidates.all(|other| other == first) => first,
-            Some(_) => Correction::Unverified,
-        }
+        let is_any_period = tag == ClockTag::UNKNOWN_PERIOD;
+        let is_known = is_any_period || self.periods.iter().any(|period| period.tag == tag);
+        let candidates = containing().map(|period| match period.correction {
+            // Another node may have used the agreed time during that period.
+            Correction::Shift(_) if period.tag.is_provisional() && !is_any_period => {
+                Correction::Unverified
+            }
+            Correction::None | Correction::Shift(_) | Correction::Unverified => period.correction,
+        });
+        let combined = candidates.reduce(Correction::combine);
+        combined.filter(|_| is_known).unwrap_or(Correction::None)
     }
 
     /// The best known time of a record in a batch with this tag, ms since 1970.

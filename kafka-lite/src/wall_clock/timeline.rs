@@ -4,10 +4,16 @@
 //! its wall clock minus the boot clock, so within one boot the error of a period is the distance
 //! of its origin from the true one. Nothing measures the time between two boots.
 //!
+//! A period is *provisional* if the cluster had not agreed on its time. Such a period begins only
+//! with its first timestamp, so the own clock of a node that merely rejoins leaves no trace.
+//!
 //! Invariants        1. a step never changes the times of an earlier boot.
 //!                   2. a clock that returns to an origin continues that period.
 //!                   3. the state is bounded; the records of a dropped period are not corrected.
+//!                   4. a time of [`Standing::Unknown`] corrects nothing, and checks nothing.
 //! Source            docs/internals/decisions/clocks.md. Layout: docs/formats/clock.md.
+
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +21,7 @@ use super::corrections::{ClockTag, Correction, Corrections, PeriodCorrection};
 use super::{CLOCK_SET_MS, WALL_CLOCK_PLAUSIBLE_MS};
 
 /// A smaller move of the wall clock is no step. The nodes of a cluster may differ by almost this.
-const STEP_MIN_MS: u64 = 5000;
+pub(super) const STEP_MIN_MS: u64 = 5000;
 
 /// A clock is wrong if it differs by more from the centre's, whose responses take time to arrive.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
@@ -32,6 +38,18 @@ const PERIODS_MAX: usize = 96;
 /// The end of a period that has not ended.
 const OPEN: i64 = i64::MAX;
 
+/// How far a node can rely on the site's time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// The cluster has agreed on it since the node started, or the node is no member of a cluster.
+    Agreed,
+    /// It is not agreed yet, but no clock contradicts it, or a time service keeps it. It counts
+    /// like the clock of a single node.
+    Assumed,
+    /// The clocks differ, or too few of them have been compared.
+    Unknown,
+}
+
 /// The boot clock and the wall clock at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct BootSample {
@@ -39,12 +57,18 @@ pub struct BootSample {
     pub boot_ms: i64,
     /// Milliseconds since 1970.
     pub wall_ms: i64,
+    /// The standing of `wall_ms`.
+    pub standing: Standing,
 }
 
 impl BootSample {
     const fn origin_ms(self) -> i64 {
         self.wall_ms.saturating_sub(self.boot_ms)
     }
+}
+
+const fn is_near(first_ms: i64, second_ms: i64) -> bool {
+    first_ms.abs_diff(second_ms) < STEP_MIN_MS
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +87,7 @@ struct Period {
     low_ms: i64,
     high_ms: i64,
     state: State,
+    standing: Standing,
 }
 
 impl Period {
@@ -75,6 +100,10 @@ impl Period {
 
     const fn is_set(&self) -> bool {
         self.low_ms >= WALL_CLOCK_PLAUSIBLE_MS
+    }
+
+    fn tag(&self) -> ClockTag {
+        ClockTag::of_period(self.id, self.standing == Standing::Agreed)
     }
 }
 
@@ -89,7 +118,8 @@ struct Centre {
 /// What follows from a [`Timeline`] until its next change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClockStatus {
-    /// The tag for the batches that are stamped now.
+    /// The tag for the batches that are stamped now; [`ClockTag::NONE`] if they need
+    /// [`Timeline::open_period`] first.
     pub tag: ClockTag,
     /// The errors of stored timestamps.
     pub corrections: Corrections,
@@ -112,13 +142,20 @@ impl ClockStatus {
 /// The periods of a site's wall clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
-    /// Oldest first; the last one is the node's present period.
+    /// Oldest first; the last one is the node's present period, if that has begun.
     periods: Vec<Period>,
     next_id: u64,
     boot_id: u128,
     /// The boot clock at the latest sample.
     boot_ms: i64,
-    first_origin_ms: i64,
+    /// The present origin.
+    origin_ms: i64,
+    /// The present standing.
+    standing: Standing,
+    /// The lowest reading of the wall clock with that origin and standing.
+    low_ms: i64,
+    /// The origins that just continue the last time whose standing was not unknown.
+    continuing_ms: RangeInclusive<i64>,
     /// The clock has shown in this boot that it does not just continue a saved time.
     is_checked: bool,
     centre: Option<Centre>,
@@ -133,11 +170,14 @@ impl Timeline {
             next_id: first_id,
             boot_id,
             boot_ms: now.boot_ms,
-            first_origin_ms: now.origin_ms(),
+            origin_ms: now.origin_ms(),
+            standing: now.standing,
+            low_ms: now.wall_ms,
+            continuing_ms: i64::MIN..=i64::MAX,
             is_checked: false,
             centre: None,
         };
-        timeline.begin_period(now);
+        timeline.change_to(now.origin_ms(), now.standing);
         timeline
     }
 
@@ -150,8 +190,9 @@ impl Timeline {
         let last_ms = self.wall_ms().saturating_add(UNSAVED_MAX_MS);
         self.end_boot(last_ms);
         (self.boot_id, self.boot_ms, self.centre) = (boot_id, now.boot_ms, None);
-        (self.first_origin_ms, self.is_checked) = (now.origin_ms(), now.wall_ms > last_ms);
-        self.begin_period(now);
+        self.continuing_ms = i64::MIN..=last_ms.saturating_sub(now.boot_ms);
+        self.is_checked = false;
+        self.change_to(now.origin_ms(), now.standing);
     }
 
     fn end_boot(&mut self, last_ms: i64) {
@@ -169,39 +210,76 @@ impl Timeline {
         }
     }
 
-    /// Advances to `now`. Returns whether the clock has stepped.
+    /// Advances to `now`. Returns whether the clock has stepped or its standing has changed.
     pub fn handle_sample(&mut self, now: BootSample) -> bool {
         self.boot_ms = now.boot_ms;
-        let is_near = |origin_ms: i64| origin_ms.abs_diff(now.origin_ms()) < STEP_MIN_MS;
-        if is_near(self.origin_ms()) {
+        // An agreed time stays so until it steps, also across a restart of the process.
+        let is_same_standing = [now.standing, Standing::Agreed].contains(&self.standing);
+        if is_near(self.origin_ms, now.origin_ms()) && is_same_standing {
             return false;
         }
+        self.change_to(now.origin_ms(), now.standing);
+        true
+    }
+
+    fn change_to(&mut self, origin_ms: i64, standing: Standing) {
         let last_ms = self.wall_ms().saturating_add_unsigned(STEP_MIN_MS);
-        let mut resumed = None;
-        for (index, period) in self.periods.iter_mut().enumerate() {
-            if period.origin_ms().is_some_and(is_near) {
-                (period.high_ms, resumed) = (OPEN, Some(index));
+        for period in &mut self.periods {
+            if (period.origin_ms()).is_some_and(|own_ms| is_near(own_ms, origin_ms)) {
+                period.high_ms = OPEN;
             } else if period.high_ms == OPEN {
                 period.high_ms = last_ms;
             }
         }
-        match resumed.map(|index| self.periods.remove(index)) {
-            Some(period) => self.periods.push(period),
-            None => self.begin_period(now),
+        (self.origin_ms, self.standing) = (origin_ms, standing);
+        self.low_ms = self.wall_ms().saturating_sub_unsigned(STEP_MIN_MS);
+        if standing == Standing::Agreed {
+            self.open_period();
         }
-        self.is_checked = true;
-        true
+        if standing != Standing::Unknown {
+            self.is_checked |= !self.continuing_ms.contains(&origin_ms);
+            self.continuing_ms = self.origin_ms.saturating_sub_unsigned(STEP_MIN_MS - 1)
+                ..=self.origin_ms.saturating_add_unsigned(STEP_MIN_MS - 1);
+        }
     }
 
-    fn begin_period(&mut self, now: BootSample) {
-        self.periods.push(Period {
-            id: self.next_id,
-            low_ms: now.wall_ms.saturating_sub_unsigned(STEP_MIN_MS),
-            high_ms: OPEN,
-            state: State::ThisBoot(now.origin_ms()),
-        });
-        self.next_id = self.next_id.wrapping_add(1);
+    /// Begins or resumes the period of the present time, and returns its tag.
+    pub fn open_period(&mut self) -> ClockTag {
+        let resumed = (self.periods.iter()).rposition(|period| self.is_present(period));
+        let period = match resumed {
+            Some(index) => self.periods.remove(index),
+            None => {
+                self.next_id = self.next_id.wrapping_add(1);
+                self.present_period()
+            }
+        };
+        self.origin_ms = period.origin_ms().unwrap_or(self.origin_ms);
+        self.periods.push(period);
         self.drop_oldest();
+        period.tag()
+    }
+
+    /// The present time as a period with the latest id.
+    const fn present_period(&self) -> Period {
+        Period {
+            id: self.next_id.wrapping_sub(1),
+            low_ms: self.low_ms,
+            high_ms: OPEN,
+            state: State::ThisBoot(self.origin_ms),
+            standing: self.standing,
+        }
+    }
+
+    fn is_present(&self, period: &Period) -> bool {
+        (period.standing, period.high_ms) == (self.standing, OPEN)
+            && (period.origin_ms()).is_some_and(|origin_ms| is_near(origin_ms, self.origin_ms))
+    }
+
+    /// Whether this boot has a provisional period.
+    #[must_use]
+    pub fn has_provisional_period(&self) -> bool {
+        (self.periods.iter())
+            .any(|period| period.origin_ms().is_some() && period.standing != Standing::Agreed)
     }
 
     fn drop_oldest(&mut self) {
@@ -233,12 +311,13 @@ impl Timeline {
     }
 
     /// Adds the periods of another node of the cluster, whose latest sample is as recent as ours.
-    /// Returns false, and adds nothing, if its clock shows another time.
+    /// Returns false, and adds nothing, if its clock shows another time. If that node has the
+    /// agreed time, this one has it too.
     pub fn merge(&mut self, other: &Self) -> bool {
         if self.wall_ms().abs_diff(other.wall_ms()) >= STEP_MIN_MS {
             return false;
         }
-        let offset_ms = self.origin_ms().saturating_sub(other.origin_ms());
+        let offset_ms = self.origin_ms.saturating_sub(other.origin_ms);
         for mut period in other.periods.iter().copied() {
             if let State::ThisBoot(origin_ms) = &mut period.state {
                 *origin_ms = origin_ms.saturating_add(offset_ms);
@@ -257,22 +336,22 @@ impl Timeline {
             }
         }
         self.drop_oldest();
+        if other.standing == Standing::Agreed && self.standing != Standing::Agreed {
+            self.change_to(self.origin_ms, Standing::Agreed);
+        }
         true
     }
 
-    fn origin_ms(&self) -> i64 {
-        let present = self.periods.last();
-        present.and_then(Period::origin_ms).unwrap_or(0)
+    const fn wall_ms(&self) -> i64 {
+        self.origin_ms.saturating_add(self.boot_ms)
     }
 
-    fn wall_ms(&self) -> i64 {
-        self.origin_ms().saturating_add(self.boot_ms)
-    }
-
-    /// The origins of this boot in which the clock was set, oldest first.
+    /// The origins of this boot in which the clock was set and may have been right, oldest first.
     fn set_origins(&self) -> impl DoubleEndedIterator<Item = i64> {
-        let set = self.periods.iter().filter(|period| period.is_set());
-        set.filter_map(Period::origin_ms)
+        let assumed = (self.standing == Standing::Assumed).then(|| self.present_period());
+        (self.periods.iter().copied().chain(assumed))
+            .filter(|period| period.is_set() && period.standing != Standing::Unknown)
+            .filter_map(|period| period.origin_ms())
     }
 
     fn latest_origin_near(&self, origin_ms: i64) -> Option<i64> {
@@ -283,10 +362,14 @@ impl Timeline {
         self.centre.filter(|centre| centre.is_believed)
     }
 
-    /// The centre's origin, or else the latest plausible one. `None` while the clock was never set.
+    /// The centre's origin, or else the latest plausible one. `None` while the clock was never set,
+    /// or its standing is unknown.
     fn true_origin_ms(&self) -> Option<i64> {
         if let Some(Centre { origin_ms, .. }) = self.believed_centre() {
             return Some(self.latest_origin_near(origin_ms).unwrap_or(origin_ms));
+        }
+        if self.standing == Standing::Unknown {
+            return None;
         }
         let limit_ms = self.set_origins().min()?.saturating_add(STEP_AHEAD_MAX_MS);
         self.set_origins().rfind(|origin_ms| *origin_ms <= limit_ms)
@@ -299,12 +382,7 @@ impl Timeline {
             (State::ThisBoot(origin_ms), Some(true_ms)) => (origin_ms, true_ms),
             // A right clock in this boot says nothing about the earlier ones, because a time
             // service may have corrected it before the process started.
-            (State::Unchecked, Some(true_ms))
-                if self.is_checked
-                    || true_ms.abs_diff(self.first_origin_ms) > CLOCK_TOLERANCE_MS =>
-            {
-                return Correction::Unverified;
-            }
+            (State::Unchecked, _) if self.is_checked => return Correction::Unverified,
             (State::Unchecked, _) => return Correction::None,
         };
         if origin_ms.abs_diff(true_ms) < STEP_MIN_MS {
@@ -318,26 +396,24 @@ impl Timeline {
         }
     }
 
-    /// The tag for the batches that are stamped now.
+    /// See [`ClockStatus::tag`].
     pub(super) fn tag(&self) -> ClockTag {
-        let present = self.periods.last();
-        present.map_or(ClockTag::UNKNOWN_PERIOD, |period| {
-            ClockTag::of_period(period.id)
-        })
+        let present = self.periods.last().filter(|last| self.is_present(last));
+        present.map_or(ClockTag::NONE, Period::tag)
     }
 
     /// The present state. `is_synchronized` says that a time service keeps the clock.
     #[must_use]
     pub fn status(&self, is_synchronized: bool) -> ClockStatus {
-        let (origin_ms, true_origin_ms) = (self.origin_ms(), self.true_origin_ms());
+        let (origin_ms, true_origin_ms) = (self.origin_ms, self.true_origin_ms());
         let mut origins = self.periods.iter().filter_map(Period::origin_ms);
         let is_steady = origins.all(|other_ms| other_ms.abs_diff(origin_ms) < STEP_MIN_MS);
-        let shift_ms = |period: &Period| self.correction(period, true_origin_ms).apply(0);
+        let correction = self.correction(&self.present_period(), true_origin_ms);
         let ahead_ms = |centre: Centre| origin_ms.saturating_sub(centre.origin_ms);
         ClockStatus {
             tag: self.tag(),
             corrections: self.corrections(),
-            shift_ms: self.periods.last().map_or(0, shift_ms),
+            shift_ms: correction.apply(0),
             ahead_of_centre_ms: self.centre.map(ahead_ms),
             is_in_doubt: !(is_synchronized && is_steady),
         }
@@ -352,13 +428,16 @@ impl Timeline {
                 all.unset_shift_ms = correction.apply(0);
             }
             all.periods.push(PeriodCorrection {
-                tag: ClockTag::of_period(period.id),
+                tag: period.tag(),
                 stored_ms: period.low_ms..=period.high_ms,
                 correction,
             });
         }
-        let is_right = |period: &PeriodCorrection| period.correction == Correction::None;
-        match all.periods.iter().all(is_right) {
+        // A provisional period that is not listed counts as unverified.
+        let is_implied = |period: &PeriodCorrection| {
+            period.correction == Correction::None && !period.tag.is_provisional()
+        };
+        match all.periods.iter().all(is_implied) {
             true => Corrections::NONE,
             false => all,
         }

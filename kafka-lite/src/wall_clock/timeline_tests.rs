@@ -1,6 +1,6 @@
 //! Stories of a gateway's clock, checked by the true time of each reading.
 
-use super::{BootSample, ClockTag, Correction, Corrections, Timeline};
+use super::{BootSample, ClockTag, Correction, Corrections, Standing, Timeline};
 use crate::random::Random;
 
 const START: i64 = 1_800_000_000_000;
@@ -20,13 +20,24 @@ struct Gateway {
     boot_ms: i64,
     true_ms: i64,
     error_ms: i64,
+    standing: Standing,
 }
 
 impl Gateway {
     fn new(error_ms: i64, first_id: u64) -> Self {
-        let (boot_ms, wall_ms) = (i64::try_from(first_id % 100_000).unwrap(), START + error_ms);
+        Self::with_standing(error_ms, first_id, Standing::Agreed)
+    }
+
+    fn with_standing(error_ms: i64, first_id: u64, standing: Standing) -> Self {
+        let boot_ms = i64::try_from(first_id % 100_000).unwrap();
+        let now = BootSample {
+            boot_ms,
+            wall_ms: START + error_ms,
+            standing,
+        };
         Self {
-            timeline: Timeline::new(1, BootSample { boot_ms, wall_ms }, first_id),
+            timeline: Timeline::new(1, now, first_id),
+            standing,
             boot_id: 1,
             boot_ms,
             true_ms: START,
@@ -38,6 +49,7 @@ impl Gateway {
         BootSample {
             boot_ms: self.boot_ms,
             wall_ms: self.true_ms + self.error_ms,
+            standing: self.standing,
         }
     }
 
@@ -48,7 +60,7 @@ impl Gateway {
         self.timeline.handle_sample(self.now());
         let true_ms = self.true_ms - 1_800_000;
         Reading {
-            tag: self.timeline.tag(),
+            tag: self.timeline.open_period(),
             stored_ms: true_ms + self.error_ms,
             true_ms,
         }
@@ -57,6 +69,11 @@ impl Gateway {
     fn step(&mut self, error_ms: i64) {
         self.error_ms = error_ms;
         self.timeline.handle_sample(self.now());
+    }
+
+    fn change_to(&mut self, error_ms: i64, standing: Standing) {
+        self.standing = standing;
+        self.step(error_ms);
     }
 
     fn reboot(&mut self, off_ms: i64, error_ms: i64) {
@@ -180,4 +197,119 @@ fn a_clock_that_keeps_stepping_uses_bounded_space() {
         gateway.step(step * HOUR);
     }
     assert_eq!(gateway.timeline.corrections().periods.len(), 96);
+}
+
+#[test]
+fn disputed_readings_are_unverified_until_an_agreement_or_the_centre_corrects_them() {
+    for has_centre in [false, true] {
+        let mut node = Gateway::with_standing(-3 * HOUR, 1, Standing::Unknown);
+        let mut readings = Vec::new();
+        // The latest clock counts, so the time steps whenever its node starts or fails.
+        for error_ms in [-START, -3 * HOUR, -3 * HOUR - 600_000, 10 * YEAR] {
+            node.step(error_ms);
+            readings.push(node.run());
+            let is_marked = |reading: &Reading| node.find(*reading) == Correction::Unverified;
+            assert!(readings.iter().all(is_marked));
+        }
+        match has_centre {
+            true => node.timeline.handle_centre_time(node.true_ms, false),
+            false => node.change_to(0, Standing::Agreed),
+        }
+        readings.push(node.run());
+        assert!(readings.iter().all(|reading| node.is_right(*reading)));
+    }
+}
+
+#[test]
+fn disputed_readings_of_an_earlier_boot_stay_unverified() {
+    let mut node = Gateway::with_standing(-HOUR, 1, Standing::Unknown);
+    let earlier = node.run();
+    node.reboot(HOUR, -3 * HOUR);
+    let later = node.run();
+    node.change_to(0, Standing::Agreed);
+    assert_eq!(node.find(earlier), Correction::Unverified);
+    assert!(node.is_right(later));
+}
+
+#[test]
+fn the_own_clock_of_a_node_that_rejoins_leaves_no_trace() {
+    for boot_id in [1, 2] {
+        let [with_wrong_clock, with_agreed_time] = [true, false].map(|is_wrong| {
+            let mut node = Gateway::new(0, 1);
+            node.run();
+            if is_wrong {
+                (node.error_ms, node.standing) = (720 * HOUR, Standing::Unknown);
+            }
+            node.timeline.handle_start(boot_id, node.now());
+            assert!(!node.timeline.has_provisional_period());
+            node.change_to(0, Standing::Agreed);
+            let status = node.timeline.status(true);
+            // A later check shows which boots count as unchecked.
+            node.reboot(HOUR, 0);
+            node.timeline.handle_synchronized();
+            (status, node.timeline)
+        });
+        assert_eq!(with_wrong_clock, with_agreed_time);
+    }
+}
+
+#[test]
+fn an_unopposed_clock_counts_like_that_of_a_single_node() {
+    let mut primary = Gateway::with_standing(0, 1, Standing::Assumed);
+    let right = primary.run();
+    assert!(primary.is_right(right));
+    primary.step(10 * YEAR);
+    assert!(primary.is_right(right));
+
+    let mut primary = Gateway::with_standing(-3 * HOUR, 1, Standing::Assumed);
+    let slow = primary.run();
+    primary.change_to(-3 * HOUR, Standing::Unknown);
+    assert_eq!(primary.find(slow), Correction::Unverified);
+    primary.change_to(0, Standing::Assumed);
+    assert!(primary.is_right(slow));
+}
+
+#[test]
+fn a_provisional_reading_of_another_node_is_unverified_until_its_period_is_known() {
+    let mut stamping = Gateway::with_standing(HOUR, 1, Standing::Unknown);
+    let mut forwarding = Gateway::new(0, 77_000);
+    let (reading, _) = (stamping.run(), forwarding.run());
+    assert!(!forwarding.timeline.merge(&stamping.timeline));
+    assert_eq!(forwarding.find(reading), Correction::Unverified);
+    stamping.step(0);
+    assert!(forwarding.timeline.merge(&stamping.timeline));
+    assert!(forwarding.is_right(reading));
+}
+
+#[test]
+fn a_node_that_follows_the_agreed_time_of_another_has_the_agreed_time() {
+    let (mut running, mut rejoining) = (Gateway::new(-HOUR, 1), Gateway::new(-HOUR, 77_000));
+    let (slow, _) = (running.run(), rejoining.run());
+    running.step(0);
+    rejoining.change_to(0, Standing::Unknown);
+    assert!(rejoining.timeline.merge(&running.timeline));
+    let right = rejoining.run();
+    assert!(rejoining.is_right(slow) && rejoining.is_right(right));
+}
+
+#[test]
+fn a_provisional_period_shifts_no_reading_with_the_agreed_time() {
+    let (mut running, mut rejoining) = (Gateway::new(0, 1), Gateway::new(0, 77_000));
+    assert!(rejoining.timeline.merge(&running.timeline));
+    rejoining.change_to(600_000, Standing::Unknown);
+    let (right, ahead) = (running.run(), rejoining.run());
+    (rejoining.timeline).handle_centre_time(rejoining.true_ms, false);
+    assert!(rejoining.is_right(ahead));
+    assert_eq!(rejoining.find(right).apply(right.stored_ms), right.true_ms);
+}
+
+#[test]
+fn periods_of_two_nodes_with_the_same_tag_and_different_errors_are_unverified() {
+    let (mut first, mut second) = (Gateway::new(-600_000, 1), Gateway::new(600_000, 159));
+    let (reading, other) = (first.run(), second.run());
+    assert_eq!(reading.tag, other.tag);
+    first.step(0);
+    second.step(0);
+    assert!(first.timeline.merge(&second.timeline));
+    assert_eq!(first.find(reading), Correction::Unverified);
 }

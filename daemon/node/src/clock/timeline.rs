@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
-use kafka_lite::wall_clock::{BootSample, ClockStatus, ClockTag, Timeline};
+use kafka_lite::wall_clock::{
+    BootSample, CLOCK_TOLERANCE_MS, ClockStatus, ClockTag, Standing, Timeline,
+};
 use runtime::lock::lock;
 use runtime::sys::clock::{boot_id, boot_ms, is_synchronized};
 use runtime::task;
 use serde::{Deserialize, Serialize};
-use storage::age::Ages;
 use tracing::info;
 
-use super::{NodeClock, spawn_save, with_ages};
+use super::spawn_save;
 use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{TIMELINE_EXCHANGE_INTERVAL, TIMELINE_EXCHANGE_TIMEOUT};
 use crate::peers::{self, Call};
@@ -35,7 +36,7 @@ impl Shard {
     /// that, because only a reading of the clock reveals a step.
     pub fn clock_tag(&self) -> ClockTag {
         match ClockTag(self.process().clock.tag.load(SeqCst)) {
-            ClockTag::NONE => ClockTag::UNKNOWN_PERIOD,
+            ClockTag::NONE => open_period(self),
             tag => tag,
         }
     }
@@ -54,39 +55,68 @@ impl Shard {
     /// Notes that the clock of a mirror's centre shows this time now, ms since 1970.
     pub fn handle_centre_time(&self, centre_ms: i64) {
         update(self, |timeline| {
-            timeline.handle_centre_time(centre_ms, is_synchronized() == Some(true));
+            timeline.handle_centre_time(centre_ms, is_site_synchronized(self));
         });
     }
 }
 
+/// Begins a provisional period. The other nodes mark its records until they know it.
+#[cold]
+fn open_period(shard: &Shard) -> ClockTag {
+    let tag = update(shard, Timeline::open_period);
+    shard.post(CONTROLLER_SHARD, Box::new(spawn_exchanges));
+    tag.unwrap_or(ClockTag::UNKNOWN_PERIOD)
+}
+
+/// Whether a time service keeps this machine's clock, and the site's time is that of this clock.
+fn is_site_synchronized(shard: &Shard) -> bool {
+    let skew_ms = (shard.site_time().wall_ms).abs_diff(shard.local_time().wall_ms);
+    skew_ms <= CLOCK_TOLERANCE_MS && is_synchronized() == Some(true)
+}
+
 fn sample(shard: &Shard) -> BootSample {
+    let clock = &shard.process().clock;
+    let standing = if clock.was_agreed.load(SeqCst) {
+        Standing::Agreed
+    } else if clock.is_unopposed.load(SeqCst) || is_site_synchronized(shard) {
+        Standing::Assumed
+    } else {
+        Standing::Unknown
+    };
     BootSample {
         wall_ms: shard.site_time().wall_ms,
         boot_ms: boot_ms(),
+        standing,
     }
 }
 
 /// Continues the stored timeline, or starts one.
-pub(super) fn start(shard: &Shard, ages: &mut Ages) {
+pub(super) fn start(shard: &Shard, stored: Option<Timeline>) {
     let (boot_id, now) = (boot_id().unwrap_or(0), sample(shard));
-    let first_id = uuid::Uuid::new_v4().as_u64_pair().1;
-    let new = || Timeline::new(boot_id, now, first_id);
-    let timeline = match &mut ages.timeline {
-        Some(stored) => {
+    let mut timeline = match stored {
+        Some(mut stored) => {
             stored.handle_start(boot_id, now);
             stored
         }
-        none @ None => none.insert(new()),
+        None => Timeline::new(boot_id, now, uuid::Uuid::new_v4().as_u64_pair().1),
     };
-    publish(&shard.process().clock, timeline);
+    publish(shard, &mut timeline);
+    *lock(&shard.process().clock.timeline) = Some(timeline);
 }
 
-/// Advances the timeline to the present. The caller saves it after a step.
-pub(super) fn follow(shard: &Shard, ages: &mut Ages) {
-    if let Some(timeline) = &mut ages.timeline
-        && timeline.handle_sample(sample(shard))
-    {
-        publish(&shard.process().clock, timeline);
+/// Advances the timeline to the present. Returns whether the corrections have changed.
+pub(super) fn follow(shard: &Shard) -> bool {
+    let mut timeline = lock(&shard.process().clock.timeline);
+    (timeline.as_mut())
+        .is_some_and(|timeline| timeline.handle_sample(sample(shard)) && publish(shard, timeline))
+}
+
+/// The clocks have been compared, and no majority agrees. `is_unopposed` says that a majority of
+/// the voters is up, and that no clock differs.
+pub(crate) fn handle_no_agreement(shard: &Shard, is_unopposed: bool) {
+    (shard.process().clock.is_unopposed).store(is_unopposed, SeqCst);
+    if follow(shard) {
+        shard.post(shard.id(), Box::new(spawn_save));
     }
 }
 
@@ -97,10 +127,12 @@ pub(super) fn refresh(shard: &Shard) {
 
 /// Changes the timeline, and saves it if that changes the time of any record.
 fn update<T>(shard: &Shard, change: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
-    let (result, must_save) = with_ages(shard, |ages| {
-        let timeline = ages.timeline.as_mut()?;
-        Some((change(timeline), publish(&shard.process().clock, timeline)))
-    })??;
+    let (result, must_save) = {
+        let mut timeline = lock(&shard.process().clock.timeline);
+        let timeline = timeline.as_mut()?;
+        timeline.handle_sample(sample(shard));
+        (change(timeline), publish(shard, timeline))
+    };
     if must_save {
         shard.post(shard.id(), Box::new(spawn_save));
     }
@@ -108,8 +140,8 @@ fn update<T>(shard: &Shard, change: impl FnOnce(&mut Timeline) -> T) -> Option<T
 }
 
 /// Returns whether the corrections have changed.
-fn publish(clock: &NodeClock, timeline: &mut Timeline) -> bool {
-    let is_synchronized = is_synchronized() == Some(true);
+fn publish(shard: &Shard, timeline: &mut Timeline) -> bool {
+    let (clock, is_synchronized) = (&shard.process().clock, is_site_synchronized(shard));
     if is_synchronized {
         timeline.handle_synchronized();
     }
@@ -146,7 +178,7 @@ async fn keep_exchanging(shard: Rc<Shard>) {
     let mut exchanged_in: BTreeMap<i32, ClockTag> = BTreeMap::new();
     while !shard.is_stopping() {
         for node in peers::nodes_up(&shard) {
-            let tag = shard.clock_tag();
+            let tag = ClockTag(shard.process().clock.tag.load(SeqCst));
             if exchanged_in.get(&node) != Some(&tag) && exchange(&shard, node).await == Some(true) {
                 exchanged_in.insert(node, tag);
             }
@@ -155,9 +187,18 @@ async fn keep_exchanging(shard: Rc<Shard>) {
     }
 }
 
+fn spawn_exchanges(shard: &Rc<Shard>) {
+    for node in peers::nodes_up(shard) {
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            exchange(&shard, node).await;
+        });
+    }
+}
+
 /// Returns whether both nodes have merged the other's timeline.
 async fn exchange(shard: &Rc<Shard>, node: i32) -> Option<bool> {
-    let request = ExchangeTimelines(with_ages(shard, |ages| ages.timeline.clone())??);
+    let request = ExchangeTimelines(update(shard, |own| own.clone())?);
     let timeout = TIMELINE_EXCHANGE_TIMEOUT;
     let called = peers::call(shard, node, request, Bytes::new(), timeout);
     let theirs = called.await.ok()?.0?;
