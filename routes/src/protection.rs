@@ -82,7 +82,7 @@ pub(crate) enum Origin {
     /// It is an output of the transform with this name.
     Output(String),
     /// It was an output of a built-in that may be gone, as [`crate::TransformList::copies`] says.
-    /// Or it has records from before a redaction on ingest that has moved to another topic.
+    /// Or it has records from before a redaction on ingest that has ended or moved.
     Copy,
     /// It holds the dead letters of the transform with this name. No mirror or bridge sends them.
     DeadLetters(String),
@@ -226,18 +226,18 @@ impl Protection {
                 // Without stored originals, a redaction may move along with its messages, and may
                 // end if nothing leaves.
                 let has_moved = !is_fed && previous.rules().may_make(&self.topic);
-                if has_moved && exists && self.has_earlier_records && !self.has_originals {
-                    // No originals follow, so only the records from before the redaction remain.
+                let may_end = !self.has_originals && (has_moved || !next.is_needed(previous, site));
+                if may_end && exists && self.has_earlier_records {
+                    // The records from before the redaction stay protected.
                     (next.origin, next.has_originals) = (Origin::Copy, false);
                     return (!next.is_released(previous, site)).then_some(next);
                 }
-                let may_end = || has_moved || !next.is_needed(previous, site);
                 let is_written = site
                     .transforms
                     .definitions
                     .iter()
                     .any(|transform| transform.output_topics.contains(&self.topic));
-                (exists || is_fed || is_written) && (self.has_originals || !may_end())
+                (exists || is_fed || is_written) && !may_end
             }
             Origin::Moved(filters) => {
                 let mut targets = filters.iter().flat_map(|filter| rules.targets(filter));

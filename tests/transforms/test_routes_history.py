@@ -174,3 +174,16 @@ def test_earlier_records_stay_protected_when_the_redaction_moves_with_its_rule(t
         assert "topic gate had records before its redaction" in refusal(gateway, second)
         gateway.cli("topic", "delete", "gate")
         apply(gateway, second)
+
+
+def test_earlier_records_stay_protected_when_the_redaction_on_ingest_is_removed(tmp_path, centre):
+    with Broker(tmp_path / "gateway") as gateway:
+        publish(gateway.mqtt_port, [MESSAGE])
+        rules = 'mqtt.rules = "other/# -> other"\n'
+        apply(gateway, rules + redaction("ingest"))
+        apply(gateway, rules)
+        restart(gateway, gateway.tables)
+        forwarding = rules + mirror(centre)
+        assert "topic mqtt had records before its redaction" in refusal(gateway, forwarding)
+        gateway.cli("topic", "delete", "mqtt")
+        apply(gateway, forwarding)
