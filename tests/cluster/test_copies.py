@@ -77,7 +77,7 @@ def test_a_copy_of_a_single_node_waits_for_a_silent_seed_and_says_so(make_cluste
     cluster.start(first)
     first.pause()
     second.spawn()
-    wait_for_line(second, "may run on a copy")
+    wait_for_line(second, "a copy of this data directory")
     wait_until(lambda: first.rpc_address in second.admin("GET", "/readyz")[1], "the reason")
     assert f"waiting for {first.rpc_address}" in second.status_text()
     first.resume()
@@ -89,8 +89,10 @@ def test_of_copies_that_were_converted_apart_one_stops_when_they_meet(make_clust
     cluster = imaged(make_cluster)
     pair = cluster.nodes[:2]
     for node in pair:
+        seeds, node.seeds = node.seeds, node.seeds[node.index :] + node.seeds[: node.index]
         cluster.start(node)
         node.stop()
+        node.seeds = seeds
     for node in pair:
         node.spawn() if together else node.try_start()
     wait_until(lambda: len(cluster.live()) == 1, "one copy to stop")

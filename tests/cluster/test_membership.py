@@ -122,8 +122,9 @@ def test_two_clusters_never_merge(make_cluster):
     assert_refused(second, "two clusters never merge")
     assert marker(second) == before
 
-    # While the first is away, the second becomes a cluster too.
+    # While the first is away, the second is made the first seed and becomes a cluster too.
     first.stop()
+    second.seeds = seeds[1:] + seeds[:1]
     cluster.start(second)
     cluster.start(first)
     third.spawn()
@@ -145,10 +146,12 @@ def test_a_grown_node_keeps_its_topics_if_a_new_node_with_test_data_started_firs
         assert create(node, topic).error_code == 0
         node.stop()
         node.seeds = seeds
-    cluster.start(new)
-    assert_refused(old, "to keep this node's, stop that seed and the nodes that have joined it")
+    new.spawn()
+    wait_for_line(new, "may have the site's data")
+    cluster.start(old)
+    assert new.process.wait(PATIENCE_SECONDS) == REFUSED
+    assert "to keep the seed's, start this node on an empty directory" in new.log()
 
-    new.stop()
     shutil.rmtree(new.data_dir)
     cluster.start()
     cluster.wait_for_partitions("readings", lambda state: len(state.in_sync) == 3, "three replicas")

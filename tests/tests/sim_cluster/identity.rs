@@ -44,8 +44,7 @@ fn visit(machines: &[Machine], number: usize, seeds: &[usize]) -> Seed {
         })
     };
     let response = match &machines[number] {
-        Machine::Off => absent(Absence::Unreachable),
-        Machine::Idle => absent(Absence::NotRunning),
+        Machine::Off | Machine::Idle => absent(Absence::Unreachable),
         Machine::Empty => Ok(VisitResponse::Empty {
             token: token(number),
             seeds: seeds.iter().copied().map(address).collect(),

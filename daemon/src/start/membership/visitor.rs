@@ -235,12 +235,10 @@ impl<'a> Visitor<'a> {
 
 /// Why a seed gave no response.
 fn describe(error: &io::Error) -> NoResponse {
-    let absence = if error.kind() == ErrorKind::ConnectionRefused {
-        Absence::NotRunning
-    } else if error.kind() == ErrorKind::HostUnreachable {
-        Absence::Unreachable
-    } else {
-        Absence::Silent
+    let unconnected = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable];
+    let absence = match unconnected.contains(&error.kind()) {
+        true => Absence::Unreachable,
+        false => Absence::Silent,
     };
     let reason = match error.kind() == ErrorKind::UnexpectedEof {
         true => "it closed the connection, as it does while it starts".to_owned(),

@@ -40,7 +40,6 @@ pub fn conversion_step(own: &Candidate, seeds: &[Seed], callers: &[Seed]) -> Con
             Ok(_) => true,
             Err(_) if index >= seeds.len() => true,
             Err(missing) => match missing.absence {
-                Absence::NotRunning => false,
                 Absence::Unreachable => index < position,
                 Absence::Silent => index != position,
             },
@@ -53,8 +52,8 @@ pub fn conversion_step(own: &Candidate, seeds: &[Seed], callers: &[Seed]) -> Con
         return ConversionStep::Convert;
     }
     ConversionStep::Wait(format!(
-        "{}, which may run on a copy of this data directory; start the other nodes on empty \
-         directories, or list this node first in --seeds",
+        "{}, which may have the site's data or a copy of this data directory; start the other \
+         nodes on empty directories, or list this node first in --seeds",
         awaited.join(", ")
     ))
 }

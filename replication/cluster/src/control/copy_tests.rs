@@ -139,7 +139,7 @@ fn empty_seeds_found_nothing_once_a_member_has_called() {
     let (own, seeds) = ([b'a'; 16], empty_seeds("ab", ["ab"; 3]));
     let living = [seed("c", Ok(member("X")))];
     assert_eq!(next_step(own, &seeds, &living), NextStep::Join(vec![2]));
-    let restarting = [seed("c", absent(Absence::NotRunning, "refused"))];
+    let restarting = [seed("c", absent(Absence::Unreachable, "refused"))];
     let reason = waits_for(next_step(own, &seeds, &restarting));
     assert!(reason.starts_with("c (refused), a member"), "{reason}");
     let wiped = empty_seeds("c", ["ab"; 3]);
@@ -161,11 +161,7 @@ fn a_single_node_converts_only_if_no_copy_of_it_can_be_running() {
     let gone = |absence| absent(absence, "");
     for (before, after, expected) in [
         (empty(), empty(), "Convert"),
-        (
-            gone(Absence::NotRunning),
-            gone(Absence::Unreachable),
-            "Convert",
-        ),
+        (empty(), gone(Absence::Unreachable), "Convert"),
         (gone(Absence::Unreachable), empty(), "Wait"),
         (empty(), gone(Absence::Silent), "Wait"),
         (empty(), single(2), "Wait"),
@@ -179,7 +175,7 @@ fn a_single_node_converts_only_if_no_copy_of_it_can_be_running() {
     }
     let (seeds, callers) = (
         [seed("a", single(0))],
-        [seed("b", gone(Absence::NotRunning))],
+        [seed("b", gone(Absence::Unreachable))],
     );
     let step = conversion_step(&candidate(0), &seeds, &callers);
     assert!(matches!(step, ConversionStep::Wait(_)), "{step:?}");

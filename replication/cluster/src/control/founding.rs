@@ -18,9 +18,7 @@ type Token = [u8; 16];
 /// What a failed visit shows about the other machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absence {
-    /// It refused the connection: no node runs there.
-    NotRunning,
-    /// No connection was made, so nothing is known.
+    /// No connection was made: the machine is off, or its node has not started.
     Unreachable,
     /// A process accepted the connection and gave no usable response.
     Silent,

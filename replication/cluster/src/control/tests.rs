@@ -50,7 +50,7 @@ fn the_first_seed_founds_only_when_all_seeds_are_empty() {
     }
     let ids = [b'b', b'a', b'x'].map(|own| preferred_node_id([own; 16], &seeds));
     assert_eq!(ids, [1, 3, 4]);
-    seeds[2].response = absent(Absence::NotRunning, "connection refused");
+    seeds[2].response = absent(Absence::Unreachable, "connection refused");
     let reason = waits_for(next_step([b'b'; 16], &seeds, &[]));
     assert!(reason.starts_with("a (connection refused): "), "{reason}");
 }
