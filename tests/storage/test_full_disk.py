@@ -189,10 +189,10 @@ def test_bulk_producers_are_answered_while_the_disk_is_full(start_broker, loop_d
     print(f"{len(delivered)} delivered, failed by code: {dict(failed)}")
 
 
-def test_mqtt_clients_are_told_that_the_disk_is_full_and_are_served(start_broker, loop_disk):
+def test_on_a_full_disk_mqtt_publishers_are_disconnected_and_subscribers_served(start_broker, loop_disk):
     disk = loop_disk(megabytes=256)
     broker = start_broker(data=disk.mount / "data", flags=GATEWAY)
-    port, quota_exceeded = broker.mqtt_port, 0x97
+    port = broker.mqtt_port
     publisher = Client5(port, "publisher")
     publisher.publish("plant/1", "x", 1, 1, retain=True)
     assert publisher.acknowledged(PUBACK, 1) == 0
@@ -209,7 +209,8 @@ def test_mqtt_clients_are_told_that_the_disk_is_full_and_are_served(start_broker
     publisher = Client5(port, "publisher")
     publisher.publish("plant/1", "x", 1, 1, retain=True)
     assert back.subscribe(1, ("#", 1)) == [1]
-    assert publisher.acknowledged(PUBACK, 1) == quota_exceeded
+    # After a reason code or a DISCONNECT, a library would not send the message again.
+    assert publisher.ends(60) == []
     assert back.message()[:2] == ("plant/1", b"x")
     back.publish("plant/1", "x", 1, 1)
     assert back.ends() == []
@@ -237,12 +238,13 @@ def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
              "--log-retention-check-interval-ms", "1000"]
     broker = start_broker(data=disk.mount / "data", flags=flags)
     publisher, packet_ids = Client5(broker.mqtt_port, "publisher", timeout=20), itertools.count(1)
-    ballast, quota_exceeded = disk.mount / "ballast", 0x97
+    ballast = disk.mount / "ballast"
     fill(ballast, leave_bytes=0)
-    waiting = publish_until_one_waits(broker, publisher, "quiet/1", packet_ids)
-    assert publisher.acknowledged(PUBACK, waiting) == quota_exceeded
+    publish_until_one_waits(broker, publisher, "quiet/1", packet_ids)
+    assert publisher.ends(60) == []
     ballast.unlink()
     wait_until_healthy(broker)
+    publisher = Client5(broker.mqtt_port, "publisher", timeout=20)
     fill(ballast, leave_bytes=0)
     waiting = publish_until_one_waits(broker, publisher, "busy/1", packet_ids)
     publisher.publish("quiet/1", "x", 1, waiting + 1)

@@ -465,10 +465,11 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
         fault.error,
         ErrorCode::RequestTimedOut | ErrorCode::NotLeaderOrFollower
     );
-    // A refusal would tell the client that the message is not stored.
-    if fault.is_unknown || is_unavailable {
+    // A refusal would tell the client that the message is not stored, and its library would not
+    // send it again when the disk has space.
+    if fault.is_unknown || is_unavailable || is_storage {
         ReasonCode::ServerUnavailable
-    } else if is_too_large || is_storage {
+    } else if is_too_large {
         ReasonCode::QuotaExceeded
     } else {
         ReasonCode::ImplementationSpecific

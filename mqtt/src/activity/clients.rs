@@ -52,7 +52,7 @@ impl Departure {
             (ReasonCode::ServerShuttingDown, "the broker stopped"),
             (
                 ReasonCode::ServerUnavailable,
-                "failover, or the broker was unavailable",
+                "failover, or the broker was unavailable or its disk full",
             ),
             (ReasonCode::NotAuthorized, "not authorized"),
             (ReasonCode::BadUserNameOrPassword, "not authorized"),

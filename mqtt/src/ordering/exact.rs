@@ -49,7 +49,7 @@ pub async fn publish(
         turn.wait().await;
     }
     if !is_intended {
-        let reason = fail(host, publisher, ReasonCode::QuotaExceeded);
+        let reason = fail(host, publisher, ReasonCode::ServerUnavailable);
         delete(publisher, packet_id).await;
         return reason;
     }
@@ -90,14 +90,10 @@ fn fail(host: &impl Host, publisher: &impl Publisher, on_single_node: ReasonCode
 ///
 /// # Errors
 /// That was not committed: the reason with which the connection closes.
-pub async fn release(
-    host: &impl Host,
-    publisher: &impl Publisher,
-    packet_id: u16,
-) -> Result<(), ReasonCode> {
+pub async fn release(publisher: &impl Publisher, packet_id: u16) -> Result<(), ReasonCode> {
     if delete(publisher, packet_id).await {
         return Ok(());
     }
     publisher.intents().borrow_mut().set(packet_id, None);
-    Err(host.role().failure_reason(ReasonCode::QuotaExceeded))
+    Err(ReasonCode::ServerUnavailable)
 }

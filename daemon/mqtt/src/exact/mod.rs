@@ -208,7 +208,7 @@ async fn work(host: ShardHost, worker: Rc<Worker>) {
             connection.cadence.end(shard, 1);
             connection.handle_published(shard, [token], outcome);
         } else {
-            let released = exact::release(&host, client, packet_id).await;
+            let released = exact::release(client, packet_id).await;
             connection.cadence.end(shard, 1);
             if let Err(reason) = released {
                 connection.end(shard, reason);

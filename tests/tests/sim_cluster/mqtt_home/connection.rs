@@ -269,10 +269,7 @@ impl Connection {
         }
         self.exact_steps.update(|count| count + 1);
         self.service.executor.clone().spawn(async move {
-            if exact::release(&*self.service, &*self, packet_id)
-                .await
-                .is_ok()
-            {
+            if exact::release(&*self, packet_id).await.is_ok() {
                 self.inbound.borrow_mut().handle_released(packet_id);
                 self.respond(Response::Completed(packet_id));
             } else {
