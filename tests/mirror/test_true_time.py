@@ -10,11 +10,15 @@ import pytest
 
 from support import Broker, page, wait_until
 from support.cluster import Cluster
+from support.forwarding import bridge_table
 from support.http_ingest import Http, listen
 from support.kafka import EARLIEST, Connection, Record, batch
+from support.mqtt5_client import Client5
 from support.producers import publish
+from support.relay import Relay
 from support.secure import table
 from support.true_time import DAY, HOUR, YEAR, Uplink, clocked_gateway, is_marked
+from support.two_gateways import roles, wait_for_health
 from support.wall_clock import WallClock
 
 PROMPT_RETENTION = {"log.retention.check.interval.ms": 500}
@@ -190,31 +194,98 @@ def test_a_new_leader_corrects_what_the_old_one_has_stamped(stack, tmp_path, ste
     assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -3)] * 3
 
 
-def test_readings_from_before_the_clocks_of_a_cluster_agree_are_marked(stack, tmp_path):
-    uplink, cluster, clocks = Uplink(stack, tmp_path), Cluster(tmp_path / "site"), []
+class BridgeTarget:
+    """A remote MQTT broker behind a link that starts cut. `table` is a bridge to it."""
+
+    def __init__(self, stack, directory):
+        remote = stack.enter_context(Broker(directory / "remote"))
+        self.reader = Client5(remote.mqtt_port, "reader")
+        self.reader.subscribe(1, ("#", 1))
+        self.link = stack.enter_context(contextlib.closing(Relay(f"127.0.0.1:{remote.mqtt_port}")))
+        self.link.cut()
+        self.table = bridge_table(self.link.port, **{"forward.time.property": "time"})
+
+    def next_reading(self, uplink):
+        """The error of the next message's time in hours, and whether the message is marked."""
+        message = self.reader.message()
+        properties = dict(message.properties["user_property"])
+        error = int(properties[b"time"]) / 1000 - uplink.written_at[message.payload]
+        return round(error / HOUR), b"_clock" in properties
+
+
+def stopped_cluster(stack, directory, count, tables):
+    """A cluster after a power cut, whose nodes have a `clock` each."""
+    cluster = Cluster(directory / "site", count)
     for node in cluster.nodes:
-        clock = WallClock(node.config_file.parent)
-        clock.boot(0)
-        node.tables, node.environment = uplink.mirror, clock.environment
-        clocks.append(clock)
+        node.clock = WallClock(node.config_file.parent)
+        node.clock.boot(0)
+        node.tables, node.environment = tables, node.clock.environment
     stack.enter_context(cluster)
-    cluster.create_topic("mqtt", 1)
+    if count == 2:
+        wait_until(lambda: roles(cluster.nodes[0]) == {1: "data", 2: "standby"}, "a standby")
+    cluster.create_topic("mqtt", 1, replicas=[node.node_id for node in cluster.nodes])
     cluster.wait_until_in_sync("mqtt")
-    for node, clock in zip(cluster.nodes, clocks, strict=True):
+    for node in cluster.nodes:
         node.kill()
-        clock.boot(-(2 + node.node_id) * HOUR)
+    return cluster
+
+
+def start_together(cluster):
     for node in cluster.nodes:
         node.spawn()
-    gateway = cluster.leader("mqtt")
-    wait_until(lambda: "no majority of clocks" in str(findings(gateway, "cluster")), "a warning")
-    uplink.publish(gateway, b"disputed")
-    for clock in clocks:
-        clock.set(0)
-    wait_until(lambda: not findings(gateway, "cluster"), "the clocks to agree")
+    for node in cluster.nodes:
+        wait_until(node.is_ready, f"{node} to be ready")
+
+
+@pytest.mark.parametrize("remedy", ["set", "restart and set", "centre", None])
+def test_readings_from_before_the_clocks_of_a_cluster_agree(stack, tmp_path, remedy):
+    uplink, target = Uplink(stack, tmp_path, remedy == "centre"), BridgeTarget(stack, tmp_path)
+    cluster = stopped_cluster(stack, tmp_path, 3, uplink.mirror + target.table)
+    for node in cluster.nodes:
+        node.clock.boot(-(2 + node.node_id) * HOUR)
+    start_together(cluster)
+    for node in cluster.nodes:
+        wait_for_health(node, time_agreed=False, clocks_skewed=[1, 2, 3])
+    for node in cluster.nodes:
+        uplink.publish(node, b"at %d" % node.node_id)
+    if remedy == "restart and set":
+        for node in cluster.nodes:
+            node.stop()
+        start_together(cluster)
+    if remedy in ("set", "restart and set"):
+        for node in cluster.nodes:
+            node.clock.set(0)
+        for node in cluster.nodes:
+            wait_for_health(node, time_agreed=True, clocks_skewed=[])
     uplink.link.mend()
+    records = uplink.received(3)
+    errors = [error[1:] for error in uplink.errors(records)]
+    assert errors == [(0, -3) if remedy else (-3, None)] * 3
+    assert [is_marked(record) for record in records] == [not remedy] * 3
+    target.link.mend()
+    # Only a node that has read the centre's clock can use it for the bridge.
+    expected = {"centre": [(0, False), (-3, True)], None: [(-3, True)]}.get(remedy, [(0, False)])
+    for _ in records:
+        assert target.next_reading(uplink) in expected
+
+
+@pytest.mark.parametrize("hours", [0, -3])
+def test_a_primary_without_its_standby_sends_the_times_of_a_single_gateway(stack, tmp_path, hours):
+    uplink, target = Uplink(stack, tmp_path), BridgeTarget(stack, tmp_path)
+    primary = stopped_cluster(stack, tmp_path, 2, uplink.mirror + target.table).nodes[0]
+    primary.clock.boot(hours * HOUR)
+    primary.start()
+    wait_for_health(primary, time_agreed=False, nodes_down=[2])
+    uplink.publish(primary, b"alone")
+    primary.clock.set(0)
+    # A member notices a step when it next compares the clocks, three times per second.
+    time.sleep(1)
+    uplink.mend(primary)
+    target.link.mend()
     [record] = uplink.received(1)
-    assert uplink.errors([record]) == [(b"disputed", -3, None)]
-    assert is_marked(record)
+    assert uplink.errors([record]) == [(b"alone", 0, hours or None)]
+    assert not is_marked(record)
+    assert target.next_reading(uplink) == (0, False)
 
 
 @pytest.mark.parametrize("source", ["status", pytest.param("quorum", marks=pytest.mark.default)])
