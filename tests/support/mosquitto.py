@@ -1,6 +1,7 @@
 """Mosquitto as the broker that a bridge dials."""
 
 import pathlib
+import re
 import socket
 import subprocess
 import time
@@ -47,10 +48,12 @@ class Mosquitto:
             self.process = subprocess.Popen(["mosquitto", "-c", str(config)], stdout=sink,
                                             stderr=sink)
         deadline = time.monotonic() + seconds
-        while True:
+        # Mosquitto opens its listeners one after another.
+        ports = {self.port, *map(int, re.findall(r"^listener (\d+) 127\.0\.0\.1", text, re.M))}
+        while ports:
             try:
-                socket.create_connection(("127.0.0.1", self.port), timeout=1).close()
-                return
+                socket.create_connection(("127.0.0.1", min(ports)), timeout=1).close()
+                ports.remove(min(ports))
             except OSError:
                 assert self.process.poll() is None, (self.directory / "output").read_text()
                 assert time.monotonic() < deadline, "Mosquitto does not listen"
