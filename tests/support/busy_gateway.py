@@ -54,7 +54,7 @@ class BusyGateway(contextlib.ExitStack):
         self.gateway.tables = (
             table("mirror", mirror)
             + table("listener", listener | {"authentication": "sasl"})
-            + bridge_table(self.cloud.port)
+            + bridge_table(self.cloud.port, unredacted=["mqtt"])
         )
 
     def start(self):
