@@ -48,7 +48,8 @@ def test_plain_json_of_sensors_is_validated_message_by_message(tmp_path):
         assert reply.status == 422 and "at '/t'" in reply.json["message"]
         with Connection(broker.bootstrap) as kafka:
             assert [one.value for one in kafka.read("mqtt")] == payloads[::2]
-        wait_until(lambda: "topic's schema" in broker.status_text(), "the verdict")
+        wait_until(lambda: "does not follow subject kelvin" in broker.status_text(), "the verdict")
+        assert 'client "sensor", topic mqtt: its schema' in broker.status_text()
 
 
 @pytest.mark.parametrize("fault", ["mistyped", "avro"])
