@@ -51,9 +51,11 @@ def test_a_backlog_of_large_and_compressed_batches_arrives_whole(broker, client)
 
 def test_streams_are_bounded_and_end_with_their_clients(broker):
     broker.cli("topic", "create", "t")
-    clients = [Http(listen(broker)) for _ in range(70)]
+    clients = [Http(listen(broker)) for _ in range(300)]
     responses = [one.open(RECORDS, EVENTS) for one in clients]
-    assert sorted(one.status for one in responses) == [200] * 64 + [503] * 6
+    streams = int(broker.metrics().total("sluice_http_event_streams"))
+    assert 180 <= streams <= 220, "the manual says about 200"
+    assert sorted(one.status for one in responses) == [200] * streams + [503] * (300 - streams)
     for client, response in zip(clients, responses, strict=True):
         response.close()
         client.connection.close()
