@@ -108,8 +108,16 @@ def test_a_disk_that_hangs_gives_a_timeout_for_each_batch(fault_disk, start_brok
     broker.cli("topic", "create", "t", "--partitions", count)
     # Batches of this size go through the journal.
     batches = [sized(60_000, producer=(7, 0, 0))] * count
+    broker.cli("topic", "create", "probe", "--partitions", 1)
     with Connection(broker.bootstrap) as kafka:
-        disk.tell("hold write once journal/")
+
+        def holds_a_commit():
+            """The held write may also be one of the zeros that the journal writes ahead."""
+            disk.tell("hold write once journal/")
+            probe = request({"probe": [sized(1)]}, timeout_ms=1000)
+            return results(kafka.ask("Produce", 9, **probe)) == [(TIMED_OUT, -1)]
+
+        wait_until(holds_a_commit, "a commit that hangs")
         late = kafka.ask("Produce", 9, **request({"t": batches}, timeout_ms=1000))
         assert results(late) == [(TIMED_OUT, -1)] * count
         wait_until(lambda: reserved_bytes(broker) == 0, "the memory")
