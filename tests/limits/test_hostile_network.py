@@ -152,9 +152,10 @@ def test_mutated_requests_of_every_version(request, seeded, honest):
     assert sent > each * 20
 
 
-@pytest.mark.parametrize("length", [0x7FFFFFFF, 0x40000000, 100 << 20, -1, -0x80000000, 0, 3])
+@pytest.mark.parametrize("length", [0x7FFFFFFF, 0x40000000, 0x6400001, -1, -0x80000000, 0, 3])
 @pytest.mark.parametrize("greets", [False, True])
 def test_a_length_that_lies_closes_the_connection(honest, length, greets):
+    """The zeros make it a Produce request, which may have 100 MiB."""
     broker, _ = honest
     with connect(broker, greets) as connection:
         connection.sendall(struct.pack(">i", length) + b"\x00" * 16)
