@@ -12,7 +12,7 @@ import subprocess
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from support import binary
+from support import binary, wait_until
 from support.mqtt_client import (
     PINGRESP, PUBACK, PUBCOMP, PUBLISH, PUBREC, SUBACK, UNSUBACK, Client, connect_packet, packet,
     publish_packet, string,
@@ -73,9 +73,9 @@ def judge_growth(broker, what, work, warm_up, count):
     work(warm_up)
     before = anonymous_bytes(broker)
     work(count)
-    grown = anonymous_bytes(broker) - before
-    print(f"{what}: {grown} bytes for {count}")
-    assert grown <= GROWTH_BYTES_MAX
+    print(f"{what}: {anonymous_bytes(broker) - before} bytes for {count}")
+    # Up to 2 MB of records wait in memory for their write-back.
+    wait_until(lambda: anonymous_bytes(broker) - before <= GROWTH_BYTES_MAX, "the memory")
 
 
 def repeat(wire, request, count):
