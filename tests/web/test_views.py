@@ -211,4 +211,4 @@ def test_every_node_of_a_cluster_shows_what_the_others_lead(tmp_path):
         assert get(other, "/ui/topics", filter="raw").rows[0][2] == "7"
         leader.kill()
         shows(other, "/ui/records?topic=raw", "forwarded")
-        shows(other, "/", "start the nodes that are down")
+        shows(other, "/", f"nothing responds at {leader.rpc_address}: start Sluice there")
