@@ -136,9 +136,15 @@ def test_a_partition_that_is_out_of_reach_is_named(tmp_path, centre):
         away.stop()
         wait_until(lambda: site.brokers(first) == {1, 2}, "the node to count as down")
         connect(first)
-        assert "partition t-0" in refusal(first, settings(centre, "t"))
-        assert "partition t-0" in str(apply(first, settings(centre, "t"), "--force")["warnings"])
-        result = first.cli("site", "apply", "-", stdin=settings(centre, "u"), check=False)
+        # The partition may hold records from before the redaction.
+        assert "topic t had records" in refusal(first, settings(centre, "t"), "--force")
+        allowed = {
+            topic: settings(centre, topic).replace("[[mirror]]", '[[mirror]]\nunredacted = ["t"]')
+            for topic in ("t", "u")
+        }
+        assert "partition t-0" in refusal(first, allowed["t"])
+        assert "partition t-0" in str(apply(first, allowed["t"], "--force")["warnings"])
+        result = first.cli("site", "apply", "-", stdin=allowed["u"], check=False)
         assert result.returncode == 1
         assert "rules are not in force" in result.stderr
 
