@@ -131,10 +131,11 @@ def test_each_http_request_gets_its_own_offset_time_and_refusal(tmp_path, nodes)
     with site_of(tmp_path, nodes, configs={"cleanup.policy": "compact"}) as site:
         # A compacted topic refuses a record without a key.
         queries = ["" if number % 100 == 50 else f"?key={number}" for number in range(300)]
-        before = commits(site)
+        before, prompt_before = commits(site), commits(site, "prompt_commits")
         results = post_all(site, [f"/topics/{TOPIC}{query}" for query in queries])
         # Each node stamps its requests by its own clock.
         batches_max = (commits(site) - before) * (BATCHES_PER_COMMIT[nodes] + nodes - 1)
+        batches_max += commits(site, "prompt_commits") - prompt_before
         records = site.read(TOPIC)
         for number, sent_ms, reply in results:
             assert (reply.status == 200) == bool(queries[number]), reply
