@@ -68,6 +68,6 @@ def removed_publish_rule(life, chance):
 
 @event(alone=True)
 def unstorable_message(life, chance):
-    message = chance.choice([("$SYS/x", b""), ("x" * 600, b""), ("plant/x", bytes(5 << 20))])
+    message = chance.choice([("$SYS/x", b""), ("x" * 1100, b""), ("plant/x", bytes(5 << 20))])
     life.retry(lambda: publish(life.plant.live()[0].mqtt_port, [message]), "its PUBACK")
     life.expect_warning('MQTT client "sensor"', "a message was dropped")

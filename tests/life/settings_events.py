@@ -101,6 +101,13 @@ def variants(files):
     }
 
 
+def with_unused_target(life, keys):
+    """A target that was used before would lack what has expired since, which is a listed loss."""
+    if "target" not in keys:
+        return keys
+    return keys | {"target": f"{life.books.next_number}.{keys['target']}"}
+
+
 class Detour(destinations.Destination):
     """Other topics at the centre, which must get each new reading once and in order."""
 
@@ -196,6 +203,7 @@ def make_files(plant):
 def change_and_change_back(life, chance, name):
     plant, is_applied = life.plant, chance.random() < 0.5
     variant = variants(make_files(plant))[name]
+    variant = variant._replace(keys=with_unused_target(life, variant.keys))
     life.log(f"  {name}, by {'apply' if is_applied else 'SIGHUP'}")
     usual = plant.settings, plant.tables
     if variant.table:
