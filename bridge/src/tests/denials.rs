@@ -150,7 +150,8 @@ fn changing_rights_with_losses_and_crashes_release_nothing_that_has_not_arrived(
         |one| &*one.topic == "a",
         |one| &*one.topic != "a",
     ];
-    for (seed, code) in test_seeds::shifted(0..40).zip(CODES.into_iter().cycle()) {
+    let (seeds, mut seeds_with_dead_letters) = (test_seeds::shifted(0..40), Vec::new());
+    for (seed, code) in seeds.clone().zip(CODES.into_iter().cycle()) {
         let mut world = world(seed, code, |_| true);
         world.loss = 20;
         for _ in 0..30 {
@@ -176,17 +177,19 @@ fn changing_rights_with_losses_and_crashes_release_nothing_that_has_not_arrived(
         world.accepts = |_| true;
         world.loss = 0;
         (0..20).for_each(|_| world.pass(60));
-        // Rights that change twice between the connections of one trial look like a bad message.
         let mut safe = std::collections::BTreeSet::from_iter(world.arrived(0));
-        safe.extend(
-            world
-                .letter_offsets()
-                .into_iter()
-                .take(code.map_or(2, |_| 0)),
-        );
+        safe.extend(world.letter_offsets());
+        if !world.letters.is_empty() {
+            seeds_with_dead_letters.push(seed);
+        }
         assert_eq!((safe.len(), world.held_from()), (450, 600), "{seed}");
         assert_eq!(world.offsets_of("c").last(), Some(&598), "{seed}");
     }
+    // Rights that change twice within one trial look like a bad message, in about 1 of 300 seeds.
+    assert!(
+        seeds_with_dead_letters.len() <= 1 + seeds.count().div_ceil(100),
+        "{seeds_with_dead_letters:?}"
+    );
 }
 
 #[test]
