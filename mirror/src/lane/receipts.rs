@@ -136,12 +136,21 @@ impl Lane {
         let offsets = first.max(self.receipts.first_offset)..self.progress.cursor;
         let kept_end = lost.survivor.unwrap_or(i64::MAX).min(lost.target_end);
         let is_kept = |one: &Receipt| one.target_offset < kept_end && one.end_offset <= first;
+        let is_rewind_lost =
+            (self.receipts.list.iter()).any(|receipt| receipt.is_rewound && !is_kept(receipt));
         self.receipts.list.retain(is_kept);
-        if let Some(target_offset) = lost.survivor {
-            self.receipts.add(Receipt::new(first, target_offset));
+        let last_kept = lost.survivor.unwrap_or(lost.target_end - 1);
+        if lost.survivor.is_some() {
+            self.receipts.add(Receipt::new(first, last_kept));
+        } else if is_rewind_lost && last_kept >= 0 {
+            // Records from before the replay may remain, and must not pass for its survivors.
+            self.receipts.add(Receipt {
+                is_rewound: true,
+                is_inferred: true,
+                ..Receipt::new(first, last_kept)
+            });
         }
         // Tail checks must not start beyond the batches in flight.
-        let last_kept = lost.survivor.unwrap_or(lost.target_end - 1);
         self.progress.acknowledged_offset = Some(last_kept);
         self.receipts.covered_offset = last_kept;
         self.touch();

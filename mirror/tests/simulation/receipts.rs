@@ -195,6 +195,28 @@ fn retention_and_compaction_at_the_centre_are_no_loss() {
 }
 
 #[test]
+fn records_from_before_a_lost_replay_do_not_vouch_for_it() {
+    let mut world = mirrored();
+    world.end_connections();
+    world.centre.recreate_topic(TOPIC);
+    for _ in 0..2 {
+        world.append(0, 5);
+        wait(&mut world, 20_000);
+    }
+    // The second loss removes the record at which the replay was requested.
+    world.end_connections();
+    world.centre.lose_end(TOPIC, 0, 1);
+    replay_lost(&mut world);
+    assert_eq!(absent(&world), BTreeSet::new());
+    world.end_connections();
+    while world.centre.seen(TOPIC).len() > 5 {
+        world.centre.lose_end(TOPIC, 0, 1);
+    }
+    wait(&mut world, HOUR_MS);
+    assert_eq!(lost(&world), Some(0..210));
+}
+
+#[test]
 fn the_progress_of_an_older_release_is_enough_to_notice_a_shorter_target() {
     let mut world = mirrored();
     (world.journal).retain(|key, _| !matches!(StateKey::decode(key), Ok(StateKey::Receipts(..))));
