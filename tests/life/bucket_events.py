@@ -327,6 +327,7 @@ def new_hardware(life, _chance):
         shutil.rmtree(node.data_dir)
     plant.settings["tier.upload.interval"] = interval
     first.cli("tier", "restore", "--config", plant.configure(first))
+    life.is_restored = True
     plant.start()
     if plant.layout != ONE:
         plant.wait_until_whole()

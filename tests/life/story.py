@@ -28,6 +28,16 @@ def is_alarming(loss):
     return loss["cause"] != "forgotten" and not is_doubtful
 
 
+def by_offset(rows):
+    """The rows of `sluice losses` by cause, reader kind, topic, partition and offset."""
+    return {
+        (row["cause"], row["reader_kind"], row["topic"], row["partition"], offset): row
+        for row in rows
+        if row["cause"] != "recovery"
+        for offset in range(row["first_offset"], last_offset(row) + 1)
+    }
+
+
 class Obstacle(NamedTuple):
     """A reason for which a destination gets nothing of these topics."""
 
@@ -50,6 +60,8 @@ class Life:
         self.destinations = [*self.readers, self.consumer]
         self.counts = collections.Counter()
         self.losses = []
+        # `tier restore` lists what the old disk may have had, in rows that cover no offsets.
+        self.is_restored = False
         self._patience_seconds, self._obstacles = patience_seconds, []
         self._sensors = Sensors(plant, self.books, self.retry)
         self._checked_at, self._lost = self.now(), set()
@@ -234,7 +246,10 @@ class Life:
                 except RETRIABLE as error:
                     errors[destination] = f" ({error})"
         for node in self.plant.live():
-            self.losses = losses(node)
+            rows = losses(node)
+            self.losses = [
+                row for row in rows if row["cause"] != "recovery" or not self.is_restored
+            ]
             self.books.check_justified(self.losses)
             problems = [
                 f"{one} lacks {describe(left)}{errors.get(one, '')}"
@@ -254,27 +269,28 @@ class Life:
             oldest = min((one.written_at for one in left if one.topic in topics), default=None)
             if since and oldest and self.now() > max(since, oldest) + HOUR + 10 * MINUTE:
                 self.expect_warning(destination.subject, f"records wait for {destination}")
-        listed = {
-            (one["cause"], one["reader_kind"], one["topic"], one["partition"], offset): one
-            for one in self.losses
-            for offset in range(one["first_offset"], last_offset(one) + 1)
-        }
+        listed = by_offset(self.losses)
         if new := listed.keys() - self._lost:
             self.log(f"  listed: {dict(collections.Counter(' '.join(one[:2]) for one in new))}")
             self.counts.update(f"lost by {cause}" for cause, *_ in new)
             is_recent = self.now() < self._checked_at + LOSS_WARNING_SECONDS
-            if is_recent and any(is_alarming(listed[one]) for one in new):
-                self.expect_warning(LOSS_WARNING, "records were lost")
+            alarming = {key for key in new if is_recent and is_alarming(listed[key])}
+
+            def is_withdrawn():
+                """Records that were under way when they were deleted can still arrive."""
+                return alarming.isdisjoint(by_offset(losses(self.plant.live()[0])))
+
+            self.expect_warning(LOSS_WARNING, "records were lost", unless=is_withdrawn)
         self._checked_at, self._lost = self.now(), self._lost | new
         if self.plant.dead:
             self.expect_warning(DEAD_NODE_WARNING, f"{self.plant.dead} is dead")
 
-    def expect_warning(self, pattern, why):
+    def expect_warning(self, pattern, why, unless=lambda: False):
         """On every gateway. A warning about something else does not count."""
 
         def attempt():
             for node in self.plant.live():
                 is_shown = any(re.search(pattern, one) for one in warnings(node))
-                assert is_shown, f"{node} has no warning that matches {pattern}"
+                assert is_shown or unless(), f"{node} has no warning that matches {pattern}"
 
         self.retry(attempt, why, "verdict")
