@@ -1,9 +1,8 @@
-//! The one fault that is an accepted limit: a patch of a compacted log brings a deleted key back.
+//! The faults that are accepted limits. After one of them, the run goes on with all other checks.
 //!
-//! What it is        the offsets that patches have replaced. A key that returns is excused only if
-//!                   its tombstone or its old value is among them, and the run then goes on with
-//!                   all other checks.
-//! Source            docs/reference/repair.md#limits
+//! What it is        the offsets that patches of compacted logs have replaced. A deleted key that
+//!                   returns is excused only if its tombstone or its old value is among them.
+//! Source            docs/internals/testing.md#known-failures
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -12,6 +11,9 @@ use crate::world::Counters;
 
 /// The counter of excused keys.
 pub(crate) const RETURNED_KEYS: &str = "keys that a patch has brought back";
+
+/// The counter of sleeping groups whose followers have missed the leader's new log start.
+pub(crate) const MISSED_LOG_STARTS: &str = "log starts that a lossy link has dropped";
 
 /// The offsets of one damaged segment.
 struct Damage {
@@ -59,5 +61,8 @@ impl PatchedOffsets {
 pub(crate) fn print(seed: u64, counters: &Counters) {
     if counters.contains_key(RETURNED_KEYS) {
         println!("KNOWN FAILURE seed {seed}: a patch has brought a deleted key back");
+    }
+    if counters.contains_key(MISSED_LOG_STARTS) {
+        println!("KNOWN FAILURE seed {seed}: a sleeping follower has missed a new log start");
     }
 }
