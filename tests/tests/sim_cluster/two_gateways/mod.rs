@@ -99,6 +99,7 @@ pub(crate) fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
             break;
         }
         let run = simulate(seed, false);
+        crate::known_failure::print(seed, &run.counters);
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
         }

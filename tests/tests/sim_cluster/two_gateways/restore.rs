@@ -83,6 +83,10 @@ fn repair_founder(seed: u64, is_traced: bool, patience: Duration) -> Run {
         let mut image = grow(&there, &[FOUNDER, 1, 2]).await;
         image.retain(|path, _| !path.ends_with(".log"));
         damage::restore(&there, FOUNDER, image);
+        for (partition, model) in there.models.iter().enumerate() {
+            let offsets = 0..model.borrow().committed_end();
+            (there.corruption.patched_offsets).handle_damage(partition, FOUNDER, offsets);
+        }
         // The first copy fails, and the idle leader must be reminded of the next.
         let founder = &there.nodes[FOUNDER];
         let is_receiving = |process: Rc<Process>| process.groups.stats().copies_receiving > 0;
