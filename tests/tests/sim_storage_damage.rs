@@ -346,8 +346,10 @@ impl World {
             Ending::Stop => self.require(engine.shutdown().await),
             Ending::IdleKill => {
                 self.become_idle(&clock).await;
-                // After a full disk, the head writer pauses before its next attempt.
-                while self.options.keeps_head && !engine.is_head_current() {
+                // After a full disk, the head writer pauses before its next attempt. The wait has a
+                // limit, because the head shows a deletion only with the next commit.
+                let is_outdated = || self.options.keeps_head && !engine.is_head_current();
+                for _ in (0..100).take_while(|_| is_outdated()) {
                     clock.sleep(Duration::from_millis(100)).await;
                 }
             }
