@@ -368,6 +368,11 @@ impl<'a, D: Disk> Scanner<'a, D> {
             if fits {
                 cursor.place = place;
                 cursor.position = 0;
+                // The replay may have begun at the end of this file, before it was reused.
+                if let Some(file) = self.files.get_mut(place) {
+                    file.first_commit = (cursor.number, cursor.previous_crc);
+                    file.first_position = 0;
+                }
                 return Ok(true);
             }
         }
