@@ -344,8 +344,13 @@ impl<'a, D: Disk> Tails<'a, D> {
             .recover_closed(&self.directory, base_offset, size);
         let mut closed = match recover.await {
             Err(error) if self.salvages && error.damage().is_some() => {
-                let end = next_base.or(self.compacted_end).unwrap_or(base_offset);
-                self.adopt_unread(base_offset..end, file_length_bytes)
+                // After lost commits, a truncated active segment passes for a compacted one.
+                let known_end = self.replayed.checkpoint.segments_end_offset;
+                let last_end = self.compacted_end.unwrap_or(base_offset).max(known_end);
+                self.adopt_unread(
+                    base_offset..next_base.unwrap_or(last_end),
+                    file_length_bytes,
+                )
             }
             closed => closed?,
         };
