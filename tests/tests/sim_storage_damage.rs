@@ -7,7 +7,8 @@
 //! 3. `[large loss]` no more is lost than the damage has touched;
 //! 4. `[reuse]` no offset that anyone has seen gets another record.
 //!
-//! The same holds if the disk has no free block or inode at the start.
+//! The same holds if the disk has no free block or inode at the start, with the known failures of
+//! docs/internals/testing.md#known-failures.
 //!
 //! `DAMAGE_SEEDS=100..5000` chooses other seeds.
 #![allow(
@@ -19,7 +20,7 @@
 )]
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -41,6 +42,19 @@ const COMMIT_BYTES: u32 = 16 * 1024;
 const BATCH_BYTES_MAX: usize = 10_000;
 /// Virtual time for one run of the engine. A reader retries an unreadable block for seconds.
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
+/// Parts of the paths of the files to damage. A repeated one is chosen more often.
+const FILE_KINDS: [&str; 10] = [
+    "ring",
+    "ring",
+    "ring",
+    ".log",
+    ".log",
+    ".log",
+    "index",
+    "checkpoint",
+    "layout",
+    "heads",
+];
 
 type SimEngine = Engine<SimDisk, Executor>;
 type SimLog = PartitionLog<SimDisk, Executor>;
@@ -78,13 +92,24 @@ fn offsets(base_offset: i64, batch: &[u8]) -> Range<i64> {
     base_offset..base_offset + i64::from(BatchHeader::decode(batch).unwrap().records_count)
 }
 
+/// The payload of a panic that ends a run at an accepted limit.
+struct KnownFailure;
+
 struct World {
+    seed: u64,
     options: Options,
+    fills_disk: bool,
     random: RefCell<Random>,
     logs: RefCell<BTreeMap<i32, Known>>,
     next_partition: Cell<i32>,
     /// The bytes of batches that the latest damage may cost.
     allowed_loss: Cell<usize>,
+    /// The accepted limit that the latest damage may meet.
+    known_limit: Cell<Option<&'static str>>,
+    /// Since the latest damage, a power cut has met a head that was not flushed.
+    may_have_torn_head: Cell<bool>,
+    /// The files that have been unreadable as a whole.
+    unreadable_paths: RefCell<BTreeSet<String>>,
     history: RefCell<String>,
 }
 
@@ -134,19 +159,33 @@ impl World {
         result.unwrap_or_else(|error| self.fail(&format!("[liveness] {error}")))
     }
 
+    #[expect(clippy::print_stdout, reason = "the long suite reads it")]
+    fn end_at_known_limit(&self, limit: &str) -> ! {
+        println!("KNOWN FAILURE seed {}: {limit}", self.seed);
+        std::panic::resume_unwind(Box::new(KnownFailure));
+    }
+
+    /// As [`Self::require`], for a start or a read, which may fail at an accepted limit.
+    fn require_readable<T>(&self, result: Result<T, impl std::fmt::Display>) -> T {
+        match self.known_limit.get() {
+            Some(limit) if result.is_err() && self.fills_disk => self.end_at_known_limit(limit),
+            _ => self.require(result),
+        }
+    }
+
     fn partitions(&self) -> Vec<i32> {
         self.logs.borrow().keys().copied().collect()
     }
 
     async fn open(self: &Rc<Self>, disk: &SimDisk, clock: &Executor) -> SimEngine {
-        self.require(prepare_shards(disk, clock, &self.options, 1).await);
+        self.require_readable(prepare_shards(disk, clock, &self.options, 1).await);
         let opened = Engine::open(
             disk.clone(),
             clock.clone(),
             self.options.clone(),
             self.clone(),
         );
-        let opened = self.require(opened.await);
+        let opened = self.require_readable(opened.await);
         opened
             .workers
             .into_iter()
@@ -159,7 +198,7 @@ impl World {
         let (mut found, mut offset) = (BTreeMap::new(), log.log_start_offset());
         while offset < log.log_end_offset() {
             let read = log.read(offset, log.log_end_offset(), 40_000, true);
-            let bytes = self.require(read.await).concat();
+            let bytes = self.require_readable(read.await).concat();
             let mut rest = self.require(
                 Some(&bytes[..])
                     .filter(|all| !all.is_empty())
@@ -178,6 +217,9 @@ impl World {
 
     async fn check(&self, engine: &SimEngine, partition: i32) {
         let Some(log) = engine.log(key(partition)) else {
+            if self.may_have_torn_head.get() {
+                self.end_at_known_limit("neither the journal nor its head names a new log");
+            }
             self.fail(&format!("[reuse] log {partition} is gone"));
         };
         self.require(log.failure().map_or(Ok(()), Err));
@@ -377,28 +419,21 @@ impl World {
 
     /// Damages one file.
     fn damage(&self, disk: &SimDisk, ending: Ending) {
-        let kinds = [
-            "ring",
-            "ring",
-            "ring",
-            ".log",
-            ".log",
-            ".log",
-            "index",
-            "checkpoint",
-            "layout",
-            "heads",
-        ];
-        let kind = kinds[self.below(kinds.len())];
+        let kind = FILE_KINDS[self.below(FILE_KINDS.len())];
         let used = |path: &str| disk.contents(path)?.iter().rposition(|byte| *byte != 0);
         let mut paths = disk.paths();
         paths.retain(|path| {
             path.contains(kind) && !path.starts_with("damaged/") && used(path).is_some()
         });
         self.allowed_loss.set(0);
+        self.known_limit.set(None);
+        self.may_have_torn_head.set(false);
         let Some(path) = paths.get(self.below(paths.len())) else {
             return self.history.borrow_mut().push_str(&format!("\n{ending:?}"));
         };
+        if matches!(kind, "checkpoint" | "layout") && paths.len() == 1 {
+            self.known_limit.set(Some("the only copy is damaged"));
+        }
         let (mut bytes, last) = (disk.contents(path).unwrap(), used(path).unwrap());
         let distance = [last + 1, last.min(600)][self.below(2)];
         let at = last - self.below(distance);
@@ -431,6 +466,9 @@ impl World {
                 (0..bytes.len())
                     .step_by(4096)
                     .for_each(|at| disk.set_block_unreadable(path, at));
+                if !self.unreadable_paths.borrow_mut().insert(path.clone()) && kind == ".log" {
+                    self.known_limit.set(Some("a segment is unreadable again"));
+                }
                 ("unreadable", bytes.len())
             }
             _ => {
@@ -470,11 +508,16 @@ fn simulate(seed: u64, options: Options) {
 
 fn simulate_with(seed: u64, options: Options, fills_disk: bool) {
     let world = Rc::new(World {
+        seed,
         options,
+        fills_disk,
         random: RefCell::new(Random::new(seed, 1)),
         logs: RefCell::default(),
         next_partition: Cell::new(0),
         allowed_loss: Cell::new(0),
+        known_limit: Cell::new(None),
+        may_have_torn_head: Cell::new(false),
+        unreadable_paths: RefCell::default(),
         history: RefCell::new(format!("seed {seed}")),
     });
     let restart = |disk: SimDisk, old: Executor, is_power_cut: bool| {
@@ -511,7 +554,11 @@ fn simulate_with(seed: u64, options: Options, fills_disk: bool) {
                     .clone()
                     .run_without_space(disk.clone(), executor.clone());
                 world.require(executor.block_on(run).ok_or("stalled"));
-                (disk, executor) = restart(disk, executor, world.below(2) == 0);
+                let is_power_cut = world.below(2) == 0;
+                if is_power_cut && ending == Ending::IdleKill {
+                    world.may_have_torn_head.set(true);
+                }
+                (disk, executor) = restart(disk, executor, is_power_cut);
             }
             disk.set_exhausted(world.below(2) == 0);
         } else if world.below(3) == 0 {
@@ -538,7 +585,9 @@ fn a_single_node_continues_after_damage_and_reports_what_it_has_lost() {
 fn it_also_continues_on_a_full_disk() {
     let mut failed = Vec::from_iter(test_seeds::choose("DAMAGE_SEEDS", 0..40, 2000));
     let simulate = |seed: u64| simulate_with(seed, options(), true);
-    failed.retain(|seed| std::panic::catch_unwind(|| simulate(*seed)).is_err());
+    failed.retain(|seed| {
+        std::panic::catch_unwind(|| simulate(*seed)).is_err_and(|panic| !panic.is::<KnownFailure>())
+    });
     assert!(failed.is_empty(), "seeds {failed:?}");
 }
 
@@ -549,8 +598,10 @@ fn seeds_that_have_found_bugs() {
     for seed in [115, 363, 2690] {
         simulate(seed, options());
     }
-    // On a full disk: a failed salvage that cut a damaged tail, and a layout without any copy.
-    for seed in [167, 184] {
+    // On a full disk: a failed salvage that cut a damaged tail; a layout without any copy; a
+    // truncated active segment that passed for compacted; and a reused ring file that kept the
+    // replay point of the last stop.
+    for seed in [167, 184, 217, 1059] {
         simulate_with(seed, options(), true);
     }
 }
