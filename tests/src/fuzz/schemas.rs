@@ -8,8 +8,13 @@
 use std::sync::Arc;
 
 use schema::{Bundle, Context, Definition, Format, Index, Parsed, Record, Route};
+use serde_json::Value;
 
-const AVRO: &str = r#"{"type":"record","name":"R","namespace":"a","aliases":["Q"],"fields":[
+const AVRO_PRIMITIVES: [&str; 8] = [
+    "null", "boolean", "int", "long", "float", "double", "bytes", "string",
+];
+
+const AVRO: &str = r#"{"type":"record","name":"R","namespace":"a","aliases":["Q",".P"],"fields":[
 {"name":"u","type":["null","R",{"type":"enum","name":"E","symbols":["A","B"],"default":"A"}],"default":null},
 {"name":"m","aliases":["n"],"type":{"type":"map","values":{"type":"array","items":"float"}}},
 {"name":"f","type":{"type":"fixed","name":"b.F","size":2,"logicalType":"decimal","precision":4,"scale":1}},
@@ -77,7 +82,13 @@ fn check_schema(format: Format, text: &str, record: &[u8]) {
     let Ok(schema) = parse(format, text) else {
         return;
     };
-    let normal = parse(format, schema.normal_form()).expect("the normal form is a schema");
+    let mut normal = schema.normal_form().to_owned();
+    if format == Format::Avro {
+        let mut document = serde_json::from_str(&normal).expect("the normal form is JSON");
+        add_leading_dots(&mut document);
+        normal = document.to_string();
+    }
+    let normal = parse(format, &normal).expect("the normal form is a schema");
     assert_eq!(normal.normal_form(), schema.normal_form());
     let is_limit = |reason: &String| reason.contains("steps") || reason.contains("matches two");
     let reasons = schema.incompatibilities(&normal);
@@ -94,6 +105,33 @@ fn check_schema(format: Format, text: &str, record: &[u8]) {
         schema.incompatibilities(&known),
         known.incompatibilities(&schema),
     ));
+}
+
+/// In the normal form, a name without a dot has no namespace. In Avro it would inherit one.
+fn add_leading_dots(schema: &mut Value) {
+    match schema {
+        Value::String(name) if !name.contains('.') && !AVRO_PRIMITIVES.contains(&name.as_str()) => {
+            name.insert(0, '.');
+        }
+        Value::Array(variants) => variants.iter_mut().for_each(add_leading_dots),
+        Value::Object(members) => {
+            let keys: &[&str] = match members["type"].as_str() {
+                Some("record" | "error" | "enum" | "fixed") => &["name", "aliases", "fields"],
+                Some("array") => &["items"],
+                Some("map") => &["values"],
+                _ => &[],
+            };
+            for (key, member) in members.iter_mut() {
+                match (key.as_str(), member) {
+                    (key, _) if !keys.contains(&key) => {}
+                    ("fields", fields) => (fields.as_array_mut().into_iter().flatten())
+                        .for_each(|field| add_leading_dots(&mut field["type"])),
+                    (_, member) => add_leading_dots(member),
+                }
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
 }
 
 fn request(index: &mut Index, line: &str, body: &[u8]) -> Option<String> {
