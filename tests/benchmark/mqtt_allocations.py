@@ -16,6 +16,9 @@ from support.mqtt5_client import Client5, properties
 from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, packet, string
 from support.secure import SecureMqtt, Site
 
+# By default, batches are joined whenever the disk seems slow, and each joined batch allocates.
+UNJOINED = {"storage.commit.interval.ms": 0}
+JOINED = {"storage.commit.interval.ms": 1}
 SETTINGS = {"mqtt.rules": "plant/+/+/# -> plant.{2} key={1}/{3} header.by={user}"}
 PROPERTIES = properties(
     content_type="text/plain",
@@ -121,15 +124,17 @@ def holds(broker: Broker, load: Load) -> bool:
 def main() -> int:
     """Runs all loads; the exit code is 1 if one exceeds its limit."""
     with tempfile.TemporaryDirectory() as name:
-        site = Site(Path(name) / "one", SETTINGS)
+        site = Site(Path(name) / "one", SETTINGS | UNJOINED)
         with site:
             site.add_user("ada")
             site.allow("ada", "write", "--mqtt", "plant/%u/#")
             results = [holds(site, load) for load in ONE_SHARD]
-        with Broker(Path(name) / "two", {"shards": 2, "num.partitions": 2}) as broker:
+        with Broker(Path(name) / "two", {"shards": 2, "num.partitions": 2} | UNJOINED) as broker:
             results.append(holds(broker, Load("two shards", 0.5)))
             # A window takes several reads, and each of them up to four calls to the other shard.
             results.append(holds(broker, EVERYTHING._replace(name="two shards, all", limit=2)))
+        with Broker(Path(name) / "joined", JOINED) as broker:
+            results.append(holds(broker, Load("joined", 0.5)))
         with Broker(Path(name) / "flash", {"storage.flash": "on"}) as broker:
             results.append(holds(broker, Load("retained, on flash", 0.5, is_retained=True)))
         with contextlib.ExitStack() as stack:
