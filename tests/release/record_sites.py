@@ -70,6 +70,8 @@ def write_logs(site: Cluster) -> None:
     site.create_topic("history", configs=tiered.CONFIGS)
     tiered.fill(site.leader("history"), "history", range(TIERED_COUNT))
     tiered.wait_until_evicted(site.leader("history"), "history")
+    # A site that is killed within seconds has not saved a state with the topic by itself.
+    site.nodes[0].cli("tier", "flush")
     site.create_topic("orders")
     with Transactor(site.bootstrap, "till") as producer:
         for text in ("committed", "aborted"):
