@@ -93,7 +93,7 @@ def test_prometheus_sees_a_kill_and_a_backlog(gateway, centre, start, tmp_path):
     # The default intervals are a minute.
     config = {
         "global": {"scrape_interval": "3s", "evaluation_interval": "3s"},
-        "rule_files": [str(ROOT / "monitoring/sluice-alerts.yml")],
+        "rule_files": [str(ROOT / "operations/monitoring/sluice-alerts.yml")],
         "scrape_configs": jobs,
     }
     (tmp_path / "prometheus.yml").write_text(json.dumps(config))

@@ -12,11 +12,11 @@ FUNCTIONS = {
 
 
 def alert_queries():
-    return re.findall(r"^ +expr: (.+)$", (ROOT / "monitoring/sluice-alerts.yml").read_text(), re.M)
+    return re.findall(r"^ +expr: (.+)$", (ROOT / "operations/monitoring/sluice-alerts.yml").read_text(), re.M)
 
 
 def dashboard_queries():
-    dashboard = json.loads((ROOT / "monitoring/sluice-dashboard.json").read_text())
+    dashboard = json.loads((ROOT / "operations/monitoring/sluice-dashboard.json").read_text())
     panels = [one["expr"] for panel in dashboard["panels"] for one in panel.get("targets", [])]
     variables = [one["query"] for one in dashboard["templating"]["list"] if one["type"] == "query"]
     return panels + [re.sub(r", \w+\)$", ")", query) for query in variables]

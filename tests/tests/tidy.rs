@@ -321,15 +321,15 @@ const ARROWS: [(&str, &[&str]); 39] = [
 
 /// The crates that decide and do no I/O of their own.
 const CORES: [&str; 22] = [
-    "fleet",
-    "admin-api",
-    "routes",
-    "health",
-    "sparkplug",
-    "http-api",
-    "schema",
-    "tier",
-    "security",
+    "operations/fleet",
+    "operations/admin-api",
+    "processing/routes",
+    "operations/health",
+    "protocols/sparkplug",
+    "protocols/http-api",
+    "processing/schema",
+    "storage/tier",
+    "protocols/security",
     "kafka-lite",
     "kafka-lite/coordinator",
     "storage",
@@ -339,10 +339,28 @@ const CORES: [&str; 22] = [
     "replication",
     "replication/cluster",
     "mirror",
-    "bridge",
-    "mqtt",
-    "transform",
-    "web",
+    "mirror/bridge",
+    "protocols/mqtt",
+    "processing/transform",
+    "operations/web",
+];
+
+/// The visible directories of the root. ARCHITECTURE.md says what each contains.
+const ROOT_DIRECTORIES: [&str; 14] = [
+    "kafka-lite",
+    "storage",
+    "replication",
+    "protocols",
+    "processing",
+    "mirror",
+    "operations",
+    "daemon",
+    "cross",
+    "systemd",
+    "yocto",
+    "tests",
+    "docs",
+    "examples",
 ];
 
 /// Names that are not used in the code of a core, each with what to use instead.
@@ -505,6 +523,21 @@ fn crates_depend_only_along_the_arrows() {
         }
     }
     check("arrows that the design does not have", &faults);
+}
+
+#[test]
+fn the_root_has_only_the_directories_of_the_architecture() {
+    let files = files();
+    let directories: BTreeSet<&str> = files
+        .iter()
+        .filter_map(|path| Some(path.split_once('/')?.0))
+        .filter(|directory| !directory.starts_with('.'))
+        .collect();
+    assert_eq!(
+        directories,
+        BTreeSet::from(ROOT_DIRECTORIES),
+        "put a new crate into the directory of its layer"
+    );
 }
 
 /// Whether one of the alternatives of an SPDX expression has only licences of the list.

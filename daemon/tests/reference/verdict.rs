@@ -153,7 +153,7 @@ fn warns(metric: &str, limit: &str, step: u64) -> bool {
 #[test]
 fn every_metric_that_the_checks_follow_exists() {
     let declared = Vec::from_iter(metrics::declared().into_iter().map(|one| one.0));
-    for file in files("health/src", ".rs") {
+    for file in files("operations/health/src", ".rs") {
         for name in read(&file)
             .split('"')
             .filter(|one| one.starts_with("sluice_"))
@@ -183,7 +183,7 @@ fn the_verdict_reacts_to_every_metric_of_a_refusal_or_a_loss() {
     assert!(examined >= 25, "only {examined} metrics were examined");
     assert!(
         ignored.is_empty(),
-        "add these to health/src/incidents.rs or to a check: {ignored:#?}"
+        "add these to operations/health/src/incidents.rs or to a check: {ignored:#?}"
     );
 }
 
