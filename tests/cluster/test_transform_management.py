@@ -26,7 +26,7 @@ def test_a_chain_waits_for_the_upgrade_and_a_table_continues_a_deployment(make_c
 
     cluster, expected = make_cluster(start=False), []
     first, _, last = cluster.nodes
-    last.program = old_binary()
+    last.program = old_binary("809d1856")
     cluster.start()
     cluster.create_topic("raw")
     wait_for_version(cluster, 3)

@@ -8,7 +8,7 @@ import pytest
 from support import Broker, wait_until
 from support.cluster import Cluster
 from support.forwarding import LimitedBroker, bridge_table
-from support.old_releases import LAST_RELEASE, ROOT, old_binary
+from support.old_releases import ROOT, old_binary
 from support.orders import Operator
 from support.producers import publish
 from support.rules import findings
@@ -27,7 +27,7 @@ def files(broker):
 def refusal_of_last_release(broker):
     """The last line of a start of 0.3.0, which must fail and change nothing."""
     before = files(broker)
-    broker.program = old_binary()
+    broker.program = old_binary("809d1856")
     code = broker.try_start()
     broker.program = None
     assert code == 2 and files(broker) == before, broker.log()
@@ -36,7 +36,7 @@ def refusal_of_last_release(broker):
 
 def roll_back(broker):
     broker.stop()
-    broker.program = old_binary()
+    broker.program = old_binary("809d1856")
     broker.start()
 
 
@@ -50,7 +50,7 @@ def test_the_keys_below_are_all_new_site_settings():
         return set(re.findall(r"^\| `(\S+)` \|.*\| reload, site \|", page, re.MULTILINE))
 
     page = "docs/reference/keys.md"
-    old = subprocess.check_output(["git", "show", f"{LAST_RELEASE}:{page}"], cwd=ROOT, text=True)
+    old = subprocess.check_output(["git", "show", f"809d1856:{page}"], cwd=ROOT, text=True)
     assert site_keys((ROOT / page).read_text()) - site_keys(old) == set(NEW_KEYS)
 
 

@@ -113,7 +113,7 @@ def test_the_last_release_lets_no_record_pass_half_a_chain(broker, is_applied):
         deploy_builtin(broker, "hide", "redact", f"{ON_INGEST} {REDACT}")
     produce(broker, "raw", [reading(1)])
     broker.stop()
-    broker.program = old_binary()
+    broker.program = old_binary("809d1856")
     broker.start()
     wait_until(lambda: "needs release 0.4.0" in broker.cli("transform", "list").stdout, "the guard")
     assert try_produce(broker, [reading(2)]).error_code == REQUEST_TIMED_OUT
@@ -123,7 +123,7 @@ def test_the_last_release_lets_no_record_pass_half_a_chain(broker, is_applied):
     broker.start()
     broker.cli("transform", "delete", "thin")
     broker.stop()
-    broker.program = old_binary()
+    broker.program = old_binary("809d1856")
     broker.start()
     produce(broker, "raw", [reading(3)])
     assert texts(read(broker, "raw")) == redacted(1, 3)

@@ -105,7 +105,7 @@ def test_a_later_start_lists_what_it_skips(broker, is_deleted):
 
 
 def test_a_table_that_the_last_release_ran_keeps_its_own_position(broker):
-    broker.program = old_binary()
+    broker.program = old_binary("809d1856")
     restart(broker, "")
     deploy(broker)
     restart(broker, table())

@@ -197,7 +197,7 @@ def test_what_the_last_release_sends_goes_on_with_a_warning(tmp_path, centre):
     tables = mirror(centre) + mirror(centre, "old") + redaction()
     with Bucket(tmp_path) as bucket:
         gateway = Broker(tmp_path / "gateway", bucket.settings, tables)
-        program, gateway.program = gateway.program, old_binary()
+        program, gateway.program = gateway.program, old_binary("809d1856")
         with gateway:
             publish(gateway.mqtt_port, [MESSAGE], retain=True)
             read_until(centre, "old.mqtt", ORIGINAL)
