@@ -12,9 +12,9 @@ from support import Broker, page, wait_until
 from support.cluster import Cluster
 from support.forwarding import bridge_table
 from support.http_ingest import Http, listen
-from support.kafka import EARLIEST, Connection, Record, batch
+from support.kafka import EARLIEST, Connection
 from support.mqtt5_client import Client5
-from support.producers import publish
+from support.producers import produce_at, publish
 from support.relay import Relay
 from support.secure import table
 from support.true_time import DAY, HOUR, YEAR, Uplink, clocked_gateway, is_marked
@@ -29,11 +29,6 @@ KAFKA_4_LIMIT = "message.timestamp.after.max.ms=3600000"
 def stack():
     with contextlib.ExitStack() as opened:
         yield opened
-
-
-def produce(gateway, topic, value, timestamp_ms):
-    with Connection(gateway.bootstrap) as kafka:
-        kafka.produce(topic, 0, batch([Record(None, value, timestamp_ms)]))
 
 
 def iso(seconds):
@@ -62,8 +57,8 @@ def test_a_step_corrects_what_the_broker_has_stamped_and_nothing_else(stack, tmp
     assert http.post("/topics/mqtt", b"http").status == 200
     own = {"value": {"type": "STRING", "data": "own"}, "timestamp": iso(clock.now_ms() / 1000)}
     assert http.post("/v3/clusters/c/topics/mqtt/records", json.dumps(own)).status == 200
-    produce(gateway, "mqtt", b"kafka", clock.now_ms())
-    produce(gateway, "stamped", b"appended", 1)
+    produce_at(gateway, "mqtt", b"kafka", clock.now_ms())
+    produce_at(gateway, "stamped", b"appended", 1)
     gateway.kill()
     gateway.start()
     clock.set(0)
@@ -342,7 +337,7 @@ def test_a_replaced_timestamp_is_the_true_time_and_spoils_no_other(stack, tmp_pa
     uplink.centre.cli("topic", "create", "mqtt", "-c", KAFKA_4_LIMIT)
     uplink.publish(gateway, b"before")
     uplink.written_at[b"own"] = time.time()
-    produce(gateway, "mqtt", b"own", clock.now_ms() if hours > 0 else 5000)
+    produce_at(gateway, "mqtt", b"own", clock.now_ms() if hours > 0 else 5000)
     uplink.publish(gateway, b"after")
     uplink.mend(gateway)
     assert [error[1] for error in uplink.errors(uplink.received(3))] == [0, 0, 0]
@@ -387,14 +382,14 @@ def test_an_old_backlog_is_a_loss_and_ordinary_retention_is_none(stack, tmp_path
         gateway.cli("topic", "create", topic, "-c", "retention.ms=-1")
     uplink.mend(gateway)
     for end in (1, 2):
-        produce(gateway, "brief", b"fresh", clock.now_ms())
+        produce_at(gateway, "brief", b"fresh", clock.now_ms())
 
         def is_deleted(end=end):
             with Connection(uplink.centre.bootstrap) as kafka:
                 return kafka.offset("brief", 0, EARLIEST) == end
 
         wait_until(is_deleted, "retention at the centre")
-    produce(gateway, "old", b"old", clock.now_ms() - 10 * DAY * 1000)
+    produce_at(gateway, "old", b"old", clock.now_ms() - 10 * DAY * 1000)
     rows = wait_until(lambda: gateway.admin_json("/losses")["losses"], "the loss")
     assert [(row["topic"], row["certainty"]) for row in rows] == [("old", "lost")]
 

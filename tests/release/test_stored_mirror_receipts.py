@@ -10,7 +10,7 @@ import tarfile
 import pytest
 
 from support import stored, wait_until
-from support.kafka import Connection, Record, batch
+from support.producers import produce_at
 from support.relay import Relay
 from support.stored_receipts import (
     ARCHIVE,
@@ -26,11 +26,6 @@ from support.verification import follow_advice, verify
 from support.wall_clock import WallClock
 
 __all__ = ["central"]
-
-
-def produce(gateway, topic, timestamp):
-    with Connection(gateway.bootstrap) as kafka:
-        kafka.produce(topic, 0, batch([Record(None, b"reading", timestamp)]))
 
 
 def newer_intents(gateway):
@@ -54,15 +49,15 @@ def record(directory):
             gateway.start(variables=clock.environment)
             slow = clock.now_ms()
             for topic in TOPICS:
-                produce(gateway, topic, slow)
+                produce_at(gateway, topic, b"reading", slow)
             wait_for_cursors(gateway, 1, 1, 1)
             central.cli("topic", "delete", "lost")
             central.cli("topic", "create", "lost", "--partitions=1")
             assert verify(gateway) == {"present": 2, "missing": 1}
             clock.set(0)
             link.stall(True)
-            produce(gateway, "ahead", clock.now_ms() + DAY_MS)
-            produce(gateway, "slow", slow)
+            produce_at(gateway, "ahead", b"reading", clock.now_ms() + DAY_MS)
+            produce_at(gateway, "slow", b"reading", slow)
             wait_until(lambda: len(newer_intents(gateway)) == 2, "the intents")
             gateway.stop()
             central.stop()

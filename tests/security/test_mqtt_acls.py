@@ -6,6 +6,7 @@ from support import Broker, run_sluice, wait_until
 from support.kafka import Connection
 from support.mqtt5_client import Client5
 from support.mqtt_client import DISCONNECT, PUBACK, PUBREC, Client
+from support.producers import publish_in_turn
 from support.secure import PASSWORD, SecureMqtt, Site
 
 pytestmark = pytest.mark.default
@@ -15,11 +16,7 @@ NOT_AUTHORIZED, BAD_PASSWORD = 0x87, 0x86
 
 def publish(site, *topics, retain=False):
     """As the operator, in this order."""
-    operator = Client(site.mqtt_port)
-    for topic in topics:
-        operator.publish(topic, "x", qos=1, packet_id=1, retain=retain)
-        operator.expect(PUBACK, 1)
-    operator.disconnect()
+    publish_in_turn(Client(site.mqtt_port), topics, "x", retain)
 
 
 def stored(site):

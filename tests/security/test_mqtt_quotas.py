@@ -5,17 +5,14 @@ import time
 import pytest
 
 from support.mqtt_client import PUBACK, Client, packet, string
+from support.producers import publish_in_turn
 from support.secure import SecureMqtt, set_quota
 
 SESSION = {"clean": False, "session_expiry": 600}
 
 
 def publish(site, topics, payload, retain=False):
-    operator = Client(site.mqtt_port)
-    for topic in topics:
-        operator.publish(topic, payload, qos=1, packet_id=1, retain=retain)
-        operator.expect(PUBACK, 1)
-    operator.disconnect()
+    publish_in_turn(Client(site.mqtt_port), topics, payload, retain)
 
 
 @pytest.mark.parametrize(

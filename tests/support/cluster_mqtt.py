@@ -8,6 +8,7 @@ import time
 
 from support import PATIENCE_SECONDS, wait_until
 from support.mqtt_client import PUBACK, PUBCOMP, PUBREC, Client, Closed
+from support.producers import publish_in_turn
 
 SETTINGS = {"mqtt.rules": "events/# -> events", "num.partitions": 3}
 SENSORS = 6
@@ -25,10 +26,7 @@ def connect(node, client_id="", **options):
 
 
 def publish(node, topic, payload, retain=False):
-    client = connect(node)
-    client.publish(topic, payload, 1, 1, retain=retain)
-    client.expect(PUBACK, 1)
-    client.disconnect()
+    publish_in_turn(connect(node), [topic], payload, retain)
 
 
 def home(cluster):

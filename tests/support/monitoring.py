@@ -12,7 +12,8 @@ FUNCTIONS = {
 
 
 def alert_queries():
-    return re.findall(r"^ +expr: (.+)$", (ROOT / "operations/monitoring/sluice-alerts.yml").read_text(), re.M)
+    rules = (ROOT / "operations/monitoring/sluice-alerts.yml").read_text()
+    return re.findall(r"^ +expr: (.+)$", rules, re.M)
 
 
 def dashboard_queries():

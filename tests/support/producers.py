@@ -1,4 +1,4 @@
-"""The three ways in which tests write to a broker. Each returns once all is acknowledged."""
+"""The ways in which tests write to a broker. Each returns once all is acknowledged."""
 
 import time
 
@@ -25,6 +25,12 @@ def produce(broker, topic, values, partition=0, key=None):
         return connection.produce(topic, partition, batch(records_of(values, key)))
 
 
+def produce_at(broker, topic, value, timestamp_ms):
+    """Sends one record with this timestamp to partition 0."""
+    with Connection(broker.bootstrap) as connection:
+        connection.produce(topic, 0, batch([Record(None, value, timestamp_ms)]))
+
+
 def deliver(broker, topic, values, settings=None, **fields):
     """Sends through librdkafka, which retries. `fields` are arguments of `Producer.produce`."""
     errors = []
@@ -46,4 +52,12 @@ def publish(port, messages, retain=False):
         client.send(b"".join(packets))
         for number, _ in window:
             client.expect(PUBACK, number)
+    client.disconnect()
+
+
+def publish_in_turn(client, topics, payload, retain=False):
+    """Publishes to each topic with QoS 1 after the previous PUBACK, and then disconnects."""
+    for topic in topics:
+        client.publish(topic, payload, qos=1, packet_id=1, retain=retain)
+        client.expect(PUBACK, 1)
     client.disconnect()

@@ -7,6 +7,7 @@ from typing import Any
 
 from support import PATIENCE_SECONDS, Broker, mqtt_client
 from support.kafka import EARLIEST, LATEST, Connection, Record, checked
+from support.producers import publish_in_turn
 
 # Nothing may expire, however many years after the recording a directory is opened.
 KEEP_FOREVER = {"log.retention.ms": -1, "offsets.retention.minutes": 2**31 - 1}
@@ -60,10 +61,7 @@ def mqtt(broker: Broker, client_id: str, clean: bool = True) -> mqtt_client.Clie
 
 def publish(broker: Broker, topic: str, payload: str, retain: bool = False) -> None:
     """Publishes with QoS 1 and waits for the acknowledgement."""
-    client = mqtt(broker, "publisher")
-    client.publish(topic, payload, qos=1, packet_id=1, retain=retain)
-    client.expect(mqtt_client.PUBACK, 1)
-    client.disconnect()
+    publish_in_turn(mqtt(broker, "publisher"), [topic], payload, retain)
 
 
 def mirror_status(gateway: Broker, name: str) -> dict[str, Any]:
