@@ -11,27 +11,35 @@ from tools.steps import ROOT, WORKSPACE, target_directory
 # The suite's optimisation and its build of the dependencies, with an incremental workspace.
 CARGO_OPTIONS = [
     *WORKSPACE,
-    "--config=profile.suite.incremental=true",
-    "--config=profile.suite.codegen-units=256",
-    '--config=profile.suite.package."*".codegen-units=1',
+    "--config=profile.test.incremental=true",
+    "--config=profile.test.codegen-units=256",
 ]
 CLIENT_ENVIRONMENTS = {"test_old_clients.py": "venv-old", "mqtt": "venv-mqtt"}
+# The other folders install their tools on first use.
+CLIENT_TOOLS = {
+    "test_kcat.py": ["kcat"],
+    "test_old_clients.py": ["python-old"],
+    "mqtt": ["python-mqtt", "mosquitto", "mosquitto_pub", "mosquitto_sub"],
+}
 
 
 def build_broker() -> None:
     if not os.environ.get("SLUICE"):
         # Naming one test enables the features that all tests use.
         subprocess.run(["cargo", "build", *CARGO_OPTIONS, "--bins", "--test", "tidy"], check=True)
-        binaries = target_directory() / "suite"
+        binaries = target_directory() / "debug"
         os.environ |= {"SLUICE": str(binaries / "sluice"), "FAULTFS": str(binaries / "faultfs")}
 
 
 def run_pytest(path: Path, name: str, arguments: list[str]) -> int:
+    subprocess.run(["tests/install", "python"], check=True)
     build_broker()
     # The default suite's seed, so that its failures repeat.
     os.environ.setdefault("TEST_SEED", "1")
     case = f"{path}::{name}" if name else str(path)
     if path.is_relative_to("tests/clients"):
+        for part in CLIENT_TOOLS.keys() & path.parts:
+            subprocess.run(["tests/install", *CLIENT_TOOLS[part]], check=True)
         known = (CLIENT_ENVIRONMENTS.get(part) for part in path.parts)
         environment = next(filter(None, known), "venv")
         command = ["tests/with-broker", "sluice", "--shards", "2", "--"]
@@ -51,7 +59,7 @@ def run_rust(path: Path, name: str, arguments: list[str]) -> int:
     else:
         options = [word for word in CARGO_OPTIONS if word.startswith("--config")]
         target = "--lib" if (package / "src/lib.rs").exists() else "--bins"
-        selection = ["--locked", "--profile=suite", *options, target]
+        selection = ["--locked", "--profile=test", *options, target]
         selection += ["--manifest-path", str(package / "Cargo.toml")]
     build = ["cargo", "test", *selection, "--no-run", "--message-format=json-render-diagnostics"]
     artifacts = map(json.loads, subprocess.check_output(build).splitlines())

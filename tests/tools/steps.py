@@ -10,7 +10,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 MINUTE, HOUR = 60, 3600
 CASE_SECONDS = 30 * MINUTE
-WORKSPACE = ["--locked", "--profile", "suite", "--workspace", "--exclude", "benchmark"]
+PROFILE = ["--locked", "--profile=test", f"--config={ROOT}/tests/suite.toml"]
+WORKSPACE = [*PROFILE, "--workspace", "--exclude", "benchmark"]
 KAFKA_SUITES = ["confluent", "kcat", "kafka-python", "wire", "aiokafka", "old", "cli"]
 KAFKA_SUITES += ["java", "tools", "kafkajs", "go"]
 MQTT_SUITES = ["mqtt", "mqttjs"]
