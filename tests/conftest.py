@@ -7,13 +7,15 @@ import signal
 
 import pytest
 
-from support import network
+from support import installed, network
 from support.cluster import Cluster
 from support.flag_broker import broker_with_flags
 from support import fault_disk as faulty
 from support.mirror import Mirrored
 from support.loop_disk import LoopDisk, why_not
 from support.mosquitto import Mosquitto, table
+
+installed.install_on_first_use()
 
 # `nohup` and a shell's `&` ignore these signals, and a broker would inherit that. It does not inherit a
 # handler.

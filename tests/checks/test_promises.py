@@ -40,9 +40,10 @@ def sources(*patterns):
 
 
 @functools.cache
-def marked_default(folder):
-    """The functions of a pytest folder of which `-m default` selects at least one case."""
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "default", folder]
+def marked_default(file):
+    """The functions of a file of which `tests/run` selects at least one case."""
+    marks = "default and promise"
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", marks, file]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     return set(re.findall(r"::(\w+)", result.stdout))
 
@@ -54,7 +55,7 @@ def is_default_case(name):
     for path, text in sources("*/test_*.py").items():
         if f"def {name}(" in text:
             runs_whole = path.startswith(("tests/checks/", "tests/clients/", "tests/release/"))
-            return runs_whole or name in marked_default(Path(path).parent)
+            return runs_whole or name in marked_default(path)
     # No other attribute, such as `ignore`, before or after `#[test]`.
     rust_test = re.compile(rf"(?<!\])\n *#\[test\]\s+fn {re.escape(name)}\(")
     texts = sources("*.rs", ":!tests/benchmark").values()
@@ -73,7 +74,13 @@ def test_the_cases_of_a_promise_are_in_the_default_suite(promise):
 
 
 @pytest.mark.parametrize(
-    "name", ["test_a_slow_link_is_used_and_not_given_up", "test_missing", "crash_and_recover"]
+    "name",
+    [
+        "test_a_slow_link_is_used_and_not_given_up",
+        "test_status_names_a_missing_field",
+        "test_missing",
+        "crash_and_recover",
+    ],
 )
-def test_a_long_case_a_missing_case_and_a_plain_function_do_not_count(name):
+def test_a_case_of_another_suite_a_missing_case_and_a_plain_function_do_not_count(name):
     assert not is_default_case(name)

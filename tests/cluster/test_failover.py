@@ -8,6 +8,7 @@ from support.history_workload import CLIENT_SETTINGS, HistoryWorkload
 
 
 @pytest.mark.default
+@pytest.mark.promise
 def test_a_killed_leader_loses_nothing(make_cluster, tmp_path):
     cluster = make_cluster()
     cluster.create_topic("history", partitions=3)

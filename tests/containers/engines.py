@@ -14,6 +14,7 @@ sys.path.append(str(ROOT / "cross"))
 import oci
 
 PACKAGES = "busybox-static catatonit containerd docker-compose docker.io iptables podman skopeo"
+PACKAGES += " mosquitto-clients"
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
 IMAGE = f"localhost/sluice:{VERSION}"
 # Debian's Compose is a program of its own, and no plugin.

@@ -7,6 +7,7 @@ import pytest
 
 from support import router
 from support.guide import blocks
+from support.installed import require
 from support.machine import Machine
 from support.network import Network
 
@@ -22,6 +23,7 @@ def machine(tmp_path, request):
     names = [*NAMES, NEW_CENTRE] if "new_centre" in request.fixturenames else NAMES
     if reason := router.why_not():
         pytest.skip(reason)
+    require("curl", "kcat", "mosquitto_pub", "mosquitto_sub", "openssl")
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Network(len(names))))
         hosts = {name: network.address(index) for index, name in enumerate(names)}

@@ -132,6 +132,7 @@ def is_closed(connection, seconds=5):
 
 
 @pytest.mark.default
+@pytest.mark.promise
 def test_mutated_requests_of_every_version(request, seeded, honest):
     broker, _ = honest
     each = request.config.getoption("--frames") or 300

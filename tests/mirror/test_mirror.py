@@ -18,6 +18,7 @@ AT_THE_KILL = ("hold", "drop", "part", "pass")
 
 
 @pytest.mark.parametrize("kind", ["kafka", pytest.param("sluice", marks=pytest.mark.default)])
+@pytest.mark.promise
 def test_everything_arrives_once_though_the_gateway_dies_between_send_and_acknowledgement(
         mirrored, kind, seeded, request):
     kills = request.config.getoption("--kills") or 100

@@ -12,6 +12,7 @@ from support.workload import PARTITIONS
 
 
 @pytest.mark.parametrize("kind", ["kafka", pytest.param("sluice", marks=pytest.mark.default)])
+@pytest.mark.promise
 def test_every_command_arrives_once_though_the_gateway_dies(mirrored, kind, seeded, request):
     kills = request.config.getoption("--kills") or 20
     pair = mirrored(kind, **KEYS)

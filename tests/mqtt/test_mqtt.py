@@ -12,6 +12,7 @@ from support.mqtt_publishers import ExactPublisher, Publisher, values_by_key, va
 
 
 @pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.default)])
+@pytest.mark.promise
 def test_kill_keeps_every_exactly_once_publish_once(seeded, start_broker, shards, request):
     cycles = request.config.getoption("--cycles") or 15
     broker = start_broker(flags=["--shards", str(shards)])

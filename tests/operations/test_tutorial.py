@@ -9,6 +9,7 @@ from pathlib import Path
 from support import free_port
 from support.guide import ROOT, Shell, blocks
 from support.guide_output import compare
+from support.installed import require
 
 PAGE = "docs/start/tutorial.md"
 PORTS = ("1883", "9092", "9644", "19092", "19644")
@@ -29,6 +30,7 @@ def kill_brokers(directory):
 
 
 def test_readings_reach_the_consumer_through_an_outage_and_a_crash(tmp_path):
+    require("python-mqtt", "mosquitto_pub")
     ports = {port: str(free_port()) for port in PORTS}
     shell = Shell(tmp_path)
     shell.provide("python3", VENV)

@@ -11,6 +11,7 @@ COUNTERS = ["sluice_storage_journal_commits_total", "sluice_disk_durable_write_s
 
 @pytest.mark.default
 @pytest.mark.parametrize("acks", [1, -1])
+@pytest.mark.promise
 def test_each_acknowledgement_takes_one_durable_write(start_broker, acks):
     broker = start_broker(flags=["--shards", "1", "--memory", "130M"])
     Workload(broker.bootstrap, "flushed").create_topic()

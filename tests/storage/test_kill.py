@@ -7,6 +7,7 @@ from support.workload import Workload, judge, read_all
 
 @pytest.mark.default
 @pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.promise
 def test_kill_under_load_keeps_every_acknowledged_record_once(
         request, seeded, start_broker, shards):
     cycles = request.config.getoption("--cycles") or 50

@@ -47,6 +47,7 @@ def assert_refused_when_halting(broker, name):
 
 @pytest.mark.default
 @pytest.mark.parametrize("name", [RING, CHECKPOINT, LAYOUT])
+@pytest.mark.promise
 def test_a_flipped_bit_costs_nothing(tmp_path, name):
     with Broker(tmp_path) as broker:
         fill(broker, VALUES)

@@ -59,6 +59,7 @@ def flip_bit(path):
 
 
 @pytest.mark.default
+@pytest.mark.promise
 def test_the_scrub_finds_a_changed_byte_and_the_rest_goes_on(start_broker):
     broker = start_broker(flags=FLAGS)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})

@@ -57,7 +57,6 @@ def last_offsets(broker, topic):
 
 def dump_log(*arguments):
     """Runs kafka-dump-log; returns its output, of which nothing may speak of damage."""
-    assert LIBS.is_dir(), "run tests/install: kafka-dump-log comes with Apache Kafka"
     command = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{LIBS}/*",
                "org.apache.kafka.tools.DumpLogSegments", *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)

@@ -1,6 +1,7 @@
 """The Mosquitto that the guide moves to Sluice, and the broker at the other end of its bridge."""
 
 from .guide import blocks
+from .installed import require
 from .machine import Machine
 
 _ACLS = """
@@ -14,6 +15,11 @@ topic read public/#
 pattern write plant/%u/#
 pattern read cmd/%u/#
 pattern write status/%c
+"""
+# What installing Mosquitto's package does.
+_PACKAGE = """
+    getent passwd mosquitto > /dev/null || useradd --system --no-log-init --user-group mosquitto
+    mkdir -p /etc/mosquitto/certs /etc/mosquitto/conf.d
 """
 _SITE = """
     install -d -o mosquitto /var/lib/mosquitto
@@ -49,6 +55,9 @@ AT_CLOUD = "-u plant-7 -P PASSWORD -q 1"
 
 def start_mosquitto(gateway: Machine, cloud: Machine) -> None:
     """Starts both brokers. The gateway's certificate and key must be in its directory `tls`."""
+    require("mosquitto", "mosquitto_passwd")
+    for machine in (gateway, cloud):
+        machine.run(_PACKAGE)
     cloud.run(_CLOUD)
     [settings] = blocks("docs/guides/from-mosquitto.md", "conf")
     gateway.path("/etc/mosquitto/acl").write_text(_ACLS)

@@ -17,9 +17,10 @@ from .command import binary
 from .guide import ROOT, Block, blocks
 from .guide_edit import INSTRUCTION, edited
 from .guide_output import compare, matches
+from .installed import UNPACKED_PROGRAMS
 from .waiting import PATIENCE_SECONDS, wait_until
 
-_PATH = "/run/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_PATH = f"/run/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:{UNPACKED_PROGRAMS}"
 _ONLY_READS = re.compile(
     r"(sudo )?sluice (consume|losses|(\w+ )?status|mqtt topics|\w+ list|cluster members)\b"
     r"|sluice mirror verify |curl -s |grep "

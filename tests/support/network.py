@@ -6,12 +6,11 @@ A cut drops packets silently at the receiver, so nobody sees a reset. Needs root
 """
 
 import os
-import shutil
 import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-from support import router
+from support import installed, router
 from support.broker_process import free_port
 
 # Stands for this process in `Network.drop`.
@@ -20,7 +19,7 @@ CLIENTS = -1
 
 def why_not() -> str | None:
     """Why this machine cannot build a `Network`, or None if it can."""
-    return router.why_not() or (None if shutil.which("iptables-restore") else "no iptables")
+    return router.why_not() or installed.why_not("iptables-restore")
 
 
 def _run(*command: str, stdin: str = "") -> str:

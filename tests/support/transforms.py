@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from .installed import require
 from .kafka import Connection
 from .waiting import wait_until
 
@@ -24,6 +25,7 @@ def cargo(directory, *arguments):
 
 def go(directory, *arguments, **variables):
     """Runs the Go toolchain that tests/install chose."""
+    require("gofmt")
     installed = ROOT / "tests/.cache/go-toolchain/bin/go"
     command = installed if installed.exists() else shutil.which("go")
     subprocess.run([command, *arguments], cwd=directory, env=os.environ | variables, check=True)

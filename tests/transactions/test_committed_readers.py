@@ -94,6 +94,7 @@ def restart(site):
 @pytest.mark.parametrize(
     "gateway", [pytest.param("single", marks=pytest.mark.default), "cluster"], indirect=True
 )
+@pytest.mark.promise
 def test_mirror_subscriber_and_transform_get_only_committed_records(gateway, centre):
     subscriber = MqttClient(gateway.nodes[0].mqtt_port, "subscriber")
     subscriber.subscribe(1, ("raw/#", 1))

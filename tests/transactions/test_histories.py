@@ -64,6 +64,7 @@ def run_faults(site, versions, faults, chance, directory):
 
 
 @pytest.mark.default
+@pytest.mark.promise
 def test_transactions_stay_whole_when_the_broker_is_killed(make_site, seeded, tmp_path):
     run_mirrored(make_site("single"), [1, 2], ["kill"] * 2, seeded, tmp_path)
 

@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from support import PATIENCE_SECONDS, Broker
+from support.installed import require
 
 # The browser resolves no name but this one, which stands for a web site that rebinds its name.
 RESOLVER = "MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
@@ -23,8 +24,8 @@ def broker(tmp_path):
 @pytest.fixture
 def page(monkeypatch):
     """A tab of Debian's Chromium. An error of a script or a violated policy fails the test."""
+    require("chromium")
     chromium = shutil.which("chromium")
-    assert chromium, "chromium is missing: run tests/install"
     # Chromium does not start if the path of its socket below this directory is long.
     monkeypatch.delenv("TMPDIR", raising=False)
     patience_ms = PATIENCE_SECONDS * 1000
