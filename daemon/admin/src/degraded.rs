@@ -87,10 +87,8 @@ async fn unavailable(State(reason): State<watch::Receiver<String>>) -> Response 
 
 async fn configuration(is_read_only: bool) -> Response {
     let mut body = process_info::description();
-    if let Some(fields) = body.as_object_mut() {
-        fields.insert("disk_read_only".to_owned(), is_read_only.into());
-    }
-    crate::mirrors::axum_json(&body)
+    body.disk_read_only = Some(is_read_only);
+    crate::mirrors::axum_json(&serde_json::json!(body))
 }
 
 async fn metrics(is_read_only: bool) -> Response {

@@ -78,7 +78,8 @@ pub struct Admin {
     /// Finds what a start would find wrong with the configuration and its files. It blocks.
     pub check_next_start: Arc<dyn Fn() -> Option<health::node::StartProblem> + Send + Sync>,
     /// Runs the probes of `sluice doctor`, given `/config`, `/mirrors` and the verdict. It blocks.
-    pub doctor: fn(Config, serde_json::Value, serde_json::Value, Vec<Finding>) -> Vec<Finding>,
+    pub doctor:
+        fn(Config, process_info::Description, serde_json::Value, Vec<Finding>) -> Vec<Finding>,
 }
 
 impl Admin {

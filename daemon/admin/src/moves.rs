@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use admin_api::moves::Progress;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode};
@@ -94,11 +95,11 @@ async fn handle(admin: &Admin, method: Method, operation: Operation) -> Response
         let catalog = shard.catalog();
         let nodes = catalog.staying_nodes();
         let down: Vec<i32> = nodes.filter(|node| !peers::is_up(&shard, *node)).collect();
-        Ok(json!({
-            "remaining": remaining(&shard, &operation),
-            "copied_bytes": progress.copied_bytes,
-            "total_bytes": progress.total_bytes,
-            "nodes_down": down,
+        Ok(json!(Progress {
+            remaining: remaining(&shard, &operation) as u64,
+            copied_bytes: progress.copied_bytes,
+            total_bytes: progress.total_bytes,
+            nodes_down: down,
         }))
     })
     .await

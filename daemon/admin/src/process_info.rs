@@ -6,10 +6,12 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use admin_api::process as api;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use config::load::Setting;
 use config::site::is_site_key;
+use health::bottleneck::Bottleneck;
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use runtime::numa::Place;
@@ -25,6 +27,9 @@ static FILE: OnceLock<Option<String>> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
 static DRIVER: OnceLock<&str> = OnceLock::new();
 static LAYOUT: Mutex<Option<Layout>> = Mutex::new(None);
+
+/// The response to `GET /config`.
+pub type Description = api::Process<Bottleneck>;
 
 /// Where the shards run and where their memory is.
 #[derive(Debug, Default)]
@@ -64,15 +69,19 @@ pub fn set_unpinned(shard: usize, error: &std::io::Error) {
     }
 }
 
-fn layout_json(layout: &Layout) -> serde_json::Value {
-    let shard = |place: &Place| json!({"cpu": place.processor, "node": place.node, "remote_memory": place.has_remote_memory});
-    json!({
-        "shards": layout.places.iter().map(shard).collect::<Vec<_>>(),
-        "own_heaps": layout.has_own_heaps,
-        "unbound_reason": layout.unbound_reason,
-        "memory_locked": layout.is_memory_locked,
-        "problems": layout.problems,
-    })
+fn describe_layout(layout: &Layout) -> api::Layout {
+    let placement = |place: &Place| api::ShardPlacement {
+        cpu: place.processor,
+        node: place.node,
+        remote_memory: place.has_remote_memory,
+    };
+    api::Layout {
+        shards: layout.places.iter().map(placement).collect(),
+        own_heaps: layout.has_own_heaps,
+        unbound_reason: layout.unbound_reason.clone(),
+        memory_locked: layout.is_memory_locked,
+        problems: layout.problems.clone(),
+    }
 }
 
 /// Records the start of the process and the settings that it loaded, with `file` as `--config`.
@@ -134,25 +143,27 @@ pub(crate) fn uptime() -> std::time::Duration {
 }
 
 /// The body of `/config`.
-pub(crate) fn description() -> serde_json::Value {
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "host": config::machine_name(),
-        "uptime_seconds": uptime().as_secs(),
-        "config_file": FILE.get(),
-        "working_directory": std::env::current_dir().unwrap_or_default().display().to_string(),
-        "io_driver": DRIVER.get(),
-        "layout": lock(&LAYOUT).as_ref().map(layout_json),
-        "bottleneck": node::bottleneck::recent(),
-        "settings": *settings(),
-        "site_revision": *lock(&SITE_REVISION),
-        "ignored_site_edits": *lock(&IGNORED_EDITS),
-    })
+pub(crate) fn description() -> Description {
+    let directory = std::env::current_dir().unwrap_or_default();
+    api::Process {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        host: config::machine_name(),
+        uptime_seconds: uptime().as_secs(),
+        config_file: FILE.get().cloned().flatten(),
+        working_directory: Some(directory.display().to_string()),
+        io_driver: DRIVER.get().map(|name| (*name).to_owned()),
+        layout: lock(&LAYOUT).as_ref().map(describe_layout),
+        bottleneck: node::bottleneck::recent(),
+        settings: settings().iter().map(api::Setting::from).collect(),
+        site_revision: *lock(&SITE_REVISION),
+        ignored_site_edits: lock(&IGNORED_EDITS).clone(),
+        disk_read_only: None,
+    }
 }
 
 /// `/config`
 pub(crate) async fn configuration() -> Response {
-    let body = description();
+    let body = json!(description());
     (
         [(header::CONTENT_TYPE, "application/json")],
         format!("{body}\n"),

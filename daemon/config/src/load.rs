@@ -62,14 +62,14 @@ pub struct Setting {
     pub effective: Option<String>,
 }
 
-impl serde::Serialize for Setting {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map([
-            ("key", Some(&self.key)),
-            ("value", Some(&self.shown_value())),
-            ("origin", Some(&self.origin)),
-            ("effective", self.effective.as_ref()),
-        ])
+impl From<&Setting> for admin_api::process::Setting {
+    fn from(setting: &Setting) -> Self {
+        Self {
+            key: setting.key.clone(),
+            value: setting.shown_value(),
+            origin: setting.origin.clone(),
+            effective: setting.effective.clone(),
+        }
     }
 }
 

@@ -127,8 +127,8 @@ impl Facts {
         }
     }
 
-    fn of_mirror(&self, field: &str) -> u64 {
-        self.mirror.get(field).and_then(Value::as_u64).unwrap_or(0)
+    fn of_mirror(&self, field: &str) -> Option<u64> {
+        self.mirror.get(field).and_then(Value::as_u64)
     }
 
     fn total(&self, metric: &str) -> u64 {

@@ -76,7 +76,13 @@ impl Runner {
         if status == 429 || status >= 500 {
             return Err(format!("the centre's registry responds with HTTP {status}"));
         }
-        let subjects: Vec<String> = from_slice(&body).unwrap_or_default();
+        // The registry lacks the id or the route, or denies it. A retry would get the same.
+        if status != 200 {
+            return Ok(false);
+        }
+        let subjects: Vec<String> = from_slice(&body).map_err(|error| {
+            format!("the centre's registry sent an invalid list of subjects for id {id}: {error}")
+        })?;
         Ok(subjects.iter().any(|subject| subject.ends_with("-key")))
     }
 

@@ -9,5 +9,7 @@
 pub mod bridges;
 pub mod mirror_status;
 pub mod mirrors;
+pub mod moves;
+pub mod process;
 pub mod readers;
 pub mod site;

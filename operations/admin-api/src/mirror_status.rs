@@ -37,52 +37,51 @@ pub struct Mirror {
     pub downlink: Option<Downlink>,
 }
 
-/// The state of a mirror's link, and its counters.
+/// The state of a mirror's link, and its counters. `None` means that no node has reported one.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Totals {
     /// The worst state of any shard's link, such as `up` or `paused`.
     pub link: Option<String>,
     /// Why the link does not work.
     pub link_fault: Option<String>,
     /// The records that the centre does not have yet.
-    pub lag_records: u64,
+    pub lag_records: Option<u64>,
     /// Their stored size.
-    pub lag_bytes: u64,
+    pub lag_bytes: Option<u64>,
     /// The age of the oldest of them.
     pub oldest_unmirrored_age_seconds: Option<u64>,
     /// The time of the last acknowledgement, since 1970.
     pub last_success_time_seconds: Option<u64>,
     /// The records that the centre has acknowledged.
-    pub records: u64,
+    pub records: Option<u64>,
     /// The batches that held them.
-    pub batches: u64,
+    pub batches: Option<u64>,
     /// The size of those batches.
-    pub batch_bytes: u64,
+    pub batch_bytes: Option<u64>,
     /// All bytes sent on the link.
-    pub sent_bytes: u64,
+    pub sent_bytes: Option<u64>,
     /// All bytes received on the link.
-    pub received_bytes: u64,
+    pub received_bytes: Option<u64>,
     /// The bytes that count towards `month.bytes.max`.
-    pub month_bytes: u64,
+    pub month_bytes: Option<u64>,
     /// The batches that were sent again.
-    pub retries: u64,
+    pub retries: Option<u64>,
     /// The times that the target had records from another copy of this data directory.
-    pub conflicts: u64,
+    pub conflicts: Option<u64>,
     /// The reads of the centre's log that looked for a batch in doubt.
-    pub tail_checks: u64,
+    pub tail_checks: Option<u64>,
     /// The records that were deleted before they were mirrored, or that the centre has lost.
-    pub missing_records: u64,
+    pub missing_records: Option<u64>,
     /// The ranges of such records.
-    pub gaps: u64,
+    pub gaps: Option<u64>,
     /// The records that the centre has rejected.
-    pub dead_letters: u64,
+    pub dead_letters: Option<u64>,
     /// The batches that the centre may have twice.
-    pub possible_duplicate_batches: u64,
+    pub possible_duplicate_batches: Option<u64>,
     /// The size of the mirrored records that are exempt from retention.
-    pub kept_bytes: u64,
+    pub kept_bytes: Option<u64>,
     /// The records that wait for an open transaction. The lag does not count them.
-    pub held_back_records: u64,
+    pub held_back_records: Option<u64>,
 }
 
 /// The way from a local partition to one partition at the centre.

@@ -5,7 +5,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use admin_api::mirrors::Retried;
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Extension, Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -14,7 +15,6 @@ use node::ingest::DISCARDED_OFFSET;
 use node::partition::Author;
 use node::peers;
 use security::acl::Operation;
-use serde_json::Value;
 use web::guard::OPEN_LISTENER;
 use web::limits::FORM_BYTES_MAX;
 use web::query::Query;
@@ -52,15 +52,9 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
         "pause-transform" => (transforms::pause(admin, path).await, "paused"),
         "resume-transform" => (transforms::resume(admin, path).await, "resumed"),
         "retry-mirror" => {
-            let queued = result_of(mirrors::retry(admin, path, Uri::default()).await).await?;
-            let topics = queued
-                .get("topics")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten();
-            let count: i64 = topics
-                .filter_map(|topic| topic.get("records")?.as_i64())
-                .sum();
+            let body = result_of(mirrors::retry(admin, path, Uri::default()).await).await?;
+            let queued: Retried = serde_json::from_slice(&body).map_err(unknown_result)?;
+            let count: i64 = queued.topics.iter().map(|topic| topic.records).sum();
             return Ok(format!("Dead letters queued for {name}: {count}."));
         }
         "disconnect-client" => return clients::disconnect(visit, &name).await,
@@ -77,14 +71,19 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
         .map(|_| format!("{name} is {outcome}."))
 }
 
-/// The JSON of another admin route, or its refusal.
-async fn result_of(response: Response) -> Result<Value, Refusal> {
+fn unknown_result(error: impl std::fmt::Display) -> Refusal {
+    let message = format!("The result is unknown, because the response is invalid: {error}.");
+    (StatusCode::INTERNAL_SERVER_ERROR, message)
+}
+
+/// The body of another admin route, or its refusal.
+async fn result_of(response: Response) -> Result<Bytes, Refusal> {
     let status = response.status();
     let body = to_bytes(response.into_body(), usize::MAX)
         .await
-        .unwrap_or_default();
+        .map_err(unknown_result)?;
     match status.is_success() {
-        true => Ok(serde_json::from_slice(&body).unwrap_or_default()),
+        true => Ok(body),
         false => Err((status, String::from_utf8_lossy(&body).into_owned())),
     }
 }

@@ -329,8 +329,13 @@ async fn find_retained(
 
 /// Each mirror of the cluster as in `GET /mirrors`, with its monthly cap.
 pub(super) async fn find_mirrors(asker: Rc<Asker>) -> Vec<(Value, Option<u64>)> {
-    let answers = asker.ask_all(Mirrors).await.into_iter();
-    let nodes = answers.map(|(node, json)| (node, serde_json::from_str(&json).unwrap_or_default()));
+    let mut nodes = Vec::new();
+    for (node, json) in asker.ask_all(Mirrors).await {
+        match serde_json::from_str(&json) {
+            Ok(mirrors) => nodes.push((node, mirrors)),
+            Err(_) => asker.add_silent_node(node),
+        }
+    }
     let with_cap = |status: Value| {
         let name = status.get("name").and_then(Value::as_str);
         let settings = asker.shard.settings();
@@ -341,7 +346,7 @@ pub(super) async fn find_mirrors(asker: Rc<Asker>) -> Vec<(Value, Option<u64>)> 
         let cap = config.and_then(|config| config.month_bytes_max);
         (status, cap)
     };
-    report::of_cluster(&asker.shard, nodes.collect())
+    report::of_cluster(&asker.shard, nodes)
         .into_iter()
         .map(with_cap)
         .collect()

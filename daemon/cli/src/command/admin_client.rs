@@ -224,6 +224,33 @@ fn describe(address: &str, error: HttpError) -> String {
     }
 }
 
+/// The field of a response at a JSON pointer such as `/health/healthy`. It must be present.
+pub(super) fn read_field<T: DeserializeOwned>(
+    response: &Value,
+    pointer: &str,
+) -> Result<T, CommandError> {
+    let field = response.pointer(pointer);
+    field
+        .and_then(|field| T::deserialize(field).ok())
+        .ok_or_else(|| invalid_field(pointer))
+}
+
+/// As [`read_field`], for a list.
+pub(super) fn read_list<'a>(
+    response: &'a Value,
+    pointer: &str,
+) -> Result<&'a [Value], CommandError> {
+    let list = response.pointer(pointer).and_then(Value::as_array);
+    list.map(Vec::as_slice)
+        .ok_or_else(|| invalid_field(pointer))
+}
+
+fn invalid_field(pointer: &str) -> CommandError {
+    let name = pointer.trim_start_matches('/');
+    let message = format!("invalid response, is this Sluice? missing or invalid field `{name}`");
+    ClientError::Other(message).into()
+}
+
 /// The values of these names, in their order; null for what is not there.
 pub(super) fn cells(value: &Value, names: &[&str]) -> Vec<Value> {
     let cell = |name: &&str| value.get(*name).cloned().unwrap_or(Value::Null);

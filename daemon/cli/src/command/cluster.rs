@@ -7,7 +7,7 @@ use config::value::{TimeUnit, duration};
 use serde_json::{Value, json};
 
 use super::abandon::AbandonArguments;
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, read_list};
 use super::client::{CommandError, TableOptions};
 use super::cluster_moves::MoveCommand;
 use super::output::{Format, Output, Report, Table};
@@ -139,7 +139,7 @@ impl AdminArguments {
     fn members(&self) -> Result<(), CommandError> {
         let cluster = self.admin.ask_json("/cluster")?;
         let mut table = Table::new(&MEMBER_TITLES);
-        for member in list(&cluster, "/members") {
+        for member in read_list(&cluster, "/members")? {
             table.push(cells(member, &MEMBER_NAMES));
         }
         Ok(Output::new(self.output).table(&table)?)
@@ -151,7 +151,7 @@ impl AdminArguments {
             report = report.field(title, cluster.pointer(pointer).cloned());
         }
         let mut problems = Table::new(&["PROBLEM"]);
-        for problem in list(cluster, "/health/problems") {
+        for problem in read_list(cluster, "/health/problems")? {
             problems.push(vec![problem.clone()]);
         }
         if self.output == Format::Json || !problems.is_empty() {
@@ -212,11 +212,6 @@ fn restart_blockers(cluster: &Value) -> String {
         Some(all) => Vec::from_iter(all.iter().filter_map(Value::as_str)).join("; "),
         None => "the node does not report its health".to_owned(),
     }
-}
-
-fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    let found = value.pointer(pointer).and_then(Value::as_array);
-    found.map_or(&[], Vec::as_slice)
 }
 
 impl InfoArguments {

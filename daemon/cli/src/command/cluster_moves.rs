@@ -5,11 +5,12 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use admin_api::moves::Progress;
 use clap::{Args, Subcommand};
 use kafka_lite::catalog::check_topic_name;
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, read_field, read_list};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
 use super::progress::{size, write_to_terminal};
@@ -134,14 +135,13 @@ impl Options {
     fn list(&self) -> Result<(), CommandError> {
         let found = self.admin.ask_json("/cluster/moves")?;
         let mut moves = Table::new(&["TOPIC", "PARTITION", "FROM", "TO"]);
-        let listed = found.get("moves").and_then(Value::as_array);
-        for one in listed.into_iter().flatten() {
-            moves.push(cells(one, &["topic", "partition", "from", "to"]));
+        for partition in read_list(&found, "/moves")? {
+            moves.push(cells(partition, &["topic", "partition", "from", "to"]));
         }
         let mut report = Report::default()
-            .field("MOVING", number(&found, "moving"))
-            .field("COPIED-BYTES", number(&found, "copied_bytes"))
-            .field("TOTAL-BYTES", number(&found, "total_bytes"));
+            .field("MOVING", read_field::<u64>(&found, "/moving")?)
+            .field("COPIED-BYTES", read_field::<u64>(&found, "/copied_bytes")?)
+            .field("TOTAL-BYTES", read_field::<u64>(&found, "/total_bytes")?);
         if self.output == Format::Json || !moves.is_empty() {
             report = report.table("MOVES", moves);
         }
@@ -152,7 +152,7 @@ impl Options {
 impl StartOptions {
     fn run(&self, path: &str, timeout: Option<Duration>) -> Result<(), CommandError> {
         let started: Value = self.options.admin.call("POST", path, &[])?;
-        let mut bar = Bar::new(number(&started, "remaining"));
+        let mut bar = Bar::new(read_field::<u64>(&started, "/remaining")?);
         let waited = match self.no_wait {
             true => Ok(()),
             false => self.wait(path, timeout, &mut bar),
@@ -164,7 +164,7 @@ impl StartOptions {
             .field("STATE", json!(state))
             .field("PARTITIONS", bar.partitions);
         if path.ends_with("/drain") {
-            report = report.field("REPLICAS-STAYING", number(&started, "staying"));
+            report = report.field("REPLICAS-STAYING", read_field::<u64>(&started, "/staying")?);
         }
         Ok(Output::new(self.options.output).report(&report)?)
     }
@@ -177,9 +177,9 @@ impl StartOptions {
     ) -> Result<(), CommandError> {
         let started_at = Instant::now();
         loop {
-            let progress = self.options.admin.ask_json(path)?;
+            let progress: Progress = self.options.admin.call("GET", path, &[])?;
             bar.show(&progress);
-            let remaining = number(&progress, "remaining");
+            let remaining = progress.remaining;
             if remaining == 0 {
                 return Ok(());
             }
@@ -193,10 +193,6 @@ impl StartOptions {
             std::thread::sleep(POLL_INTERVAL);
         }
     }
-}
-
-fn number(value: &Value, name: &str) -> u64 {
-    value.get(name).and_then(Value::as_u64).unwrap_or(0)
 }
 
 /// A progress bar on standard error. Without a terminal it is a line now and then.
@@ -218,7 +214,7 @@ impl Bar {
         }
     }
 
-    fn show(&mut self, progress: &Value) {
+    fn show(&mut self, progress: &Progress) {
         let line = self.advance(progress);
         let is_due = self.shown_at.is_none_or(|at| at.elapsed() >= LINE_INTERVAL);
         if self.is_terminal {
@@ -238,10 +234,10 @@ impl Bar {
     }
 
     /// The partitions that remain count with the share of their bytes that is copied.
-    fn advance(&mut self, progress: &Value) -> String {
-        let remaining = number(progress, "remaining");
-        let copied = number(progress, "copied_bytes");
-        let total = number(progress, "total_bytes");
+    fn advance(&mut self, progress: &Progress) -> String {
+        let remaining = progress.remaining;
+        let copied = progress.copied_bytes;
+        let total = progress.total_bytes;
         self.partitions = self.partitions.max(remaining);
         let (all, done) = (self.partitions, self.partitions - remaining);
         let share = copied.saturating_mul(100).checked_div(total).unwrap_or(0);
@@ -256,9 +252,8 @@ impl Bar {
         if remaining > 0 && total > 0 {
             parts.push(format!("copying {} of {}", size(copied), size(total)));
         }
-        let down = progress.get("nodes_down").and_then(Value::as_array);
-        if let Some(down) = down.filter(|down| remaining > 0 && !down.is_empty()) {
-            parts.push(format!("nodes down: {}", json!(down)));
+        if remaining > 0 && !progress.nodes_down.is_empty() {
+            parts.push(format!("nodes down: {}", json!(progress.nodes_down)));
         }
         parts.join(", ")
     }
@@ -266,21 +261,28 @@ impl Bar {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
-    use super::Bar;
+    use super::{Bar, Progress};
 
     #[test]
     fn the_bar_counts_bytes_of_unfinished_partitions_and_never_falls() {
         let mut bar = Bar::new(4);
-        let half = json!({"remaining": 2, "copied_bytes": 1024, "total_bytes": 2048});
+        let half = Progress {
+            remaining: 2,
+            copied_bytes: 1024,
+            total_bytes: 2048,
+            nodes_down: Vec::new(),
+        };
         assert_eq!(
             bar.advance(&half),
             "[##################-------]  75%  2/4 partitions, copying 1.0 KiB of 2.0 KiB"
         );
-        let stuck = bar.advance(&json!({"remaining": 2, "nodes_down": [4]}));
+        let stuck = bar.advance(&Progress {
+            remaining: 2,
+            nodes_down: vec![4],
+            ..Progress::default()
+        });
         assert!(stuck.ends_with("75%  2/4 partitions, nodes down: [4]"));
-        let done = bar.advance(&json!({"remaining": 0}));
+        let done = bar.advance(&Progress::default());
         assert!(done.ends_with("#] 100%  4/4 partitions"));
     }
 }

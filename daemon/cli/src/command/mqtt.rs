@@ -13,7 +13,7 @@ use mqtt::password;
 use serde_json::Value;
 use web::mqtt_tree::OfflineClients;
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, read_list};
 use super::client::CommandError;
 use super::forget::ForgetArguments;
 use super::mqtt_resend::{ReplayArguments, RetryArguments};
@@ -99,6 +99,9 @@ impl MqttCommand {
 impl StatusArguments {
     fn run(&self) -> Result<(), CommandError> {
         let status = self.admin.ask_json("/mqtt")?;
+        // Every release reports these. The other lists are absent where a release lacks the feature.
+        read_list(&status, "/rules")?;
+        read_list(&status, "/clients")?;
         let mut report = Report::default();
         if let Some(node) = status.get("home_node") {
             report = report.field("HOME-NODE", node.clone());

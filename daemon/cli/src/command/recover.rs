@@ -1,9 +1,8 @@
 //! `sluice cluster recover` and `sluice cluster promote`
 
 use clap::Args;
-use serde_json::Value;
 
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, read_field, read_list};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
 use crate::client::ClientError;
@@ -38,16 +37,15 @@ impl RecoverArguments {
         // Printed first: a recovery goes on if its response does not arrive.
         let plan = self.admin.ask_json("/cluster/recovery")?;
         let mut table = Table::new(&["PARTITION", "END-OFFSET", "MAY-BE-LOST"]);
-        let partitions = plan.get("partitions").and_then(Value::as_array);
-        for partition in partitions.into_iter().flatten() {
+        for partition in read_list(&plan, "/partitions")? {
             table.push(cells(
                 partition,
                 &["partition", "end_offset", "may_be_lost"],
             ));
         }
         let report = Report::default()
-            .field("SURVIVOR", plan.get("node_id").cloned())
-            .field("BARRED-NODES", plan.get("barred").cloned())
+            .field("SURVIVOR", read_field::<i32>(&plan, "/node_id")?)
+            .field("BARRED-NODES", read_list(&plan, "/barred")?)
             .field("MAY-ALSO-BE-LOST", ALSO_LOST)
             .table("PARTITIONS", table);
         Output::new(self.output).report(&report)?;

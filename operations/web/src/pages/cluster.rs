@@ -31,7 +31,7 @@ pub fn render(context: &Context, report: &Value, addresses: &[KafkaAddress]) -> 
         @for member in members {
             @let id = member.get("node_id");
             tr {
-                td { "node " (member.number("node_id"))
+                td { "node " (super::or_unknown(member.number("node_id")))
                     small { (member.text("host")) @if id == report.get("node_id") { " (this one)" } }
                 }
                 td { (badge(state(member))) }

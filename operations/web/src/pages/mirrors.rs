@@ -51,12 +51,16 @@ pub fn render(
 
 fn mirror(context: &Context, status: &Value, cap: Option<u64>) -> Markup {
     let name = [("name", status.text("name"))];
-    let last = match i64::try_from(status.number("last_success_time_seconds")) {
-        Ok(seconds @ 1..) => format!(
+    let last = match status
+        .get("last_success_time_seconds")
+        .and_then(Value::as_i64)
+    {
+        Some(seconds @ 1..) => format!(
             "the last {}",
             age(context.now_ms, seconds.saturating_mul(1000))
         ),
-        Ok(_) | Err(_) => "none since the start".to_owned(),
+        Some(_) => "none since the start".to_owned(),
+        None => "the last is unknown".to_owned(),
     };
     let cap = cap.map_or_else(
         || "no monthly cap".to_owned(),

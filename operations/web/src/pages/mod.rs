@@ -267,20 +267,25 @@ fn findings(findings: &[Finding]) -> Markup {
     }
 }
 
+/// The text for a value that a node may not have reported.
+fn or_unknown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
+}
+
 /// Fields of the JSON that the other admin routes return.
 trait Fields {
     fn text(&self, name: &str) -> &str;
-    fn number(&self, name: &str) -> u64;
+    fn number(&self, name: &str) -> Option<u64>;
     fn items(&self, name: &str) -> &[Value];
     fn is(&self, name: &str) -> bool;
     fn cell(&self, name: &str) -> Markup;
 
     fn count(&self, name: &str) -> String {
-        units::count(self.number(name))
+        or_unknown(self.number(name).map(units::count))
     }
 
     fn bytes(&self, name: &str) -> String {
-        units::bytes(self.number(name) as f64)
+        or_unknown(self.number(name).map(|size| units::bytes(size as f64)))
     }
 }
 
@@ -289,8 +294,8 @@ impl Fields for Value {
         self.get(name).and_then(Self::as_str).unwrap_or_default()
     }
 
-    fn number(&self, name: &str) -> u64 {
-        self.get(name).and_then(Self::as_u64).unwrap_or(0)
+    fn number(&self, name: &str) -> Option<u64> {
+        self.get(name).and_then(Self::as_u64)
     }
 
     fn items(&self, name: &str) -> &[Value] {

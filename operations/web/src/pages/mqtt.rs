@@ -39,7 +39,7 @@ pub fn render(
     retained: &Result<(Vec<Retained>, Option<String>), String>,
 ) -> String {
     let published = ["publishes_qos_0", "publishes_qos_1", "publishes_qos_2"];
-    let published: u64 = published.iter().map(|name| status.number(name)).sum();
+    let published: Option<u64> = published.iter().map(|name| status.number(name)).sum();
     let lost = format!(
         "{} dropped, {} refused",
         status.count("publishes_dropped"),
@@ -50,7 +50,7 @@ pub fn render(
         div #figures data-live {
             dl.figures.cards {
                 (figure("Clients", &status.count("connections"), &format!("refused logins: {}", status.count("logins_refused"))))
-                (figure("Published", &count(published), &lost))
+                (figure("Published", &super::or_unknown(published.map(count)), &lost))
                 (figure("Delivered", &status.count("deliveries"), "since the start"))
                 (figure("Sessions", &status.count("sessions"), "persistent"))
                 (figure("Retained", &status.count("retained_messages"), "topics"))

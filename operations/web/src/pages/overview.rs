@@ -142,24 +142,23 @@ fn flash(Life { card, estimate }: &Life) -> Markup {
 fn backlog(mirrors: &[(Value, Option<u64>)]) -> Markup {
     const LABEL: &str = "Not yet at the centre";
     let all = |name| mirrors.iter().map(move |(mirror, _)| mirror.number(name));
-    let mut remark = match (
-        all("lag_records").sum::<u64>(),
-        all("oldest_unmirrored_age_seconds").max(),
-    ) {
-        (_, None) => return figure(LABEL, "–", "no mirror is configured"),
+    if mirrors.is_empty() {
+        return figure(LABEL, "–", "no mirror is configured");
+    }
+    let Some(lag) = all("lag_records").sum::<Option<u64>>() else {
+        return figure(LABEL, "unknown", "a mirror has not reported its lag");
+    };
+    let mut remark = match (lag, all("oldest_unmirrored_age_seconds").flatten().max()) {
         (0, _) => "no record is waiting".to_owned(),
         (_, Some(age)) => format!("records, the oldest {} old", duration(age as f64)),
+        (_, None) => "records".to_owned(),
     };
     for (name, fate) in [("missing_records", "lost"), ("dead_letters", "refused")] {
-        if let count @ 1.. = all(name).sum::<u64>() {
+        if let count @ 1.. = all(name).flatten().sum::<u64>() {
             remark = format!("{remark}; {} {fate}", crate::units::count(count));
         }
     }
-    figure(
-        LABEL,
-        &crate::units::count(all("lag_records").sum::<u64>()),
-        &remark,
-    )
+    figure(LABEL, &crate::units::count(lag), &remark)
 }
 
 fn month(mirror: &Value, cap: Option<u64>) -> Markup {
@@ -170,7 +169,7 @@ fn month(mirror: &Value, cap: Option<u64>) -> Markup {
                 b { (mirror.bytes("month_bytes")) }
                 @if let Some(cap) = cap {
                     small { "of " (bytes(cap as f64)) }
-                    meter value=(mirror.number("month_bytes")) max=(cap) high=(cap - (cap >> 3))
+                    meter value=[mirror.number("month_bytes")] max=(cap) high=(cap - (cap >> 3))
                         aria-label="Share of the monthly cap" {}
                 } @else {
                     small { "no monthly cap" }
@@ -206,12 +205,12 @@ impl Period {
         let total =
             |one: &Point| Share::total(&overview.shares, self.end - one.end + one.seconds / 2.0);
         // These end with the figures of their cards.
-        let lag: u64 = overview
+        let lag: Option<u64> = overview
             .mirrors
             .iter()
             .map(|(one, _)| one.number("lag_records"))
             .sum();
-        let lag = (lag as f64, crate::units::count(lag));
+        let lag = lag.map(|lag| (lag as f64, crate::units::count(lag)));
         let rate = overview.intake.records_per_second;
         // An interval without a flush has no flush time.
         let points = self
@@ -223,7 +222,7 @@ impl Period {
         let flushed = Self { points, ..*self };
         html! {
             (self.line("Records in", "a second", short, |one| total(one).0, Some((rate, short(rate)))))
-            (self.line("Not yet at the centre", "records", short, |one| total(one).1 as f64, Some(lag)))
+            (self.line("Not yet at the centre", "records", short, |one| total(one).1 as f64, lag))
             (self.link(!overview.mirrors.is_empty(), |one| total(one).2))
             (flushed.line("Flush time", "on average", |ms| format!("{} ms", rounded(ms)), flush, None))
             (self.line("Memory", &memory, bytes, |one| one.gauges.memory_bytes as f64, None))

@@ -71,9 +71,13 @@ pub fn logs(context: &Context, logs: &Value) -> String {
     let rows = html! {
         @for line in lines.iter().rev().take(ROWS_MAX) {
             tr {
-                td.time { (local_time(line.get("time_ms").and_then(Value::as_i64).unwrap_or(0), FULL_TIME)) }
+                td.time {
+                    @if let Some(time_ms) = line.get("time_ms").and_then(Value::as_i64) {
+                        (local_time(time_ms, FULL_TIME))
+                    } @else { "unknown" }
+                }
                 td { (line.text("level")) }
-                td { (line.number("node")) }
+                td { (super::or_unknown(line.number("node"))) }
                 td.value { pre { (shortened(line.text("text"))) } }
             }
         }

@@ -34,7 +34,7 @@ use self::judge::{Findings, Judge};
 use self::relay::Relay;
 use self::sensors::Sensors;
 use self::table::{Row, Screen};
-use super::admin_client::ask_admin;
+use super::admin_client::{ask_admin, read_field, read_list};
 use super::client::CommandError;
 use super::interrupt::Interrupt;
 use super::output::Format;
@@ -194,6 +194,7 @@ impl Stage {
              topics = [\"{TOPIC}\"]\nlinger.ms = 200\n"
         );
         let gateway = Broker::start(&directory.0, "gateway", &mirror, &["--num-partitions", "4"])?;
+        wait_for_mirror(&gateway)?;
         // The centre advertises the near end of the link; the consumer does not cross it.
         let direct = Cluster::connect_through(&address(centre.kafka))?;
         let consumer =
@@ -240,16 +241,14 @@ impl Stage {
     fn row(&self) -> Result<Row, CommandError> {
         // First what is at the centre, last what went in: a record is never there before.
         let found: Findings = self.consumer.findings(Judge::findings);
-        let text = ask_admin(&self.gateway.admin.to_string(), "GET", "/mirrors")?;
-        let value: Value = super::admin_client::parse("the gateway", &text)?;
-        let mirror = value.pointer("/mirrors/0").cloned().unwrap_or_default();
-        let number = |name: &str| mirror.get(name).and_then(Value::as_u64).unwrap_or(0);
+        let value = mirror_status(&self.gateway)?;
+        let number = |name: &str| read_field::<u64>(&value, &format!("/mirrors/0/{name}"));
         Ok(Row {
             elapsed: self.started.elapsed(),
-            mirrored: number("records"),
-            lag_records: number("lag_records"),
-            oldest_seconds: number("oldest_unmirrored_age_seconds"),
-            sent_bytes: number("sent_bytes"),
+            mirrored: number("records")?,
+            lag_records: number("lag_records")?,
+            oldest_seconds: number("oldest_unmirrored_age_seconds")?,
+            sent_bytes: number("sent_bytes")?,
             found,
             records_in: self.sensors.acknowledged(),
         })

@@ -182,7 +182,7 @@ impl Centre {
         for site in &mut self.sites {
             let gateways = self.status.of_site(&site.name);
             site.nodes = gateways
-                .map(|gateway| gateway.for_rollout(now_ms))
+                .filter_map(|gateway| gateway.for_rollout(now_ms))
                 .collect();
         }
         Ok(())

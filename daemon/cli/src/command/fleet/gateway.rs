@@ -175,9 +175,9 @@ impl Gateway {
         }
     }
 
-    /// What a rollout judges.
-    pub(super) fn for_rollout(&self, now_ms: i64) -> NodeStatus {
-        NodeStatus {
+    /// What a rollout judges. A record that does not count losses is no evidence of health.
+    pub(super) fn for_rollout(&self, now_ms: i64) -> Option<NodeStatus> {
+        Some(NodeStatus {
             node: self.node,
             seen_ms: self.seen_ms,
             is_silent: self.state(now_ms) == State::Silent,
@@ -188,10 +188,10 @@ impl Gateway {
             },
             problems: self.problems,
             problem: self.reported_problem.clone(),
-            lost_records: self.missing_records.unwrap_or(0),
+            lost_records: self.missing_records?,
             serial: self.serial,
             is_changed_locally: self.is_changed_locally == Some(true),
-        }
+        })
     }
 
     fn wrong_clock_seconds(&self) -> Option<u64> {

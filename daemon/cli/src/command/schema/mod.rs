@@ -158,7 +158,8 @@ impl SchemaCommand {
 fn list(subject: Option<&str>, options: &SchemaOptions) -> Result<(), CommandError> {
     let list = |path: &str| {
         let listed = options.registry.ask("GET", path, None)?;
-        Ok::<_, CommandError>(listed.as_array().cloned().unwrap_or_default())
+        let invalid = || ClientError::Other(format!("the response to GET {path} is not a list"));
+        Ok::<_, CommandError>(listed.as_array().cloned().ok_or_else(invalid)?)
     };
     let mut paths = Vec::new();
     if let Some(subject) = subject {

@@ -10,8 +10,8 @@ use tier::check::{LogReport, check_log, stored_logs};
 use tier::history::Presence;
 use tier::key::{LogId, Site};
 
-use super::{Bucket, BucketOptions, complete, failed, partitions};
-use crate::command::admin_client::AdminOptions;
+use super::{Bucket, BucketOptions, complete, failed};
+use crate::command::admin_client::{AdminOptions, read_list};
 use crate::command::client::CommandError;
 use crate::command::output::{Format, Output, Report, Table};
 use crate::command::time::rfc3339;
@@ -85,13 +85,17 @@ impl CheckArguments {
             problems.extend(named.map(|error| format!("{topic}-{}: {error}", log.partition)));
             ends.insert((topic, i64::from(log.partition)), report.end_offset);
         }
-        let led = broker.iter().flat_map(partitions);
+        let led = match &broker {
+            Some(status) => read_list(status, "/partitions")?,
+            None => &[],
+        };
         let is_known = |topic: &str| catalog.is_some_and(|one| one.topic(topic).is_some());
-        problems.extend(led.filter_map(|one| missing_end(one, &ends, is_known)));
         problems.extend(
-            broker
-                .iter()
-                .flat_map(partitions)
+            led.iter()
+                .filter_map(|one| missing_end(one, &ends, is_known)),
+        );
+        problems.extend(
+            led.iter()
                 .filter(|_| !is_owned)
                 .filter_map(|one| surplus(one, &ends)),
         );

@@ -21,7 +21,7 @@ use tier::key::Site;
 
 use self::check::CheckArguments;
 pub use self::restore::{RestoreArguments, WriteDirectory};
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, read_field, read_list};
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
 use super::show;
@@ -134,10 +134,10 @@ impl BrokerArguments {
     fn status(&self) -> Result<(), CommandError> {
         let status = self.admin.ask_json("/tier")?;
         let mut table = Table::new(&PARTITION_TITLES).fitted(2);
-        for partition in partitions(&status) {
+        for partition in read_list(&status, "/partitions")? {
             table.push(cells(partition, &PARTITION_NAMES));
         }
-        if status.get("is_configured") == Some(&Value::Bool(false)) && table.is_empty() {
+        if !read_field::<bool>(&status, "/is_configured")? && table.is_empty() {
             return Err(failed("this broker has no [tier] configuration"));
         }
         let field = |name: &str| status.get(name).cloned();
@@ -211,7 +211,7 @@ impl BrokerArguments {
             "ERROR",
         ];
         let (mut table, mut errors, mut later) = (Table::new(titles).fitted(2), Vec::new(), 0);
-        for one in partitions(&flushed) {
+        for one in read_list(&flushed, "/partitions")? {
             table.push(cells(
                 one,
                 &[
@@ -223,8 +223,9 @@ impl BrokerArguments {
                 ],
             ));
             errors.extend(one.get("error").and_then(Value::as_str));
-            let number = |name: &str| one.get(name).and_then(Value::as_u64).unwrap_or(0);
-            later += number("high_watermark").saturating_sub(number("uploaded_end"));
+            let high_watermark: i64 = read_field(one, "/high_watermark")?;
+            let uploaded_end: i64 = read_field(one, "/uploaded_end")?;
+            later += high_watermark.saturating_sub(uploaded_end.max(0)).max(0);
         }
         let state_error = flushed.get("state_error").and_then(Value::as_str);
         let report = Report::default()
@@ -270,12 +271,6 @@ const PARTITION_NAMES: [&str; 10] = [
     "error",
     "unreadable",
 ];
-
-/// The partitions in the response to `GET /tier`.
-fn partitions(status: &Value) -> &[Value] {
-    let partitions = status.get("partitions").and_then(Value::as_array);
-    partitions.map_or(&[], Vec::as_slice)
-}
 
 impl BucketOptions {
     /// Reads the configuration as `sluice start` would with these flags.

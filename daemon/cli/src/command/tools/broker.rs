@@ -2,20 +2,27 @@
 
 use std::cell::OnceCell;
 
+use admin_api::mirror_status::Mirrors;
+use admin_api::process::Setting;
 use config::HostPort;
+use health::bottleneck::Bottleneck;
 use health::node::accepting;
 use health::{Finding, Report, Status};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Target;
 use crate::command::admin_client::{ask_admin, get_if_present};
+
+pub(super) type Process = admin_api::process::Process<Bottleneck>;
 
 /// The responses of a broker at one time.
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     pub(super) address: HostPort,
     /// `/config`
-    pub(super) process: Value,
+    pub(super) process: Option<Process>,
     /// Why `/readyz` is not 200.
     pub(super) refusal: Option<String>,
     /// `/metrics`, for the support bundle.
@@ -39,7 +46,9 @@ impl Snapshot {
         }
         snapshot.refusal = snapshot.get("/readyz").err();
         // The first release has no such route, and may still be running after an upgrade.
-        snapshot.process = snapshot.get_json("/config").unwrap_or_default();
+        if let Ok(body) = snapshot.get("/config") {
+            snapshot.process = Some(decode("/config", &body)?);
+        }
         Ok(snapshot)
     }
 
@@ -47,8 +56,16 @@ impl Snapshot {
         ask_admin(&self.address.to_string(), "GET", path).map_err(|error| error.to_string())
     }
 
-    pub(super) fn get_json(&self, path: &str) -> Result<Value, String> {
-        serde_json::from_str(&self.get(path)?).map_err(|error| format!("{path}: {error}"))
+    pub(super) fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        decode(path, &self.get(path)?)
+    }
+
+    /// The state of its mirrors.
+    pub(super) fn mirror_status(&self) -> Result<Mirrors, String> {
+        match &self.mirrors {
+            Some(mirrors) => Mirrors::deserialize(mirrors).map_err(|error| error.to_string()),
+            None => self.get_json("/mirrors"),
+        }
     }
 
     /// The checks that the broker makes of itself. One without shards only says why it has none.
@@ -66,7 +83,7 @@ impl Snapshot {
                 Err(error) => error.to_string(),
             };
             let readiness = accepting(self.refusal.as_deref());
-            match (&self.refusal, text(&self.process, "host")) {
+            match (&self.refusal, self.host()) {
                 (Some(_), Some(host)) => vec![readiness.on_host(host)],
                 (Some(_), None) => vec![readiness],
                 (None, _) => vec![readiness, Finding::unknown("the broker", &reason)],
@@ -90,36 +107,39 @@ impl Snapshot {
 
     /// `io_uring` or `epoll`; a degraded broker has no driver.
     pub(super) fn driver(&self) -> Option<&str> {
-        text(&self.process, "io_driver")
+        self.process.as_ref()?.io_driver.as_deref()
     }
 
     /// The value in force of a configuration key.
     pub(super) fn setting(&self, key: &str) -> Option<&str> {
-        let mut settings = items(&self.process, "settings").iter();
-        let setting = settings.find(|setting| text(setting, "key") == Some(key))?;
-        text(setting, "effective").or_else(|| text(setting, "value"))
+        let setting = self.settings()?.iter().find(|setting| setting.key == key)?;
+        Some(setting.effective.as_ref().unwrap_or(&setting.value))
+    }
+
+    pub(super) fn settings(&self) -> Option<&[Setting]> {
+        Some(&self.process.as_ref()?.settings)
+    }
+
+    pub(super) fn version(&self) -> Option<&str> {
+        Some(&self.process.as_ref()?.version)
+    }
+
+    fn host(&self) -> Option<&str> {
+        Some(&self.process.as_ref()?.host)
     }
 
     /// Whether the broker runs on this machine.
     pub(super) fn is_local(&self) -> bool {
-        text(&self.process, "host") == Some(&config::machine_name())
+        self.host() == Some(&config::machine_name())
     }
 
     /// Whether it waits for a read-only data directory and runs no shards.
     pub(super) fn is_read_only(&self) -> bool {
-        self.process.get("disk_read_only") == Some(&Value::Bool(true))
+        let process = self.process.as_ref();
+        process.is_some_and(|process| process.disk_read_only == Some(true))
     }
 }
 
-pub(super) fn text<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
-    object.get(name)?.as_str()
-}
-
-pub(super) fn number(object: &Value, name: &str) -> u64 {
-    object.get(name).and_then(Value::as_u64).unwrap_or(0)
-}
-
-pub(super) fn items<'a>(object: &'a Value, name: &str) -> &'a [Value] {
-    let array = object.get(name).and_then(Value::as_array);
-    array.map_or(&[], Vec::as_slice)
+fn decode<T: DeserializeOwned>(path: &str, body: &str) -> Result<T, String> {
+    serde_json::from_str(body).map_err(|error| format!("invalid response to {path}: {error}"))
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use admin_api::site::Export;
 use config::load::{self, Flags, Setting};
 use config::site::{confine, is_site_key};
 use config::{Config, keys};
@@ -12,7 +13,7 @@ use kafka_lite::order::CollectByInsert;
 use rustix::process::geteuid;
 
 use super::Target;
-use super::broker::{Snapshot, items, text};
+use super::broker::{Process, Snapshot};
 
 const NAME: &str = "configuration";
 
@@ -44,12 +45,15 @@ impl Examined {
             mismatch,
         };
         let broker = broker.filter(|broker| broker.is_local());
-        // Older releases do not report it.
-        let directory = broker.and_then(|broker| text(&broker.process, "working_directory"));
-        let Some((broker, directory)) = broker.zip(directory) else {
+        let process = broker.and_then(|broker| broker.process.as_ref());
+        let Some((broker, process)) = broker.zip(process) else {
             return as_given(None);
         };
-        let file = text(&broker.process, "config_file").map(PathBuf::from);
+        // Older releases do not report it.
+        let Some(directory) = &process.working_directory else {
+            return as_given(None);
+        };
+        let file = process.config_file.as_ref().map(PathBuf::from);
         match (&target.config, &file) {
             (Some(named), used) if !is_same_file(named, used.as_deref()) => return as_given(None),
             (None, Some(used)) if !is_trusted(used) => {
@@ -63,7 +67,7 @@ impl Examined {
         let overridden: Vec<&str> = values.iter().map(|(key, _)| *key).collect();
         let flags = Flags {
             file: file.clone(),
-            values: flags_and_variables(broker).chain(values).collect(),
+            values: flags_and_variables(process).chain(values).collect(),
         };
         // If this user may not enter it, the checks name the files that are not found.
         drop(std::env::set_current_dir(directory));
@@ -74,26 +78,22 @@ impl Examined {
                 config: file,
                 admin: Some(broker.address.clone()),
             },
-            mismatch: settings.and_then(|settings| changes(broker, settings, &overridden)),
+            mismatch: settings.and_then(|settings| changes(process, settings, &overridden)),
             config: loaded
-                .map(|(config, _)| with_applied_settings(config, broker))
+                .map(|(config, _)| match process.site_revision {
+                    Some(_) => with_applied_settings(config, broker),
+                    None => config,
+                })
                 .map_err(|error| error.to_string()),
         }
     }
 }
 
-fn has_applied_settings(broker: &Snapshot) -> bool {
-    (broker.process.get("site_revision")).is_some_and(|revision| !revision.is_null())
-}
-
 /// Applied settings take the place of those in the files. They come from whoever responds on the
 /// admin port, so they are left out unless their files are ones that `sluice site apply` may name.
 fn with_applied_settings(config: Config, broker: &Snapshot) -> Config {
-    if !has_applied_settings(broker) {
-        return config;
-    }
-    let applied = broker.get_json("/site").ok().and_then(|export| {
-        let mut applied = load::parse_site("export", text(&export, "text")?.as_bytes()).ok()?;
+    let applied = broker.get_json("/site").ok().and_then(|export: Export| {
+        let mut applied = load::parse_site("export", export.text.as_bytes()).ok()?;
         confine::check(
             &applied.site_text,
             &[&config.site_text],
@@ -120,24 +120,22 @@ fn is_trusted(file: &Path) -> bool {
         .is_ok_and(|file| file.is_file() && owners.contains(&file.uid()))
 }
 
-fn flags_and_variables(broker: &Snapshot) -> impl Iterator<Item = (&'static str, String)> {
-    items(&broker.process, "settings")
-        .iter()
-        .filter_map(|setting| {
-            let (origin, key) = (text(setting, "origin")?, keys::find(text(setting, "key")?)?);
-            let value = text(setting, "value")?.to_owned();
-            let is_given = origin.starts_with("flag ") || origin.starts_with("variable ");
-            is_given.then_some((key.name, value))
-        })
+fn flags_and_variables(process: &Process) -> impl Iterator<Item = (&'static str, String)> {
+    process.settings.iter().filter_map(|setting| {
+        let key = keys::find(&setting.key)?;
+        let origin = &setting.origin;
+        let is_given = origin.starts_with("flag ") || origin.starts_with("variable ");
+        is_given.then(|| (key.name, setting.value.clone()))
+    })
 }
 
 /// Names the keys whose value in the files is not the one in force.
-fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option<Finding> {
+fn changes(process: &Process, loaded: &[Setting], overridden: &[&str]) -> Option<Finding> {
     // Defaults are left out, since they depend on the release.
-    let reported = items(&broker.process, "settings").iter();
+    let reported = process.settings.iter();
     let in_force: BTreeMap<&str, &str> = reported
-        .filter(|setting| text(setting, "origin") != Some("default"))
-        .filter_map(|setting| text(setting, "key").zip(text(setting, "value")))
+        .filter(|setting| setting.origin != "default")
+        .map(|setting| (setting.key.as_str(), setting.value.as_str()))
         .collect_by_insert();
     let loaded = loaded.iter().filter(|setting| setting.origin != "default");
     let loaded: BTreeMap<&str, String> = loaded
@@ -151,7 +149,7 @@ fn changes(broker: &Snapshot, loaded: &[Setting], overridden: &[&str]) -> Option
     let is_changed = |key: &&str| {
         in_force.get(key).copied() != loaded.get(key).map(String::as_str)
             && !overridden.contains(key)
-            && !(is_site_key(key) && has_applied_settings(broker))
+            && !(is_site_key(key) && process.site_revision.is_some())
     };
     let mut changed: Vec<&str> = keys.into_iter().filter(is_changed).collect();
     let advice = match changed.iter().all(|key| is_site_key(key)) {

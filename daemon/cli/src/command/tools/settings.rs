@@ -1,10 +1,11 @@
 //! `sluice config show`: the values in force and where each came from.
 
+use admin_api::process::Setting;
 use clap::Args;
 use config::value::printable;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::broker::{Snapshot, items, text};
+use super::broker::Snapshot;
 use super::{Target, print};
 use crate::command::client::CommandError;
 use crate::command::output::{Format, Output, Table};
@@ -40,7 +41,7 @@ impl ShowArguments {
         let broker = broker.flatten();
         let (source, mut settings) =
             collect(&self.target, broker.as_ref()).map_err(CommandError::Usage)?;
-        settings.retain(|setting| !self.changed || text(setting, "origin") != Some("default"));
+        settings.retain(|setting| !self.changed || setting.origin != "default");
         if self.output == Format::Json {
             return print(format!(
                 "{}\n",
@@ -54,15 +55,15 @@ impl ShowArguments {
         })?;
         let mut table = Table::new(&["KEY", "VALUE", "ORIGIN"]);
         for setting in &settings {
-            let field = |name| printable(&text(setting, name).unwrap_or("").replace('\n', "; "));
-            let value = match text(setting, "effective") {
-                Some(_) => format!("{} ({})", field("effective"), field("value")),
-                None => field("value"),
+            let field = |text: &str| printable(&text.replace('\n', "; "));
+            let value = match &setting.effective {
+                Some(effective) => format!("{} ({})", field(effective), field(&setting.value)),
+                None => field(&setting.value),
             };
             table.push(vec![
-                json!(field("key")),
+                json!(field(&setting.key)),
                 json!(value),
-                json!(field("origin")),
+                json!(field(&setting.origin)),
             ]);
         }
         Ok(Output::new(Format::Text).table(&table)?)
@@ -73,13 +74,13 @@ impl ShowArguments {
 pub(super) fn collect(
     target: &Target,
     broker: Option<&Snapshot>,
-) -> Result<(&'static str, Vec<Value>), String> {
-    let reported = broker.map(|broker| items(&broker.process, "settings"));
+) -> Result<(&'static str, Vec<Setting>), String> {
+    let reported = broker.and_then(Snapshot::settings);
     match reported.filter(|settings| !settings.is_empty()) {
         Some(settings) => Ok(("broker", settings.to_vec())),
         None => {
             let (_, settings) = target.load(Vec::new())?;
-            Ok(("files", settings.iter().map(|one| json!(one)).collect()))
+            Ok(("files", settings.iter().map(Setting::from).collect()))
         }
     }
 }

@@ -7,7 +7,7 @@ use health::{Finding, Report, Status};
 use kafka_lite::order::StableSort;
 use serde_json::{Value, json};
 
-use super::broker::{Snapshot, number, text};
+use super::broker::Snapshot;
 use super::check;
 use super::{Target, failed};
 use crate::command::client::CommandError;
@@ -77,8 +77,9 @@ pub(super) fn verdict(broker: Result<&Snapshot, &String>) -> Vec<Finding> {
 pub(super) fn to_json(broker: Option<&Snapshot>, checks: &[Finding]) -> Value {
     let mut report = check::to_json(checks);
     if let Some(fields) = report.as_object_mut() {
+        let process = json!(broker.and_then(|broker| broker.process.as_ref()));
         for name in ["version", "host", "uptime_seconds"] {
-            let value = broker.and_then(|broker| broker.process.get(name));
+            let value = process.get(name);
             fields.insert(name.to_owned(), json!(value));
         }
     }
@@ -91,12 +92,13 @@ fn heading(broker: Option<&Snapshot>, checks: &[Finding]) -> String {
         Status::Warning => "Needs attention.",
         Status::Failed => "NOT WELL.",
     };
-    let identity = broker.and_then(|Snapshot { process, .. }| {
-        let (version, host) = (text(process, "version")?, text(process, "host")?);
-        let uptime = duration(number(process, "uptime_seconds"));
-        Some(printable(&format!(
-            " Sluice {version} on {host}, up {uptime}."
-        )))
+    let process = broker.and_then(|broker| broker.process.as_ref());
+    let identity = process.map(|process| {
+        let uptime = duration(process.uptime_seconds);
+        printable(&format!(
+            " Sluice {} on {}, up {uptime}.",
+            process.version, process.host
+        ))
     });
     let line = format!("{summary}{}", identity.unwrap_or_default());
     line.chars().take(COLUMNS).collect()

@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use super::{EXAMPLES, items, transform_name};
-use crate::command::admin_client::AdminOptions;
+use super::{EXAMPLES, transform_name};
+use crate::command::admin_client::{AdminOptions, read_field, read_list};
 use crate::command::client::CommandError;
 use crate::command::complain;
 use crate::command::output::Format;
@@ -46,8 +46,12 @@ impl LogsArguments {
         let mut tail = self.tail;
         loop {
             let response = self.admin.ask_json(&path)?;
-            let lines = items(&response, "lines").iter();
-            let lines: Vec<&Value> = lines.filter(|line| is_new(line, &mut seen)).collect();
+            let mut lines = Vec::new();
+            for line in read_list(&response, "/lines")? {
+                if is_new(line, read_field(line, "/number")?, &mut seen) {
+                    lines.push(line);
+                }
+            }
             let skipped = lines
                 .len()
                 .saturating_sub(tail.take().unwrap_or(usize::MAX));
@@ -67,7 +71,8 @@ impl LogsArguments {
         if self.output == Format::Json {
             return writeln!(out, "{line}");
         }
-        let time = rfc3339(line.get("time_ms").and_then(Value::as_i64).unwrap_or(0));
+        let time_ms = line.get("time_ms").and_then(Value::as_i64);
+        let time = time_ms.map_or_else(|| "unknown".to_owned(), rfc3339);
         writeln!(
             out,
             "{time} {:5} {}",
@@ -81,8 +86,7 @@ fn text<'a>(line: &'a Value, name: &str) -> &'a str {
     line.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn is_new(line: &Value, seen: &mut BTreeMap<String, u64>) -> bool {
-    let number = line.get("number").and_then(Value::as_u64).unwrap_or(0);
+fn is_new(line: &Value, number: u64, seen: &mut BTreeMap<String, u64>) -> bool {
     let log = text(line, "log");
     match seen.get(log) {
         Some(last) if number <= *last => return false,

@@ -18,7 +18,7 @@ use self::deploy::DeployArguments;
 use self::init::InitArguments;
 use self::logs::LogsArguments;
 use self::trial::TrialArguments;
-use super::admin_client::{AdminOptions, cells};
+use super::admin_client::{AdminOptions, cells, read_list};
 use super::client::{CommandError, key_value, topic_name};
 use super::forget::ForgetArguments;
 use super::output::{Format, Output, Report, Table};
@@ -217,7 +217,7 @@ impl ListArguments {
         let response = self.admin.ask_json("/transforms")?;
         let (mut transforms, mut partitions) =
             (Table::new(HEADINGS), Table::new(PARTITION_HEADINGS));
-        for transform in items(&response, "transforms") {
+        for transform in read_list(&response, "/transforms")? {
             transforms.push(row(transform, HEADINGS));
             let name = transform.get("name").and_then(Value::as_str).unwrap_or("");
             for warning in items(transform, "warnings")
@@ -252,6 +252,7 @@ impl NameArguments {
 }
 
 /// The elements of an array in an object.
+/// A list that a broker may leave out when it is empty.
 fn items<'a>(object: &'a Value, name: &str) -> &'a [Value] {
     let array = object.get(name).and_then(Value::as_array);
     array.map_or(&[], Vec::as_slice)

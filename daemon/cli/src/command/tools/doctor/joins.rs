@@ -5,11 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin_api::mirror_status::{Lane, Mirror};
 use config::mirror::MirrorConfig;
 use health::Finding;
-use serde_json::Value;
-
-use super::super::broker::{items, number, text};
 
 /// Topics that the warning names; it counts the others.
 const NAMED_TOPICS_MAX: usize = 10;
@@ -50,10 +48,10 @@ impl Placement {
 /// of its targets.
 pub(super) fn examine(
     mirror: &MirrorConfig,
-    status: &Value,
+    status: Option<&Mirror>,
     target_counts: &BTreeMap<String, u64>,
 ) -> Option<Finding> {
-    let topics = unjoinable(items(status, "lanes"), target_counts);
+    let topics = unjoinable(&status?.lanes, target_counts);
     // A target without {topic} merges the topics, so there is nothing to join.
     if topics.is_empty() || !mirror.target.is_reversible() {
         return None;
@@ -74,22 +72,23 @@ pub(super) fn examine(
     Some(Finding::warning(&format!("joins {}", mirror.name), detail).advise(advice))
 }
 
-fn unjoinable<'a>(lanes: &'a [Value], target_counts: &BTreeMap<String, u64>) -> BTreeSet<&'a str> {
+fn unjoinable<'a>(lanes: &'a [Lane], target_counts: &BTreeMap<String, u64>) -> BTreeSet<&'a str> {
     let mut placements: BTreeMap<&str, Placement> = BTreeMap::new();
     for lane in lanes {
-        let field = |name: &str| lane.get(name).and_then(Value::as_u64);
-        let target_count = text(lane, "target_topic").and_then(|name| target_counts.get(name));
-        // The lanes that retry dead letters have the partition -1.
-        let (Some(topic), Some(source), Some(target_count)) =
-            (text(lane, "topic"), field("partition"), target_count)
-        else {
+        let Some(target_count) = target_counts.get(&lane.target_topic) else {
             continue;
         };
-        let placement = placements.entry(topic).or_default();
+        // The lanes that retry dead letters have the partition -1.
+        let Ok(source) = u64::try_from(lane.partition) else {
+            continue;
+        };
+        let placement = placements.entry(&lane.topic).or_default();
         placement.source_count = placement.source_count.max(source.saturating_add(1));
         placement.target_count = *target_count;
-        placement.is_by_key |= number(lane, "lane") > 0;
-        let target = field("target_partition");
+        placement.is_by_key |= lane.lane > 0;
+        let target = lane
+            .target_partition
+            .and_then(|index| u64::try_from(index).ok());
         placement
             .targets
             .extend(target.map(|target| (source, target)));
@@ -129,8 +128,13 @@ mod tests {
         for (topic, count, targets) in topics {
             counts.insert(topic.to_owned(), count);
             lanes.extend(targets.iter().enumerate().map(|(partition, target)| {
-                json!({"topic": topic, "target_topic": topic, "partition": partition,
-                       "target_partition": target})
+                let lane = json!({
+                    "topic": topic, "partition": partition, "lane": 0,
+                    "target_topic": topic, "target_partition": target,
+                    "cursor": 0, "high_watermark": 0,
+                    "lag_records": 0, "mirrored_records": 0, "missing_records": 0,
+                });
+                serde_json::from_value::<super::Lane>(lane).unwrap()
             }));
         }
         let found = Vec::from_iter(unjoinable(&lanes, &counts));

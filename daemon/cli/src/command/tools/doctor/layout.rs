@@ -2,41 +2,31 @@
 
 use std::collections::BTreeMap;
 
+use admin_api::process::{Layout, ShardPlacement};
 use health::Finding;
-use health::bottleneck::Bottleneck;
 use health::text::count;
 use runtime::numa::{self, Node};
-use serde_json::Value;
 
-use super::super::broker::{Snapshot, items, text};
+use super::super::broker::Snapshot;
 
 const NAME: &str = "layout";
 
 pub(super) fn examine(broker: Option<&Snapshot>) -> Vec<Finding> {
     let nodes = numa::nodes();
     // Earlier releases do not report it.
-    let reported = broker.and_then(|broker| broker.process.get("layout"));
-    let Some(layout) = reported.filter(|layout| layout.is_object()) else {
+    let Some(layout) = broker.and_then(|broker| broker.process.as_ref()?.layout.as_ref()) else {
         return vec![machine(&nodes)];
     };
     let wants_lock = broker.and_then(|broker| broker.setting("memory.lock")) == Some("true");
     let mut checks = vec![shards(nodes.len(), layout)];
-    checks.extend(wants_lock.then(|| memory_lock(is_set(layout, "memory_locked"))));
+    checks.extend(wants_lock.then(|| memory_lock(layout.memory_locked)));
     checks
 }
 
 /// The topic whose partitions have recently limited the broker.
 pub(super) fn bottleneck(broker: &Snapshot) -> Option<Finding> {
-    let reported = broker.process.get("bottleneck")?.clone();
-    Some(
-        serde_json::from_value::<Bottleneck>(reported)
-            .ok()?
-            .finding(),
-    )
-}
-
-fn is_set(object: &Value, name: &str) -> bool {
-    object.get(name).and_then(Value::as_bool) == Some(true)
+    let bottleneck = broker.process.as_ref()?.bottleneck.as_ref()?;
+    Some(bottleneck.finding())
 }
 
 fn list<T: ToString>(numbers: impl IntoIterator<Item = T>) -> String {
@@ -58,12 +48,11 @@ fn machine(nodes: &[Node]) -> Finding {
 }
 
 /// The shards and their CPUs, node by node.
-fn describe_places(shards: &[Value]) -> Vec<String> {
-    let mut by_node = BTreeMap::<_, Vec<(usize, Option<u64>)>>::new();
+fn describe_places(shards: &[ShardPlacement]) -> Vec<String> {
+    let mut by_node = BTreeMap::<_, Vec<(usize, Option<usize>)>>::new();
     for (id, shard) in shards.iter().enumerate() {
-        let number = |name: &str| shard.get(name).and_then(Value::as_u64);
-        let key = (number("cpu").is_none(), number("node"));
-        by_node.entry(key).or_default().push((id, number("cpu")));
+        let key = (shard.cpu.is_none(), shard.node);
+        by_node.entry(key).or_default().push((id, shard.cpu));
     }
     let mut parts = Vec::new();
     for ((is_unpinned, node), shards) in by_node {
@@ -82,21 +71,21 @@ fn describe_places(shards: &[Value]) -> Vec<String> {
     parts
 }
 
-fn shards(node_count: usize, layout: &Value) -> Finding {
-    let shards = items(layout, "shards");
+fn shards(node_count: usize, layout: &Layout) -> Finding {
+    let shards = &layout.shards;
     let mut parts = vec![count(node_count as u64, "NUMA node")];
     parts.extend(describe_places(shards));
-    parts.extend(is_set(layout, "own_heaps").then(|| "a heap per shard".to_owned()));
-    parts.extend(text(layout, "unbound_reason").map(|why| format!("not bound to nodes ({why})")));
-    let problems = items(layout, "problems").iter().filter_map(Value::as_str);
-    let problems: Vec<&str> = problems.collect();
-    parts.extend(problems.iter().map(|problem| (*problem).to_owned()));
+    parts.extend(layout.own_heaps.then(|| "a heap per shard".to_owned()));
+    if let Some(reason) = &layout.unbound_reason {
+        parts.push(format!("not bound to nodes ({reason})"));
+    }
+    parts.extend_from_slice(&layout.problems);
     let detail = parts.join("; ");
-    if !problems.is_empty() {
+    if !layout.problems.is_empty() {
         return Finding::warning(NAME, detail)
             .advise("allow sched_setaffinity in the sandbox, and raise ulimit -v and ulimit -l");
     }
-    if shards.iter().any(|shard| is_set(shard, "remote_memory")) {
+    if shards.iter().any(|shard| shard.remote_memory) {
         return Finding::warning(NAME, format!("{detail}; some use another node's memory"))
             .advise("add their nodes to cpuset.mems, or take those CPUs out of cpuset.cpus");
     }
@@ -114,16 +103,21 @@ fn memory_lock(is_locked: bool) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::super::Status::{Ok, Warning};
-    use super::shards;
+    use super::{Layout, ShardPlacement, shards};
     use crate::command::tools::check;
 
     #[test]
     fn shards_are_listed_by_node_and_remote_memory_warns() {
-        let shard = |cpu: u64, node: u64| json!({"cpu": cpu, "node": node});
-        let mut layout = json!({"shards": [shard(0, 0), shard(4, 1), shard(1, 0)]});
+        let shard = |cpu, node| ShardPlacement {
+            cpu: Some(cpu),
+            node: Some(node),
+            remote_memory: false,
+        };
+        let mut layout = Layout {
+            shards: vec![shard(0, 0), shard(4, 1), shard(1, 0)],
+            ..Layout::default()
+        };
         let check = shards(2, &layout);
         let expected = "shards 0, 2 on CPUs 0, 1 of node 0; shard 1 on CPU 4 of node 1";
         assert!(
@@ -132,9 +126,13 @@ mod tests {
             check::text(&check)
         );
         assert_eq!(check.status, Ok);
-        layout["shards"][1]["remote_memory"] = true.into();
+        layout.shards[1].remote_memory = true;
         assert_eq!(shards(2, &layout).status, Warning);
-        let refused = json!({"shards": [{}], "problems": ["failed to pin"]});
+        let refused = Layout {
+            shards: vec![ShardPlacement::default()],
+            problems: vec!["failed to pin".to_owned()],
+            ..Layout::default()
+        };
         assert_eq!(shards(1, &refused).status, Warning);
     }
 }

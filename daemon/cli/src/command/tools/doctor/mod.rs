@@ -28,7 +28,7 @@ use health::{Finding, Status};
 use serde_json::Value;
 
 use super::access::{Account, named_files};
-use super::broker::{Snapshot, text};
+use super::broker::{Process, Snapshot};
 use super::check;
 use super::running::Examined;
 use super::{Target, dialable, failed};
@@ -171,7 +171,7 @@ fn kafka(address: HostPort) -> Finding {
 /// verdict. It blocks on the disk and on the remote clusters.
 pub fn doctor_in_process(
     config: Config,
-    process: Value,
+    process: Process,
     mirrors: Value,
     verdict: Vec<Finding>,
 ) -> Vec<Finding> {
@@ -180,7 +180,7 @@ pub fn doctor_in_process(
         admin: None,
     };
     let broker = Snapshot {
-        process,
+        process: Some(process),
         verdict: verdict.into(),
         mirrors: Some(mirrors),
         ..Snapshot::default()
@@ -275,7 +275,7 @@ fn running(broker: &Result<Snapshot, String>, config: Option<&Config>) -> Findin
         let name = NAME.to_owned();
         return Finding { name, ..storage };
     }
-    if text(&broker.process, "version") != Some(env!("CARGO_PKG_VERSION")) {
+    if broker.version() != Some(env!("CARGO_PKG_VERSION")) {
         return Finding::warning(NAME, "it runs another version than this command")
             .advise("restart it to complete the upgrade");
     }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin_api::mirror_status::{Lane, Mirror};
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use config::{Config, HostPort};
@@ -22,9 +23,8 @@ use mirror::SiteSpelling;
 use outbound::Meter;
 use outbound::kafka::{Connection, Problem};
 use runtime::data_directory::stored_topics;
-use serde_json::Value;
 
-use super::super::broker::{Snapshot, items, text};
+use super::super::broker::Snapshot;
 use super::rights::{self, Subject};
 use super::{AS_ROOT, is_denied, joins};
 
@@ -49,13 +49,20 @@ struct Targets {
 pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
     let mut stored: BTreeSet<String> = stored_topics(&config.data_dir).collect_by_insert();
     stored.remove(METADATA_TOPIC);
-    let ask = |one: &Snapshot| (one.mirrors.clone()).or_else(|| one.get_json("/mirrors").ok());
-    let report = broker.and_then(ask).unwrap_or_default();
     let mut findings = Vec::new();
+    let mut statuses = Vec::new();
+    if let Some(broker) = broker
+        && !config.mirrors.is_empty()
+    {
+        match broker.mirror_status() {
+            Ok(report) => statuses = report.mirrors,
+            // The check of the broker reports why it does not run.
+            Err(_) if broker.refusal.is_some() => {}
+            Err(reason) => findings.push(Finding::unknown("the mirrors", &reason)),
+        }
+    }
     for mirror in &config.mirrors {
-        let mut statuses = items(&report, "mirrors").iter();
-        let status = statuses.find(|status| text(status, "name") == Some(&mirror.name));
-        let status = status.unwrap_or(&Value::Null);
+        let status = statuses.iter().find(|status| status.name == mirror.name);
         let spelling = spelling_of(mirror, status);
         findings.extend(examine_mirror(&Subject {
             mirror,
@@ -68,13 +75,11 @@ pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding
 }
 
 /// A mirror that began under release 0.1.0 spells a site that is not ASCII without a hash.
-fn spelling_of(mirror: &MirrorConfig, status: &Value) -> SiteSpelling {
-    let is_plain = |lane: &Value| {
-        let plain = text(lane, "topic").map(|topic| mirror.target.of(&mirror.site_name(), topic));
-        plain.as_deref() == text(lane, "target_topic")
-    };
+fn spelling_of(mirror: &MirrorConfig, status: Option<&Mirror>) -> SiteSpelling {
+    let is_plain =
+        |lane: &Lane| mirror.target.of(&mirror.site_name(), &lane.topic) == lane.target_topic;
     let has_site = mirror.target.of("a", "") != mirror.target.of("b", "");
-    match has_site && items(status, "lanes").iter().any(is_plain) {
+    match has_site && status.is_some_and(|status| status.lanes.iter().any(is_plain)) {
         true => SiteSpelling::Plain,
         false => SiteSpelling::Hashed,
     }
@@ -83,22 +88,19 @@ fn spelling_of(mirror: &MirrorConfig, status: &Value) -> SiteSpelling {
 /// The targets of the stored topics that the mirror selects, and of those that it names in full.
 fn target_topics(
     mirror: &MirrorConfig,
-    status: &Value,
+    status: Option<&Mirror>,
     spelling: SiteSpelling,
     stored: &BTreeSet<String>,
 ) -> Vec<String> {
-    let listed = |list| {
-        items(status, list)
-            .iter()
-            .filter_map(|row| text(row, "topic"))
-    };
-    let left_out: BTreeSet<&str> = listed("left_out").collect_by_insert();
+    let lanes = status.into_iter().flat_map(|status| &status.lanes);
+    let left_out = status.into_iter().flat_map(|status| &status.left_out);
+    let left_out: BTreeSet<&str> = left_out.map(|row| row.topic.as_str()).collect_by_insert();
     let named = mirror.topics.iter().filter(|name| !name.contains('*'));
     // A new topic has its records in the journal for a while before it gets a directory.
     let sources = named
         .chain(stored)
         .map(String::as_str)
-        .chain(listed("lanes"));
+        .chain(lanes.map(|lane| lane.topic.as_str()));
     let selected =
         sources.filter(|name| mirror.priority_of(name).is_some() && !left_out.contains(name));
     let site = spelling.label(&mirror.site_name());

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use admin_api::mirror_status::Mirror;
 use config::downlink::topics_of;
 use config::mirror::MirrorConfig;
 use health::Finding;
@@ -19,9 +20,6 @@ use kafka_lite::api::produce::{
 use kafka_lite::error_code::ErrorCode;
 use mirror::SiteSpelling;
 use outbound::kafka::{Connection, Problem};
-use serde_json::Value;
-
-use super::super::broker::{items, text};
 
 /// The last version of Produce and of Fetch that names topics. A missing topic has no id.
 const NAMED_TOPICS_VERSION: i16 = 12;
@@ -49,7 +47,7 @@ struct Need {
 pub(super) struct Subject<'a> {
     pub(super) mirror: &'a MirrorConfig,
     /// Its object in `GET /mirrors`; null if the broker does not run.
-    pub(super) status: &'a Value,
+    pub(super) status: Option<&'a Mirror>,
     pub(super) spelling: SiteSpelling,
     /// The targets of its present topics.
     pub(super) targets: &'a [String],
@@ -103,9 +101,8 @@ impl Subject<'_> {
             let named = topics.patterns().iter().filter(|name| !name.contains('*'));
             names.extend(named.map(str::to_owned));
         }
-        if let Some(downlink) = self.status.get("downlink") {
-            let lanes = items(downlink, "lanes").iter();
-            names.extend(lanes.filter_map(|lane| Some(text(lane, "topic")?.to_owned())));
+        if let Some(downlink) = self.status.and_then(|status| status.downlink.as_ref()) {
+            names.extend(downlink.lanes.iter().map(|lane| lane.topic.clone()));
         }
         names.into_iter().take(super::remote::TOPICS_MAX).collect()
     }
