@@ -21,11 +21,11 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: cargo build --locked --release --bin sluice
+      - run: cargo build --locked --profile optimised -p sluice
       - uses: actions/upload-artifact@v4
         with:
           name: binary
-          path: target/release/sluice
+          path: target/optimised/sluice
 
   part:
     needs: build

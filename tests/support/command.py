@@ -10,7 +10,7 @@ from .waiting import PATIENCE_SECONDS
 
 def binary() -> Path:
     """The binary that the variable SLUICE names, or else the release build of this checkout."""
-    default = Path(__file__).resolve().parents[2] / "target/release/sluice"
+    default = Path(__file__).resolve().parents[2] / "target/optimised/sluice"
     return Path(os.environ.get("SLUICE", default)).resolve()
 
 

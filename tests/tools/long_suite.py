@@ -74,10 +74,10 @@ def commit_name(root: Path = ROOT) -> str:
 def broker_checksum() -> str:
     """Builds the release binary, unless SLUICE names another."""
     if not os.environ.get("SLUICE"):
-        build = ["cargo", "build", "--locked", "--release", "--bin", "sluice"]
+        build = ["cargo", "build", "--locked", "--profile", "optimised", "-p", "sluice"]
         if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
             sys.exit("tests/run: the broker does not build")
-        os.environ["SLUICE"] = str(target_directory() / "release/sluice")
+        os.environ["SLUICE"] = str(target_directory() / "optimised/sluice")
     if not Path(os.environ["SLUICE"]).is_file():
         sys.exit(f"tests/run: SLUICE names {os.environ['SLUICE']}, which is not a file")
     return hashlib.sha256(Path(os.environ["SLUICE"]).read_bytes()).hexdigest()[:12]

@@ -66,7 +66,7 @@ struct Arguments {
     #[arg(long, default_value_t = 130)]
     memory: u64,
     /// The Sluice binary.
-    #[arg(long, default_value = "target/release/sluice")]
+    #[arg(long, default_value = "target/optimised/sluice")]
     sluice: PathBuf,
     /// A second Sluice binary, which runs as the system `sluice-baseline`.
     #[arg(long, env = "BASELINE")]

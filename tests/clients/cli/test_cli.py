@@ -30,7 +30,7 @@ def binary():
         ["cargo", "metadata", "--no-deps", "--format-version", "1"],
         cwd=ROOT, check=True, capture_output=True,
     )
-    return json.loads(metadata.stdout)["target_directory"] + "/release/sluice"
+    return json.loads(metadata.stdout)["target_directory"] + "/optimised/sluice"
 
 
 @pytest.fixture

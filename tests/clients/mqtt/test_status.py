@@ -18,7 +18,7 @@ def binary():
         return os.environ["SLUICE"]
     metadata = subprocess.run(["cargo", "metadata", "--no-deps", "--format-version", "1"],
                               cwd=ROOT, check=True, capture_output=True)
-    return json.loads(metadata.stdout)["target_directory"] + "/release/sluice"
+    return json.loads(metadata.stdout)["target_directory"] + "/optimised/sluice"
 
 
 @pytest.fixture

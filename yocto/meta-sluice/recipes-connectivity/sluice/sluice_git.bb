@@ -22,6 +22,10 @@ inherit cargo systemd useradd
 
 CARGO_BUILD_FLAGS += "--package sluice"
 
+# Cargo's release profile favours a short build. An image gets the profile of the packages.
+BUILD_MODE = "${@oe.utils.vartrue('DEBUG_BUILD', '', '--profile optimised', d)}"
+BUILD_DIR = "${@oe.utils.vartrue('DEBUG_BUILD', 'debug', 'optimised', d)}"
+
 # The cargo class exports RUSTFLAGS, which replaces the flags in .cargo/config.toml.
 RUSTFLAGS:append:aarch64 = " -C target-feature=+crc"
 
