@@ -697,7 +697,7 @@ fn unsafe_code_is_in_one_room() {
 /// `tests/limits/test_shared_locks.py` sees only the locks that are counted.
 #[test]
 fn mutexes_that_shards_share_are_counted() {
-    let crates = "access http kafka mirror mqtt node schema tier transform";
+    let crates = "access bridge http kafka mirror mqtt node schema tier transform";
     let is_of_shards = |path: &String| {
         let is_in = |name| path.starts_with(&format!("daemon/{name}/src/"));
         crates.split(' ').any(is_in)

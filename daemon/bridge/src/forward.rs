@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bridge::echo::Echoes;
@@ -102,7 +102,7 @@ impl Forward {
     }
 
     pub(super) fn core(&self) -> MutexGuard<'_, Forwarder> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.core)
     }
 
     pub(super) fn echoes(&self) -> MutexGuard<'_, Echoes> {
@@ -167,7 +167,7 @@ impl Forward {
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<Task, String>> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.faults)
     }
 
     pub(super) fn now(&self) -> Now {

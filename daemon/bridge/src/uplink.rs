@@ -2,7 +2,7 @@
 //! cannot. The rule is the mirror's: `mirror::handover`.
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bridge::inbound::BridgeState;
@@ -16,6 +16,7 @@ use node::partition::Partition;
 use node::peers::{self, Call, CallError};
 use node::shard::Shard;
 use node::shard::control::Control;
+use runtime::lock::lock;
 use runtime::task;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -43,10 +44,6 @@ struct CheckBroker {
 impl Call for CheckBroker {
     const ID: u16 = 71;
     type Response = Option<bool>;
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl BridgeTask {
