@@ -345,6 +345,23 @@ fn judge(row: &Row, is_whole: bool) -> Result<String, String> {
     }
 }
 
+fn mirror_status(gateway: &Broker) -> Result<Value, CommandError> {
+    let body = ask_admin(&gateway.admin.to_string(), "GET", "/mirrors")?;
+    super::admin_client::parse("the gateway", &body)
+}
+
+/// A mirror starts shortly after its broker is ready, and has no counters until then.
+fn wait_for_mirror(gateway: &Broker) -> Result<(), CommandError> {
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    while read_list(&mirror_status(gateway)?, "/mirrors")?.is_empty() {
+        if Instant::now() >= deadline {
+            return Err(ClientError::Other("the gateway's mirror did not start".to_owned()).into());
+        }
+        thread::sleep(LOOK_PAUSE);
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::judge;
