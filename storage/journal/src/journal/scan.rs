@@ -261,7 +261,8 @@ impl<'a, D: Disk> Scanner<'a, D> {
     ) -> Result<Result<FoundCommit<'_>, NotCommit>, DiskError> {
         let alignment = u64::from(self.disk.alignment_bytes());
         let end = self.files.get(place).map_or(0, |file| file.bytes);
-        if position + alignment > end {
+        // A commit may have been written with smaller blocks than the disk has now.
+        if position >= end {
             return Ok(Err(NotCommit::Absent));
         }
         self.load(place, position, alignment).await?;
