@@ -166,6 +166,26 @@ def test_a_read_only_data_partition_leaves_a_service_that_says_why(installed):
     assert installed.service("ActiveState") == "active"
 
 
+@pytest.mark.parametrize("target", ["/data/sluice", "../../data/sluice"])
+def test_the_data_directory_may_be_a_link_to_a_data_partition(installed, target):
+    installed.run(f"""
+        systemctl stop sluice
+        mkdir /data /srv/partition
+        mv /var/lib/sluice /srv/partition/
+        chown -R 4711:4711 /srv/partition/sluice
+        ln -s /etc/passwd /srv/partition/sluice/foreign
+        ln -s {target} /var/lib/sluice
+    """)
+    # Records must not land below the mount point of a partition that is late.
+    assert installed.attempt("systemctl start sluice").returncode != 0
+    assert installed.run("ls -A /data") == ""
+    installed.run("mount --bind /srv/partition /data")
+    wait_for_restart(installed, "0")
+    installed.run("echo second-record | sluice produce sensors")
+    assert "first-record" in installed.run(CONSUME)
+    assert installed.run("stat -c %U /etc/passwd") == "root"
+
+
 def test_the_tarball_installs_the_same_service_under_usr_local(fresh):
     shutil.copy(artifact("x86-64", ".tar.gz"), fresh.root / "srv/sluice.tar.gz")
     fresh.run("""

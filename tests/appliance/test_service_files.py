@@ -32,8 +32,8 @@ def test_systemd_has_no_complaint_about_the_unit(tmp_path):
     units.mkdir(parents=True)
     shutil.copy(UNIT, units)
     (units / "sysinit.target").write_text("[Unit]\n")
-    for program in ("usr/bin/sluice", "bin/kill"):
-        (tmp_path / program).parent.mkdir(parents=True)
+    for program in ("usr/bin/sluice", "usr/bin/find", "bin/chmod", "bin/kill", "bin/mkdir"):
+        (tmp_path / program).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / program).touch(0o755)
     # An unknown key is only a message, not an exit code.
     assert run("systemd-analyze", "verify", "--man=no", f"--root={tmp_path}", UNIT.name) == (0, "")
@@ -61,7 +61,8 @@ def test_the_configuration_is_that_of_the_last_release():
 def test_the_configuration_agrees_with_the_unit():
     configuration = tomllib.loads(CONFIGURATION.read_text())
     assert configuration["memory"] == setting("MemoryMax")
-    assert configuration["data"]["dir"] == f"/var/lib/{setting('StateDirectory')}"
+    assert configuration["data"]["dir"] == setting("ReadWritePaths").removeprefix("-")
+    assert configuration["data"]["dir"] == setting("RequiresMountsFor")
 
 
 def test_the_configuration_is_valid_with_every_example_switched_on(tmp_path):

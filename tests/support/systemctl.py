@@ -49,7 +49,7 @@ def supervise() -> None:
 def start() -> None:
     if PID.exists():
         return
-    # StateDirectory=
+    # ExecStartPre=
     subprocess.run(["chown", "-R", "sluice:", "/var/lib/sluice"], check=True)
     STATUS.write_text("")
     with Path("/run/sluice.log").open("ab") as log:
