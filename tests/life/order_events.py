@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from life.deck import event
 from life.plant import ALARMS, TOPICS
-from life.settings_events import OF_MIRROR, load, site_file, with_unused_target
+from life.settings_events import OF_MIRROR, load, record_target, site_file
 from support.orders import Operator
 from support.timeline import MINUTE, WEEK
 
@@ -47,11 +47,12 @@ def orders(life, chance):
     usual_tables, usual_text = plant.tables, site_file(plant)
     plant.settings = plant.settings | {"fleet.keys": operator.public_keys, "fleet.interval": 1}
     plant.restart()
-    mistake = with_unused_target(life, chance.choice(MISTAKES))
+    mistake = chance.choice(MISTAKES)
     plant.tables = usual_tables | {OF_MIRROR: usual_tables[OF_MIRROR] | mistake}
     mistaken_text, plant.tables = site_file(plant), usual_tables
     with life.blocked(life.centre, TOPICS, is_reported=False):
         order_settings(life, chance, operator, mistaken_text)
+        record_target(life, mistake)
         life.step()
         seconds = chance.choice([5 * MINUTE, 4 * WEEK])
         if "target" in mistake and seconds > WEEK:

@@ -101,11 +101,14 @@ def variants(files):
     }
 
 
-def with_unused_target(life, keys):
-    """A target that was used before would lack what has expired since, which is a listed loss."""
+def record_target(life, keys):
+    """A mirror keeps nothing for a target that it has left, and lists that when it returns."""
     if "target" not in keys:
-        return keys
-    return keys | {"target": f"{life.books.next_number}.{keys['target']}"}
+        return
+    if keys["target"] in life.earlier_targets:
+        for place in places():
+            life.books.permit("retention", "mirror", *place, range(life.start(*place)))
+    life.earlier_targets.add(keys["target"])
 
 
 class Detour(destinations.Destination):
@@ -116,11 +119,14 @@ class Detour(destinations.Destination):
         self._cursors = [Cursor(target.format(topic=topic), index) for topic, index in places()]
         self._first = life.books.next_number
 
-    def check(self):
+    def read(self):
         for cursor in self._cursors:
             for record in cursor.read([self.plant.centre]):
                 if json.loads(record.value)["number"] >= self._first:
                     self.take(record.value)
+
+    def check(self):
+        self.read()
         missing = {one.number for one in self.books.select(TOPICS, self._first)} - self.present
         assert not missing, f"{self} lacks {len(missing)} readings"
 
@@ -203,7 +209,6 @@ def make_files(plant):
 def change_and_change_back(life, chance, name):
     plant, is_applied = life.plant, chance.random() < 0.5
     variant = variants(make_files(plant))[name]
-    variant = variant._replace(keys=with_unused_target(life, variant.keys))
     life.log(f"  {name}, by {'apply' if is_applied else 'SIGHUP'}")
     usual = plant.settings, plant.tables
     if variant.table:
@@ -218,6 +223,7 @@ def change_and_change_back(life, chance, name):
     detour = Detour(life, variant.keys["target"]) if is_detour else None
     with life.blocked(reader, TOPICS if variant.blocks else (), is_reported=False):
         put_in_force(life, chance, is_applied)
+        record_target(life, variant.keys)
         life.step()
         if detour:
             life.retry(detour.check, "the new target", "unaccounted")

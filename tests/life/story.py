@@ -14,6 +14,7 @@ from life.books import ALL, Books, Violation, describe, last_offset
 from life.clients import RETRIABLE, Sensors, leader
 from life.plant import COPIES, RETENTION_SECONDS, TOPICS, losses, places, warnings
 from support import PATIENCE_SECONDS
+from support.kafka import EARLIEST
 from support.timeline import DAY, HOUR, MINUTE, WEEK
 
 # For how long a loss is a warning.
@@ -60,6 +61,8 @@ class Life:
         self.destinations = [*self.readers, self.consumer]
         self.counts = collections.Counter()
         self.losses = []
+        # The values that events have given the mirror's `target`.
+        self.earlier_targets = set()
         # `tier restore` lists what the old disk may have had, in rows that cover no offsets.
         self.is_restored = False
         self._patience_seconds, self._obstacles = patience_seconds, []
@@ -147,6 +150,13 @@ class Life:
     def step(self, batches=2):
         self.write(batches)
         self.check()
+
+    def start(self, topic, partition):
+        def attempt():
+            with leader(self.plant.live(), topic, partition) as (connection, _):
+                return connection.offset(topic, partition, EARLIEST)
+
+        return self.retry(attempt, "a start offset")
 
     def end(self, topic, partition):
         def attempt():

@@ -7,9 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from life.plant import LAYOUTS, Plant
-from life.settings_events import change_and_change_back, variants
+from life.books import last_offset
+from life.events import wait_for_retention
+from life.plant import LAYOUTS, METERS, ONE, RETENTION_SECONDS, TOPICS, Plant
+from life.settings_events import Detour, change_and_change_back, variants
 from life.story import Life
+from support.timeline import DAY
 
 SEED = int(os.environ.get("TEST_SEED") or random.SystemRandom().randrange(1 << 32))
 NAMES = [name for name in os.environ.get("LIFE_VARIANTS", "").split(",") if name]
@@ -38,3 +41,33 @@ def test_every_variant_accounts_for_every_record(tmp_path, layout):
         life.recover()
         assert {one["reader"] for one in life.losses} <= {"renamed"}
         life.log(f"{len(life.books.readings)} readings")
+
+
+def test_an_earlier_target_lacks_exactly_the_records_that_are_listed(tmp_path):
+    print(f"TEST_SEED={SEED}")
+    chance = random.Random(SEED)
+    with Plant(tmp_path, ONE) as plant:
+        life = Life(plant)
+        first_number = life.books.next_number
+        detour = Detour(life, variants("")["target"].keys["target"])
+        change_and_change_back(life, chance, "target")
+        ends = life.ends()
+        life.pass_time(RETENTION_SECONDS[METERS] + 7 * DAY)
+        wait_for_retention(life, METERS, ends)
+        life.step()
+        owed = life.books.select(TOPICS, first_number)
+        change_and_change_back(life, chance, "target")
+        life.retry(detour.read, "the earlier target")
+        missing = {
+            (reading.topic, reading.partition, reading.offset)
+            for reading in owed
+            if reading.number not in detour.present
+        }
+        listed = {
+            (loss["topic"], loss["partition"], offset)
+            for loss in life.losses
+            for offset in range(loss["first_offset"], last_offset(loss) + 1)
+        }
+        assert missing
+        assert missing == listed
+        life.recover()
