@@ -22,7 +22,7 @@ use crate::mqtt_bridge::BridgeConfig;
 use crate::oauth::TokenSource;
 use crate::route::{Route, SSL_KEYS};
 use crate::text_file;
-use crate::tls::identity;
+use crate::tls::{ciphers, identity};
 use crate::tls_files::TlsFiles;
 
 /// What the files say.
@@ -150,7 +150,7 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
         Some(file) => authorities(authorities_name, file)?,
         None => system_authorities(authorities_name)?,
     };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ciphers::provider();
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?

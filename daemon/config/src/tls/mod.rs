@@ -4,6 +4,7 @@
 //! [`server`] puts both together. [`file_set`] says which files belong together and when their
 //! certificates expire.
 
+pub mod ciphers;
 pub mod file_set;
 pub(crate) mod identity;
 pub mod revocation;

@@ -20,7 +20,7 @@ use rustls::{
 };
 use security::crl::{CertificateId, Revocations};
 
-use super::{identity, revocation};
+use super::{ciphers, identity, revocation};
 use crate::listener::ListenerConfig;
 use crate::security::{authorities, certificates};
 
@@ -51,7 +51,7 @@ pub(crate) fn load(
     certificate: &Path,
     key: &Path,
 ) -> Result<ServerTls, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = ciphers::provider();
     let mut revocations = Arc::default();
     let mut verifier = None;
     if let Some(file) = &listener.client_authorities {
@@ -92,7 +92,7 @@ impl ServerTls {
             let revocations = Arc::clone(&revocations);
             verifier = Arc::new(Unrevoked { inner, revocations });
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = ciphers::provider();
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| format!("tls.certificate: {error}"))?
@@ -100,6 +100,7 @@ impl ServerTls {
             .with_cert_resolver(identity);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+        config.ignore_client_order = !ciphers::has_aes_instructions();
         Ok(Self {
             config: Arc::new(config),
             revocations,

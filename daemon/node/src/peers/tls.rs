@@ -10,6 +10,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use config::cluster::ClusterSecrets;
+use config::tls::ciphers;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{
@@ -45,7 +46,7 @@ pub(super) struct Tls {
 
 impl Tls {
     pub(super) fn from_secrets(secrets: &ClusterSecrets) -> Result<Self, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = ciphers::provider();
         let own = Arc::new(derive_key(&provider, &secrets.own)?);
         let mut public_keys = own.cert.clone();
         if let Some(accepted) = &secrets.accepted {
@@ -68,6 +69,7 @@ impl Tls {
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
         server.send_tls13_tickets = 0;
+        server.ignore_client_order = !ciphers::has_aes_instructions();
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),
