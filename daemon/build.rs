@@ -21,6 +21,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Ok(());
     }
     let directory = PathBuf::from(env::var("OUT_DIR")?);
+    if !mangling_matches(&directory)? {
+        println!(
+            "cargo::warning=this compiler's symbol names differ from code-order/functions.txt, so \
+             the broker will have more resident memory; build with cross/build, or run \
+             daemon/code-order/record"
+        );
+    }
     let script = directory.join("code-order.ld");
     fs::write(&script, linker_script())?;
     let argument = format!("-T{}", script.display());
@@ -47,17 +54,31 @@ fn linker_script() -> String {
     script + "} } INSERT BEFORE .text;\n"
 }
 
+/// Whether the compiler mangles names as in the list. Rust 1.97 changes the default to `v0`.
+fn mangling_matches(directory: &Path) -> Result<bool, Box<dyn Error>> {
+    let output = probe_command(directory)?.arg("--emit=asm=-").output()?;
+    let is_legacy = String::from_utf8_lossy(&output.stdout).contains("_ZN5probe4main");
+    Ok(is_legacy == FUNCTIONS.contains("\n_ZN"))
+}
+
 /// Links an empty program with the argument. gold and mold do not support `INSERT`.
 fn linker_accepts(argument: &str, directory: &Path) -> Result<bool, Box<dyn Error>> {
-    let source = directory.join("probe.rs");
-    fs::write(&source, "fn main() {}")?;
-    let flags = env::var("CARGO_ENCODED_RUSTFLAGS")?;
-    let output = Command::new(env::var("RUSTC")?)
-        .args(["--target", &env::var("TARGET")?, "--out-dir"])
-        .args([directory, &source])
-        .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
-        .args(flags.split_terminator('\x1f'))
+    let output = probe_command(directory)?
         .arg(format!("-Clink-arg={argument}"))
         .output()?;
     Ok(output.status.success())
+}
+
+/// Compiles an empty program with the target, linker and flags of this build.
+fn probe_command(directory: &Path) -> Result<Command, Box<dyn Error>> {
+    let source = directory.join("probe.rs");
+    fs::write(&source, "fn main() {}")?;
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS")?;
+    let mut command = Command::new(env::var("RUSTC")?);
+    command
+        .args(["--target", &env::var("TARGET")?, "--out-dir"])
+        .args([directory, &source])
+        .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
+        .args(flags.split_terminator('\x1f'));
+    Ok(command)
 }
