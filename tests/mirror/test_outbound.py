@@ -16,7 +16,8 @@ import pytest
 from support import Broker, registry, s3, tiered, wait_until
 from support.kafka import Connection
 from support.loop_disk import UNSHARE_MOUNTS
-from support.producers import produce
+from support.narrow_link import FAR, narrow_link
+from support.producers import produce, publish
 from support.proxy import Tinyproxy
 from support.relay import Relay
 from support.secure import Site, table
@@ -101,6 +102,48 @@ def test_mirror_bucket_registry_and_doctor_pass_a_proxy_with_the_same_keys(tmp_p
     report = broker.cli("doctor", "--config", broker.config_file, check=False).stdout
     assert "may write to 1" in report and "accepts the credentials" in report
     assert len(set(proxy.tunnels()[before:])) == 2
+
+
+@pytest.fixture
+def small_mtu():
+    with narrow_link(576, "both"):
+        yield
+
+
+@pytest.mark.usefixtures("small_mtu")
+def test_tls_passes_a_proxy_behind_a_link_that_drops_large_packets(tmp_path, enter, remote):
+    proxy = enter(Tinyproxy(tmp_path))
+    bucket = enter(s3.Bucket(tmp_path, tls=remote.server_tls))
+    shared = remote.ssl_keys | proxy.keys() | {"proxy.url": f"http://{FAR}:{proxy.port}"}
+    keys = shared | prefixed("schemas", remote.ssl_keys)
+    keys |= {"bootstrap": remote.address("mtls"), "security.protocol": "SSL"}
+    keys["schemas.url"] = f"https://{remote.server_address}"
+    broker = gateway(tmp_path, keys, bucket.settings | prefixed("tier", shared))
+    oauth = {
+        "token.endpoint.url": f"https://{remote.server_address}/token",
+        "client.id": "gateway",
+        "client.secret.file": remote.password_file,
+    }
+    keys = shared | prefixed("sasl.oauthbearer", oauth | remote.ssl_keys)
+    keys |= {"name": "other", "topics": ["t"], "bootstrap": remote.address("sasl")}
+    keys |= {"security.protocol": "SASL_SSL", "sasl.mechanism": "OAUTHBEARER"}
+    broker.tables += table("mirror", keys)
+    keys = {"name": "cloud", "address": f"mqtts://{remote.address('mqtt-mtls')}", "forward": ["#"]}
+    broker.tables += table("mqtt.bridge", shared | keys)
+    local = registry.listen(broker)
+    tiered.create(enter(broker), "t")
+    remote.cli("topic", "create", "t")
+    publish(broker.mqtt_port, [("plant/a", b"reading")])
+    value = registry.serialised(local.register("t-value", registry.avro("a")), 1)
+    with Connection(broker.bootstrap) as source, Connection(remote.bootstrap) as centre:
+        source.produce("t", 0, registry.batch_of(value))
+        assert registry.id_of(wait_until(lambda: centre.read("t"), "the record")[0].value) == 7
+    read_until(remote, "mqtt", "reading")
+    wait_until(bucket.log_keys, "the upload")
+    wait_until(lambda: "invalid_client" in broker.admin("GET", "/mirrors")[1], "the token server")
+    report = broker.cli("doctor", "--config", broker.config_file, check=False).stdout
+    assert "may write to 1" in report and "accepts the credentials" in report
+    assert f"576 bytes to {FAR}:{proxy.port}" in report
 
 
 @pytest.mark.parametrize("refusal", ["HTTP 40", "TLS: ", "invalid_client"])

@@ -164,6 +164,44 @@ def test_retained_values_return_to_a_broker_that_lost_them(tmp_path, make_mosqui
         assert retained_values(gateway.mqtt_port) == expected | {"b": b"x"}
 
 
+@pytest.mark.parametrize(("expiry_seconds", "copies"), [(1, 1), (3600, 2), (0, 2)])
+def test_a_session_that_expired_as_announced_causes_no_resend(
+    tmp_path, request, expiry_seconds, copies
+):
+    with LimitedBroker(Limits(session_expiry_seconds=expiry_seconds), speaks_5=True) as cloud:
+        link = Relay(f"127.0.0.1:{cloud.port}")
+        request.addfinalizer(link.close)
+        with Broker(tmp_path, tables=bridge_table(link.port)) as gateway:
+            wait_until_running(gateway)
+            publish(gateway.mqtt_port, [("plant/valve", b"open")], retain=True)
+            wait_for_counts(gateway, messages=1, lag_records=0)
+            link.cut()
+            wait_until(lambda: status(gateway)["state"] != "running", "the outage")
+            time.sleep(1.5)
+            link.mend()
+            wait_until_running(gateway)
+            wait_until(lambda: len(cloud.arrivals) >= copies, "the resend")
+            time.sleep(3)
+            assert len(cloud.arrivals) == copies
+
+
+def test_no_connect_exceeds_the_rate_of_a_cloud_service(tmp_path, request):
+    with LimitedBroker(Limits(connect_interval=1), speaks_5=True) as cloud:
+        link = Relay(f"127.0.0.1:{cloud.port}")
+        request.addfinalizer(link.close)
+        with Broker(tmp_path, tables=bridge_table(link.port)) as gateway:
+            wait_until_running(gateway)
+            for number in range(4):
+                link.cut()
+                link.mend()
+                publish(gateway.mqtt_port, numbered(number, number + 1))
+                wait_for_counts(gateway, messages=number + 1)
+            apply(gateway, bridge_table(link.port, **{"forward.prefix": "site/"}))
+            publish(gateway.mqtt_port, numbered(4, 5))
+            wait_until(lambda: b"4" in cloud.first_copies(), "the changed bridge")
+        assert len(cloud.levels) == cloud.connections
+
+
 def test_a_resend_is_no_way_round_a_redaction(tmp_path, make_mosquitto):
     mosquitto = make_mosquitto()
     redaction = {"name": "r", "builtin": "redact", "var.FIELDS": "ssn", "input.topic": "doors"}

@@ -39,10 +39,12 @@ class Limits(NamedTuple):
     retained_interval: float = 0
     # That reason code comes in a DISCONNECT instead of a PUBACK.
     disconnects_at_quota: bool = False
+    # Announced in MQTT 5. No session is ever present.
+    session_expiry_seconds: int | None = None
 
 
 AWS_IOT = Limits(128 << 10, 256, 7, 100, 512 << 10, connect_interval=1)
-EVENT_GRID = Limits(512 << 10, 256, 65535, 1000, 1 << 20, takes_retained=False)
+EVENT_GRID = Limits(512 << 10, 256, 65535, 1000, 1 << 20, connect_interval=1, takes_retained=False)
 
 
 class LimitedBroker:
@@ -103,13 +105,19 @@ class LimitedBroker:
                         return
                     self._connected_at = time.monotonic()
                     self.connections += 1
-                    peer.send(packet(0x20, bytes(2 + is_5)))
+                    peer.send(self._connack(is_5))
                 elif kind == PINGREQ:
                     peer.send(packet(0xD0, b""))
                 elif (kind, flags >> 1 & 3) != (PUBLISH, 1) or not self._take(
                     peer, bool(flags & 1), body, recent, is_5
                 ):
                     return
+
+    def _connack(self, is_5: bool) -> bytes:
+        seconds = self.limits.session_expiry_seconds
+        if is_5 and seconds is not None:
+            return packet(0x20, b"\0\0\5\x11" + struct.pack(">I", seconds))
+        return packet(0x20, bytes(2 + is_5))
 
     def _is_within_quota(self, topic: bytes) -> bool:
         last = self._retained_at.get(topic, float("-inf"))

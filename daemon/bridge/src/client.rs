@@ -10,22 +10,20 @@ use std::time::{Duration, Instant};
 use bridge::BrokerLimits;
 use config::mqtt_bridge::{BridgeConfig, Protocol};
 use config::security::BridgeSecurity;
-use outbound::{Meter, tokio_stream};
+use outbound::{Meter, StallMonitor, tokio_stream};
 use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::v5;
 use runtime::sys::socket::give_up_after;
 use tokio::time::timeout;
 
 use super::codec::{self, Packet};
+use super::connect_rate;
 use super::transport::{self, Frame, Reader, Writer};
 use crate::limits::{
     MQTT_BRIDGE_CONNECT_SECONDS, MQTT_BRIDGE_DRAIN_WAIT, MQTT_FORWARD_SEGMENT_TIMEOUT,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(MQTT_BRIDGE_CONNECT_SECONDS);
-
-/// AWS IoT Core takes one CONNECT a second.
-const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a bridge needs to connect.
 pub(super) struct Dialler<'a> {
@@ -45,6 +43,7 @@ pub(super) struct Dialler<'a> {
 pub(super) struct Client {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
+    pub(super) monitor: StallMonitor,
     pub(super) terms: Terms,
 }
 
@@ -55,6 +54,8 @@ pub(super) struct Terms {
     /// sends no echoes.
     pub(super) is_bridge: bool,
     pub(super) session_present: bool,
+    /// How long the broker keeps the session after a connection, if it has announced a limit.
+    pub(super) session_expiry: Option<Duration>,
     pub(super) keep_alive: Duration,
     pub(super) limits: BrokerLimits,
     pub(super) takes_retained: bool,
@@ -158,31 +159,29 @@ impl Dialler<'_> {
     ) -> Result<(Client, bool), Failure> {
         let lesser = control.terms.protocol;
         control.disconnect().await;
-        let pause = || tokio::time::sleep(CONNECT_INTERVAL);
-        pause().await;
         match self.connect(protocol, will_topic).await {
             Ok(client) => Ok((client, true)),
             Err(failure @ Failure::Unreachable(_)) => Err(failure),
-            Err(_) => {
-                pause().await;
-                Ok((self.connect(lesser, lesser_will).await?, false))
-            }
+            Err(_) => Ok((self.connect(lesser, lesser_will).await?, false)),
         }
     }
 
-    async fn open(&self) -> Result<(Reader, Writer), String> {
+    async fn open(&self) -> Result<(Reader, Writer, StallMonitor), String> {
+        connect_rate::wait(self.config).await;
         let stream = tokio_stream::connect(
             &self.config.address,
             &self.security.route,
             self.meter,
             TIMEOUT,
         );
-        let stream = stream.await.map_err(|error| error.to_string())?;
+        let (stream, monitor) = stream.await.map_err(|error| error.to_string())?;
         if self.config.forward.is_enabled() {
             give_up_after(stream.as_raw_fd(), MQTT_FORWARD_SEGMENT_TIMEOUT)
                 .map_err(|error| error.to_string())?;
         }
-        in_time(transport::open(stream, self.config, self.packet_bytes_max)).await
+        let (reader, writer) =
+            in_time(transport::open(stream, self.config, self.packet_bytes_max)).await?;
+        Ok((reader, writer, monitor))
     }
 
     async fn connect(
@@ -197,7 +196,6 @@ impl Dialler<'_> {
         }
         // The link may have returned between the attempt as a bridge and the plain one.
         client.disconnect().await;
-        tokio::time::sleep(CONNECT_INTERVAL).await;
         self.attempt(protocol, true, will_topic).await
     }
 
@@ -208,10 +206,10 @@ impl Dialler<'_> {
         will_topic: Option<&str>,
     ) -> Result<Client, Failure> {
         if tries_as_bridge {
-            match Box::pin(self.exchange(protocol, true, will_topic)).await {
-                result @ (Ok(_) | Err(Failure::Unreachable(_))) => return result,
-                // The standard lets a broker refuse that protocol level, or close the connection.
-                Err(_) => tokio::time::sleep(CONNECT_INTERVAL).await,
+            let result = Box::pin(self.exchange(protocol, true, will_topic)).await;
+            // The standard lets a broker refuse that protocol level, or close the connection.
+            if matches!(result, Ok(_) | Err(Failure::Unreachable(_))) {
+                return result;
             }
         }
         Box::pin(self.exchange(protocol, false, will_topic)).await
@@ -223,7 +221,8 @@ impl Dialler<'_> {
         is_bridge: bool,
         will_topic: Option<&str>,
     ) -> Result<Client, Failure> {
-        let (mut reader, mut writer) = Box::pin(self.open()).await.map_err(Failure::Unreachable)?;
+        let (mut reader, mut writer, mut monitor) =
+            Box::pin(self.open()).await.map_err(Failure::Unreachable)?;
         let (config, sent_at) = (self.config, Instant::now());
         let password = self.security.password.as_deref().unwrap_or_default();
         let exchange = in_time(async {
@@ -242,9 +241,12 @@ impl Dialler<'_> {
             true => "; the broker may want a certificate of this gateway: ssl.certificate.location",
             false => "",
         };
-        let connack = exchange
-            .await
-            .map_err(|reason| Failure::Unanswered(reason + hint))?;
+        // The CONNECT arrives at some time during the exchange, which may also be cancelled.
+        connect_rate::start_interval(config);
+        let response = exchange.await;
+        connect_rate::start_interval(config);
+        let connack = response.map_err(|reason| Failure::Unanswered(reason + hint))?;
+        monitor.handle_response();
         let mut terms = Terms::read(connack, config, sent_at.elapsed())?;
         terms.is_bridge = is_bridge;
         self.has_new_session
@@ -258,6 +260,7 @@ impl Dialler<'_> {
         Ok(Client {
             reader,
             writer,
+            monitor,
             terms,
         })
     }
@@ -292,6 +295,7 @@ impl Terms {
             protocol,
             is_bridge: false,
             session_present: flags & 1 != 0,
+            session_expiry: None,
             keep_alive: config.keep_alive,
             limits: BrokerLimits {
                 takes_properties: protocol == Protocol::V5,
@@ -325,6 +329,9 @@ impl Terms {
         }
         if let Some(bytes @ 1..) = properties.max_packet_size {
             self.limits.packet_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        }
+        if let Some(seconds) = properties.session_expiry_interval {
+            self.session_expiry = Some(Duration::from_secs(seconds.into()));
         }
         self.takes_retained = properties.retain_available != Some(0);
         if properties.max_qos == Some(0) && config.forward.is_enabled() {

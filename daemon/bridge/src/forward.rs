@@ -136,7 +136,7 @@ impl Forward {
         if terms.session_present {
             core.handle_session_present();
         } else if terms.takes_retained {
-            core.request_resend();
+            core.handle_session_missing(&self.now());
             self.resend_requested.notify_one();
         }
     }

@@ -14,6 +14,7 @@ mod append;
 mod client;
 mod codec;
 mod commands;
+mod connect_rate;
 mod forward;
 mod history;
 mod inbound;

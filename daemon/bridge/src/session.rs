@@ -92,6 +92,8 @@ impl<'a> Session<'a> {
                 || !self.deferred.is_empty()
                 || core.setup.is_open()
                 || !core.can_receive();
+            let expiry = self.client.terms.session_expiry;
+            forward.core().start_session_expiry(&forward.now(), expiry);
             if forward.core().handle_lost(&forward.now(), has_other_cause) {
                 core.handle_progress();
             }
@@ -143,7 +145,11 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let mut left = self.queue_due_packets()?;
-        left = left.min(self.check_timeouts()?);
+        let next_timeout = self.check_timeouts();
+        if next_timeout.is_err() {
+            self.client.monitor.handle_timeout();
+        }
+        left = left.min(next_timeout?);
         let batch = bridge.core().poll_batch(bridge.now_ms());
         if let Some(batch) = batch {
             let checks = self.own.checks(&batch.messages);

@@ -1,7 +1,7 @@
 //! A command's connection to one broker: `outbound`'s client with our login, deadlines and errors.
 
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use config::address::Address;
@@ -46,7 +46,7 @@ impl Connection {
     /// [`ClientError::Unreachable`] when no connection can be opened; others if the first call
     /// fails.
     pub fn open(address: &Address) -> Result<Self, ClientError> {
-        let stream = dial((address.host.as_str(), address.port))
+        let stream = dial(&address.host, address.port)
             .and_then(|socket| secure(socket, Login::current().tls.clone(), &address.host))
             .map_err(|error| unreachable_at(address, &error))?;
         let mut client = Client::new(stream, CLIENT_ID, RESPONSE_BYTES_MAX);
@@ -185,8 +185,9 @@ impl Answer {
 ///
 /// # Errors
 /// The error of the last address.
-pub fn dial(name: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let stream = outbound::connect_directly(name, CONNECT_TIMEOUT)?;
+pub fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
+    let addresses = runtime::lookups::resolve(host, port)?;
+    let stream = outbound::connect_directly(addresses, CONNECT_TIMEOUT)?;
     stream.set_nodelay(true)?;
     stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     Ok(stream)

@@ -23,7 +23,7 @@ use kafka_lite::primitive::EncodedFrame;
 use mirror::{Address, CloseCause, ConnectionId};
 use node::shard::Shard;
 use outbound::shard_stream::Attempt;
-use outbound::{Meter, Unconfirmed};
+use outbound::{Meter, StallMonitor, Unconfirmed};
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 use runtime::stream::{Reader, Stream, Writer, tls_error};
@@ -121,6 +121,7 @@ impl Links {
     pub(super) fn close(&self, id: ConnectionId) {
         let link = self.0.borrow_mut().remove(&id);
         if let Some(link) = link {
+            link.is_abandoned.set(link.owed.get() > 0);
             link.close();
         }
     }
@@ -132,6 +133,8 @@ struct Link {
     frames: RefCell<VecDeque<Bytes>>,
     added: Notify,
     is_closed: Cell<bool>,
+    /// The host has closed it while a response was due.
+    is_abandoned: Cell<bool>,
     /// The reader has ended.
     is_ended: Cell<bool>,
     descriptor: Cell<Option<RawFd>>,
@@ -241,7 +244,7 @@ async fn open<H: Host>(
     link: &Link,
     target: &HostPort,
     meter: &Meter,
-) -> Result<(Stream, Unconfirmed), Closed> {
+) -> Result<(Stream, Unconfirmed, StallMonitor), Closed> {
     let Transport { route, token } = &load_transport(host).await?;
     if let Some(token) = token {
         let refreshed = token.refresh(host.shard()).await;
@@ -256,7 +259,7 @@ async fn open<H: Host>(
     };
     link.check_open()?;
     let connected = attempt.connect(MIRROR_DIAL_TIMEOUT).await;
-    let (mut stream, address) = connected.map_err(|error| Closed {
+    let (mut stream, address, monitor) = connected.map_err(|error| Closed {
         cause: match route.proxy {
             Some(_) => CloseCause::Proxy,
             None => CloseCause::Other,
@@ -277,7 +280,7 @@ async fn open<H: Host>(
         },
         error,
     })?;
-    Ok((stream, address))
+    Ok((stream, address, monitor))
 }
 
 /// Reads frames until the end; returns why it ended.
@@ -285,7 +288,7 @@ async fn serve<H: Host>(
     host: &Rc<H>,
     link: &Rc<Link>,
     id: ConnectionId,
-    (stream, mut address): (Stream, Unconfirmed),
+    (stream, mut address, mut monitor): (Stream, Unconfirmed, StallMonitor),
 ) -> Closed {
     Box::pin(host.prepare()).await;
     if let Err(error) = link.check_open() {
@@ -308,6 +311,7 @@ async fn serve<H: Host>(
             Ok((frame, reserved)) if !link.is_closed.get() => {
                 count_overhead(host, reader.take_overhead());
                 address.confirm();
+                monitor.handle_response();
                 link.arriving.bytes.set(0);
                 link.set_owed(link.owed.get().saturating_sub(1));
                 host.handle_frame(id, frame, reserved);
@@ -323,6 +327,11 @@ async fn serve<H: Host>(
             Err(closed) => break closed,
         }
     };
+    if link.is_abandoned.get() {
+        monitor.handle_timeout();
+    }
+    // The next connection needs its result.
+    drop(monitor);
     // What came of a last answer has passed the link as well.
     count_overhead(host, reader.take_overhead());
     match link.arriving.bytes.take() {

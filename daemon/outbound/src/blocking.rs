@@ -12,6 +12,7 @@ use crate::dial::Dialer;
 use crate::limits::HTTP_TIMEOUT;
 use crate::meter::{Meter, Metered};
 use crate::order::Unconfirmed;
+use crate::packet_size::StallMonitor;
 use crate::tls::server_name;
 
 /// A client's connection. The timeouts are those of its socket.
@@ -19,6 +20,7 @@ use crate::tls::server_name;
 pub struct BlockingStream {
     socket: Metered<TcpStream>,
     address: Unconfirmed,
+    monitor: StallMonitor,
     tls: Option<Box<ClientConnection>>,
 }
 
@@ -32,6 +34,7 @@ impl BlockingStream {
         Self {
             socket,
             address,
+            monitor: StallMonitor::default(),
             tls: None,
         }
         .handshake(tls, host)
@@ -44,13 +47,14 @@ impl BlockingStream {
 
     /// The first half of [`Self::connect`], up to the end of the proxy's tunnel.
     pub(crate) fn dial(target: &HostPort, route: &Route, meter: &Meter) -> io::Result<Self> {
-        let (socket, address) = Dialer::new(HTTP_TIMEOUT).dial(target, route, meter)?;
+        let (socket, address, monitor) = Dialer::new(HTTP_TIMEOUT).dial(target, route, meter)?;
         socket.set_nonblocking(false)?;
         socket.set_read_timeout(Some(HTTP_TIMEOUT))?;
         socket.set_write_timeout(Some(HTTP_TIMEOUT))?;
         Ok(Self {
             socket: meter.wrap(socket),
             address,
+            monitor,
             tls: None,
         })
     }
@@ -92,6 +96,9 @@ impl Read for BlockingStream {
         };
         if matches!(result, Ok(1..)) {
             self.address.confirm();
+            self.monitor.handle_response();
+        } else if matches!(&result, Err(error) if error.kind() == io::ErrorKind::WouldBlock) {
+            self.monitor.handle_timeout();
         }
         match result {
             // Many servers close without TLS's closing alert.

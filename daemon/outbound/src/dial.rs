@@ -3,7 +3,7 @@
 //! It blocks. Asynchronous callers give each attempt a thread, so that none delays another.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
@@ -20,14 +20,18 @@ use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 use crate::http::proxy;
-use crate::limits::{ATTEMPT_DELAY, HTTP_HEAD_BYTES_MAX, LOOKUP_WAIT};
+use crate::limits::{ATTEMPT_DELAY, HTTP_HEAD_BYTES_MAX, LOOKUP_WAIT, PACKET_BYTES};
 use crate::meter::Meter;
 use crate::order::{Unconfirmed, order};
+use crate::packet_size::{self, StallMonitor};
 
 static LOOKUPS: LazyLock<Lookups> = LazyLock::new(Lookups::default);
 
 /// A non-blocking socket, and the address that it leads to.
-pub(crate) type Dialed = (TcpStream, Unconfirmed);
+type Candidate = (TcpStream, Unconfirmed);
+
+/// The candidate that has connected, with its monitor.
+pub(crate) type Dialed = (TcpStream, Unconfirmed, StallMonitor);
 
 /// One attempt to connect.
 pub(crate) struct Dialer {
@@ -75,9 +79,9 @@ pub(crate) fn spawn(
 /// A blocking socket to the first address of a name that accepts, for commands.
 ///
 /// # Errors
-/// That of the lookup, or of an address.
-pub fn connect_directly(name: impl ToSocketAddrs, timeout: Duration) -> io::Result<TcpStream> {
-    let (socket, mut address) = Dialer::new(timeout).race(name.to_socket_addrs()?.collect())?;
+/// That of an address.
+pub fn connect_directly(addresses: Vec<SocketAddr>, timeout: Duration) -> io::Result<TcpStream> {
+    let (socket, mut address) = Dialer::new(timeout).race(addresses, PACKET_BYTES)?;
     address.confirm();
     socket.set_nonblocking(false).map(|()| socket)
 }
@@ -97,13 +101,21 @@ impl Dialer {
         meter: &Meter,
     ) -> io::Result<Dialed> {
         let Some(proxy) = &route.proxy else {
-            return self.race(self.look_up(target)?);
+            return self.connect(target, self.look_up(target)?);
         };
         let opened = self.tunnel(proxy, target, meter);
         opened.map_err(|error| io::Error::other(format!("proxy {}: {error}", proxy.address)))
     }
 
-    fn look_up(&self, name: &HostPort) -> io::Result<Vec<SocketAddr>> {
+    fn connect(&self, server: &HostPort, addresses: Vec<SocketAddr>) -> io::Result<Dialed> {
+        let (socket, address) = self
+            .race(addresses, packet_size::packet_bytes(server))
+            .inspect_err(|_| packet_size::handle_unreachable(server))?;
+        let monitor = StallMonitor::new(server, &socket)?;
+        Ok((socket, address, monitor))
+    }
+
+    pub(crate) fn look_up(&self, name: &HostPort) -> io::Result<Vec<SocketAddr>> {
         let (lookup, started) = (LOOKUPS.start(&name.host), Instant::now());
         let has_previous = lookup.addresses(name.port).is_ok();
         let timeout = if has_previous {
@@ -114,20 +126,26 @@ impl Dialer {
         while !lookup.is_complete() && started.elapsed() < timeout {
             self.wait(Vec::new(), Instant::now() + lookup.poll_interval())?;
         }
-        lookup.addresses(name.port)
+        lookup
+            .addresses(name.port)
+            .inspect_err(|_| packet_size::handle_unreachable(name))
     }
 
     /// Starts one address after the other, without giving up the earlier ones.
-    fn race(&self, addresses: Vec<SocketAddr>) -> io::Result<Dialed> {
+    pub(crate) fn race(
+        &self,
+        addresses: Vec<SocketAddr>,
+        packet_bytes: u32,
+    ) -> io::Result<Candidate> {
         let mut untried = order(addresses).into_iter();
         // The last address gets at least half of the time.
         let count = u32::try_from(untried.len()).unwrap_or(1).max(1);
         let delay = ATTEMPT_DELAY.min(self.timeout / (2 * count));
         let (mut next_at, deadline) = (Instant::now(), Instant::now() + self.timeout);
-        let (mut pending, mut failure) = (Vec::<Dialed>::new(), None);
+        let (mut pending, mut failure) = (Vec::<Candidate>::new(), None);
         loop {
             if Instant::now() >= next_at {
-                match untried.next().map(start) {
+                match untried.next().map(|address| start(address, packet_bytes)) {
                     Some(Ok(dialed)) => {
                         pending.push(dialed);
                         next_at = deadline.min(Instant::now() + delay);
@@ -159,7 +177,7 @@ impl Dialer {
         let request = proxy::request(proxy, target)?;
         let addresses = self.look_up(&proxy.address)?;
         let deadline = Instant::now() + self.timeout;
-        let (socket, address) = self.race(addresses)?;
+        let (socket, address, monitor) = self.connect(&proxy.address, addresses)?;
         let mut stream = meter.wrap(&socket);
         let mut unsent = request.as_bytes();
         while !unsent.is_empty() {
@@ -176,7 +194,7 @@ impl Dialer {
             head.extend(byte);
             match proxy::is_open(&head) {
                 Ok(false) => {}
-                Ok(true) => return Ok((socket, address)),
+                Ok(true) => return Ok((socket, address, monitor)),
                 Err(refusal) => {
                     // The error page has crossed the link too.
                     drop(stream.read(&mut vec![0; HTTP_HEAD_BYTES_MAX]));
@@ -214,7 +232,7 @@ impl Dialer {
     }
 }
 
-fn start(address: SocketAddr) -> io::Result<Dialed> {
+fn start(address: SocketAddr, packet_bytes: u32) -> io::Result<Candidate> {
     let unconfirmed = Unconfirmed::new(address);
     let family = match address {
         SocketAddr::V4(_) => AddressFamily::INET,
@@ -223,6 +241,7 @@ fn start(address: SocketAddr) -> io::Result<Dialed> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = TcpStream::from(net::socket_with(family, SocketType::STREAM, flags, None)?);
     socket.set_nodelay(true)?;
+    packet_size::limit(&socket, address, packet_bytes)?;
     match net::connect(&socket, &address) {
         Ok(()) | Err(Errno::INPROGRESS) => Ok((socket, unconfirmed)),
         Err(error) => Err(error.into()),
@@ -235,7 +254,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
 
-    use super::{Dialer, Meter, Proxy, Route, spawn};
+    use super::{Dialer, Meter, PACKET_BYTES, Proxy, Route, spawn};
 
     const HOUR: Duration = Duration::from_secs(3600);
 
@@ -255,12 +274,12 @@ mod tests {
         );
         let all = [&dead[0].0, &dead[1].0, &alive].map(|one| one.local_addr().unwrap());
         let (socket, _) = Dialer::new(Duration::from_secs(60))
-            .race(all.to_vec())
+            .race(all.to_vec(), PACKET_BYTES)
             .unwrap();
         assert_eq!(socket.peer_addr().unwrap(), all[2]);
         let failure = |count| {
             Dialer::new(Duration::from_millis(50))
-                .race(all[..count].to_vec())
+                .race(all[..count].to_vec(), PACKET_BYTES)
                 .unwrap_err()
                 .kind()
         };

@@ -14,6 +14,8 @@ mod limits;
 mod meter;
 mod order;
 pub mod order_topic;
+mod packet_size;
+pub mod path_mtu;
 mod probe;
 pub mod registry;
 pub mod shard_stream;
@@ -27,6 +29,7 @@ pub use mirror::refusal::Turns;
 pub use self::dial::connect_directly;
 pub use self::meter::Meter;
 pub use self::order::Unconfirmed;
+pub use self::packet_size::StallMonitor;
 pub use self::probe::probe;
 pub use self::tls::explain;
 

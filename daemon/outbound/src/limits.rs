@@ -63,3 +63,33 @@ pub(crate) const TIER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Bytes of an upload that is sent at once although the previous one was refused.
 pub(crate) const TIER_SMALL_BODY_BYTES: usize = 4 * 1024;
+
+/// The largest IP packet of an uplink. It is IPv6's minimum MTU, which tunnels are built to carry.
+pub const PACKET_BYTES: u32 = 1280;
+
+/// The same after a stall: what every IPv4 host accepts (RFC 791). There is no smaller size.
+pub const SMALL_PACKET_BYTES: u32 = 576;
+
+/// Time after a stall in which new connections use small packets. Then the usual size is tried.
+pub(crate) const SMALL_PACKETS_TIME: Duration = Duration::from_secs(3600);
+
+/// Servers whose stalls the process remembers. At the bound the oldest is forgotten.
+pub(crate) const STALLED_SERVERS_MAX: usize = 256;
+
+/// Retransmission timeouts in a row that count as a stall. One is ordinary packet loss.
+pub(crate) const STALL_TIMEOUT_COUNT: u8 = 2;
+
+/// Silence that counts as a stall if a response is due; below the shortest timeout of an uplink.
+pub(crate) const STALL_SILENCE: Duration = Duration::from_secs(4);
+
+/// The largest packet with which an MTU is measured: Ethernet's.
+pub const MTU_BYTES_MAX: u32 = 1500;
+
+/// Time for a server to accept a connection of that measurement. Then the MTU is unknown.
+pub(crate) const MTU_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Time for the acknowledgement of a trial packet. Then the packet counts as too large.
+pub(crate) const MTU_TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Round trips that are added to that time, so that TCP can repeat a packet lost by chance.
+pub(crate) const MTU_TRIAL_ROUND_TRIPS: u32 = 6;

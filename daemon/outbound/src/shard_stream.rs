@@ -13,7 +13,7 @@ use runtime::net::{AsyncReadRent, TcpStream, UnixStream};
 use runtime::stream::Stream;
 
 use crate::tls::{explain_handshake, server_name};
-use crate::{Meter, Unconfirmed, dial};
+use crate::{Meter, StallMonitor, Unconfirmed, dial};
 
 /// A connection that is being opened.
 pub struct Attempt<'a> {
@@ -32,7 +32,10 @@ impl Attempt<'_> {
     ///
     /// # Errors
     /// A sentence for the operator.
-    pub async fn connect(&self, timeout: Duration) -> io::Result<(Stream, Unconfirmed)> {
+    pub async fn connect(
+        &self,
+        timeout: Duration,
+    ) -> io::Result<(Stream, Unconfirmed, StallMonitor)> {
         // With io_uring, the runtime expects blocking sockets.
         let uses_epoll = runtime::net::uses_epoll();
         let (signal, outcome) = dial::spawn(self.target, self.route, self.meter, timeout)?;
@@ -41,9 +44,9 @@ impl Attempt<'_> {
         self.waiting_on.set(Some(signal.as_raw_fd()));
         let (ended, _) = signal.read(vec![0_u8]).await;
         self.waiting_on.set(None);
-        let (socket, address) = ended.and_then(|_| outcome.take())?;
+        let (socket, address, monitor) = ended.and_then(|_| outcome.take())?;
         socket.set_nonblocking(uses_epoll)?;
-        Ok((Stream::new(TcpStream::from_std(socket)?), address))
+        Ok((Stream::new(TcpStream::from_std(socket)?), address, monitor))
     }
 
     /// Performs the TLS handshake, if the route has one.

@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 
 use crate::tls::{explain_handshake, server_name};
-use crate::{Meter, Unconfirmed, dial};
+use crate::{Meter, StallMonitor, Unconfirmed, dial};
 
 trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -37,13 +37,13 @@ pub async fn connect(
     route: &Route,
     meter: &Meter,
     timeout: Duration,
-) -> io::Result<Stream> {
+) -> io::Result<(Stream, StallMonitor)> {
     let (signal, outcome) = dial::spawn(target, route, meter, timeout)?;
     signal.set_nonblocking(true)?;
     UnixStream::from_std(signal)?
         .read_to_end(&mut Vec::new())
         .await?;
-    let (socket, address) = outcome.take()?;
+    let (socket, address, monitor) = outcome.take()?;
     let descriptor = socket.as_raw_fd();
     let socket = meter.wrap(TcpStream::from_std(socket)?);
     let transport: Box<dyn Transport> = match &route.tls {
@@ -56,11 +56,12 @@ pub async fn connect(
             Box::new(result.map_err(|error| explain_handshake(error, target, route))?)
         }
     };
-    Ok(Stream {
+    let stream = Stream {
         transport,
         descriptor,
         address,
-    })
+    };
+    Ok((stream, monitor))
 }
 
 impl AsRawFd for Stream {

@@ -30,6 +30,12 @@ pub const TLS_IDLE_BUFFER_BYTES: usize = 1024;
 /// Stack of a thread that looks up a name or stores addresses. `memory.lock` makes it resident.
 pub const RESOLVER_STACK_BYTES: usize = 256 * 1024;
 
+/// Time for the Avahi daemon to respond; then the lookup fails. Avahi itself gives up after 5 s.
+pub(crate) const AVAHI_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Bytes of its response, which has one name and one address. A longer one fails the lookup.
+pub(crate) const AVAHI_RESPONSE_BYTES_MAX: u64 = 1024;
+
 /// Names whose latest lookup is kept. At the bound the completed ones are forgotten.
 pub const LOOKUP_NAMES_MAX: usize = 128;
 

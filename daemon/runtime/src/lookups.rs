@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::limits::{LOOKUP_NAMES_MAX, RESOLVER_STACK_BYTES};
 use crate::lock::lock;
-use crate::task;
+use crate::{avahi, task};
 
 /// Addresses with port 0, or the system's error.
 type Answer = Result<Vec<SocketAddr>, String>;
@@ -28,6 +28,27 @@ pub struct Lookup {
     answer: OnceLock<Answer>,
     /// Stands in until there is an answer, so that a name server which is always late is of use.
     previous: Option<Answer>,
+}
+
+/// The addresses of a name. It blocks. The C library comes first, because some sites serve `.local`
+/// from their name server.
+///
+/// # Errors
+/// That of the C library, and for `NAME.local` also that of Avahi.
+pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let system_error = match (host, port).to_socket_addrs() {
+        Ok(addresses) => return Ok(addresses.collect()),
+        Err(error) => error,
+    };
+    if !avahi::is_local_name(host) {
+        return Err(system_error);
+    }
+    match avahi::resolve(host) {
+        Ok(address) => Ok(vec![(address, port).into()]),
+        Err(error) => Err(io::Error::other(format!(
+            "{system_error}; avahi-daemon: {error}"
+        ))),
+    }
 }
 
 impl Lookups {
@@ -65,7 +86,7 @@ impl Lookup {
         let lookup = Arc::clone(self);
         let builder = thread::Builder::new().name("lookup".to_owned());
         let spawned = builder.stack_size(RESOLVER_STACK_BYTES).spawn(move || {
-            let found = (host, 0).to_socket_addrs().map(Iterator::collect);
+            let found = resolve(&host, 0);
             drop(lookup.answer.set(found.map_err(|error| error.to_string())));
         });
         if let Err(error) = spawned {

@@ -11,6 +11,7 @@
 //!                   `throttles`, `resend`. The other direction is [`inbound`].
 #![forbid(unsafe_code)]
 
+pub mod connect_rate;
 mod cursors;
 mod deferred;
 mod denials;

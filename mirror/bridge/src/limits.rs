@@ -151,6 +151,9 @@ pub const BRIDGES_MAX: usize = 8;
 /// it; doubles with each failure.
 pub const BRIDGE_PAUSE_MS_MIN: u64 = 500;
 
+/// Time between two CONNECT packets of a client. AWS IoT Core and Azure Event Grid allow no more.
+pub const BRIDGE_CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Longest pause in ms between two tries.
 pub const BRIDGE_PAUSE_MS_MAX: u64 = 60_000;
 

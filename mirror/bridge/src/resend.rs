@@ -26,6 +26,8 @@ pub(super) struct Resend {
     /// Until when the resent bytes delay another resend.
     spent_until: Duration,
     start_at: Duration,
+    /// When the broker ends the session of the lost connection, if it has announced that.
+    session_expires_at: Option<Duration>,
 }
 
 impl Resend {
@@ -62,7 +64,23 @@ impl Forwarder {
 
     /// The broker has kept the session, so a missing one will show that it has lost its state.
     pub fn handle_session_present(&mut self) {
+        self.resend.session_expires_at = None;
         (self.resend.spent_until, self.resend.start_at) = (Duration::ZERO, Duration::ZERO);
+    }
+
+    /// A connection was lost, whose CONNACK had this Session Expiry Interval. With 0, the broker
+    /// counts as one that keeps no sessions.
+    pub fn start_session_expiry(&mut self, now: &Now, interval: Option<Duration>) {
+        let interval = interval.filter(|interval| !interval.is_zero());
+        self.resend.session_expires_at = interval.map(|interval| now.monotonic + interval);
+    }
+
+    /// The broker has no session. That shows a loss of its state, unless the session has expired.
+    pub fn handle_session_missing(&mut self, now: &Now) {
+        let expires_at = self.resend.session_expires_at.take();
+        if expires_at.is_none_or(|at| now.monotonic < at) {
+            self.request_resend();
+        }
     }
 
     fn watch_supplied_topics(&mut self) {

@@ -168,15 +168,15 @@ fn response_to(
         body,
     };
     let tls = Login::current().admin_tls.clone();
-    Ok(exchange(&request, tls, &remote.host))
+    Ok(exchange(&request, tls, &remote))
 }
 
 pub(super) fn exchange(
     request: &Request<'_>,
     tls: Option<Arc<rustls::ClientConfig>>,
-    server_name: &str,
+    server: &HostPort,
 ) -> Result<Response, HttpError> {
-    let stream = secure(dial(request.host)?, tls, server_name)?;
+    let stream = secure(dial(&server.host, server.port)?, tls, &server.host)?;
     stream.socket().set_read_timeout(Some(ANSWER_TIMEOUT))?;
     request.send(stream, ADMIN_RESPONSE_BYTES_MAX)
 }

@@ -199,7 +199,7 @@ mod tests {
             body: b"{}",
         };
         let send = |bytes_max| {
-            let socket = connect_directly([closed, good].as_slice(), Duration::from_secs(60));
+            let socket = connect_directly(vec![closed, good], Duration::from_secs(60));
             request.send(socket.unwrap(), bytes_max)
         };
         let response = send(RESPONSE.len() as u64).unwrap();

@@ -20,3 +20,4 @@ pub mod file;
 pub mod memory;
 pub mod process;
 pub mod socket;
+pub mod tcp_status;

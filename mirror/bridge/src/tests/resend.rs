@@ -32,3 +32,24 @@ fn a_resend_leaves_out_what_the_backlog_supplies_and_is_delayed_without_sessions
     world.forwarder.handle_session_present();
     assert!(world.forwarder.may_resend(&world.now));
 }
+
+#[test]
+fn a_missing_session_causes_a_resend_unless_it_has_expired_as_announced() {
+    for (expiry_seconds, is_resent) in [
+        (None, true),
+        (Some(0), true),
+        (Some(3601), true),
+        (Some(3600), false),
+    ] {
+        let mut world = World::new(1, ForwardOptions::default());
+        let interval = expiry_seconds.map(Duration::from_secs);
+        world.forwarder.start_session_expiry(&world.now, interval);
+        world.now.monotonic += Duration::from_secs(3600);
+        world.forwarder.handle_session_missing(&world.now);
+        assert_eq!(world.forwarder.wants_resend(), is_resent, "{interval:?}");
+
+        // An expiry explains only one missing session.
+        world.forwarder.handle_session_missing(&world.now);
+        assert!(world.forwarder.wants_resend());
+    }
+}

@@ -73,7 +73,7 @@ impl RegistryOptions {
             body,
         };
         let failed = |line: String| CommandError::from(ClientError::Other(line));
-        let response = exchange(&request, tls, &remote.host).map_err(|error| match error {
+        let response = exchange(&request, tls, remote).map_err(|error| match error {
             HttpError::Io(error) => failed(format!(
                 "cannot reach the schema registry {host}: {error}; is schemas.listen set?"
             )),

@@ -6,7 +6,7 @@
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::net::{ToSocketAddrs, UdpSocket};
+use std::net::UdpSocket;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
@@ -269,7 +269,9 @@ fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
 
 /// Whether this machine has the node's address, or else its name.
 fn is_this_machine(node: &Node) -> bool {
-    let mut addresses = (node.address(), 0).to_socket_addrs().into_iter().flatten();
+    let mut addresses = runtime::lookups::resolve(node.address(), 0)
+        .into_iter()
+        .flatten();
     let machine = machine_name().to_ascii_lowercase();
     addresses.any(|address| UdpSocket::bind(address).is_ok())
         || machine.split('.').next() == node.name.split('.').next()

@@ -8,6 +8,7 @@ mod joins;
 mod layout;
 mod listeners;
 mod machine;
+mod path_mtu;
 mod ports;
 mod remote;
 mod rights;
@@ -208,6 +209,8 @@ pub(super) fn examine(
         checks.push(permissions(config, target.config.is_none()));
         checks.extend(ports::examine(config, broker));
         checks.extend(listeners::examine(config));
+        // First, so that the checks of the uplinks use packets that pass.
+        checks.extend(path_mtu::examine(config));
         checks.extend(remote::examine(config, broker));
         checks.extend(tier::examine(config));
     }

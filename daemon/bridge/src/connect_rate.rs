@@ -1,0 +1,32 @@
+//! The CONNECT rate of all bridges. It belongs to the process, because changed settings and their
+//! probes make new bridges that are the same client to the broker.
+
+use std::sync::{LazyLock, Mutex};
+use std::time::Instant;
+
+use bridge::connect_rate::ConnectRate;
+use config::mqtt_bridge::BridgeConfig;
+use runtime::lock::lock;
+
+static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+static RATE: LazyLock<Mutex<ConnectRate>> = LazyLock::new(Mutex::default);
+
+fn client_name(config: &BridgeConfig) -> String {
+    format!("{} {}", config.address, config.client_identifier())
+}
+
+/// Waits until the bridge may connect.
+pub(super) async fn wait(config: &BridgeConfig) {
+    loop {
+        let delay = lock(&RATE).delay(STARTED.elapsed(), &client_name(config));
+        if delay.is_zero() {
+            return;
+        }
+        tokio::time::sleep(delay).await;
+    }
+}
+
+/// Starts the interval before the bridge's next CONNECT.
+pub(super) fn start_interval(config: &BridgeConfig) {
+    lock(&RATE).handle_connect(STARTED.elapsed(), &client_name(config));
+}
