@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from support import Broker, binary, environment, wait_until
+from support import Broker, binary, environment, run_sluice, wait_until
 from support.kafka import Connection, Record, batch
 from support.loop_disk import UNSHARE_MOUNTS, run
 from support.service_manager import ServiceManager
@@ -182,6 +182,16 @@ def test_a_data_directory_in_ram_is_a_loud_warning(tmp_path, kind):
             status = broker.cli("status", check=False)
             assert status.returncode == 1
             assert "a power cut loses all records" in " ".join(status.stdout.split())
+            assert_not_ready_in_ram(broker.config_file)
+            broker.settings["admin.listen"] = "off"
+            broker.write_config()
+            assert_not_ready_in_ram(broker.config_file)
+
+
+def assert_not_ready_in_ram(config_file):
+    result = run_sluice("doctor", "--ready", "-c", config_file, check=False)
+    assert result.returncode == 1
+    assert "a power cut loses all records" in result.stdout
 
 
 def test_a_data_directory_on_a_disk_gets_no_warning(broker):

@@ -1,7 +1,8 @@
 //! The flash below the data directory, as a fact for the health checks and as metrics.
 
-use health::wear::{CYCLES, Card, Life};
+use health::wear::{CYCLES, Card, Life, RAW_FLASH_CYCLES};
 use node::shard::Process;
+use runtime::io::flash::FlashKind;
 use runtime::limits::FLASH_PAGE_BYTES;
 use runtime::metrics::{Collector, Family, Kind};
 
@@ -10,7 +11,11 @@ pub(crate) fn card(process: &Process) -> Option<Card> {
     process.flash.as_ref().map(|flash| Card {
         kind: flash.kind.name().to_owned(),
         capacity_bytes: flash.capacity_bytes,
-        cycles: CYCLES,
+        cycles: if flash.kind == FlashKind::Raw {
+            RAW_FLASH_CYCLES
+        } else {
+            CYCLES
+        },
         page_bytes: FLASH_PAGE_BYTES,
         life_time: flash.life_time(),
         pre_eol_info: flash.pre_eol_info(),

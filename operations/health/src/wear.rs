@@ -17,6 +17,9 @@ const NAME: &str = "flash";
 /// Program/erase cycles that the estimate assumes, as for MLC flash.
 pub const CYCLES: u64 = 3000;
 
+/// The same for raw flash, which is SLC, or MLC that is used as SLC.
+pub const RAW_FLASH_CYCLES: u64 = 20_000;
+
 const DAY_SECONDS: u64 = 86_400;
 const YEAR_SECONDS: u64 = 365 * DAY_SECONDS;
 

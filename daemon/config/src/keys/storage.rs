@@ -22,8 +22,8 @@ pub(super) static KEYS: &[Key] = &[
         "Directory for all data of the broker",
         |config, text| set(&mut config.data_dir, path(text))),
     Key::new("storage.direct.io", "true", "true|false",
-        "Bypass the page cache (O_DIRECT) if the file system supports it; otherwise every write is \
-         flushed with fdatasync",
+        "Bypass the page cache (O_DIRECT) if the file system supports it. Writes do so only on \
+         ext4, XFS and btrfs; otherwise they are flushed with fdatasync",
         |config, text| set(&mut config.storage_direct_io, boolean(text))),
     Key::new("storage.flash", "auto", "auto|on|off",
         "Reduce flash wear by gathering steady traffic for up to 100 ms before a flush; auto is on \

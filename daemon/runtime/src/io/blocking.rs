@@ -18,7 +18,7 @@ use std::thread;
 use std::time::Instant;
 
 use kafka_lite::order::StableSort;
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags, fallocate, flock};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, fallocate, flock};
 use rustix::io::Errno;
 use storage::aligned_buffer::{AlignedBuffer, MEMORY_ALIGNMENT_BYTES};
 use storage::disk::{DirectoryEntry, DiskError, OpenMode, Operation, Resize, Shortage};
@@ -142,6 +142,9 @@ pub fn open(
         Err(error) if mode.create && error.kind() == ErrorKind::NotFound => {}
         Ok(file) if mode.durable && mode.write => {
             hold(&file, &full)?;
+            // Recovery and the scrub must read the disk, also without direct I/O. After a failed
+            // flush, the page cache may hold bytes that the disk lacks.
+            let _advised: Result<(), Errno> = fadvise(&file, 0, None, Advice::DontNeed);
             return Ok(file);
         }
         other => return other,

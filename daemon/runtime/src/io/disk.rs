@@ -6,8 +6,8 @@
 //! Invariants        1. opening, lengths, names and directories always go through a helper thread:
 //!                      monoio has no operation for them, and they may block for long.
 //!                   2. a finished write to a durable file is on stable storage: O_DIRECT with
-//!                      O_DSYNC where probing found it to work, otherwise a buffered write followed
-//!                      by fdatasync.
+//!                      O_DSYNC where that is proven to flush the device, otherwise a buffered
+//!                      write followed by fdatasync.
 //!                   3. a file whose sync failed refuses every further write and sync (fsync is
 //!                      never retried).
 
@@ -23,6 +23,7 @@ use std::time::Instant;
 use rustix::fs::OFlags;
 use storage::aligned_buffer::AlignedBuffer;
 use storage::disk::{DirectoryEntry, Disk, DiskError, OpenMode, Operation, Resize, Returned};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::blocking::{self, disk_error, offset_of};
 use super::disk_ring::RingFile;
@@ -35,6 +36,9 @@ use crate::metrics::histogram::Histogram;
 use crate::metrics::{Collector, Family, Kind};
 use crate::sys::memory::prefer_huge_pages;
 use crate::task;
+
+/// Files are spread over this many flush locks by their path, so all handles of a file share one.
+const FLUSH_LOCK_COUNT: usize = 64;
 
 /// How the data of files is read and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +72,8 @@ struct Inner {
     abilities: Abilities,
     helper: Helper,
     counters: DiskCounters,
+    /// Semaphores with one permit, which they grant in the order of the requests.
+    flush_locks: [Semaphore; FLUSH_LOCK_COUNT],
     is_format_raised: Cell<bool>,
     retries_reads: Cell<bool>,
     first_read_error_at: Cell<Option<Instant>>,
@@ -112,6 +118,8 @@ impl FileData {
 /// What a shard did to its disk.
 #[derive(Debug, Default)]
 pub struct DiskCounters {
+    /// What the file system adds to each flush, in whole flash pages.
+    flush_overhead_bytes: u64,
     bytes_written: Cell<u64>,
     bytes_programmed: Cell<u64>,
     bytes_read: Cell<u64>,
@@ -126,13 +134,18 @@ pub struct DiskCounters {
 impl FileDisk {
     /// The disk under `root`, with what probing found there.
     pub fn new(root: PathBuf, driver: FileDriver, abilities: Abilities, helper: Helper) -> Self {
+        let overhead_bytes = abilities.file_system.flush_overhead_bytes();
         Self {
             inner: Rc::new(Inner {
                 root: root.into(),
                 driver,
                 abilities,
                 helper,
-                counters: DiskCounters::default(),
+                counters: DiskCounters {
+                    flush_overhead_bytes: overhead_bytes.next_multiple_of(FLASH_PAGE_BYTES),
+                    ..DiskCounters::default()
+                },
+                flush_locks: std::array::from_fn(|_| Semaphore::new(1)),
                 is_format_raised: Cell::new(false),
                 retries_reads: Cell::new(false),
                 first_read_error_at: Cell::new(None),
@@ -282,6 +295,15 @@ impl FileDisk {
         result
     }
 
+    /// Waits until no other flush of the file is in progress, if the file system needs that.
+    async fn lock_for_flush(&self, file: &OpenFile) -> Option<SemaphorePermit<'_>> {
+        if !self.inner.abilities.file_system.needs_conservative_writes() {
+            return None;
+        }
+        let index = crc32c::crc32c(file.path.as_bytes()) as usize % FLUSH_LOCK_COUNT;
+        self.inner.flush_locks.get(index)?.acquire().await.ok()
+    }
+
     async fn write_data(
         &self,
         file: &DiskFile,
@@ -340,7 +362,9 @@ impl Disk for FileDisk {
     }
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<DiskFile, DiskError> {
-        let direct = mode.direct && self.inner.abilities.direct;
+        let file_system = self.inner.abilities.file_system;
+        let needs_page_cache = mode.write && file_system.needs_conservative_writes();
+        let direct = mode.direct && self.inner.abilities.direct && !needs_page_cache;
         let synchronous = mode.durable && direct;
         let mut flags = OFlags::empty();
         flags.set(OFlags::DIRECT, direct);
@@ -422,6 +446,11 @@ impl Disk for FileDisk {
     }
 
     async fn write(&self, file: &DiskFile, position: u64, buffer: AlignedBuffer) -> Returned<()> {
+        let _permit = if file.inner.sync_after_write {
+            self.lock_for_flush(&file.inner).await
+        } else {
+            None
+        };
         if file.inner.poisoned.get() {
             return (Err(poisoned(Operation::Write, &file.inner.path)), buffer);
         }
@@ -439,6 +468,7 @@ impl Disk for FileDisk {
 
     async fn sync(&self, file: &DiskFile) -> Result<(), DiskError> {
         let file = &file.inner;
+        let _permit = self.lock_for_flush(file).await;
         if file.poisoned.get() {
             return Err(poisoned(Operation::Other("sync"), &file.path));
         }
@@ -506,15 +536,18 @@ impl DiskCounters {
             .next_multiple_of(FLASH_PAGE_BYTES);
         self.bytes_programmed
             .set(self.bytes_programmed.get() + programmed);
-        if !file.durable {
+        if file.durable {
+            self.bytes_programmed
+                .update(|bytes| bytes + self.flush_overhead_bytes);
+        } else {
             file.page_free_bytes.set(free + programmed - length);
         }
     }
 
-    /// Counts a flash page for what the file system writes to make a length or a name durable.
+    /// Counts flash pages for what the file system writes to make a length or a name durable.
     fn count_metadata(&self) {
-        self.bytes_programmed
-            .set(self.bytes_programmed.get() + FLASH_PAGE_BYTES);
+        let metadata_bytes = self.flush_overhead_bytes.max(FLASH_PAGE_BYTES);
+        self.bytes_programmed.update(|bytes| bytes + metadata_bytes);
     }
 
     fn count_read(&self, length: usize) {

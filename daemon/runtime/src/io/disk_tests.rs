@@ -1,15 +1,19 @@
 //! Both ways to reach files do the same, on the file system of the temporary directory.
 
 use std::fs;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::path::Path;
+use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use storage::aligned_buffer::AlignedBuffer;
 use storage::disk::{Disk, DiskError, OpenMode, Resize};
+use storage::notify::unless;
 
 use super::blocking::Flush;
 use super::disk::{FileDisk, FileDriver};
+use super::file_system::FileSystem;
 use super::helper_thread::{Completion, Helper};
 use super::probe::{Abilities, probe};
 use crate::mail::mailbox;
@@ -45,6 +49,15 @@ fn run<F: Future<Output = ()>>(
     (direct, flush): (bool, Flush),
     test: impl Fn(FileDisk, Rc<TestDirectory>) -> F,
 ) {
+    run_as(FileSystem::Ext4, driver, (direct, flush), test);
+}
+
+fn run_as<F: Future<Output = ()>>(
+    file_system: FileSystem,
+    driver: FileDriver,
+    (direct, flush): (bool, Flush),
+    test: impl Fn(FileDisk, Rc<TestDirectory>) -> F,
+) {
     let mut runtime = monoio::RuntimeBuilder::<monoio::FusionDriver>::new()
         .enable_timer()
         .build()
@@ -64,7 +77,11 @@ fn run<F: Future<Output = ()>>(
             }
         });
         let probed = probe(directory.path(), direct).unwrap();
-        let abilities = Abilities { flush, ..probed };
+        let abilities = Abilities {
+            flush,
+            file_system,
+            ..probed
+        };
         let root = directory.path().to_owned();
         let disk = FileDisk::new(root, driver, abilities, helper);
         // Kept here: a test that does not use it would drop it at once.
@@ -128,6 +145,27 @@ fn a_durable_write_flushes_what_the_file_system_needs_and_no_more() {
         };
         assert_eq!(flags[0] & libc::O_SYNC, expected);
     });
+}
+
+#[test]
+fn an_unproven_file_system_gets_buffered_writes_and_one_flush_at_a_time() {
+    let test = |disk: FileDisk, directory: Rc<TestDirectory>| async move {
+        let first = disk.open("ring", JOURNAL).await.unwrap();
+        assert_eq!(open_flags(directory.path())[0] & libc::O_DIRECT, 0);
+        let second = disk.open("ring", JOURNAL).await.unwrap();
+
+        // This flush starts, but cannot end before it is polled again.
+        let mut flush = pin!(async { disk.sync(&first).await.unwrap() });
+        assert!(unless(flush.as_mut(), ready(())).await.is_some());
+        let mut write = pin!(disk.write(&second, 0, filled(&disk, 7)));
+        let timeout = crate::task::sleep(Duration::from_millis(200));
+        assert!(unless(timeout, write.as_mut()).await.is_none());
+        flush.await;
+        write.await.0.unwrap();
+    };
+    for file_system in [FileSystem::Other, FileSystem::Unknown] {
+        run_as(file_system, FileDriver::Thread, (true, Flush::Data), test);
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Finds the SD card, eMMC or USB stick below a directory, and reads what eMMC says of its wear.
+//! Finds the flash device below a directory, and reads what eMMC says of its wear.
 //!
 //! It needs only /sys and the mount table, because a container or systemd's `PrivateDevices` hides
 //! the nodes in /dev.
@@ -27,6 +27,9 @@ const STACKED: [&str; 5] = [
     "fuse.gocryptfs",
 ];
 
+/// File systems for flash chips that have no controller, and so no block device.
+const RAW_FLASH: [&str; 4] = ["ubifs", "jffs2", "yaffs", "yaffs2"];
+
 /// The kinds of flash that wear quickly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlashKind {
@@ -36,6 +39,8 @@ pub enum FlashKind {
     Emmc,
     /// A USB stick, or a card in a USB reader.
     Usb,
+    /// A NAND or NOR chip that the kernel manages.
+    Raw,
     /// Not recognised, but `storage.flash` is on.
     Declared,
 }
@@ -58,6 +63,7 @@ impl FlashKind {
             Self::Sd => "SD card",
             Self::Emmc => "eMMC",
             Self::Usb => "USB stick",
+            Self::Raw => "raw flash",
             Self::Declared => "flash device",
         }
     }
@@ -66,11 +72,7 @@ impl FlashKind {
 impl Flash {
     /// The flash that holds a directory. Of several, as in a RAID, the smallest wears out first.
     pub fn below(directory: &Path) -> Option<Self> {
-        let system = System {
-            sys: Path::new("/sys"),
-            locate: &Location::of,
-        };
-        system.below_path(directory, LAYERS_MAX)
+        System::real().below_path(directory, LAYERS_MAX)
     }
 
     /// A device of which only the size of a file system is known.
@@ -142,6 +144,16 @@ impl Flash {
     }
 }
 
+/// The directories in /sys of the block devices that hold a directory; empty if they are hidden.
+pub(super) fn block_devices(directory: &Path) -> Vec<PathBuf> {
+    let system = System::real();
+    let Some(location) = Location::of(directory) else {
+        return Vec::new();
+    };
+    let upper = system.visible_upper(&location).and_then(Location::of);
+    system.devices_of(&upper.unwrap_or(location))
+}
+
 /// What the kernel says of the file system that holds a path.
 #[derive(Clone, Debug, Default)]
 struct Location {
@@ -151,6 +163,8 @@ struct Location {
     source: String,
     /// Where an overlay writes.
     upper: Option<PathBuf>,
+    /// The number of the UBI device below UBIFS.
+    ubi_number: Option<String>,
     total_bytes: u64,
 }
 
@@ -171,6 +185,7 @@ impl Location {
         Some(Self {
             number,
             upper: mount.upper_directory(),
+            ubi_number: mount.option_value("ubi").map(str::to_owned),
             kind: mount.kind,
             source: mount.source,
             total_bytes: blocking::space(path).ok()?.1,
@@ -185,28 +200,59 @@ struct System<'a> {
 }
 
 impl System<'_> {
+    fn real() -> Self {
+        Self {
+            sys: Path::new("/sys"),
+            locate: &Location::of,
+        }
+    }
+
     fn below_path(&self, path: &Path, layers: u32) -> Option<Flash> {
         let (location, layers) = ((self.locate)(path)?, layers.checked_sub(1)?);
-        let numbered = self.sys.join("dev/block").join(&location.number);
-        if numbered.exists() {
-            return self.below_device(&numbered, layers);
+        if RAW_FLASH.contains(&&*location.kind) {
+            return Some(Flash {
+                kind: FlashKind::Raw,
+                capacity_bytes: self.ubi_bytes(&location).unwrap_or(location.total_bytes),
+                directory: None,
+            });
         }
-        if let Some(device) = self.device_named(&location.source) {
-            return self.below_devices(&self.btrfs_members(device), layers);
+        let devices = self.devices_of(&location);
+        if !devices.is_empty() {
+            return self.below_devices(&devices, layers);
         }
-        // In a container, the host's path may be missing or lead to another file system.
-        let is_visible = |upper: &&Path| {
-            (self.locate)(upper).is_some_and(|there| {
-                there.upper.is_none() && there.total_bytes == location.total_bytes
-            })
-        };
-        match location.upper.as_deref().filter(is_visible) {
+        match self.visible_upper(&location) {
             Some(upper) => self.below_path(upper, layers),
             None if STACKED.contains(&&*location.kind) => {
                 self.by_size(location.total_bytes, layers)
             }
             None => None,
         }
+    }
+
+    /// The block devices that a file system is mounted from.
+    fn devices_of(&self, location: &Location) -> Vec<PathBuf> {
+        let numbered = self.sys.join("dev/block").join(&location.number);
+        if numbered.exists() {
+            return vec![numbered];
+        }
+        let named = self.device_named(&location.source);
+        named.map_or_else(Vec::new, |device| self.btrfs_members(device))
+    }
+
+    /// In a container, the host's path may be missing or lead to another file system.
+    fn visible_upper<'a>(&self, overlay: &'a Location) -> Option<&'a Path> {
+        let path = overlay.upper.as_deref()?;
+        let found = (self.locate)(path)?;
+        (found.upper.is_none() && found.total_bytes == overlay.total_bytes).then_some(path)
+    }
+
+    /// UBI spreads wear over all volumes of a device.
+    fn ubi_bytes(&self, location: &Location) -> Option<u64> {
+        let number = location.ubi_number.as_ref()?;
+        let device = self.sys.join(format!("class/ubi/ubi{number}"));
+        let block_count: u64 = read(&device, "total_eraseblocks")?.parse().ok()?;
+        let block_bytes: u64 = read(&device, "eraseblock_size")?.parse().ok()?;
+        block_count.checked_mul(block_bytes)
     }
 
     fn below_device(&self, device: &Path, layers: u32) -> Option<Flash> {
@@ -270,7 +316,7 @@ impl System<'_> {
     }
 }
 
-fn read(directory: &Path, attribute: &str) -> Option<String> {
+pub(super) fn read(directory: &Path, attribute: &str) -> Option<String> {
     let text = std::fs::read_to_string(directory.join(attribute)).ok()?;
     Some(text.trim().to_owned())
 }
@@ -286,7 +332,7 @@ fn name(path: &Path) -> &str {
         .unwrap_or_default()
 }
 
-fn entries(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn entries(directory: &Path) -> Vec<PathBuf> {
     let all = directory.read_dir().into_iter().flatten().flatten();
     all.map(|entry| entry.path()).collect()
 }
@@ -297,7 +343,7 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::path::{Path, PathBuf};
 
-    use super::FlashKind::{Emmc, Sd, Usb};
+    use super::FlashKind::{Emmc, Raw, Sd, Usb};
     use super::{Flash, FlashKind, LAYERS_MAX, Location, System, name};
     use crate::test_directory::TestDirectory;
 
@@ -457,6 +503,19 @@ mod tests {
                 "{driver} {gib}"
             );
         }
+    }
+
+    #[test]
+    fn raw_flash_has_the_size_of_its_ubi_device_or_else_of_its_file_system() {
+        let tree = Tree::new();
+        tree.write("class/ubi/ubi1/total_eraseblocks", "16384");
+        tree.write("class/ubi/ubi1/eraseblock_size", "262144");
+        let ubifs = Location {
+            ubi_number: Some("1".to_owned()),
+            ..mounted("ubifs", "ubi1:data", 1)
+        };
+        assert_eq!(tree.find(&ubifs), Some((Raw, 4)));
+        assert_eq!(tree.find(&mounted("jffs2", "mtd3", 1)), Some((Raw, 1)));
     }
 
     #[test]

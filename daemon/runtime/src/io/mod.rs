@@ -8,14 +8,18 @@
 
 pub mod blocking;
 pub mod clock;
+pub mod copy_on_write;
 pub mod device;
 pub mod disk;
 pub mod disk_ring;
 #[cfg(test)]
 mod disk_tests;
 pub mod disk_thread;
+pub mod file_system;
 pub mod flash;
+pub mod flush_trial;
 pub mod helper_thread;
 pub mod mount;
 mod name_changes;
 pub mod probe;
+pub mod write_cache;

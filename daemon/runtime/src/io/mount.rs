@@ -82,9 +82,13 @@ impl Mount {
 
     /// The directory that an overlay writes to, as the process that mounted it saw it.
     pub(super) fn upper_directory(&self) -> Option<PathBuf> {
+        Some(unescape(self.option_value("upperdir")?).into())
+    }
+
+    /// The value of the file system's option `name=value`.
+    pub(super) fn option_value(&self, name: &str) -> Option<&str> {
         let mut options = self.file_system_options.split(',');
-        let upper = options.find_map(|option| option.strip_prefix("upperdir="))?;
-        Some(unescape(upper).into())
+        options.find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
     }
 
     fn volatile_overlay(&self) -> Option<String> {
@@ -135,7 +139,7 @@ pub fn nearest_existing(directory: &Path) -> &Path {
 ///
 /// # Errors
 /// The system's error. Some file systems do not support such files.
-pub fn unnamed_file(directory: &Path) -> Result<std::fs::File, Errno> {
+fn unnamed_file(directory: &Path) -> Result<std::fs::File, Errno> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     openat(CWD, directory, flags, Mode::RUSR | Mode::WUSR).map(Into::into)
 }

@@ -12,11 +12,12 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{AtFlags, FsWord, OFlags, StatxFlags, statx};
+use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
 use storage::aligned_buffer::AlignedBuffer;
 
 use super::blocking::{Flush, is_full};
 use super::device::block_device;
+use super::file_system::FileSystem;
 
 /// Name of the file that is tried on; removed at once.
 pub const PROBE_FILE_NAME: &str = "sluice.probe";
@@ -34,12 +35,6 @@ pub const TIMED_WRITE_BYTES: usize = 256 * 1024;
 const TIMED_WRITES_MIN: u32 = 3;
 const TIMED_WRITES_TIME: Duration = Duration::from_millis(200);
 
-/// `f_type` of ext2, ext3 and ext4, see statfs(2).
-const EXT4_MAGIC: FsWord = 0xEF53;
-
-/// `f_type` of overlayfs, which does not tell what is below.
-const OVERLAY_MAGIC: FsWord = 0x794C_7630;
-
 /// How files are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Abilities {
@@ -50,6 +45,8 @@ pub struct Abilities {
     pub alignment_bytes: u32,
     /// What must be flushed so that the bytes are found again after a power cut.
     pub flush: Flush,
+    /// It decides whether direct I/O is used for writes too.
+    pub file_system: FileSystem,
 }
 
 /// Tries direct I/O in the directory. `allowed` is the operator's word: without it nothing is
@@ -75,6 +72,7 @@ pub fn probe(directory: &Path, allowed: bool) -> io::Result<Abilities> {
         direct: alignment_bytes.is_some(),
         alignment_bytes: alignment_bytes.unwrap_or(4096),
         flush: needed_flush(directory),
+        file_system: FileSystem::of(directory),
     })
 }
 
@@ -112,10 +110,10 @@ fn shortest_write(file: &File, fast: Duration) -> io::Result<Duration> {
 /// its blocks are written, in kernels from before February 2026. Where the journal cannot be told
 /// everything is flushed.
 pub fn needed_flush(path: &Path) -> Flush {
-    let suffices = match rustix::fs::statfs(path).map(|figures| figures.f_type) {
-        Ok(EXT4_MAGIC) => has_journal(path),
-        Ok(OVERLAY_MAGIC) | Err(_) => false,
-        Ok(_) => true,
+    let suffices = match FileSystem::of(path) {
+        FileSystem::Ext4 => has_journal(path),
+        FileSystem::Ext2 | FileSystem::Unknown => false,
+        FileSystem::Xfs | FileSystem::Btrfs | FileSystem::Other => true,
     };
     if suffices { Flush::Data } else { Flush::Inode }
 }
@@ -194,7 +192,7 @@ mod tests {
         let forbidden = Abilities {
             direct: false,
             alignment_bytes: 4096,
-            flush: abilities.flush,
+            ..abilities
         };
         assert_eq!(probe(directory.path(), false).unwrap(), forbidden);
         assert!(!directory.path().join(PROBE_FILE_NAME).exists());

@@ -1,32 +1,20 @@
-//! The data directory, its file system, its free space and the time of a flush.
+//! The data directory, its file system and its free space.
 
-use std::io::{self, ErrorKind, Write};
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::io::ErrorKind;
 
 use config::Config;
 use health::Finding;
 use health::disk::{free_space, volatile};
-use kafka_lite::order::StableSort;
 use runtime::data_directory::{DataDirectoryError, inspect, is_unused};
 use runtime::io::blocking::Flush;
 use runtime::io::mount::{self, Mount, nearest_existing};
 use runtime::io::probe::needed_flush;
 use rustix::fs::{Access, access};
-use rustix::io::Errno;
 
-use super::AS_ROOT;
+use super::{AS_ROOT, flushes};
 
-const FILE_SYSTEM: &str = "file system";
-const FLUSH: &str = "flush time";
+pub(super) const FILE_SYSTEM: &str = "file system";
 const FREE_SPACE: &str = "free space";
-
-/// Writes of one block that are timed, unless they take longer than [`FLUSH_TEST_TIME_MAX`].
-const FLUSHES: usize = 15;
-const FLUSH_TEST_TIME_MAX: Duration = Duration::from_secs(3);
-
-/// Above this median, a client that waits for each acknowledgement sends under 20 records a second.
-const SLOW_FLUSH: Duration = Duration::from_millis(50);
 
 pub(super) fn examine(config: &Config) -> Vec<Finding> {
     let path = &config.data_dir;
@@ -50,7 +38,16 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
         Ok(space) => free_space(space.free_bytes, space.total_bytes, space.reserve_bytes()),
         Err(error) => Finding::skipped(FREE_SPACE, error.to_string()),
     };
-    vec![directory(config), file_system, space, flush(existing)]
+    let mut checks = vec![directory(config), file_system, space];
+    checks.extend(flushes::examine(existing, config.storage_direct_io));
+    checks
+}
+
+/// The failure of a data directory that does not survive a power cut.
+pub(super) fn volatile_directory(config: &Config) -> Option<Finding> {
+    Mount::of(&config.data_dir)?
+        .volatile_storage()
+        .map(volatile)
 }
 
 fn directory(config: &Config) -> Finding {
@@ -105,53 +102,10 @@ fn file_system(place: &str, kind: &str, is_read_only: bool, is_protected: bool) 
     }
 }
 
-fn flush(directory: &Path) -> Finding {
-    let timed = match mount::unnamed_file(directory) {
-        Ok(file) => time_flushes(file),
-        Err(Errno::ACCESS) => {
-            return Finding::skipped(FLUSH, "cannot write to the data directory").advise(AS_ROOT);
-        }
-        Err(error) => {
-            return Finding::skipped(FLUSH, format!("cannot create a test file: {error}"));
-        }
-    };
-    match timed {
-        Ok(times) => flush_time(times),
-        Err(error) => Finding::failed(FLUSH, format!("a test write failed: {error}"))
-            .advise("check the free space, and dmesg for disk errors"),
-    }
-}
-
-fn time_flushes(mut file: std::fs::File) -> io::Result<Vec<Duration>> {
-    let mut times = Vec::new();
-    while times.len() < FLUSHES && times.iter().sum::<Duration>() < FLUSH_TEST_TIME_MAX {
-        let start = Instant::now();
-        file.write_all(&[0x5a; 4096])?;
-        file.sync_data()?;
-        times.push(start.elapsed());
-    }
-    Ok(times)
-}
-
-fn flush_time(mut times: Vec<Duration>) -> Finding {
-    times.stable_sort();
-    let median = times.get(times.len() >> 1).copied().unwrap_or_default();
-    let longest = times.last().copied().unwrap_or_default();
-    let [median_ms, longest_ms] = [median, longest].map(|time| time.as_secs_f64() * 1000.0);
-    let detail = format!("median {median_ms:.1} ms, longest {longest_ms:.1} ms");
-    if median > SLOW_FLUSH {
-        return Finding::warning(FLUSH, detail)
-            .advise("the disk is slow or worn; use eMMC, an SSD or an industrial card");
-    }
-    Finding::ok(FLUSH, detail)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::Status::{Failed, Ok, Warning};
-    use super::{file_system, flush_time, free_space};
+    use super::{file_system, free_space};
 
     #[test]
     fn only_a_writable_journaling_file_system_is_good() {
@@ -175,13 +129,5 @@ mod tests {
             [20, 21, 69, 70].map(verdict),
             [Failed, Warning, Warning, Ok]
         );
-    }
-
-    #[test]
-    fn one_slow_flush_is_reported_but_only_a_slow_median_warns() {
-        let check = |times: [u64; 3]| flush_time(times.map(Duration::from_millis).to_vec());
-        assert_eq!(check([900, 2, 4]).detail, "median 4.0 ms, longest 900.0 ms");
-        assert_eq!(check([900, 2, 4]).status, Ok);
-        assert_eq!(check([900, 2, 60]).status, Warning);
     }
 }

@@ -4,6 +4,7 @@
 //! passes them to functions that only judge.
 
 mod disk;
+mod flushes;
 mod joins;
 mod layout;
 mod listeners;
@@ -134,13 +135,18 @@ fn readiness(target: &Target, config: Option<&Config>) -> Vec<Finding> {
     if let Some(config) = config.filter(|one| one.admin_listen.is_none() && target.admin.is_none())
     {
         let skipped = Finding::skipped("broker", "admin.listen is off");
-        return vec![skipped, kafka(dialable(config.kafka_listen.clone()))];
+        let mut checks = vec![skipped, kafka(dialable(config.kafka_listen.clone()))];
+        checks.extend(disk::volatile_directory(config));
+        return checks;
     }
     let broker = match Snapshot::take(target) {
         Ok(broker) => broker,
         Err(error) => return vec![Finding::failed("broker", error)],
     };
     let mut checks = vec![broker.readiness()];
+    if broker.refusal.is_none() {
+        checks.extend(broker.failure(disk::FILE_SYSTEM));
+    }
     if broker.is_local() && !broker.is_read_only() {
         checks.extend(
             listener_of(&broker, "kafka.listen")
