@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import urllib.request
+import zlib
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +32,7 @@ class Board(NamedTuple):
     kernel: str
     page_kib: int
     qemu: str
+    modules: tuple[str, ...] = MODULES
 
 
 QEMU_64 = "qemu-system-aarch64 -machine virt -cpu"
@@ -46,7 +48,8 @@ BOARDS = {
 
 def boot_files(board, scratch):
     """A cached directory with the board's kernel, its modules and busybox."""
-    cached = CACHE / board.kernel
+    modules_crc = zlib.crc32(" ".join(board.modules).encode())
+    cached = CACHE / f"{board.kernel}-{modules_crc:08x}"
     if cached.exists():
         return cached
     # A private apt state, so that the host needs no foreign architecture.
@@ -69,7 +72,7 @@ def boot_files(board, scratch):
         run("dpkg-deb", "--extract", package, tree)
     shutil.copy(next(tree.glob("boot/vmlinuz-*")), files / "vmlinuz")
     shutil.copy(next(tree.glob("**/bin/busybox")), files / "busybox")
-    for position, name in enumerate(MODULES):
+    for position, name in enumerate(board.modules):
         for path in tree.rglob(f"{name}.ko*"):
             content = (
                 lzma.decompress(path.read_bytes()) if path.suffix == ".xz" else path.read_bytes()
@@ -79,6 +82,32 @@ def boot_files(board, scratch):
     shutil.move(files, cached)
     shutil.rmtree(scratch)
     return cached
+
+
+def install_program(program, tree, name):
+    """Copies a program of this machine to the guest's /bin, and its libraries to their paths."""
+    run("strip", "-o", tree / "bin" / name, program)
+    # It fails for a static binary.
+    linked = subprocess.run(["ldd", program], capture_output=True, text=True, check=False)
+    for library in re.findall(r"/(\S+) \(0x", linked.stdout):
+        (tree / library).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(f"/{library}", tree / library)
+
+
+def pack_initrd(tree, initrd):
+    names = "\n".join(sorted(str(path.relative_to(tree)) for path in tree.rglob("*")))
+    run("cpio", "-o", "-H", "newc", "-O", initrd, input=names, cwd=tree)
+
+
+def restricted_network(forwards, remote_port):
+    """QEMU's network back end. `forwards` maps ports of the host to ports of the guest."""
+    network = "user,id=network,restrict=on"
+    network += "".join(f",hostfwd=tcp:127.0.0.1:{a}-:{b}" for a, b in forwards.items())
+    if remote_port:
+        # QEMU joins the command's standard error to the connection.
+        relay = f"socat -lf /dev/null STDIO TCP:127.0.0.1:{remote_port}"
+        network += f",guestfwd=tcp:{REMOTE_ADDRESS}-cmd:{relay}"
+    return network
 
 
 class Machine:
@@ -112,8 +141,7 @@ class Machine:
         shutil.copy(self.boot_files / "busybox", tree / "bin")
         shutil.copytree(self.boot_files / "modules", tree / "modules")
         shutil.copy(Path(__file__).with_name("init"), tree)
-        names = "\n".join(sorted(str(path.relative_to(tree)) for path in tree.rglob("*")))
-        run("cpio", "-o", "-H", "newc", "-O", self.directory / "initrd", input=names, cwd=tree)
+        pack_initrd(tree, self.directory / "initrd")
 
     def _write_system_disk(self, settings):
         # On a disk, not in the initrd, so that the broker's code counts against its cgroup.
@@ -142,13 +170,7 @@ class Machine:
     def _network(self):
         """QEMU's network back end, and the guest's address in it."""
         forwards = {self.kafka_port: 9092, self.mqtt_port: 1883, self.admin_port: 9644}
-        network = "user,id=network,restrict=on"
-        network += "".join(f",hostfwd=tcp:127.0.0.1:{a}-:{b}" for a, b in forwards.items())
-        if self.remote_port:
-            # QEMU joins the command's standard error to the connection.
-            relay = f"socat -lf /dev/null STDIO TCP:127.0.0.1:{self.remote_port}"
-            network += f",guestfwd=tcp:{REMOTE_ADDRESS}-cmd:{relay}"
-        return network, "10.0.2.15/24"
+        return restricted_network(forwards, self.remote_port), "10.0.2.15/24"
 
     def boot(self):
         """Starts the machine and waits until the broker answers."""

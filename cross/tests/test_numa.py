@@ -6,12 +6,11 @@ CPUs 0 and 1 are on node 0, and CPUs 2 and 3 on node 1. `numa-init` runs the bro
 import json
 import re
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 from artifacts import run
-from machine import PATIENCE_SECONDS, Board, boot_files
+from machine import PATIENCE_SECONDS, Board, boot_files, install_program, pack_initrd
 
 from support import binary
 
@@ -27,15 +26,9 @@ def write_initrd(directory, files):
         (tree / name).mkdir(parents=True)
     shutil.copy(files / "busybox", tree / "bin")
     shutil.copy(here / "numa-init", tree / "init")
-    run("strip", "-o", tree / "bin/sluice", binary())
+    install_program(binary(), tree, "sluice")
     run("cc", "-static", "-o", tree / "bin/refuse-mbind", here / "refuse-mbind.c")
-    # It fails for a static binary.
-    linked = subprocess.run(["ldd", binary()], capture_output=True, text=True, check=False)
-    for library in re.findall(r"/(\S+) \(0x", linked.stdout):
-        (tree / library).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(f"/{library}", tree / library)
-    names = "\n".join(sorted(str(path.relative_to(tree)) for path in tree.rglob("*")))
-    run("cpio", "-o", "-H", "newc", "-O", directory / "initrd", input=names, cwd=tree)
+    pack_initrd(tree, directory / "initrd")
 
 
 @pytest.fixture(scope="module")

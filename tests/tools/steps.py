@@ -133,7 +133,7 @@ def cross_cases(step: str, *parts: str) -> list[Case]:
 
 
 def cross() -> list[Case]:
-    parts = "dependencies workflows rust-version yocto packages numa reproducible"
+    parts = "dependencies workflows rust-version yocto packages numa disks reproducible"
     return cross_cases("cross", *parts.split())
 
 
