@@ -7,19 +7,22 @@
 //! 1. Batches are appended in the order in which they were opened.
 //! 2. A message that a schema or a transform may reject has a batch of its own.
 //! 3. A connection that has failed takes its messages out of unsent batches, and no others.
+//! 4. No message overtakes one of its connection and partition that the client has to send again.
+//!    The partition refuses the batches in flight, and the others wait for these results.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use cluster::forward::LocalChains;
 use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
-use node::append::{Location, own_request};
+use node::append::{Location, own_request, verdict};
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use node::peers::Order;
@@ -56,6 +59,8 @@ struct State {
     /// The batches that wait for their result, by the number of their append.
     sent: Vec<Option<Batch>>,
     free_numbers: Vec<usize>,
+    /// On a single node. In a cluster, forwarding keeps the chains.
+    chains: LocalChains<(TopicId, i32), OpenBatch>,
     spare_builders: Spares<BatchBuilder>,
     spare_members: Spares<Vec<Member>>,
     /// Reused when the log has copied the last batch.
@@ -132,7 +137,25 @@ fn state(shard: &Shard) -> &RefCell<State> {
     &shard.service::<MqttService>().batcher.state
 }
 
+const fn key_of(place: Location) -> (TopicId, i32) {
+    (place.topic_id.0, place.index)
+}
+
 impl Batcher {
+    /// Gives a result to its chain, and reopens the batches that have waited for it.
+    fn advance_chain(&self, place: Location, result: &AppendResult) {
+        let mut state = self.state.borrow_mut();
+        let held = state.chains.handle_result(&key_of(place), verdict(result));
+        if held.is_empty() {
+            return;
+        }
+        state.newest.clear();
+        for open in held.into_iter().rev() {
+            state.open.push_front(open);
+        }
+        self.opened.notify();
+    }
+
     /// Adds a message after the others of its partition. Its connection gets the outcome later.
     pub(super) fn add(
         &self,
@@ -142,7 +165,7 @@ impl Batcher {
         member: Member,
     ) -> Result<(), BuildError> {
         let state = &mut *self.state.borrow_mut();
-        let key = (place.topic_id.0, place.index);
+        let key = key_of(place);
         let found = state.newest.binary_search_by_key(&key, |(key, _)| *key);
         let newest = found.ok().and_then(|at| state.newest.get_mut(at));
         if let Some(open) = newest
@@ -237,54 +260,84 @@ fn flush(shard: &Rc<Shard>) {
         // An append that is refused at once lets its connections add messages.
         let mut state = state(shard).borrow_mut();
         state.newest.clear();
-        let Some(OpenBatch {
-            builder,
-            urgency,
-            mut batch,
-            ..
-        }) = state.open.pop_front()
-        else {
+        let Some(open) = state.open.pop_front() else {
             state.newest.shrink_to(MQTT_SPARE_BATCHES);
             return state.open.shrink_to(MQTT_SPARE_BATCHES);
         };
-        let (place, encoded) = (batch.place, state.encode(builder));
-        let retaining = batch
-            .members
-            .iter_mut()
-            .filter_map(|one| one.retained.as_mut());
-        retained::write_ahead(shard, place, urgency, retaining);
-        let number = state.insert_sent(batch);
         drop(state);
-        let request = |bytes: Bytes| AppendRequest {
-            urgency,
-            ..own_request(shard, Author::MqttClient, bytes)
-        };
-        match encoded {
-            Ok(bytes) if shard.is_clustered() => {
-                let (own, back) = (Rc::clone(shard), Rc::clone(shard));
-                let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
-                home::forward(
-                    shard,
-                    place,
-                    (Author::MqttClient, order),
-                    bytes,
-                    urgency,
-                    move |result| {
-                        handle_result(&back, number, result);
-                    },
-                );
-            }
-            Ok(bytes) => {
-                let route = &shard.service::<MqttService>().batcher.route;
-                route.append(shard, place, request(bytes), (HANDLER, number));
-            }
-            Err(error) => {
-                let code = ErrorCode::RecordListTooLarge;
-                let fault = AppendFault::with_message(code, error.to_string());
-                handle_result(shard, number, Err(fault));
-            }
+        if shard.is_clustered() {
+            forward(shard, open);
+        } else {
+            append_locally(shard, open);
         }
     }
+}
+
+fn forward(shard: &Rc<Shard>, open: OpenBatch) {
+    let place = open.batch.place;
+    let urgency = open.urgency;
+    let Some((number, bytes)) = prepare(shard, open) else {
+        return;
+    };
+    let (own, back) = (Rc::clone(shard), Rc::clone(shard));
+    let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
+    let then = move |result| handle_result(&back, number, result);
+    home::forward(
+        shard,
+        place,
+        (Author::MqttClient, order),
+        bytes,
+        urgency,
+        then,
+    );
+}
+
+fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
+    let place = open.batch.place;
+    let urgency = open.urgency;
+    let admitted = state(shard)
+        .borrow_mut()
+        .chains
+        .handle_batch(key_of(place), open);
+    let Some((open, sequence)) = admitted else {
+        return;
+    };
+    let Some((number, bytes)) = prepare(shard, open) else {
+        return;
+    };
+    let request = AppendRequest {
+        urgency,
+        sequence: Some(sequence),
+        ..own_request(shard, Author::MqttClient, bytes)
+    };
+    let route = &shard.service::<MqttService>().batcher.route;
+    route.append(shard, place, request, (HANDLER, number));
+}
+
+/// Returns the number and the bytes of a batch's append; `None` if it has its result already.
+fn prepare(shard: &Rc<Shard>, open: OpenBatch) -> Option<(usize, Bytes)> {
+    let encoded = state(shard).borrow_mut().encode(open.builder);
+    let number = state(shard).borrow_mut().insert_sent(open.batch);
+    let mut bytes = match encoded {
+        Ok(bytes) => bytes,
+        Err(error) => {
+            let fault = AppendFault::with_message(ErrorCode::RecordListTooLarge, error.to_string());
+            handle_result(shard, number, Err(fault));
+            return None;
+        }
+    };
+    if !withdraw(shard, number, &mut bytes) {
+        // No temporary fault, which would abort the batches of other connections.
+        let fault = AppendFault::code(ErrorCode::UnknownServerError);
+        handle_result(shard, number, Err(fault));
+        return None;
+    }
+    if let Some(Some(batch)) = state(shard).borrow_mut().sent.get_mut(number) {
+        let members = batch.members.iter_mut();
+        let retaining = members.filter_map(|member| member.retained.as_mut());
+        retained::write_ahead(shard, batch.place, open.urgency, retaining);
+    }
+    Some((number, bytes))
 }
 
 /// Removes the messages of failed connections from an unsent batch. False if none is left.
@@ -338,6 +391,10 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         return;
     };
     drop(batch.appending);
+    if !shard.is_clustered() {
+        let batcher = &shard.service::<MqttService>().batcher;
+        batcher.advance_chain(batch.place, &result);
+    }
     let members = &mut batch.members;
     for worker in members.iter().filter_map(|one| one.worker.as_ref()) {
         worker.handle_appended(&result);
@@ -345,6 +402,11 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
     match result {
         Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
         Err(fault) => handle_failed(shard, batch.place, &fault, members),
+    }
+    for member in &batch.withdrawn {
+        if let Some(worker) = &member.worker {
+            worker.handle_withdrawn();
+        }
     }
     respond(shard, &mut batch.withdrawn, ReasonCode::ServerUnavailable);
     let heap_bytes = members.capacity() * size_of::<Member>();
@@ -400,10 +462,12 @@ fn handle_failed(
     fault: &AppendFault,
     members: &mut Vec<Member>,
 ) {
-    if fault.is_unknown && shard.is_clustered() {
-        members
-            .iter()
-            .for_each(|one| one.connection.sequence.abort());
+    for member in &*members {
+        let awaits_response = member.token.is_some() || member.worker.is_some();
+        let is_resent = awaits_response && fault.is_temporary();
+        if is_resent || (fault.is_unknown && shard.is_clustered()) {
+            member.connection.sequence.abort();
+        }
     }
     // Any other fault may be that of another message.
     if members.len() == 1 || fault.error == ErrorCode::InvalidTopicException {

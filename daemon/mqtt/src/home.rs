@@ -16,7 +16,7 @@ use kafka_lite::primitive::Uuid;
 use mqtt::ordering::home::{Role, Shards, Tenure};
 use mqtt::ordering::{self, Turns};
 use mqtt::reason::ReasonCode;
-use node::append::{Location, append_request, own_request};
+use node::append::{Location, append_request, own_request, verdict};
 use node::controller;
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author, Leadership, Partition};
 use node::peers::{FencedWriter, Order, Sequence, append_fenced};
@@ -136,9 +136,14 @@ pub(super) fn append_as(
     if !shard.is_clustered() {
         let request = AppendRequest {
             urgency,
+            sequence: Some(sequence.clone()),
             ..own_request(shard, author, batch)
         };
-        return append_request(shard, place, request, then);
+        let sequence = sequence.clone();
+        return append_request(shard, place, request, move |result| {
+            sequence.handle_verdict(verdict(&result));
+            then(result);
+        });
     }
     forward(
         shard,

@@ -460,14 +460,9 @@ pub(super) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) ->
     if !is_too_large && !is_of_transform {
         refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
     }
-    // On a single node, "not leader" means a closed log, as during a stop.
-    let is_unavailable = matches!(
-        fault.error,
-        ErrorCode::RequestTimedOut | ErrorCode::NotLeaderOrFollower
-    );
     // A refusal would tell the client that the message is not stored, and its library would not
     // send it again when the disk has space.
-    if fault.is_unknown || is_unavailable || is_storage {
+    if fault.is_temporary() {
         ReasonCode::ServerUnavailable
     } else if is_too_large {
         ReasonCode::QuotaExceeded

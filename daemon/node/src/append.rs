@@ -7,12 +7,14 @@
 //! 1. Batches that one shard sends to one partition are appended in the order of the calls.
 //! 2. Every batch gets exactly one result, on the writer's shard, possibly before the call returns.
 //! 3. One [`Appends`] sends at most one message to each other shard.
+//! 4. A temporary failure aborts its batch's sequence before the partition takes the next batch.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use cluster::forward::Verdict;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
@@ -115,7 +117,15 @@ impl<'a> Appends<'a> {
                     answer: Cell::new(Some(answer)),
                 });
                 for append in appends {
-                    append_on_owner(there, append, Rc::clone(&collector) as _);
+                    let collector = Rc::clone(&collector);
+                    if append.request.sequence.is_some() {
+                        let number = append.number;
+                        append_in_sequence(there, append, move |result| {
+                            collector.handle_append(number, result);
+                        });
+                    } else {
+                        append_on_owner(there, append, collector);
+                    }
                 }
             });
             let observer = Rc::clone(&self.observer);
@@ -152,6 +162,7 @@ pub fn own_request(shard: &Shard, author: Author, batch: impl Into<Bytes>) -> Ap
         has_gaps: false,
         fence: None,
         urgency: storage::Urgency::Prompt,
+        sequence: None,
     }
 }
 
@@ -184,7 +195,7 @@ pub fn append_remote(
             location,
             request,
         };
-        append_on_owner(there, append, Rc::new(Callback(Cell::new(Some(reply)))));
+        append_in_sequence(there, append, reply);
     });
 }
 
@@ -222,6 +233,32 @@ pub fn append_in(
     let location = Location::of(shard, partition);
     append_request(shard, location, request, |result| fulfil.fulfil(result));
     result
+}
+
+/// What a result means for the batches that follow.
+pub fn verdict(result: &AppendResult) -> Verdict {
+    match result {
+        Err(fault) if fault.is_unknown => Verdict::Unknown,
+        Err(fault) if fault.error == ErrorCode::NotLeaderOrFollower => Verdict::Refused,
+        Err(fault) if fault.is_temporary() => Verdict::Unavailable,
+        Ok(_) | Err(_) => Verdict::Final,
+    }
+}
+
+/// Appends for a writer on another shard, which would get a failure too late to abort the sequence.
+fn append_in_sequence(
+    shard: &Rc<Shard>,
+    append: Append,
+    reply: impl FnOnce(AppendResult) + 'static,
+) {
+    let sequence = append.request.sequence.clone();
+    let then = move |result: AppendResult| {
+        if let Some(sequence) = sequence {
+            sequence.handle_verdict(verdict(&result));
+        }
+        reply(result);
+    };
+    append_on_owner(shard, append, Rc::new(Callback(Cell::new(Some(then)))));
 }
 
 /// Every batch of every writer passes here, on the shard that owns its partition.

@@ -155,10 +155,6 @@ impl<F: FnOnce(Option<i64>)> AppendObserver for Watched<F> {
         self.observer.handle_accepted(number, batch);
     }
 
-    fn is_aborted(&self) -> bool {
-        self.observer.is_aborted()
-    }
-
     fn handle_append(&self, number: usize, result: AppendResult) {
         if let Some(on_result) = self.on_result.take() {
             on_result(result.as_ref().ok().map(|appended| appended.base_offset));

@@ -11,16 +11,19 @@
 //! 3. A refused batch is sent again only if all later ones were refused too.
 //! 4. All calls in flight go to one node, and are bounded in bytes.
 
+mod local;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use replication::planted;
 use serde::{Deserialize, Serialize};
+
+pub use self::local::LocalChains;
 
 /// No batch is added to those in flight above this size. It bounds the leader's memory. The number
 /// of calls has no limit of its own, because a slow disk takes hundreds in one flush.
@@ -37,20 +40,20 @@ pub fn fence(term: u32, unknown_outcomes: u32) -> u64 {
 }
 
 /// Batches that must be stored in their order, such as those of one connection or one chain. After
-/// the first one that found no leader or has an unknown outcome, the others are refused.
+/// the first one whose verdict is not final, the others are refused.
 #[derive(Clone, Debug, Default)]
-pub struct Sequence(Rc<Cell<bool>>);
+pub struct Sequence(Arc<AtomicBool>);
 
 impl Sequence {
     /// Refuses all batches that still wait, and all later ones.
     pub fn abort(&self) {
-        self.0.set(true);
+        self.0.store(true, Ordering::Relaxed);
     }
 
     /// Whether it takes no more batches.
     #[must_use]
     pub fn is_aborted(&self) -> bool {
-        self.0.get()
+        self.0.load(Ordering::Relaxed)
     }
 
     /// One of its batches has this result.
@@ -64,8 +67,10 @@ impl Sequence {
 /// What a result means for the order of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The leader has committed the batch, or has rejected it.
+    /// The leader has committed the batch, or has rejected it for good.
     Final,
+    /// The leader cannot store it now, as on a full disk. Its client will send it again.
+    Unavailable,
     /// It has not reached a leader, and may be sent again.
     Refused,
     /// It may be committed, now or later.
@@ -310,7 +315,7 @@ impl<K: Ord> Chains<K> {
         }
         if self.expected.len() >= self.busy_count + IDLE_CHAINS_MAX {
             self.expected
-                .retain(|_, (_, one)| Rc::strong_count(&one.0) > 1);
+                .retain(|_, (_, one)| Arc::strong_count(&one.0) > 1);
             self.busy_count = self.expected.len();
         }
         let sequence = Sequence::default();

@@ -71,7 +71,7 @@ pub(super) struct MqttConnection {
     pub(super) intents: RefCell<Intents>,
     /// Other publishes whose outcome is not known yet.
     pub(super) appends: UnderWay,
-    /// In a cluster, keeps its messages from overtaking one whose outcome is unknown.
+    /// Keeps its messages from overtaking one that the client has to send again.
     pub(super) sequence: Sequence,
     /// How long its writes may wait for others on flash.
     pub(super) cadence: WriteCadence,

@@ -240,6 +240,11 @@ impl Worker {
         ));
     }
 
+    /// Its message was taken out of its batch.
+    pub(super) fn handle_withdrawn(&self) {
+        self.appended.set(Some(Err(Outcome::Absent)));
+    }
+
     /// What a publish with QoS 1 would be answered.
     pub(super) fn handle_outcome(&self, outcome: ReasonCode) {
         self.outcome.set(Some(outcome));

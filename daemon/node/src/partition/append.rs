@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
+use cluster::forward::Sequence;
 use cluster::{Admission, Conditions, Refusal};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{
@@ -48,6 +49,16 @@ pub struct AppendRequest {
     pub fence: Option<u64>,
     /// How long it may wait for others on flash.
     pub urgency: Urgency,
+    /// Refuse the batch if this is aborted. A writer on the partition's shard gives it the verdict
+    /// of each result at once; for a writer on another shard, [`crate::append`] does.
+    pub sequence: Option<Sequence>,
+}
+
+impl AppendRequest {
+    /// Whether the batch would overtake one that has failed.
+    pub(super) fn is_aborted(&self) -> bool {
+        self.sequence.as_ref().is_some_and(Sequence::is_aborted)
+    }
 }
 
 /// Who wrote a batch: that says how long it waits for room.
@@ -178,10 +189,14 @@ impl Partition {
     #[must_use]
     pub(super) fn append_now(&self, append: QueuedAppend) -> Option<QueuedAppend> {
         self.stays_full.set(None);
-        let checked = match append.observer.is_aborted() {
-            true => Err(AppendFault::code(ErrorCode::NotLeaderOrFollower)),
-            false => self.check(&append.request),
-        };
+        let mut checked = self.check(&append.request);
+        // Last, so that a cause which persists is reported and not retried.
+        if checked.is_ok() && append.request.is_aborted() {
+            checked = Err(AppendFault::with_message(
+                ErrorCode::NotLeaderOrFollower,
+                "an earlier batch was refused and must be sent again first",
+            ));
+        }
         match checked {
             Err(fault) => append.observer.handle_append(append.place, Err(fault)),
             Ok(Checked::Duplicate(appended, last_index)) => {

@@ -180,6 +180,7 @@ impl Partition {
             request: AppendRequest {
                 batch: Bytes::new(),
                 term: self.leadership().map(|leadership| leadership.term),
+                sequence: None,
                 ..request.clone()
             },
             members: Vec::new(),
@@ -238,7 +239,7 @@ impl Partition {
             && request.batch.len() <= self.joined_bytes_max() >> 1
             && self.is_ready()
             && !self.must_queue(&request.batch)
-            && !append.observer.is_aborted()
+            && !request.is_aborted()
             && check_produced(&request.batch, &rules).is_ok();
         is_joinable.then_some(view)
     }

@@ -39,11 +39,6 @@ pub trait AppendObserver {
     /// The batch at `place` has passed its topic's transform and schema, and is appended next in
     /// this form. Only a writer on the partition's shard learns that.
     fn handle_accepted(&self, _place: usize, _batch: &bytes::Bytes) {}
-
-    /// Whether a batch that is about to be appended would overtake one that has failed.
-    fn is_aborted(&self) -> bool {
-        false
-    }
 }
 
 impl AppendFault {
@@ -63,6 +58,19 @@ impl AppendFault {
             message: Some(message.into()),
             ..Self::code(error)
         }
+    }
+
+    /// Whether a client is to send the same batch again later.
+    pub const fn is_temporary(&self) -> bool {
+        // On a single node, "not leader" means a closed log, as during a stop.
+        self.is_unknown
+            || matches!(
+                self.error,
+                ErrorCode::NotLeaderOrFollower
+                    | ErrorCode::RequestTimedOut
+                    | ErrorCode::NotEnoughReplicas
+                    | ErrorCode::KafkaStorageError
+            )
     }
 
     /// The error for a client when the replica takes no append.

@@ -176,14 +176,22 @@ impl Connection {
     /// which stands for an unknown outcome: a reason code would make it drop the message.
     pub fn handle_published(&mut self, token: PublishToken, outcome: ReasonCode) {
         self.inbound.handle_outcome(token, outcome);
+        if self.disconnects_for(outcome) {
+            // Until the earlier publishes are answered, later ones must not overtake this one.
+            self.ending = self.ending.or(Some(outcome));
+        }
         while let Some(finished) = self.inbound.poll_finished() {
-            let is_unknown = finished.reason == ReasonCode::ServerUnavailable;
-            if is_unknown || (finished.reason.is_error() && self.version != Version::V5) {
+            if self.disconnects_for(finished.reason) {
                 return self.disconnect(finished.reason);
             }
             self.acknowledge(finished.qos, finished.packet_id, finished.reason);
         }
         self.end_when_answered();
+    }
+
+    fn disconnects_for(&self, outcome: ReasonCode) -> bool {
+        outcome == ReasonCode::ServerUnavailable
+            || (outcome.is_error() && self.version != Version::V5)
     }
 
     fn acknowledge(&mut self, qos: Qos, packet_id: u16, reason: ReasonCode) {

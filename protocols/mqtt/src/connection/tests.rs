@@ -662,3 +662,18 @@ fn only_mqtt_3_1_may_set_dup_on_other_packets_than_publish() {
         }
     }
 }
+
+#[test]
+fn no_publish_is_taken_after_one_that_the_client_will_send_again() {
+    let mut connection = open(&connect3(), Vec::new());
+    for id in [1, 2] {
+        connection.handle_frame(0, &publish3(once(id), false));
+        assert!(connection.poll_output().is_some());
+    }
+    connection.handle_published(PublishToken(1), ReasonCode::ServerUnavailable);
+    connection.handle_frame(0, &publish3(once(3), false));
+    assert!(connection.poll_output().is_none());
+    connection.handle_published(PublishToken(0), ReasonCode::Success);
+    assert_eq!(connection.poll_send(), [0x40, 2, 0, 1]);
+    assert!(matches!(connection.poll_output(), Some(Output::Close(_))));
+}

@@ -12,7 +12,6 @@
 
 use std::cell::RefCell;
 
-use super::home::Role;
 use super::{Appended, Host, Publication, Turn, complete, new_intent};
 use crate::reason::ReasonCode;
 use crate::session::Intent;
@@ -78,12 +77,13 @@ async fn delete(publisher: &impl Publisher, packet_id: u16) -> bool {
     publisher.write(packet_id, None).await
 }
 
-/// In a cluster the client will send the message again, so no later one may be appended.
+/// If the client will send the message again, no later one may be appended.
 fn fail(host: &impl Host, publisher: &impl Publisher, on_single_node: ReasonCode) -> ReasonCode {
-    if host.role() != Role::Single {
+    let reason = host.role().failure_reason(on_single_node);
+    if reason == ReasonCode::ServerUnavailable {
         publisher.abort();
     }
-    host.role().failure_reason(on_single_node)
+    reason
 }
 
 /// Frees a packet identifier after PUBREL. PUBCOMP may follow.

@@ -1,6 +1,6 @@
 //! Tests of forwarding to a leader.
 
-use super::Verdict::{Final, Refused, Unknown};
+use super::Verdict::{Final, Refused, Unavailable, Unknown};
 use super::*;
 
 const LEADER: Destination = Destination {
@@ -130,6 +130,7 @@ fn nothing_of_a_sequence_is_sent_after_a_batch_that_has_failed() {
     for (now, first, second) in [
         (Duration::ZERO, Unknown, Refused),
         (Duration::ZERO, Refused, Unknown),
+        (Duration::ZERO, Unavailable, Refused),
         (DEADLINE, Refused, Refused),
     ] {
         let mut sender = Sender {

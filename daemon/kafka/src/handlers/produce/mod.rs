@@ -98,6 +98,7 @@ fn append_all(
                     acks_all: body.acks == -1,
                     has_gaps: false,
                     fence: None,
+                    sequence: None,
                     urgency,
                 };
                 match transactional::header(&append.batch) {

@@ -10,8 +10,8 @@ use runtime::promise::Promise;
 use serde::{Deserialize, Serialize};
 use storage::{LogKey, Urgency};
 
-use super::{not_leader, verdict};
-use crate::append::{Appends, Location, own_request};
+use super::not_leader;
+use crate::append::{Appends, Location, own_request, verdict};
 use crate::partition::{
     AppendFault, AppendObserver, AppendRequest, AppendResult, AppendedBatch, Author,
 };
@@ -129,7 +129,7 @@ pub(super) fn append_all(
             };
             let collector = Rc::new(Collector {
                 shard: Rc::clone(owner),
-                sequence,
+                sequence: sequence.clone(),
                 missing: Cell::new(batches.len()),
                 results: RefCell::new(results),
                 answer: Cell::new(Some(answer)),
@@ -139,6 +139,7 @@ pub(super) fn append_all(
                 let request = AppendRequest {
                     fence,
                     urgency,
+                    sequence: Some(sequence.clone()),
                     ..own_request(owner, author, batch)
                 };
                 appends.add(number, location, request);
@@ -169,10 +170,6 @@ impl AppendObserver for Collector {
         {
             answer.send(&self.shard, self.results.take());
         }
-    }
-
-    fn is_aborted(&self) -> bool {
-        self.sequence.is_aborted()
     }
 }
 

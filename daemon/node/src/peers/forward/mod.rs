@@ -28,7 +28,7 @@ use super::limits::{
     FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, IDLE_FORWARD_BATCHES_MAX, IDLE_FORWARD_QUEUES_MAX,
     LEADER_WAIT,
 };
-use crate::append::{Location, append_request, own_request};
+use crate::append::{Location, append_request, own_request, verdict};
 use crate::ingest::judges_records;
 use crate::partition::{AppendFault, AppendRequest, AppendResult, Author};
 use crate::route::{Route, route};
@@ -131,14 +131,6 @@ impl Waiting {
             }
         }
         (self.then)(result);
-    }
-}
-
-fn verdict(result: &AppendResult) -> Verdict {
-    match result {
-        Err(fault) if fault.is_unknown => Verdict::Unknown,
-        Err(fault) if fault.error == ErrorCode::NotLeaderOrFollower => Verdict::Refused,
-        Ok(_) | Err(_) => Verdict::Final,
     }
 }
 
