@@ -16,6 +16,10 @@ pub const CONTROLLER_KEY: LogKey = LogKey {
     partition: 0,
 };
 
+/// Below the epoch of every leader, so clients keep the epoch that they have. At -1, librdkafka
+/// assumes a broker without epochs (KIP-320) and forgets its own.
+pub const UNKNOWN_EPOCH: i32 = 0;
+
 /// Where requests for a partition's leader go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -39,6 +43,41 @@ pub struct Leader {
     pub epoch: i32,
     /// The replicas that are in sync.
     pub in_sync: Vec<i32>,
+}
+
+/// Whether a partition has a leader, as far as this node knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Leadership {
+    /// It has this one.
+    Held(Leader),
+    /// It has none.
+    Vacant {
+        /// The epoch of the latest known leader, or [`UNKNOWN_EPOCH`].
+        epoch: i32,
+    },
+}
+
+impl Leadership {
+    /// No leader has ever been known.
+    pub const UNKNOWN: Self = Self::Vacant {
+        epoch: UNKNOWN_EPOCH,
+    };
+
+    /// The epoch of the present leader, or else of the latest one.
+    pub fn epoch(&self) -> i32 {
+        match self {
+            Self::Held(leader) => leader.epoch,
+            Self::Vacant { epoch } => *epoch,
+        }
+    }
+
+    /// The present leader.
+    pub fn into_leader(self) -> Option<Leader> {
+        match self {
+            Self::Held(leader) => Some(leader),
+            Self::Vacant { .. } => None,
+        }
+    }
 }
 
 /// Finds the leader of a partition.
@@ -71,20 +110,28 @@ pub fn leader_and_epoch(shard: &Shard, topic: &Topic, index: i32) -> Option<(i32
 /// lock that all shards share.
 pub fn leader(shard: &Shard, topic: &Topic, index: i32) -> Option<Leader> {
     topic.partition(index)?;
+    leadership(shard, key(topic, index)).into_leader()
+}
+
+/// As [`leader`], with the epoch of a log that has no leader.
+pub fn leadership(shard: &Shard, key: LogKey) -> Leadership {
     let Some(endpoint) = &shard.process().endpoint else {
-        return Some(Leader {
+        return Leadership::Held(Leader {
             node: shard.node_id(),
             epoch: -1,
             in_sync: vec![shard.node_id()],
         });
     };
     let leaders = endpoint.leaders();
-    let (node, claim) = leaders.leader(&key(topic, index))?;
-    Some(Leader {
-        node,
-        epoch: i32::try_from(claim.term).unwrap_or(i32::MAX),
-        in_sync: claim.in_sync.to_vec(),
-    })
+    let epoch = i32::try_from(leaders.term(&key)).unwrap_or(i32::MAX);
+    match leaders.leader(&key) {
+        Some((node, claim)) => Leadership::Held(Leader {
+            node,
+            epoch,
+            in_sync: claim.in_sync.to_vec(),
+        }),
+        None => Leadership::Vacant { epoch },
+    }
 }
 
 /// The node that leads the controller's log, on any shard.
@@ -95,7 +142,8 @@ pub fn controller(shard: &Shard) -> Option<i32> {
     leader_of(shard, endpoint, CONTROLLER_KEY).map(|(node, _)| node)
 }
 
-fn key(topic: &Topic, partition: i32) -> LogKey {
+/// The key of a partition's log.
+pub fn key(topic: &Topic, partition: i32) -> LogKey {
     LogKey {
         topic_id: topic.topic_id,
         partition,

@@ -67,6 +67,23 @@ impl LeaderTable {
         }
     }
 
+    /// A log on this node has an entry of `term`, so all earlier leaderships have ended.
+    pub fn handle_stored_term(&mut self, key: LogKey, term: u32) {
+        if term > self.term(&key) {
+            let claim = Claim {
+                term,
+                in_sync: InSync::new(),
+            };
+            self.entries.insert(
+                key,
+                Entry {
+                    leader: None,
+                    claim,
+                },
+            );
+        }
+    }
+
     /// Ends all claims that came over a link.
     pub fn handle_link_closed(&mut self, source: Source) {
         for entry in self.entries.values_mut() {
@@ -78,6 +95,11 @@ impl LeaderTable {
     pub fn leader(&self, key: &LogKey) -> Option<(i32, &Claim)> {
         let entry = self.entries.get(key)?;
         Some((entry.leader?.node, &entry.claim))
+    }
+
+    /// The term of the latest known leader of a partition, or 0, in which nobody leads.
+    pub fn term(&self, key: &LogKey) -> u32 {
+        self.entries.get(key).map_or(0, |entry| entry.claim.term)
     }
 
     /// Forgets partitions that have no leader and no longer exist. One with a leader stays: the
@@ -134,6 +156,21 @@ mod tests {
         assert_eq!(announce(table, (1, 2), Some(4)), Some((1, 4)));
         table.handle_link_closed(Source { node: 1, link: 1 });
         assert!(table.leader(&KEY).is_some());
+    }
+
+    #[test]
+    fn the_term_starts_at_the_stored_one_and_outlasts_its_leader() {
+        let table = &mut LeaderTable::default();
+        table.handle_stored_term(KEY, 4);
+        assert_eq!(announce(table, (1, 1), Some(3)), None);
+        assert_eq!(table.term(&KEY), 4);
+        assert_eq!(announce(table, (2, 2), Some(4)), Some((2, 4)));
+        table.handle_stored_term(KEY, 4);
+        assert!(table.leader(&KEY).is_some());
+        announce(table, (2, 2), Some(5));
+        announce(table, (2, 2), None);
+        table.handle_stored_term(KEY, 4);
+        assert_eq!(table.term(&KEY), 5);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use config::HostPort;
 use kafka_lite::catalog::{PartitionAssignment, TRANSACTIONS_TOPIC, Topic};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
-use node::route::{self, Leader};
+use node::route::{self, Leader, Leadership, UNKNOWN_EPOCH};
 use node::shard::{Shard, ShardId};
 use node::{controller, peers};
 use runtime::task;
@@ -36,8 +36,6 @@ pub(super) const TOPIC_OPERATIONS: i32 =
 pub(super) const CLUSTER_OPERATIONS: i32 =
     (1 << 5) | (1 << 7) | (1 << 8) | (1 << 9) | (1 << 10) | (1 << 11) | (1 << 12);
 
-/// A leader epoch that is not known (Kafka's `RecordBatch.NO_PARTITION_LEADER_EPOCH`).
-const NO_LEADER_EPOCH: i32 = -1;
 /// Bytes that a partition takes in an answer that describes it, with one replica.
 const PARTITION_ANSWER_BYTES: usize = 48;
 /// Bytes of each further replica: in the replica list, and among the in-sync or offline ones.
@@ -60,7 +58,8 @@ pub(super) struct PartitionView {
     /// LEADER_NOT_AVAILABLE without a leader: clients ask again.
     pub(super) error_code: ErrorCode,
     pub(super) leader_id: Option<i32>,
-    pub(super) leader_epoch: Option<i32>,
+    /// Without a leader, that of the latest one.
+    pub(super) leader_epoch: i32,
     /// The preferred leader first.
     pub(super) replicas: Vec<i32>,
     pub(super) in_sync: Vec<i32>,
@@ -71,11 +70,14 @@ impl PartitionView {
     /// `live` are the ids of the nodes that are up. A leader that is not among them is none.
     pub(super) fn new(
         assignment: &PartitionAssignment,
-        leader: Option<Leader>,
+        leadership: Leadership,
         live: &[i32],
     ) -> Self {
         let replicas: Vec<i32> = assignment.replicas.iter().map(|one| one.node_id).collect();
-        let leader = leader.filter(|leader| live.contains(&leader.node));
+        let leader_epoch = leadership.epoch();
+        let leader = leadership
+            .into_leader()
+            .filter(|leader| live.contains(&leader.node));
         // A leader reports a dead follower as in sync for a moment, and one that is being removed.
         let is_in_sync = |node: &i32| match &leader {
             Some(leader) => leader.in_sync.contains(node) && live.contains(node),
@@ -87,7 +89,7 @@ impl PartitionView {
                 None => ErrorCode::LeaderNotAvailable,
             },
             leader_id: leader.as_ref().map(|leader| leader.node),
-            leader_epoch: leader.as_ref().map(|leader| leader.epoch),
+            leader_epoch,
             in_sync: replicas.iter().copied().filter(is_in_sync).collect(),
             offline: replicas
                 .iter()
@@ -251,36 +253,24 @@ pub(super) async fn wait_for_leaders(shard: &Shard, names: &[String]) {
 }
 
 /// The leaders of all partitions of `topics`.
-pub(super) async fn leaders(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Vec<Vec<Option<Leader>>> {
+pub(super) async fn leaders(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Vec<Vec<Leadership>> {
     if shard.is_clustered() {
         let of_topic = |topic: &Arc<Topic>| {
             let indexes = (0..).zip(topic.partitions.iter());
             indexes
-                .map(|(index, _)| route::leader(shard, topic, index))
+                .map(|(index, _)| route::leadership(shard, route::key(topic, index)))
                 .collect()
         };
         return topics.iter().map(of_topic).collect();
     }
-    let node = shard.node_id();
-    let leader = |epoch: Option<i32>| {
-        epoch.map(|epoch| Leader {
-            node,
-            epoch,
-            in_sync: vec![node],
-        })
-    };
-    let epochs = leader_epochs(shard, topics).await.into_iter();
-    epochs
-        .map(|epochs| epochs.into_iter().map(leader).collect())
-        .collect()
+    local_leaders(shard, topics).await
 }
 
-/// Leader epochs of all partitions of `topics`; `None` where this node does not lead now, and
-/// [`NO_LEADER_EPOCH`] of what was deleted since the catalog was read: the answer is that of then.
-async fn leader_epochs(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Vec<Vec<Option<i32>>> {
-    let mut epochs: Vec<Vec<Option<i32>>> = topics
+/// As [`leaders`] on a single node, where only the partitions know their epochs.
+async fn local_leaders(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Vec<Vec<Leadership>> {
+    let mut leaders: Vec<Vec<Leadership>> = topics
         .iter()
-        .map(|topic| vec![None; topic.partitions.len()])
+        .map(|topic| vec![Leadership::UNKNOWN; topic.partitions.len()])
         .collect();
     let mut by_shard: BTreeMap<ShardId, Vec<(usize, Uuid, i32)>> = BTreeMap::new();
     for (number, topic) in topics.iter().enumerate() {
@@ -293,36 +283,48 @@ async fn leader_epochs(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Vec<Vec<Opti
     }
     let calls: Vec<_> = by_shard
         .into_iter()
-        .map(|(owner, asked)| shard.call(owner, move |there| epochs_here(there, asked)))
+        .map(|(owner, asked)| shard.call(owner, move |there| leaders_here(there, asked)))
         .collect();
     for call in calls {
-        for (number, index, epoch) in call.await {
-            let partitions = epochs.get_mut(number);
+        for (number, index, leadership) in call.await {
+            let partitions = leaders.get_mut(number);
             let place = usize::try_from(index).ok();
             if let Some(slot) = partitions
                 .zip(place)
                 .and_then(|(of, place)| of.get_mut(place))
             {
-                *slot = epoch;
+                *slot = leadership;
             }
         }
     }
-    epochs
+    leaders
 }
 
-fn epochs_here(
+fn leaders_here(
     shard: &Rc<Shard>,
     asked: Vec<(usize, Uuid, i32)>,
-) -> Vec<(usize, i32, Option<i32>)> {
+) -> Vec<(usize, i32, Leadership)> {
     let partitions = shard.state().partitions();
-    let epoch = |(number, topic_id, index)| {
-        let epoch = match partitions.get(topic_id, index) {
-            Some(found) => found.is_ready().then(|| found.leader_epoch()),
-            None => Some(NO_LEADER_EPOCH),
-        };
-        (number, index, epoch)
+    let node = shard.node_id();
+    let held = |epoch| {
+        Leadership::Held(Leader {
+            node,
+            epoch,
+            in_sync: vec![node],
+        })
     };
-    asked.into_iter().map(epoch).collect()
+    let describe = |(number, topic_id, index)| {
+        let leadership = match partitions.get(topic_id, index) {
+            Some(found) if found.is_ready() => held(found.leader_epoch()),
+            Some(found) => Leadership::Vacant {
+                epoch: found.leader_epoch(),
+            },
+            // It was deleted after the catalog was read, and the response describes that catalog.
+            None => held(UNKNOWN_EPOCH),
+        };
+        (number, index, leadership)
+    };
+    asked.into_iter().map(describe).collect()
 }
 
 /// Bytes of an answer that describes this many partitions of topics whose names have these lengths.
@@ -357,7 +359,7 @@ mod tests {
     use kafka_lite::catalog::{PartitionAssignment, Replica};
     use kafka_lite::error_code::ErrorCode;
 
-    use super::{Leader, PartitionView};
+    use super::{Leader, Leadership, PartitionView};
 
     fn view(node: i32, in_sync: &[i32], live: &[i32]) -> PartitionView {
         let replicas = [3, 1, 2]
@@ -369,13 +371,17 @@ mod tests {
             epoch: 7,
             in_sync,
         };
-        PartitionView::new(&PartitionAssignment { replicas }, Some(leader), live)
+        PartitionView::new(
+            &PartitionAssignment { replicas },
+            Leadership::Held(leader),
+            live,
+        )
     }
 
     #[test]
     fn only_live_replicas_are_in_sync() {
         let view = view(1, &[1, 2, 3, 4], &[1, 3, 4]);
-        assert_eq!((view.leader_id, view.leader_epoch), (Some(1), Some(7)));
+        assert_eq!((view.leader_id, view.leader_epoch), (Some(1), 7));
         assert_eq!((view.in_sync, view.offline), (vec![3, 1], vec![2]));
     }
 
@@ -384,5 +390,6 @@ mod tests {
         let view = view(2, &[1, 2, 3], &[1, 3]);
         assert_eq!(view.error_code, ErrorCode::LeaderNotAvailable);
         assert_eq!((view.leader_id, view.in_sync), (None, Vec::new()));
+        assert_eq!(view.leader_epoch, 7);
     }
 }

@@ -15,6 +15,7 @@ use kafka_lite::catalog::{METADATA_TOPIC, Node};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use node::controller::{self, Quorum, QuorumMember};
+use node::route::{self, CONTROLLER_KEY, UNKNOWN_EPOCH};
 use node::shard::Shard;
 
 use super::{Reply, RequestContext};
@@ -44,6 +45,9 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
                 error_message: Some(
                     "The controller has no leader that this broker reaches.".into(),
                 ),
+                leader_epoch: route::leadership(&shard, CONTROLLER_KEY)
+                    .epoch()
+                    .max(UNKNOWN_EPOCH),
                 ..QuorumPartitionResult::default()
             },
         };

@@ -17,7 +17,7 @@ use kafka_lite::catalog::{CatalogSnapshot, Topic, check_topic_name};
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
-use node::route::Leader;
+use node::route::Leadership;
 use node::shard::Shard;
 
 use super::cluster_view::{PartitionView, TOPIC_OPERATIONS, leaders, live_nodes, with_leaving};
@@ -204,7 +204,7 @@ fn partitions(
     live: &[i32],
     witnesses: &[i32],
     topic: &Topic,
-    leaders: Vec<Option<Leader>>,
+    leaders: Vec<Leadership>,
     range: Range<usize>,
 ) -> Vec<DescribeTopicPartitionsResponsePartition> {
     let all = (0..).zip(topic.partitions.iter().zip(leaders));
@@ -217,7 +217,7 @@ fn partitions(
                 error_code: view.error_code,
                 partition_index: index,
                 leader_id: view.leader_id,
-                leader_epoch: view.leader_epoch,
+                leader_epoch: Some(view.leader_epoch),
                 replica_nodes: view.replicas,
                 isr_nodes: view.in_sync,
                 eligible_leader_replicas: Some(Vec::new()),

@@ -99,7 +99,8 @@ fn coordinator(
 /// that the others may have. The client would otherwise keep asking here.
 fn close_if_cut_off(shard: &Shard, client: &Connection, assignment: &PartitionAssignment) {
     let witnesses: Vec<i32> = shard.catalog().witnesses().collect();
-    let view = PartitionView::new(assignment, None, &live_nodes(shard)).without(&witnesses);
+    let view = PartitionView::new(assignment, route::Leadership::UNKNOWN, &live_nodes(shard))
+        .without(&witnesses);
     let has_controller = controller::leader(shard).is_some();
     let partial_view = &shard.service::<KafkaService>().partial_view;
     if may_be_cut_off(view.replicas.len(), view.offline.len(), has_controller)

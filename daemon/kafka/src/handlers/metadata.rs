@@ -20,7 +20,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
 use node::controller;
-use node::route::Leader;
+use node::route::Leadership;
 use node::shard::Shard;
 use storage::disk::Clock;
 
@@ -367,7 +367,7 @@ fn response_partitions(
     live: &[i32],
     witnesses: &[i32],
     topic: &Topic,
-    leaders: Vec<Option<Leader>>,
+    leaders: Vec<Leadership>,
 ) -> Vec<MetadataResponsePartition> {
     let partitions = (0..).zip(topic.partitions.iter().zip(leaders));
     partitions
@@ -378,7 +378,7 @@ fn response_partitions(
                 error_code: view.error_code,
                 partition_index: index,
                 leader_id: view.leader_id,
-                leader_epoch: view.leader_epoch,
+                leader_epoch: Some(view.leader_epoch),
                 replica_nodes: view.replicas,
                 isr_nodes: view.in_sync,
                 offline_replicas: view.offline,
@@ -392,9 +392,10 @@ mod tests {
     use kafka_lite::api::metadata::{MetadataRequest, MetadataRequestTopic};
     use kafka_lite::error_code::ErrorCode;
     use kafka_lite::primitive::Uuid;
+    use node::route::Leader;
 
     use super::{
-        Faults, Leader, Question, Wanted, find_topics, names_are_missing, refusal,
+        Faults, Leadership, Question, Wanted, find_topics, names_are_missing, refusal,
         response_partitions,
     };
     use crate::handlers::test_catalog::with_topics;
@@ -540,15 +541,16 @@ mod tests {
             epoch: 7,
             in_sync: vec![1],
         };
-        let partitions = response_partitions(&[1], &[], topic, vec![Some(leader), None]);
+        let leaders = vec![Leadership::Held(leader), Leadership::Vacant { epoch: 5 }];
+        let partitions = response_partitions(&[1], &[], topic, leaders);
         let leaders: Vec<_> = partitions
             .iter()
             .map(|one| (one.error_code, one.leader_id, one.leader_epoch))
             .collect();
-        let none = (ErrorCode::LeaderNotAvailable, None, None);
+        let none = (ErrorCode::LeaderNotAvailable, None, Some(5));
         assert_eq!(leaders, [(ErrorCode::None, Some(1), Some(7)), none]);
         assert_eq!(partitions[1].isr_nodes, [1]);
-        let partitions = response_partitions(&[], &[], topic, vec![None, None]);
+        let partitions = response_partitions(&[], &[], topic, vec![Leadership::UNKNOWN; 2]);
         assert_eq!(
             partitions[1].offline_replicas,
             [1],

@@ -207,6 +207,12 @@ impl Partition {
         let observer: Weak<Self> = Rc::downgrade(&partition);
         partition.replica.set_observer(observer);
         partition.set_empty(partition.log().log_end_offset() == 0);
+        if let Some(term) = partition
+            .log()
+            .with_side_table(storage::SideTable::last_term)
+        {
+            crate::peers::handle_stored_term(shard, partition.log().key(), term);
+        }
         partition.announce();
         repair::handle_failed(shard, &partition);
         partition

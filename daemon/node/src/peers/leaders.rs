@@ -83,6 +83,13 @@ pub(crate) fn announce(shard: &Shard, key: LogKey, status: Option<LeaderStatus>)
     }
 }
 
+/// A replica of this shard has opened a log that ends in `term`.
+pub(crate) fn handle_stored_term(shard: &Shard, key: LogKey, term: u32) {
+    if let Some(endpoint) = &shard.process().endpoint {
+        endpoint.change_leaders(|table| table.handle_stored_term(key, term));
+    }
+}
+
 /// Forgets the partitions of deleted topics.
 pub(super) fn prune(endpoint: &Endpoint, catalog: &CatalogSnapshot) {
     let exists =

@@ -58,7 +58,7 @@ pub use self::forward::{append_fenced, append_to_leader};
 use self::inbound::ReceiveBudget;
 pub(crate) use self::inbound::owner;
 use self::leaders::{Claims, LeaderCache};
-pub(crate) use self::leaders::{announce, leader_of};
+pub(crate) use self::leaders::{announce, handle_stored_term, leader_of};
 use self::limits::{HAND_OVER_TIMEOUT, POLL_INTERVAL};
 use self::link::Traffic;
 use self::listener::Handshakes;
