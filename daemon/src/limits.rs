@@ -52,3 +52,7 @@ pub(crate) const FILE_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// How often the files of listeners and uplinks are checked for changes.
 pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time after which a waiting node says so on its admin listener, and lets the service manager end
+/// the start. Before that, requests wait for the start to complete.
+pub(crate) const ADMIN_DELAY: Duration = Duration::from_secs(5);

@@ -24,6 +24,7 @@ pub(crate) struct ShardProgress {
     ticks: AtomicU64,
     steps: AtomicU64,
     is_open: AtomicBool,
+    awaits_cluster: AtomicBool,
 }
 
 /// The progress of one shard at one time.
@@ -44,6 +45,7 @@ impl ShardProgress {
             let previous = std::mem::replace(&mut operations, shard.disk().completed_operations());
             // A member whose logs are open waits only for its cluster.
             let awaits_cluster = shard.is_clustered() && shard.state().is_open();
+            self.awaits_cluster.store(awaits_cluster, Ordering::Relaxed);
             let has_progress = operations > previous || awaits_cluster;
             self.steps.fetch_add(has_progress.into(), Ordering::Relaxed);
             self.ticks.fetch_add(1, Ordering::Relaxed);
@@ -86,16 +88,27 @@ impl StartProgress {
         }
     }
 
-    /// Extends the timeout if that is due. `awaits_nodes` is true while a repair needs other nodes.
-    pub(crate) fn report(&mut self, awaits_nodes: bool) {
+    /// Whether all shards have opened their logs, and only the cluster's metadata is missing.
+    pub(crate) fn awaits_cluster(&self) -> bool {
+        self.shards
+            .iter()
+            .all(|shard| shard.awaits_cluster.load(Ordering::Relaxed))
+    }
+
+    /// Extends the timeout if that is due. `waiting` is the status line while the start needs other
+    /// nodes.
+    pub(crate) fn report(&mut self, waiting: Option<&str>) {
         let waited = self.extended.1.elapsed();
         if waited < super::report_interval() {
             return;
         }
         let samples = Vec::from_iter(self.shards.iter().map(|shard| shard.sample()));
-        match stall(&self.extended.0, &samples, awaits_nodes) {
+        match stall(&self.extended.0, &samples, waiting.is_some()) {
             None => {
-                super::recovering(self.started.elapsed());
+                match waiting {
+                    Some(line) => super::starting(line),
+                    None => super::recovering(self.started.elapsed()),
+                }
                 (self.extended, self.is_stall_reported) = ((samples, Instant::now()), false);
             }
             Some(reason) if waited >= STALL_TIME && !self.is_stall_reported => {

@@ -18,6 +18,7 @@ mod membership;
 mod named_files;
 mod next_start;
 mod not_started;
+mod opening;
 mod prepare;
 mod read_only;
 mod reload;
@@ -36,7 +37,6 @@ use std::time::Instant;
 
 use access::Listener;
 use admin::Admin;
-use admin::degraded::Background;
 use bridge_service::Bridges;
 use cli::command::complain;
 use config::load::Flags;
@@ -60,6 +60,7 @@ use tracing::{error, info};
 use self::announce::announce;
 use self::file_watch::FileWatch;
 use self::not_started::{NotStarted, failure, no_answer, refused, usage};
+use self::opening::OpeningReport;
 pub(crate) use self::prepare::choose_memory_and_shards;
 use self::prepare::{Listeners, Prepared, end_if_told, prepare};
 use self::reload::{ConfigFiles, Reloader};
@@ -349,17 +350,10 @@ fn start_shards(
         })
         .map_err(failure("failed to start the shards"))?;
     }
-    let (mut driver, mut admin) = (FileDriver::Ring, None);
-    let mut progress = StartProgress::begin(published, started);
-    let mut on_pause = || {
-        let reason = reason_to_wait(process);
-        progress.report(reason.is_some());
-        if let Some(reason) = reason
-            && let Some(admin) = admin.get_or_insert_with(|| serve_during_repair(prepared))
-        {
-            admin.set_reason(reason);
-        }
-    };
+    let mut driver = FileDriver::Ring;
+    let progress = StartProgress::begin(published, started);
+    let mut report = OpeningReport::new(process, prepared.listeners.admin.as_ref(), progress);
+    let mut on_pause = || report.update();
     for _ in 0..shards {
         driver = wait_for_one(&results, signals, &mut on_pause).map_err(|not_opened| {
             if not_opened.is_corrupt {
@@ -372,25 +366,6 @@ fn start_shards(
         })?;
     }
     Ok(driver)
-}
-
-/// Responds on the admin listener while the controller's log keeps the shards from opening.
-fn serve_during_repair(prepared: &Prepared) -> Option<Background> {
-    Background::start(prepared.listeners.admin.as_ref()?).ok()
-}
-
-fn reason_to_wait(process: &Process) -> Option<String> {
-    let reason = "the node is waiting for a copy of a corrupt log; start the other nodes";
-    let corrupt = process
-        .repairs
-        .has_corrupt_replica()
-        .then(|| reason.to_owned());
-    corrupt.or_else(|| {
-        process
-            .doubt
-            .as_ref()
-            .and_then(|_| node::startup_obstacle(process))
-    })
 }
 
 /// Waits for the next shard that is open, or for the signal to stop: the disk may be slow or stuck.

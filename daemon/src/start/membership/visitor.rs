@@ -16,7 +16,7 @@ use runtime::sys::process::StopSignals;
 use tracing::{info, warn};
 
 use super::responder::{Callers, Responder};
-use crate::limits::START_SIGNAL_PAUSE;
+use crate::limits::{ADMIN_DELAY, START_SIGNAL_PAUSE};
 use crate::service_manager;
 use crate::start::not_started::{NotStarted, usage};
 use crate::start::prepare::end_if_told;
@@ -42,10 +42,6 @@ const CALL_TIME_LOOPBACK: Duration = Duration::from_millis(1250);
 
 /// Interval at which a node repeats in its log what it waits for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Time after which a waiting node says so on its admin listener, and lets the service manager end
-/// the start. Before that, requests wait for the start to complete.
-const ADMIN_DELAY: Duration = Duration::from_secs(5);
 
 /// A node with seeds that has no shards yet.
 pub(super) struct Visitor<'a> {
