@@ -2,10 +2,6 @@
 //!
 //! Invariant         `sluice.refused` keeps a broker from starting until the directory is complete.
 
-use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::Path;
-use std::{fs, io};
-
 use config::Config;
 use node::offline::write_logs;
 use runtime::data_directory::{
@@ -36,8 +32,6 @@ pub fn write(config: &Config, empty: LockedDirectory, restored: &Restored) -> Re
             write_logs(disk.with_format_of(data.identity()), restored).await
         })?;
         data.mark_clean()?;
-        let directory = fs::metadata(data.root())?;
-        adopt_files(data.root(), (directory.uid(), directory.gid()))?;
         Ok(clear_refused(data.root())?)
     };
     write().map_err(|error| format!("data directory {}: {error}", config.data_dir.display()))
@@ -52,19 +46,4 @@ pub(crate) fn apply_read_only(config: &mut Config) {
         config.is_rehearsal = true;
         config.remove_uplinks();
     }
-}
-
-/// Gives what root has restored to the owner of the directory, such as the service's user.
-fn adopt_files(directory: &Path, (user, group): (u32, u32)) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let metadata = entry.metadata()?;
-        if metadata.uid() != user && entry.file_name() != "lost+found" {
-            if metadata.is_dir() {
-                adopt_files(&entry.path(), (user, group))?;
-            }
-            lchown(entry.path(), Some(user), Some(group))?;
-        }
-    }
-    Ok(())
 }

@@ -1,10 +1,12 @@
 """For tests that copy, restore or corrupt the data directory of a member."""
 
+import re
 import shutil
 from pathlib import Path
 
 from kafka.record.util import calc_crc32c
 
+from .broker import Broker
 from .cluster import Cluster, Node
 from .waiting import wait_until
 
@@ -28,6 +30,13 @@ def marker(node: Node) -> dict[str, str]:
 def write_checked(file: Path, body: str) -> None:
     """Writes sluice.meta or sluice.progress with a valid checksum."""
     file.write_text(f"{body}crc32c={calc_crc32c(body.encode()):08x}\n")
+
+
+def set_features(broker: Broker, features: str) -> None:
+    """Makes the marker and its copy require these features, which `+` separates."""
+    for name in ("sluice.meta", "sluice.identity"):
+        body = (broker.data_dir / name).read_text().split("crc32c=")[0]
+        write_checked(broker.data_dir / name, re.sub(r"(format=\d).*", rf"\1+{features}", body))
 
 
 def restore(node: Node, image: Path) -> None:

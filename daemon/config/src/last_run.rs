@@ -12,7 +12,9 @@ use std::iter::once;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use runtime::data_directory::{SETTINGS_STAMP, SettingsEntries, is_unreadable, read_settings};
+use runtime::data_directory::{
+    SETTINGS_STAMP, SettingsEntries, is_unreadable, read_own_settings, read_settings,
+};
 
 use crate::environment::key_of;
 use crate::load::{self, Flags, Setting};
@@ -78,8 +80,17 @@ pub fn load(flags: &Flags, variables: &[(String, String)]) -> Result<Loaded, Con
         Ok(found) => vec![found.config.data_dir.clone()],
         Err(_) => possible_directories(flags, variables, &contents),
     };
+    let read = |directory: &Path| {
+        let is_configured = matches!(&found, Ok(found) if found.config.data_dir == directory);
+        if is_configured || directory.is_absolute() {
+            read_settings(directory)
+        } else {
+            // A guess below the working directory, which may be anybody's.
+            read_own_settings(directory)
+        }
+    };
     let stored: Vec<_> = (named.into_iter().chain(usual_directories()))
-        .filter_map(|directory| Some((read_settings(&directory)?, identity_of(&directory)?)))
+        .filter_map(|directory| Some((read(&directory)?, identity_of(&directory)?)))
         .collect();
     let load_with = |replace: Replace| {
         stored.iter().find_map(|(entries, directory)| {

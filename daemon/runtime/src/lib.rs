@@ -5,6 +5,7 @@
 //! [`sys`] holds the only unsafe code of the workspace.
 
 pub mod activity_files;
+pub mod atomic_file;
 mod avahi;
 pub mod clock_files;
 pub mod data_directory;

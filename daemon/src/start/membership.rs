@@ -22,7 +22,7 @@ use kafka_lite::catalog::NodeRegistration;
 use node::peers::Endpoint;
 use runtime::data_directory::{
     DataDirectory, DataDirectoryError, Identity, LockedDirectory, complete_discard,
-    discard_if_unused, require_intact_marker,
+    discard_if_unused, require_intact_marker, require_known_features,
 };
 use runtime::sys::process::StopSignals;
 use tracing::{info, warn};
@@ -45,6 +45,7 @@ pub(super) fn open_directory(
     admin: Option<&TcpListener>,
     signals: &StopSignals,
 ) -> Result<DataDirectory, NotStarted> {
+    require_known_features(&config.data_dir).map_err(unusable)?;
     if config.storage_on_corruption == storage::OnCorruption::Halt {
         require_intact_marker(&config.data_dir).map_err(unusable)?;
     } else if config.cluster.is_some() {
@@ -296,6 +297,7 @@ impl Visitor<'_> {
                         site: Some(site),
                         configured_id: self.cluster.node_id.filter(|named| *named != node_id),
                         is_format_raised: false,
+                        required_features: Vec::new(),
                     }));
                 }
             }

@@ -19,7 +19,9 @@ use config::load::Flags;
 use config::warnings::{ignored_files, warnings};
 use config::{Config, HostPort, environment, keys, last_run, memory};
 use node::peers::{Endpoint, Resolver};
-use runtime::data_directory::{DataDirectory, SettingsEntries, is_of_the_disk};
+use runtime::data_directory::{
+    DataDirectory, SettingsEntries, create_files_as_owner, is_of_the_disk,
+};
 use runtime::io::device::Device;
 use runtime::io::flash::{Flash, FlashKind};
 use runtime::io::mount::{Mount, nearest_existing};
@@ -84,6 +86,7 @@ pub(super) struct Listeners {
 /// Everything that can be refused before anything is started.
 pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, NotStarted> {
     let (mut config, texts) = load_config(flags)?;
+    act_for_owner(&config);
     let loaded = config.clone();
     crate::restore::apply_read_only(&mut config);
     let mut sizes = choose_sizes(&config);
@@ -122,10 +125,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         listeners.admin.as_ref(),
         signals,
     )?;
-    let abilities = probe::probe(data.root(), config.storage_direct_io).map_err(|error| {
-        let line = format!("data directory {}: {error}", data.path().display());
-        refused(is_of_the_disk(&error), line)
-    })?;
+    let abilities = probe_disk(&config, &data)?;
     let device = Device::of(data.root()).map_err(failure("data directory"))?;
     choose_by_device(&mut config, device);
     let flash = find_flash(&config, data.root(), disk_bytes);
@@ -135,6 +135,7 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
     warn_if_volatile(&config);
     tell_last_stop(&data);
     data.begin_use().map_err(failure("data directory"))?;
+    runtime::io::copy_on_write::disable(data.root());
     data.separate_copies();
     resolver.store_in(data.root());
     Ok(Prepared {
@@ -152,6 +153,21 @@ pub(super) fn prepare(flags: &Flags, signals: &StopSignals) -> Result<Prepared, 
         disk_bytes,
         flash,
         abilities,
+    })
+}
+
+/// Must precede every thread that writes files. A failure does not stop the start, because a root
+/// without capabilities may be the service itself.
+fn act_for_owner(config: &Config) {
+    if let Err(error) = create_files_as_owner(&config.data_dir) {
+        warn!("{error}");
+    }
+}
+
+fn probe_disk(config: &Config, data: &DataDirectory) -> Result<Abilities, NotStarted> {
+    probe::probe(data.root(), config.storage_direct_io).map_err(|error| {
+        let line = format!("data directory {}: {error}", data.path().display());
+        refused(is_of_the_disk(&error), line)
     })
 }
 

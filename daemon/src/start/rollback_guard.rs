@@ -1,9 +1,10 @@
-//! Keeps release 0.3.0 from starting on the data directory while it would expose or misplace
-//! records. The owner can remove each cause, and none arises from the upgrade itself.
+//! Keeps older releases from starting on the data directory while it uses a feature that they must
+//! not ignore. The table in [`features`] says which those are.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use admin::Admin;
 use config::site::history::History;
@@ -11,90 +12,125 @@ use config::site::parse_stored;
 use kafka_lite::catalog::CatalogSnapshot;
 use node::shard::Shard;
 use node::site::routes::{self, Routes};
-use runtime::data_directory::{is_rollback_refused, refuse_rollback};
+use runtime::data_directory::features::{self, Condition};
+use runtime::data_directory::{FeatureUse, is_rollback_refused, store_requirements};
 use runtime::lock::lock;
 use tracing::{info, warn};
 
 use super::site_checks::blocking;
 
+/// Pause after a failed write, such as on a full disk. It doubles up to the maximum.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
 pub(super) struct RollbackGuard {
     admin: Arc<Admin>,
     root: PathBuf,
-    /// The reason in the directory. It is empty if that is not known.
-    stored: std::sync::Mutex<Option<String>>,
+    /// What the directory requires; `None` if that is not known.
+    stored: Mutex<Option<Vec<FeatureUse>>>,
 }
 
 impl RollbackGuard {
     pub(super) fn new(admin: Arc<Admin>, root: &Path) -> Arc<Self> {
+        let names = &admin.process.identity.required_features;
+        let requires_nothing = names.is_empty() && !is_rollback_refused(root);
         Arc::new(Self {
             admin,
             root: root.to_owned(),
-            stored: is_rollback_refused(root).then(String::new).into(),
+            stored: Mutex::new(requires_nothing.then(Vec::new)),
         })
     }
 
     /// Follows the catalog and the settings, until it is dropped.
     pub(super) async fn run(self: Arc<Self>) {
+        let changed = &self.admin.process.site.routes_changed;
         loop {
-            self.admin.process.site.routes_changed.notified().await;
+            changed.notified().await;
             self.update().await;
+            let mut pause = RETRY_PAUSE_MIN;
+            while lock(&self.stored).is_none() {
+                tokio::select! {
+                    () = changed.notified() => {}
+                    () = tokio::time::sleep(pause) => pause = RETRY_PAUSE_MAX.min(pause * 2),
+                }
+                self.update().await;
+            }
         }
     }
 
-    /// Stores the present reason. After a failure, the next call tries again.
+    /// Stores the present requirements. After a failure, the next call tries again.
     pub(super) async fn update(&self) {
         let current = |shard: &Rc<Shard>| routes::current(shard);
         let Ok(routes) = self.admin.control.execute(0, current).await else {
             return;
         };
-        let reason = reason_to_refuse(&routes).filter(|_| !self.admin.process.config.is_witness);
-        if *lock(&self.stored) == reason {
+        let uses = if self.admin.process.config.is_witness {
+            Vec::new()
+        } else {
+            features_in_use(&routes)
+        };
+        if lock(&self.stored).as_ref() == Some(&uses) {
             return;
         }
-        *lock(&self.stored) = Some(String::new());
-        let (root, line) = (self.root.clone(), reason.clone());
-        let store =
-            move || refuse_rollback(&root, line.as_deref()).map_err(|error| error.to_string());
+        *lock(&self.stored) = None;
+        let root = self.root.clone();
+        let wanted = uses.clone();
+        let store = move || store_requirements(&root, &wanted).map_err(|error| error.to_string());
         if let Err(error) = blocking(store).await {
-            warn!(error, "failed to store whether a rollback to 0.3.0 is safe");
+            warn!(
+                error,
+                "failed to store which releases may open the data directory"
+            );
             return;
         }
-        match reason.as_deref() {
-            Some(reason) => info!(reason, "0.3.0 now refuses this data directory"),
-            None => info!("0.3.0 accepts this data directory again"),
-        }
-        *lock(&self.stored) = reason;
+        log_requirements(&uses);
+        *lock(&self.stored) = Some(uses);
     }
 }
 
-/// The line that 0.3.0 prints. That release appends the advice to delete the file.
-fn reason_to_refuse(routes: &Routes) -> Option<String> {
-    let keys = unknown_keys(routes.catalog()).unwrap_or_default();
-    let cause = if keys.is_empty() {
-        format!(
-            "would send what 0.4.0 holds back ({})",
-            routes.first_held()?
-        )
-    } else {
-        format!(
-            "would run without mirrors, bridges and MQTT rules, because the applied site settings \
-             have keys that it does not know ({})",
-            keys.join(", ")
-        )
-    };
-    Some(format!(
-        "this release {cause}. Start 0.4.0 again, remove the cause, and then roll back. Do not \
-         delete the file: only 0.4.0 can check this"
-    ))
+fn log_requirements(uses: &[FeatureUse]) {
+    if uses.is_empty() {
+        info!("no required feature prevents a rollback any more");
+    }
+    for FeatureUse { requirement, harm } in uses {
+        let [major, minor, patch] = requirement.release;
+        info!(
+            feature = requirement.name,
+            "a release before {major}.{minor}.{patch} now refuses this data directory: it {harm}"
+        );
+    }
 }
 
-/// The keys of the stored text, which 0.3.0 would read without the later edits of the files.
-fn unknown_keys(catalog: &CatalogSnapshot) -> Option<Vec<String>> {
+fn features_in_use(routes: &Routes) -> Vec<FeatureUse> {
+    let mut uses = Vec::new();
+    for requirement in features::requirements() {
+        if let Some(harm) = harm_of_ignoring(requirement.condition, routes) {
+            uses.push(FeatureUse { requirement, harm });
+        }
+    }
+    uses
+}
+
+/// `None` if the condition does not hold.
+fn harm_of_ignoring(condition: Condition, routes: &Routes) -> Option<String> {
+    match condition {
+        Condition::HeldTopic => Some(format!(
+            "would send what later releases hold back ({})",
+            routes.first_held()?
+        )),
+        Condition::SiteKeys(keys) => Some(format!(
+            "would run without mirrors, bridges and MQTT rules, because the applied site settings \
+             have keys that it does not know ({})",
+            applied_keys(routes.catalog(), keys)?.join(", ")
+        )),
+    }
+}
+
+/// Where the stored text has these keys, if anywhere. Release 0.3.0 reads that text without the
+/// later edits of the files.
+fn applied_keys(catalog: &CatalogSnapshot, keys: &[&str]) -> Option<Vec<String>> {
     let (revision, text) = History::of(catalog).ok()?.text(catalog).ok()??;
-    Some(
-        parse_stored(text, revision)
-            .ok()?
-            .site_text
-            .keys_since_0_4(),
-    )
+    let applied = parse_stored(text, revision).ok()?;
+    let found = applied.site_text.uses_of_keys(keys);
+    (!found.is_empty()).then_some(found)
 }

@@ -10,6 +10,7 @@
 
 mod advice;
 mod commands;
+mod formats;
 mod keys;
 mod metrics;
 mod verdict;

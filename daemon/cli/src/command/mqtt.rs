@@ -1,8 +1,8 @@
 //! `sluice mqtt`
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -10,6 +10,7 @@ use config::limits::PASSWORD_FILE_BYTES_MAX;
 use config::text_file;
 use mqtt::limits::PASSWORD_ITERATIONS_DEFAULT;
 use mqtt::password;
+use runtime::atomic_file;
 use serde_json::Value;
 use web::mqtt_tree::OfflineClients;
 
@@ -33,8 +34,8 @@ Examples:
   sluice mqtt password /etc/sluice/mqtt.passwords boiler < secret
   sluice mqtt password /etc/sluice/mqtt.passwords boiler --delete";
 
-/// Mode of a password file that is made: for its owner only.
-const FILE_MODE: u32 = 0o600;
+/// Mode of a password file that root creates for the packaged service.
+const SHARED_FILE_MODE: u32 = 0o640;
 
 /// The commands of `sluice mqtt`.
 #[derive(Debug, Subcommand)]
@@ -265,7 +266,7 @@ impl PasswordArguments {
             let file = self.file.display();
             CommandError::from(ClientError::Other(format!("{file}: {error}")))
         };
-        let text = match fs::File::open(&self.file) {
+        let text = match File::open(&self.file) {
             Ok(file) => text_file::read(file, PASSWORD_FILE_BYTES_MAX)
                 .map_err(|reason| cannot(io::Error::other(reason)))?,
             Err(error) if error.kind() == ErrorKind::NotFound && !self.delete => String::new(),
@@ -310,31 +311,21 @@ impl PasswordArguments {
 fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
-    let beside = path.with_file_name(name);
-    let written = write_file(&beside, path, text).and_then(|()| fs::rename(&beside, path));
-    if written.is_err() {
-        // What is told is the first error.
-        let _left: io::Result<()> = fs::remove_file(&beside);
-    }
-    written
+    atomic_file::replace(path, &path.with_file_name(name), |file| {
+        set_access(file, path)?;
+        file.write_all(text.as_bytes())
+    })
 }
 
-fn write_file(beside: &Path, earlier: &Path, text: &str) -> io::Result<()> {
-    use std::os::unix::fs::{MetadataExt, chown};
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(FILE_MODE);
-    let mut file = options.open(beside)?;
+fn set_access(file: &File, earlier: &Path) -> io::Result<()> {
     if let Ok(metadata) = fs::metadata(earlier) {
         // Not everybody may give a file away; the mode is what matters then.
-        let _same: io::Result<()> = chown(beside, Some(metadata.uid()), Some(metadata.gid()));
+        let _same: io::Result<()> = fchown(file, Some(metadata.uid()), Some(metadata.gid()));
         file.set_permissions(metadata.permissions())?;
     } else if let Some(group) = super::tools::access::service_group() {
         // A new file that only root can read would keep the packaged service from starting.
-        chown(beside, None, Some(group))?;
-        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(
-            FILE_MODE | 0o040,
-        ))?;
+        fchown(file, None, Some(group))?;
+        file.set_permissions(Permissions::from_mode(SHARED_FILE_MODE))?;
     }
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+    Ok(())
 }

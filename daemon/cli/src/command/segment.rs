@@ -1,11 +1,12 @@
 //! `sluice segment`: works on the files of a log, without a broker.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use runtime::atomic_file;
 use storage::block;
 use storage::segment::{PACKED_HEADER_BYTES, PackedHeader};
 
@@ -66,24 +67,29 @@ impl UnpackArguments {
         let mut temporary = target.clone().into_os_string();
         temporary.push(".new");
         let temporary = Path::new(&temporary);
-        let mut options = OpenOptions::new();
-        let file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(temporary);
-        let file = file.map_err(|error| failed(temporary, system_words(&error)))?;
-        let written = packed.write_file(file, temporary, &target);
-        if written.is_err() {
-            let _left: io::Result<()> = fs::remove_file(temporary);
+        match atomic_file::replace(&target, temporary, |file| packed.write_file(file, &target)) {
+            Ok(()) => {}
+            Err(WriteError::Unpack(error)) => return Err(error),
+            Err(WriteError::File(error)) => return Err(failed(temporary, system_words(&error))),
         }
-        written?;
         let (name, bytes) = (target.display().to_string(), packed.blocks.unpacked_bytes());
         show(format_args!(
             "wrote {} ({bytes} bytes)\n",
             terminal::one_line(&name)
         ));
         Ok(())
+    }
+}
+
+/// Why the new file was not written.
+enum WriteError {
+    Unpack(CommandError),
+    File(io::Error),
+}
+
+impl From<io::Error> for WriteError {
+    fn from(error: io::Error) -> Self {
+        Self::File(error)
     }
 }
 
@@ -153,20 +159,14 @@ impl<'a> Packed<'a> {
         Ok(())
     }
 
-    fn write_file(
-        &self,
-        mut file: File,
-        temporary: &Path,
-        target: &Path,
-    ) -> Result<(), CommandError> {
+    fn write_file(&self, file: &mut File, target: &Path) -> Result<(), WriteError> {
         let cannot = |error: io::Error| failed(target, system_words(&error));
         if let Ok(source) = self.file.metadata() {
             // So that a broker can read what root has unpacked. Others may not give a file away.
-            let _kept: io::Result<()> = fchown(&file, Some(source.uid()), Some(source.gid()));
+            let _kept: io::Result<()> = fchown(&*file, Some(source.uid()), Some(source.gid()));
         }
-        self.unpack(|bytes| file.write_all(bytes).map_err(cannot))?;
-        file.sync_all().map_err(cannot)?;
-        fs::rename(temporary, target).map_err(cannot)
+        self.unpack(|bytes| file.write_all(bytes).map_err(cannot))
+            .map_err(WriteError::Unpack)
     }
 }
 

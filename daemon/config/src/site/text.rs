@@ -13,9 +13,6 @@ pub(super) const BRIDGE: &str = "mqtt.bridge";
 pub(super) const TRANSFORM: &str = "transform";
 const TABLES: [&str; 3] = [MIRROR, BRIDGE, TRANSFORM];
 
-/// The keys of those tables that release 0.3.0 does not know.
-const KEYS_SINCE_0_4: [&str; 3] = ["unredacted", "forward.properties", "forward.time.property"];
-
 /// The site settings as they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SiteText {
@@ -132,11 +129,11 @@ impl SiteText {
         all.find(|one| one.table == table && one.name() == name)
     }
 
-    /// The keys that release 0.3.0 cannot read, as in `unredacted of mirror hq`.
-    pub fn keys_since_0_4(&self) -> Vec<String> {
+    /// Where the tables set these keys, as in `unredacted of mirror hq`.
+    pub fn uses_of_keys(&self, wanted: &[&str]) -> Vec<String> {
         let mut found = Vec::new();
         for section in &self.sections {
-            let keys = (KEYS_SINCE_0_4.iter()).filter(|key| section.entry(key).is_some());
+            let keys = wanted.iter().filter(|key| section.entry(key).is_some());
             found.extend(keys.map(|key| format!("{key} of {} {}", section.noun(), section.name())));
         }
         found

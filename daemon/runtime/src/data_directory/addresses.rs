@@ -2,16 +2,14 @@
 //!
 //! Layout            docs/formats/data-directory.md
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use super::identity::{checked_body, with_checksum};
-use super::set_aside::ignore_missing;
-use crate::io::blocking::sync_directory;
+use super::replace_file;
 
 pub(super) const ADDRESSES: &str = "sluice.addresses";
-pub(super) const ADDRESSES_NEW: &str = "sluice.addresses.new";
 
 const TITLE: &str = "sluice addresses\n";
 
@@ -44,11 +42,5 @@ pub fn write_addresses(root: &Path, lines: &str) -> io::Result<()> {
     if read_addresses(root).is_ok_and(|stored| stored == lines) {
         return Ok(());
     }
-    let new = root.join(ADDRESSES_NEW);
-    ignore_missing(fs::remove_file(&new))?;
-    let mut file = File::create_new(&new)?;
-    file.write_all(with_checksum(&format!("{TITLE}{lines}")).as_bytes())?;
-    file.sync_all()?;
-    fs::rename(new, root.join(ADDRESSES))?;
-    sync_directory(root)
+    replace_file(root, ADDRESSES, with_checksum(&format!("{TITLE}{lines}")))
 }

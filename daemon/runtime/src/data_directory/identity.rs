@@ -4,6 +4,8 @@
 
 use uuid::Uuid;
 
+use super::features;
+
 /// First line of the marker.
 const TITLE: &str = "sluice data directory";
 
@@ -26,6 +28,10 @@ const FORMATS: [&str; 4] = [
     FORMAT_MEMBER_RAISED,
 ];
 
+/// Precedes each required feature in the line of the format. Releases before 0.5.0 would skip a
+/// further line, but they refuse an unknown format.
+const FEATURE_SEPARATOR: &str = "+";
+
 /// Who a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -43,19 +49,22 @@ pub struct Identity {
     pub configured_id: Option<u32>,
     /// The format is 3 or 4 instead of 1 or 2. It is never lowered.
     pub is_format_raised: bool,
+    /// The names of the features that a release must have to open the directory.
+    pub required_features: Vec<String>,
 }
 
 impl Identity {
     /// That of a new directory: a cluster of its own.
     pub fn new(node_id: u32) -> Self {
         Self {
-            cluster_id: url_safe(Uuid::new_v4().as_bytes()),
+            cluster_id: kafka_lite::primitive::Uuid(Uuid::new_v4().into_bytes()).to_string(),
             node_id,
             incarnation: Uuid::new_v4(),
             founder: None,
             site: None,
             configured_id: None,
             is_format_raised: false,
+            required_features: Vec::new(),
         }
     }
 
@@ -89,6 +98,7 @@ impl Identity {
             site,
             configured_id,
             is_format_raised,
+            required_features,
         } = self;
         let site = site.as_deref().unwrap_or_default();
         let format = match (founder, is_format_raised) {
@@ -97,6 +107,11 @@ impl Identity {
             (None, true) => FORMAT_SINGLE_RAISED,
             (Some(_), true) => FORMAT_MEMBER_RAISED,
         };
+        let mut format = format.to_owned();
+        for name in required_features {
+            format.push_str(FEATURE_SEPARATOR);
+            format.push_str(name);
+        }
         let member = founder.map_or_else(String::new, |id| format!("founder={id}\nsite={site}\n"));
         let configured =
             configured_id.map_or_else(String::new, |id| format!("configured.id={id}\n"));
@@ -125,7 +140,8 @@ impl Identity {
             let line = lines.next().and_then(|line| line.strip_prefix(name));
             line.ok_or_else(|| format!("lacks `{name}`"))
         };
-        let format = field("format=")?;
+        check_features(text)?;
+        let (format, required_features) = split_format(field("format=")?);
         if !FORMATS.contains(&format) {
             return Err(unknown(format));
         }
@@ -149,8 +165,36 @@ impl Identity {
             site: site.map(str::to_owned),
             configured_id: lines.find_map(|line| line.strip_prefix("configured.id=")?.parse().ok()),
             is_format_raised: [FORMAT_SINGLE_RAISED, FORMAT_MEMBER_RAISED].contains(&format),
+            required_features,
         })
     }
+}
+
+/// The number and the required features in the value of `format=`.
+fn split_format(value: &str) -> (&str, Vec<String>) {
+    let Some((number, names)) = value.split_once(FEATURE_SEPARATOR) else {
+        return (value, Vec::new());
+    };
+    let names = names.split(FEATURE_SEPARATOR).map(str::to_owned);
+    (number, names.collect())
+}
+
+/// Refuses an intact marker that names an unknown feature, whatever its other lines are. The error
+/// is like that of [`Identity::decode`].
+pub(super) fn check_features(text: &str) -> Result<(), String> {
+    let Some(value) = text.lines().find_map(|line| line.strip_prefix("format=")) else {
+        return Ok(());
+    };
+    let (_, mut unknown) = split_format(value);
+    unknown.retain(|name| features::requirements().all(|known| known.name != name.as_str()));
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "requires features that this release does not have ({}); start the release that wrote it, \
+         and stop using them before a rollback",
+        unknown.join(", ").escape_debug()
+    ))
 }
 
 /// What is wrong with a marker that is corrupt. One of another release is not, whatever it holds.
@@ -184,26 +228,9 @@ pub(super) fn checked_body(text: &str) -> Result<&str, &'static str> {
     Ok(body)
 }
 
-/// Base 64 of the URL alphabet without padding, as Kafka writes its identifiers.
-fn url_safe(bytes: &[u8; 16]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let number = u128::from_be_bytes(*bytes);
-    // 22 digits of six bits hold 132 bits; the last four are zero.
-    (0..22_u32)
-        .map(|digit| {
-            let six_bits = match 122_u32.checked_sub(6 * digit) {
-                Some(shift) => (number >> shift) & 63,
-                None => (number << 4) & 63,
-            };
-            let place = usize::try_from(six_bits).unwrap_or(0);
-            ALPHABET.get(place).copied().map_or('A', char::from)
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Identity, corruption, url_safe};
+    use super::{Identity, corruption};
 
     #[test]
     fn a_marker_of_a_later_format_says_so() {
@@ -216,9 +243,12 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_corruption_and_a_later_layout_is_not() {
-        for is_format_raised in [false, true] {
+        for (is_format_raised, feature) in [(false, None), (true, None), (false, Some("new"))] {
             let mut identity = Identity::new(1).into_founder("site");
             identity.is_format_raised = is_format_raised;
+            identity
+                .required_features
+                .extend(feature.map(str::to_owned));
             let marker = identity.encode();
             for bit in 0..marker.len() * 8 {
                 let mut bytes = marker.clone().into_bytes();
@@ -231,13 +261,5 @@ mod tests {
         assert_eq!(corruption(later), None);
         let error = Identity::decode(later).unwrap_err();
         assert!(error.contains("has format 5"), "{error}");
-    }
-
-    #[test]
-    fn identifiers_are_base_64_of_the_url_alphabet() {
-        assert_eq!(url_safe(&[0; 16]), "AAAAAAAAAAAAAAAAAAAAAA");
-        assert_eq!(url_safe(&[0xff; 16]), "_____________________w");
-        let bytes = *b"0123456789abcdef";
-        assert_eq!(url_safe(&bytes), "MDEyMzQ1Njc4OWFiY2RlZg");
     }
 }

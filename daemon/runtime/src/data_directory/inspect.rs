@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{
     DataDirectoryError, LOGS, Owner, Progress, accept_marker, member, read_marker, refuse_foreign,
-    refuse_other_kinds,
+    refuse_other_kinds, require_known_features,
 };
 
 /// Whether the directory already holds a broker's data. A missing or empty one does not.
@@ -12,6 +12,7 @@ use super::{
 /// # Errors
 /// What a start would refuse: foreign files, a corrupt marker, or another node's data.
 pub fn inspect(path: &Path, owner: Owner) -> Result<bool, DataDirectoryError> {
+    require_known_features(path)?;
     refuse_foreign(path)?;
     refuse_other_kinds(path)?;
     let marker = read_marker(path).map_err(|source| DataDirectoryError::Io {

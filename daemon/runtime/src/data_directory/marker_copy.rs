@@ -15,8 +15,8 @@ use tracing::warn;
 use super::identity::corruption;
 use super::set_aside::ignore_missing;
 use super::{
-    DataDirectoryError, Identity, MARKER, MARKER_COPY, MARKER_NEW, PROGRESS, Progress, failed,
-    is_present, is_unreadable, read_small_file, replace_file,
+    DataDirectoryError, Identity, MARKER, MARKER_COPY, PROGRESS, Progress, failed, is_present,
+    is_unreadable, read_small_file, replace_file,
 };
 
 /// Files which show that the directory is being emptied.
@@ -78,7 +78,7 @@ pub(super) fn synchronise(root: &Path, identity: &Identity) -> Option<Corrupt> {
             continue;
         }
         let is_first_copy = name == MARKER_COPY && matches!(found, Ok(None));
-        if let Err(error) = replace_file(root, MARKER_NEW, name, &text) {
+        if let Err(error) = replace_file(root, name, &text) {
             warn!(%error, "failed to write {name}; the marker has no current second copy");
         } else if let Some(fault) = fault_of(&found).filter(|_| !is_first_copy) {
             repaired = Some(Corrupt {

@@ -12,8 +12,8 @@ use super::progress::ProgressFault;
 use super::rollback::{CHANGING, NO_ROLLBACK, is_rollback_refused};
 use super::set_aside::ignore_missing;
 use super::{
-    DataDirectoryError, Identity, JOINING, JOURNALS, MARKER, MARKER_NEW, OUTDATED, PROGRESS,
-    Progress, REFUSED, is_present, read_small_file, replace_file,
+    DataDirectoryError, Identity, JOINING, JOURNALS, MARKER, OUTDATED, PROGRESS, Progress, REFUSED,
+    is_present, read_small_file, replace_file,
 };
 use crate::io::blocking::sync_directory;
 
@@ -51,7 +51,7 @@ pub(super) fn check(
 pub fn mark_refused(root: &Path, reason: &str) -> io::Result<()> {
     let _turn = crate::lock::lock(&CHANGING);
     ignore_missing(fs::remove_file(root.join(NO_ROLLBACK)))?;
-    replace_file(root, MARKER_NEW, REFUSED, &format!("{reason}\n"))
+    replace_file(root, REFUSED, format!("{reason}\n"))
 }
 
 /// Takes [`mark_refused`] back.
@@ -68,7 +68,7 @@ pub fn clear_refused(root: &Path) -> io::Result<()> {
 /// # Errors
 /// What the system says.
 pub fn mark_outdated(root: &Path, reason: &str) -> io::Result<()> {
-    replace_file(root, MARKER_NEW, OUTDATED, &format!("{reason}\n"))
+    replace_file(root, OUTDATED, format!("{reason}\n"))
 }
 
 /// The incarnation under which an empty directory asks for admission. It is stored first, so that a
@@ -80,7 +80,7 @@ pub(super) fn joining_incarnation(root: &Path, address: &str) -> io::Result<Uuid
         Some(random) => random,
         None => {
             let random = Uuid::new_v4();
-            replace_file(root, MARKER_NEW, JOINING, &format!("{random}\n"))?;
+            replace_file(root, JOINING, format!("{random}\n"))?;
             random
         }
     };

@@ -13,7 +13,10 @@
 mod addresses;
 mod barrier;
 mod bit_flips;
+pub mod features;
 mod file_identity;
+mod file_owner;
+mod files;
 mod first_orders;
 mod identity;
 mod inspect;
@@ -22,6 +25,7 @@ mod member;
 mod own_pages;
 mod progress;
 mod read_only;
+mod requirements;
 mod rollback;
 mod set_aside;
 mod settings;
@@ -30,6 +34,8 @@ mod unused;
 pub use self::addresses::{read_addresses, write_addresses};
 pub(crate) use self::barrier::raise_format;
 pub use self::bit_flips::correct_flipped_bits;
+pub use self::file_owner::create_files_as_owner;
+pub use self::files::{OwnPages, STATE_FILES, StateFile};
 pub use self::first_orders::{is_marked_awaiting_orders, mark_awaiting_orders};
 pub use self::identity::Identity;
 pub use self::inspect::{inspect, stored_topics};
@@ -37,17 +43,19 @@ pub use self::marker_copy::require_intact_marker;
 pub use self::member::{clear_refused, mark_outdated, mark_refused};
 pub use self::progress::{Origin, Progress};
 pub use self::read_only::{is_marked_read_only, mark_read_only};
-pub use self::rollback::{is_rollback_refused, refuse_rollback};
+pub use self::requirements::{FeatureUse, require_known_features, store_requirements};
+pub use self::rollback::is_rollback_refused;
 pub use self::set_aside::{CorruptDirectory, SetAside, Spares, set_aside_directories};
-pub use self::settings::{SETTINGS_STAMP, SettingsEntries, read_settings, write_settings};
+pub use self::settings::{
+    SETTINGS_STAMP, SettingsEntries, read_own_settings, read_settings, write_settings,
+};
 pub use self::unused::{OwnData, complete_discard, discard_if_unused, is_unused};
 
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read};
 use std::os::fd::IntoRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock, syncfs};
 use rustix::io::Errno;
@@ -56,10 +64,10 @@ use thiserror::Error;
 use tracing::warn;
 use uuid::Uuid;
 
+use self::files::{replace_file, replace_file_with};
 use self::marker_copy::read_marker;
 use self::progress::ProgressFault;
-use crate::io::blocking::{is_full, reserve_own_pages, sync_directory};
-use crate::io::probe::PROBE_FILE_NAME;
+use crate::io::blocking::{is_full, sync_directory};
 
 const MARKER: &str = "sluice.meta";
 const MARKER_NEW: &str = "sluice.meta.new";
@@ -69,7 +77,6 @@ const CLEAN: &str = "sluice.clean";
 const JOINING: &str = "sluice.joining";
 const PROGRESS: &str = "sluice.progress";
 const PROGRESS_COPY: &str = "sluice.progress.copy";
-const PROGRESS_NEW: &str = "sluice.progress.new";
 const REFUSED: &str = "sluice.refused";
 const OUTDATED: &str = "sluice.outdated";
 
@@ -84,24 +91,6 @@ const CORRUPT: &str = "corrupt";
 
 /// Largest marker in bytes; a longer file is not ours.
 const MARKER_BYTES_MAX: u64 = 4096;
-
-/// What may stand in a directory that we take over: leftovers of ours, and what mkfs leaves behind.
-const HARMLESS: [&str; 14] = [
-    first_orders::AWAITING_ORDERS,
-    settings::SETTINGS,
-    settings::SETTINGS_NEW,
-    crate::activity_files::DIRECTORY,
-    addresses::ADDRESSES,
-    addresses::ADDRESSES_NEW,
-    LOCK,
-    MARKER_NEW,
-    JOINING,
-    CORRUPT,
-    PROBE_FILE_NAME,
-    "lost+found",
-    crate::clock_files::FIRST,
-    crate::clock_files::SECOND,
-];
 
 /// Who wants to use a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,6 +228,7 @@ impl LockedDirectory {
     /// # Errors
     /// [`DataDirectoryError`]; then nothing was changed but a lock file of ours.
     pub fn take(path: &Path, owner: Owner) -> Result<Self, DataDirectoryError> {
+        require_known_features(path)?;
         refuse_foreign(path)?;
         create(path).map_err(failed(path, "create"))?;
         let root = lasting_path(path).map_err(failed(path, "open"))?;
@@ -330,10 +320,10 @@ impl LockedDirectory {
             marker_copy::remove(&root).map_err(failed(&path, "remove sluice.identity"))?;
         }
         if is_changed {
-            replace_file(&root, MARKER_NEW, MARKER, &identity.encode())
+            replace_file(&root, MARKER, identity.encode())
                 .map_err(failed(&path, "write sluice.meta"))?;
             marker_copy::synchronise(&root, &identity);
-        } else if identity.is_format_raised {
+        } else if identity.is_format_raised || !identity.required_features.is_empty() {
             // The process that raised it may have been killed before it had synced.
             barrier::sync_marker(&root).map_err(failed(&path, "sync sluice.meta"))?;
         }
@@ -492,7 +482,7 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirectoryError> {
         if name == MARKER || name == MARKER_COPY && marker_copy::usable_copy(path).is_some() {
             return Ok(());
         }
-        if !HARMLESS.contains(&name.as_str()) {
+        if !files::may_precede_marker(&name) {
             foreign = Some(name);
         }
     }
@@ -507,20 +497,7 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirectoryError> {
 
 /// Refuses what has the name of one of our files and is none.
 fn refuse_other_kinds(path: &Path) -> Result<(), DataDirectoryError> {
-    for name in [
-        LOCK,
-        MARKER_COPY,
-        MARKER,
-        MARKER_NEW,
-        CLEAN,
-        PROBE_FILE_NAME,
-        JOINING,
-        PROGRESS,
-        PROGRESS_COPY,
-        PROGRESS_NEW,
-        REFUSED,
-        OUTDATED,
-    ] {
+    for name in files::regular_names() {
         let Ok(metadata) = fs::metadata(path.join(name)) else {
             // It is not there, or whoever opens it says why that fails.
             continue;
@@ -633,34 +610,6 @@ fn accept_marker(path: &Path, text: &str, owner: Owner) -> Result<Identity, Data
         }
         Owner::Single(_) | Owner::Member(_) => Ok(identity),
     }
-}
-
-/// Gives the file `name` this content, completely or not at all.
-fn replace_file(root: &Path, temporary: &str, name: &str, text: &str) -> io::Result<()> {
-    // Several files share one temporary name.
-    static TEMPORARY: Mutex<()> = Mutex::new(());
-    let _turn = TEMPORARY.lock().unwrap_or_else(PoisonError::into_inner);
-    replace_file_with(root, temporary, name, |_| text.to_owned())
-}
-
-/// As [`replace_file`], for a content that depends on the new file.
-fn replace_file_with(
-    root: &Path,
-    temporary: &str,
-    name: &str,
-    text: impl FnOnce(&File) -> String,
-) -> io::Result<()> {
-    let new = root.join(temporary);
-    let mut file = new_file(&new)?;
-    file.set_len(0)?;
-    let text = text(&file);
-    if [MARKER, MARKER_COPY, PROGRESS, PROGRESS_COPY].contains(&name) {
-        reserve_own_pages(&file, text.len() as u64);
-    }
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, root.join(name))?;
-    sync_directory(root)
 }
 
 /// Opens or makes a file for the owner only.

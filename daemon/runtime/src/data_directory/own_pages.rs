@@ -6,15 +6,17 @@
 //! Layout            docs/formats/second-copies.md "Flash pages"
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use super::{JOURNALS, MARKER, MARKER_COPY, MARKER_NEW, new_file};
-use crate::clock_files::{FIRST, SECOND};
-use crate::io::blocking::{is_full, reserve_own_pages, sync_directory};
+use super::files::{EACH_SHARD, OwnPages, STATE_FILES};
+use super::set_aside::ignore_missing;
+use super::{JOURNALS, MARKER_NEW};
+use crate::atomic_file;
+use crate::io::blocking::{is_full, reserve_own_pages};
 use crate::limits::FLASH_PAGE_BYTES;
 
 /// A longer file is not read into memory. It has few pages that another file could share.
@@ -31,12 +33,9 @@ pub(super) fn separate_copies(root: &Path) {
         if has_own_pages || !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
             continue;
         }
-        let rewritten = rewrite(&path, metadata.len(), &temporary);
-        drop(fs::remove_file(&temporary));
-        match rewritten {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) if is_full(&error) => return,
+        match rewrite(&path, metadata.len(), &temporary) {
+            Ok(()) => {}
+            Err(error) if is_full(&error) || error.kind() == ErrorKind::Unsupported => return,
             Err(error) => {
                 let file = path.strip_prefix(root).unwrap_or(&path).display();
                 warn!(%file, %error, "failed to move a file into flash pages of its own");
@@ -46,27 +45,31 @@ pub(super) fn separate_copies(root: &Path) {
 }
 
 fn copied_files(root: &Path) -> Vec<PathBuf> {
-    let names = [MARKER, MARKER_COPY, FIRST, SECOND, "sluice.catalog"];
-    let mut paths = Vec::from(names.map(|name| root.join(name)));
-    let journals = root.join(JOURNALS);
-    paths.extend(["layout", "layout.tmp"].map(|name| journals.join(name)));
-    for shard in fs::read_dir(journals).into_iter().flatten().flatten() {
-        paths.extend(["checkpoint", "checkpoint.tmp"].map(|name| shard.path().join(name)));
+    let files = STATE_FILES
+        .iter()
+        .filter(|file| file.own_pages == OwnPages::Always);
+    let mut paths = Vec::new();
+    for name in files.flat_map(|file| file.name_and_copy()) {
+        if !name.contains(EACH_SHARD) {
+            paths.push(root.join(name));
+            continue;
+        }
+        let journals = fs::read_dir(root.join(JOURNALS)).into_iter().flatten();
+        for shard in journals.flatten() {
+            paths.push(root.join(name.replace(EACH_SHARD, &shard.file_name().to_string_lossy())));
+        }
     }
     paths
 }
 
-/// Replaces a file by an equal one. Returns false if no pages can be reserved.
-fn rewrite(path: &Path, bytes: u64, temporary: &Path) -> io::Result<bool> {
-    let mut file = new_file(temporary)?;
-    file.set_len(0)?;
-    if !reserve_own_pages(&file, bytes) {
-        return Ok(false);
-    }
-    // Not `io::copy`, with which the new file could share the blocks of the old one.
-    file.write_all(&fs::read(path)?)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    path.parent().map_or(Ok(()), sync_directory)?;
-    Ok(true)
+/// Replaces a file by an equal one. Fails with `Unsupported` if no pages can be reserved.
+fn rewrite(path: &Path, bytes: u64, temporary: &Path) -> io::Result<()> {
+    ignore_missing(fs::remove_file(temporary))?;
+    atomic_file::replace(path, temporary, |file| {
+        if !reserve_own_pages(file, bytes) {
+            return Err(ErrorKind::Unsupported.into());
+        }
+        // Not `io::copy`, with which the new file could share the blocks of the old one.
+        file.write_all(&fs::read(path)?)
+    })
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::file_identity::FileIdentity;
 use super::identity::{checked_body, with_checksum};
 use super::set_aside::ignore_missing;
-use super::{PROGRESS, PROGRESS_COPY, PROGRESS_NEW, read_small_file, replace_file_with};
+use super::{PROGRESS, PROGRESS_COPY, read_small_file, replace_file_with};
 use crate::io::blocking::sync_directory;
 use crate::io::mount::Mount;
 
@@ -108,8 +108,8 @@ impl Progress {
     }
 
     fn store_file(self, root: &Path, name: &str) -> io::Result<()> {
-        let text = |file: &File| self.encode(FileIdentity::of(file));
-        replace_file_with(root, PROGRESS_NEW, name, text)
+        let text = |file: &File| self.encode(FileIdentity::of(file)).into_bytes();
+        replace_file_with(root, name, &text)
     }
 
     /// Restores the file from its second copy, or updates that. What fails is left to the next

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use super::{MARKER_NEW, is_present, replace_file};
+use super::{is_present, replace_file};
 
-const READ_ONLY: &str = "sluice.read-only";
+pub(super) const READ_ONLY: &str = "sluice.read-only";
 
 /// Marks the directory.
 ///
@@ -13,7 +13,7 @@ const READ_ONLY: &str = "sluice.read-only";
 /// The file system's.
 pub fn mark_read_only(root: &Path) -> io::Result<()> {
     let text = "While this file exists, the broker uploads and forwards nothing.\n";
-    replace_file(root, MARKER_NEW, READ_ONLY, text)
+    replace_file(root, READ_ONLY, text)
 }
 
 /// Whether the directory has the mark.

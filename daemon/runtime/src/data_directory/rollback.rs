@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::{fs, io};
 
 use super::set_aside::ignore_missing;
-use super::{MARKER_NEW, REFUSED, is_present, new_file, read_small_file, replace_file};
+use super::{REFUSED, is_present, new_file, read_small_file, replace_file};
 use crate::io::blocking::sync_directory;
 use crate::lock::lock;
 
@@ -30,7 +30,7 @@ pub fn is_rollback_refused(root: &Path) -> bool {
 ///
 /// # Errors
 /// The file system's.
-pub fn refuse_rollback(root: &Path, reason: Option<&str>) -> io::Result<()> {
+pub(super) fn refuse_rollback(root: &Path, reason: Option<&str>) -> io::Result<()> {
     let (_turn, refused) = (lock(&CHANGING), root.join(REFUSED));
     if is_present(&refused) && !is_rollback_refused(root) {
         return Ok(());
@@ -46,5 +46,5 @@ pub fn refuse_rollback(root: &Path, reason: Option<&str>) -> io::Result<()> {
     }
     new_file(&root.join(NO_ROLLBACK))?.sync_all()?;
     sync_directory(root)?;
-    replace_file(root, MARKER_NEW, REFUSED, &text)
+    replace_file(root, REFUSED, &text)
 }

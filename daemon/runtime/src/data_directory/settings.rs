@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::new_file;
+use rustix::process::geteuid;
+
+use super::replace_file;
 use super::set_aside::ignore_missing;
-use crate::io::blocking::{reserve_own_pages, sync_directory};
+use crate::io::blocking::sync_directory;
 
 pub(super) const SETTINGS: &str = "sluice.settings";
-pub(super) const SETTINGS_NEW: &str = "sluice.settings.new";
 
 /// The start of the name of an entry that does no harm when it is outdated.
 pub const SETTINGS_STAMP: &str = "stamp ";
@@ -26,12 +27,26 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 /// Values by their names.
 pub type SettingsEntries = BTreeMap<String, Vec<u8>>;
 
-/// The entries; `None` if the file is missing, corrupt, unreadable or another user's.
+/// The entries; `None` if the file is missing, corrupt, unreadable or another user's. Root also
+/// accepts a file of the directory's owner, for whom it writes that file.
 pub fn read_settings(root: &Path) -> Option<SettingsEntries> {
+    let own = read_own_settings(root);
+    if own.is_some() || !geteuid().is_root() {
+        return own;
+    }
+    read_if_owned_by(root, fs::metadata(root).ok()?.uid())
+}
+
+/// As [`read_settings`], for a directory that anybody may have prepared: its owner is not trusted,
+/// because the entries may become the configuration.
+pub fn read_own_settings(root: &Path) -> Option<SettingsEntries> {
+    read_if_owned_by(root, geteuid().as_raw())
+}
+
+fn read_if_owned_by(root: &Path, user: u32) -> Option<SettingsEntries> {
     let (path, mut bytes) = (root.join(SETTINGS), Vec::new());
     let metadata = fs::metadata(&path).ok()?;
-    // The entries may become the configuration, and `root` may be only a guess.
-    if !metadata.is_file() || metadata.uid() != rustix::process::geteuid().as_raw() {
+    if !metadata.is_file() || metadata.uid() != user {
         return None;
     }
     let file = File::open(path).ok()?;
@@ -49,9 +64,9 @@ pub fn write_settings(root: &Path, entries: &SettingsEntries) -> io::Result<()> 
     if previous == *entries {
         return Ok(());
     }
-    replace(root, &encode(entries)).or_else(|error| {
+    replace_file(root, SETTINGS, encode(entries)).or_else(|error| {
         if without_stamps(&previous).eq(without_stamps(entries)) {
-            return ignore_missing(fs::remove_file(root.join(SETTINGS_NEW)));
+            return Ok(());
         }
         ignore_missing(fs::remove_file(root.join(SETTINGS)))?;
         sync_directory(root).and(Err(error))
@@ -60,17 +75,6 @@ pub fn write_settings(root: &Path, entries: &SettingsEntries) -> io::Result<()> 
 
 fn without_stamps(entries: &SettingsEntries) -> impl Iterator<Item = (&String, &Vec<u8>)> {
     (entries.iter()).filter(|(name, _)| !name.starts_with(SETTINGS_STAMP))
-}
-
-fn replace(root: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = root.join(SETTINGS_NEW);
-    ignore_missing(fs::remove_file(&new))?;
-    let mut file = new_file(&new)?;
-    reserve_own_pages(&file, bytes.len() as u64);
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(new, root.join(SETTINGS))?;
-    sync_directory(root)
 }
 
 fn encode(entries: &SettingsEntries) -> Vec<u8> {

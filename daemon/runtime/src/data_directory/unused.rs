@@ -16,10 +16,11 @@ use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::record_batch::{BatchView, DecompressLimits, Record};
 use storage::journal::appends_in;
 
+use super::files::may_precede_marker;
 use super::set_aside::ignore_missing;
 use super::{
-    CLEAN, DataDirectoryError, HARMLESS, Identity, JOURNALS, LOGS, MARKER, MARKER_COPY, failed,
-    is_present, read_small_file, refuse_other_kinds, take_lock,
+    CLEAN, DataDirectoryError, Identity, JOURNALS, LOGS, MARKER, MARKER_COPY, failed, is_present,
+    read_small_file, refuse_other_kinds, take_lock,
 };
 use crate::io::blocking::sync_directory;
 
@@ -31,7 +32,7 @@ const HEADS: &str = "heads";
 
 /// The second copies of records and of the controller's log.
 const COPIES: &str = "copies";
-const CATALOG_COPY: &str = "sluice.catalog";
+pub(super) const CATALOG_COPY: &str = "sluice.catalog";
 
 /// A file with anything but zeros after this many bytes is not read, and counts as used.
 const CONTENT_BYTES_MAX: usize = 8 << 20;
@@ -109,7 +110,7 @@ fn is_single(root: &Path) -> bool {
 /// Whether it is a single node's directory with only `own` data. It changes nothing.
 pub fn is_unused(root: &Path, own: OwnData) -> bool {
     let is_known = |name: &str| {
-        HARMLESS.contains(&name) || [MARKER, MARKER_COPY, CLEAN, COPIES].contains(&name)
+        may_precede_marker(name) || [MARKER, MARKER_COPY, CLEAN, COPIES].contains(&name)
     };
     is_single(root)
         && all_entries(root, |name, path| {

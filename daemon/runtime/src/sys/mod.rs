@@ -16,6 +16,7 @@ pub mod buffer;
 pub mod clock;
 #[cfg(feature = "count-allocations")]
 pub mod counting_allocator;
+pub(crate) mod credentials;
 pub mod file;
 pub mod memory;
 pub mod process;

@@ -3,7 +3,7 @@
 use clap::Args;
 use config::Config;
 use kafka_lite::catalog::is_internal;
-use runtime::data_directory::{LockedDirectory, Owner, inspect};
+use runtime::data_directory::{LockedDirectory, Owner, create_files_as_owner, inspect};
 use serde_json::json;
 use tier::backup::{SAVED_TOPICS, SiteState};
 use tier::claim::Ownership;
@@ -170,6 +170,8 @@ fn check_empty(config: &Config) -> Result<(), CommandError> {
 }
 
 fn lock(config: &Config) -> Result<LockedDirectory, CommandError> {
+    create_files_as_owner(&config.data_dir)
+        .map_err(|error| CommandError::Usage(error.to_string()))?;
     let locked = LockedDirectory::take(&config.data_dir, Owner::Member(None));
     let locked = locked.map_err(|error| CommandError::Usage(error.to_string()))?;
     match locked.identity() {

@@ -8,10 +8,10 @@
 
 mod revoke;
 
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self, Permissions};
 use std::io::Write;
 use std::net::Ipv6Addr;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -22,6 +22,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
+use runtime::atomic_file;
 use security::certificate::{Certificate, common_name};
 use security::user::check_name;
 use serde_json::json;
@@ -363,23 +364,17 @@ pub(super) fn write(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     let written = fs::create_dir_all(&directory).and_then(|()| {
         // It may be left over from a run that was interrupted.
         drop(fs::remove_file(&temporary));
-        let mut opened = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&temporary)?;
-        let mut mode = mode;
-        if let Ok(old) = fs::metadata(file)
-            && std::os::unix::fs::fchown(&opened, Some(old.uid()), Some(old.gid())).is_ok()
-        {
-            mode |= old.mode() & 0o040;
-        }
-        // Whatever the umask. A file system without modes refuses it.
-        drop(opened.set_permissions(Permissions::from_mode(mode)));
-        opened.write_all(text.as_bytes())?;
-        opened.sync_all()?;
-        fs::rename(&temporary, file)?;
-        fs::File::open(&directory)?.sync_all()
+        atomic_file::replace(file, &temporary, |opened| {
+            let mut mode = mode;
+            if let Ok(old) = fs::metadata(file)
+                && std::os::unix::fs::fchown(&*opened, Some(old.uid()), Some(old.gid())).is_ok()
+            {
+                mode |= old.mode() & 0o040;
+            }
+            // Whatever the umask. A file system without modes refuses it.
+            drop(opened.set_permissions(Permissions::from_mode(mode)));
+            opened.write_all(text.as_bytes())
+        })
     });
     written.map_err(|error| format!("{}: {error}", file.display()))?;
     show(format_args!("created  {}\n", file.display()));
