@@ -12,6 +12,8 @@ pub enum Bug {
     MissingHeadIgnored,
     /// After lost commits, a log continues at the last offset that recovery has found.
     LostEndReused,
+    /// After a salvage on a full disk, only the journal head names a log whose creation is lost.
+    LostEntriesNotRepeated,
     /// A transaction stays open across lost offsets, which may have held its abort marker.
     LostAbortIgnored,
     /// A start flushes only the ring file in which the commits of a killed process end.

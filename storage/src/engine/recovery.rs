@@ -91,6 +91,7 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
     shared.inherit_contacts(last_run);
     shared.suspect_shard(suspicion);
     choose_compression(&shared, is_new);
+    repeat_lost_entries(&shared, &replay);
     let (was_stopped, has_gaps) = (replay.is_clean, replay.lost_commits.is_some());
     let recovered = build_logs(shared, replay).await?;
     if has_gaps {
@@ -107,6 +108,18 @@ pub(crate) async fn recover<D: Disk, C: Clock>(
         drop(recovered.shared.write_head(false).await);
     }
     Ok(recovered)
+}
+
+/// Journals again what only the head's summary knows, when the engine continues in a damaged ring.
+/// The head is overwritten in place, so a power cut can tear it before the next checkpoint.
+fn repeat_lost_entries<D: Disk, C: Clock>(shared: &EngineState<D, C>, replay: &Replay) {
+    if planted!(LostEntriesNotRepeated) {
+        return;
+    }
+    for (slot, entry) in replay.entries_from_summary(shared.options.shard) {
+        // Only a poisoned journal refuses it, and then the head is not written either.
+        let _refused = shared.journal.add(slot, &entry, None, true);
+    }
 }
 
 /// Logs and counts the damage in the journal's files. `lost` is a lost end that was not salvaged.

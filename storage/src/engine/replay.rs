@@ -14,6 +14,7 @@ use bytes::Bytes;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::BatchHeader;
 
+use self::gaps::NameSource;
 use crate::checkpoint::{Checkpoint, Halted, LogCheckpoint, ReplicaState};
 use crate::compaction::SwitchRecord;
 use crate::error::Corrupt;
@@ -81,6 +82,7 @@ pub(crate) struct ReplayedLog {
     pub(crate) seen_end: i64,
     /// Set if the journal has lost commits.
     pub(crate) gaps: Option<gaps::Gaps>,
+    name_source: NameSource,
 }
 
 /// All logs and cursors of a shard.
@@ -103,6 +105,8 @@ pub(crate) struct Replay {
     /// The first of them, and their number.
     pub(crate) lost_commits: Option<Corrupt>,
     lost_count: u64,
+    /// The deletions and log starts that only the head's summary has shown, with their slots.
+    summary_changes: Vec<(u32, JournalEntry<'static>)>,
 }
 
 impl Replay {
@@ -141,18 +145,32 @@ impl Replay {
         body.is_empty()
     }
 
-    fn handle_created(&mut self, slot: u32, key: LogKey, name: &str, home: u32) {
+    fn handle_created(
+        &mut self,
+        slot: u32,
+        key: LogKey,
+        name: &str,
+        home: u32,
+        source: NameSource,
+    ) {
         self.next_slot = self.next_slot.max(slot.saturating_add(1));
-        // The head may have named a log whose creation a crash took, and whose slot was used again.
-        if self
-            .logs
-            .get(&slot)
-            .is_none_or(|log| self.has_gaps && log.checkpoint.key != key)
-        {
-            let mut log = ReplayedLog::created(slot, key, name, home);
-            log.gaps = self.has_gaps.then(gaps::Gaps::default);
-            self.logs.insert(slot, log);
-        }
+        let mut log = match self.logs.remove(&slot) {
+            Some(mut log) if log.name_source == NameSource::Missing => {
+                log.checkpoint.key = key;
+                name.clone_into(&mut log.checkpoint.name);
+                log.checkpoint.home = home;
+                log
+            }
+            Some(log) if !self.has_gaps || log.checkpoint.key == key => log,
+            // The head may have named a log whose creation a crash took, and whose slot was used
+            // again.
+            Some(_) | None => ReplayedLog {
+                gaps: self.has_gaps.then(gaps::Gaps::default),
+                ..ReplayedLog::created(slot, key, name, home)
+            },
+        };
+        log.name_source = source;
+        self.logs.insert(slot, log);
     }
 
     fn handle_entry(&mut self, header: &CommitHeader, slot: u32, entry: JournalEntry<'_>) -> bool {
@@ -167,11 +185,13 @@ impl Replay {
                 return true;
             }
             JournalEntry::Created { key, home, name } => {
-                self.handle_created(slot, key, name, home.unwrap_or(shard));
+                self.handle_created(slot, key, name, home.unwrap_or(shard), NameSource::Journal);
                 return true;
             }
             JournalEntry::Deleted => {
-                if let Some(log) = self.logs.remove(&slot) {
+                if let Some(log) = self.logs.remove(&slot)
+                    && log.name_source != NameSource::Missing
+                {
                     self.obsolete.extend(log.other_directories());
                     self.obsolete.push(log.directory());
                 }
@@ -188,6 +208,11 @@ impl Replay {
             | JournalEntry::DenseStart { .. }
             | JournalEntry::Producers { .. }
             | JournalEntry::Staging => {}
+        }
+        if self.lost_commits.is_some() {
+            self.logs
+                .entry(slot)
+                .or_insert_with(|| ReplayedLog::unnamed(slot));
         }
         let is_new = commit > self.checkpoint_commit;
         match self.logs.get_mut(&slot) {
@@ -218,6 +243,7 @@ impl ReplayedLog {
             switch: None,
             last_cut_commit: 0,
             gaps: None,
+            name_source: NameSource::Journal,
             announced_offset: None,
             may_have_large_batches: mentioned,
             mentioned,

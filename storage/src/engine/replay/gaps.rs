@@ -8,8 +8,21 @@ use kafka_lite::order::CollectByInsert;
 
 use super::{Replay, ReplayedLog};
 use crate::error::Corrupt;
+use crate::journal::format::JournalEntry;
 use crate::journal::head::Summary;
 use crate::limits;
+use crate::log_key::LogKey;
+
+/// Where a replay has found the key and the name of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NameSource {
+    /// In the journal or its checkpoint.
+    Journal,
+    /// Only in the head's summary.
+    Summary,
+    /// Nowhere so far. A later commit may repeat the lost creation.
+    Missing,
+}
 
 /// What lost commits mean for one log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,7 +64,7 @@ impl Replay {
         self.lost_count = self.lost_count.saturating_add(count.max(1));
         for log in summary.into_iter().flat_map(Summary::logs) {
             if let Some((key, home, name)) = log.created.filter(|_| log.slot >= self.next_slot) {
-                self.handle_created(log.slot, key, name, home);
+                self.handle_created(log.slot, key, name, home, NameSource::Summary);
             }
         }
         for log in self.logs.values_mut() {
@@ -72,6 +85,7 @@ impl Replay {
     /// it covers. `untraced` estimates the commits after that one, if they may be lost without a
     /// trace.
     pub(crate) fn finish_gaps(&mut self, summary: Option<(&Summary, u64)>, untraced: Option<u64>) {
+        self.drop_unnamed_logs();
         if let Some((summary, covered)) = summary {
             self.apply_summary(summary, covered);
         }
@@ -102,6 +116,38 @@ impl Replay {
         }
     }
 
+    /// The lost entries that the head's summary has replaced, with their slots.
+    pub(crate) fn entries_from_summary(
+        &self,
+        shard: u32,
+    ) -> impl Iterator<Item = (u32, JournalEntry<'_>)> {
+        let created = self
+            .logs
+            .values()
+            .filter(|log| log.name_source == NameSource::Summary);
+        let creations = created.map(move |log| {
+            let log = &log.checkpoint;
+            let entry = JournalEntry::Created {
+                key: log.key,
+                home: (log.home != shard).then_some(log.home),
+                name: &log.name,
+            };
+            (log.slot, entry)
+        });
+        let changes: &[(u32, JournalEntry<'_>)] = &self.summary_changes;
+        creations.chain(changes.iter().copied())
+    }
+
+    /// Their slots stay unused. A new log in one of them would inherit the entries, if the next
+    /// start replayed the same ring.
+    fn drop_unnamed_logs(&mut self) {
+        if let Some((slot, _)) = self.logs.last_key_value() {
+            self.next_slot = self.next_slot.max(slot.saturating_add(1));
+        }
+        self.logs
+            .retain(|_, log| log.name_source != NameSource::Missing);
+    }
+
     fn apply_summary(&mut self, summary: &Summary, covered: u64) {
         let bounds = summary
             .logs()
@@ -111,10 +157,19 @@ impl Replay {
         self.logs.retain(|slot, log| {
             let Some((start_offset, end_offset)) = bounds.get(slot).copied() else {
                 // It was deleted, with its files, or created later.
-                return *slot >= summary.next_slot;
+                let is_deleted = *slot < summary.next_slot;
+                if is_deleted {
+                    self.summary_changes.push((*slot, JournalEntry::Deleted));
+                }
+                return !is_deleted;
             };
-            let stored = &mut log.checkpoint;
-            stored.log_start_offset = stored.log_start_offset.max(start_offset);
+            if start_offset > log.checkpoint.log_start_offset {
+                log.checkpoint.log_start_offset = start_offset;
+                let entry = JournalEntry::LogStart {
+                    offset: start_offset,
+                };
+                self.summary_changes.push((*slot, entry));
+            }
             if log.last_cut_commit <= covered && !planted!(LostEndReused) {
                 log.seen_end = log.seen_end.max(end_offset);
             }
@@ -124,6 +179,19 @@ impl Replay {
 }
 
 impl ReplayedLog {
+    /// Collects the entries of a slot whose creation may be lost.
+    pub(super) fn unnamed(slot: u32) -> Self {
+        let key = LogKey {
+            topic_id: [0; 16],
+            partition: 0,
+        };
+        Self {
+            gaps: Some(Gaps::default()),
+            name_source: NameSource::Missing,
+            ..Self::created(slot, key, "", 0)
+        }
+    }
+
     fn add_uncertainty(&mut self, offsets: i64, commits: u64) {
         let gaps = self.gaps.get_or_insert_default();
         gaps.uncertain_commits = gaps.uncertain_commits.saturating_add(commits);

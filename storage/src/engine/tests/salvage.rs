@@ -242,6 +242,56 @@ fn a_lost_creation_deletion_term_and_log_start_cost_no_record() {
 }
 
 #[test]
+fn after_a_start_on_a_full_disk_lost_entries_no_longer_depend_on_the_head() {
+    let mut node = Node::new();
+    new_log(&node.harness, 3);
+    node.write([small(), small()]);
+    let engine = node.harness.engine.clone();
+    node.losing(|node| {
+        new_log(&node.harness, 2);
+        append(&new_log(&node.harness, 4), small());
+        node.harness.run(engine.delete_log(key(3))).unwrap();
+        node.harness.run(node.log.set_log_start_offset(1)).unwrap();
+    });
+    append(&engine.log(key(2)).unwrap(), small());
+    node.write([small()]);
+    node.disk.set_capacity(0);
+    for _ in 0..3 {
+        node.start(options());
+        let keys = node.harness.engine.keys();
+        assert!(keys == [key(1), key(2), key(4)], "[reuse] {keys:?}");
+        assert_eq!(node.visible(), [1, 2]);
+        node.log = node.harness.engine.log(key(2)).unwrap();
+        assert_eq!(node.visible(), [0]);
+        node.log = node.harness.engine.log(key(4)).unwrap();
+        assert_eq!((node.log.log_end_offset(), node.lost()), (1, vec![0]));
+        node.disk.set_content(HEAD, &[0xa5; 512]);
+    }
+}
+
+#[test]
+fn lost_entries_that_are_not_repeated_are_found() {
+    let test = after_a_start_on_a_full_disk_lost_entries_no_longer_depend_on_the_head;
+    assert_found(Bug::LostEntriesNotRepeated, "[reuse]", test);
+}
+
+#[test]
+fn a_new_log_does_not_inherit_the_entries_of_one_without_a_name() {
+    let mut node = Node::new();
+    node.losing(|node| node.log = new_log(&node.harness, 2));
+    node.write([small()]);
+    node.flip(HEAD, 0);
+    node.disk.set_capacity(0);
+    node.start(options());
+    node.harness
+        .engine
+        .create_log(key(3), "topic3", LogConfig::default());
+    node.write([]);
+    node.start(options());
+    assert_eq!(node.harness.engine.log(key(3)).unwrap().log_end_offset(), 0);
+}
+
+#[test]
 fn a_log_whose_creation_and_head_are_lost_starts_anew_and_its_files_are_kept() {
     let mut node = Node::new();
     node.losing(|node| node.log = new_log(&node.harness, 2));
