@@ -58,6 +58,8 @@ pub enum Bug {
     CopyResumesWithoutStart,
     /// A group sleeps although a reachable follower lags.
     SleepsWhileFollowerLags,
+    /// A group sleeps although a reachable follower has not confirmed the log start.
+    SleepsWithUnconfirmedLogStart,
     /// A sleeping follower ignores that its leader is down.
     SleepsThroughLeaderLoss,
     /// A sleeping leader ignores that a follower is back.

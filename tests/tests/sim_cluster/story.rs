@@ -10,7 +10,7 @@ use crate::node::{Ending, Hosted};
 use crate::scenario::{GROWING_PARTITION, ms, node_id};
 use crate::transactions::FIRST_PRODUCER_ID;
 use crate::world::World;
-use crate::{audit, damage, faults, fence, known_failure, operator};
+use crate::{audit, damage, faults, fence, operator};
 
 /// The time that a healed cluster has for each step. It is virtual, so a busy machine cannot
 /// exceed it.
@@ -109,21 +109,7 @@ pub(crate) async fn converge(world: &World) {
     .await;
     for partition in 0..world.models.len() {
         let what = format!("the replicas of p{partition} are as wanted, in sync and equal");
-        let excused_at = world.now() + PATIENCE / 2;
-        let has_missed_log_start = || {
-            world.now() >= excused_at
-                && world.scenario.faults.contains(&faults::Fault::Loss)
-                && is_converged_but_for_log_start(world, partition)
-        };
-        let is_settled = || is_converged(world, partition) || has_missed_log_start();
-        wait_until(world, PATIENCE, &what, is_settled).await;
-        if !is_converged(world, partition) {
-            world.count(known_failure::MISSED_LOG_STARTS);
-            let leader = world.leader_of(partition).unwrap();
-            let log_start = leader.view().log_start;
-            leader.replica.set_log_start(log_start).await.unwrap();
-            wait_until(world, PATIENCE, &what, || is_converged(world, partition)).await;
-        }
+        wait_until(world, PATIENCE, &what, || is_converged(world, partition)).await;
         for hosted in members(world, partition).unwrap() {
             while !audit::read_and_compare(world, &hosted, 0).await {
                 world.sleep(ms(100)).await;
@@ -147,17 +133,6 @@ pub(crate) fn is_converged(world: &World, partition: usize) -> bool {
     else {
         return false;
     };
-    let log_start = leader.view().log_start;
-    let has_log_start =
-        |hosted: &Rc<Hosted>| hosted.view().log_start == log_start || hosted.replica.is_witness();
-    is_converged_but_for_log_start(world, partition) && members.iter().all(has_log_start)
-}
-
-fn is_converged_but_for_log_start(world: &World, partition: usize) -> bool {
-    let (Some(leader), Some(members)) = (world.leader_of(partition), members(world, partition))
-    else {
-        return false;
-    };
     let placement = world.placements[partition].borrow();
     let ids = |nodes: &[usize]| nodes.iter().copied().map(node_id).collect();
     let wanted = replication::VoterSet::new(ids(&placement.voters), ids(&placement.learners));
@@ -168,6 +143,7 @@ fn is_converged_but_for_log_start(world: &World, partition: usize) -> bool {
         view.voters == wanted
             && hosted.waiting.get() == 0
             && hosted.replica.leader() == Some(node_id(leader.node))
+            && (view.log_start == leading.log_start || hosted.replica.is_witness())
             && view.next_index == leading.next_index
             && view.high_watermark == leading.log_end
     };

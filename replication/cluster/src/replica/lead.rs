@@ -40,6 +40,8 @@ pub(super) struct Follower {
     pub(super) is_in_sync: bool,
     /// Its match index before it returned, until its first response.
     pub(super) acknowledged: LogIndex,
+    /// The log start in its latest message.
+    pub(super) log_start: i64,
     /// A commit index that it has not reached, and when that was the commit index.
     lag: Option<(u64, Duration)>,
     /// Its match index while that is below the commit index, and since when it has not moved.
@@ -59,6 +61,7 @@ impl Follower {
             has_failed: false,
             is_in_sync,
             acknowledged: LogIndex::ZERO,
+            log_start: 0,
             lag: None,
             stalled: None,
         }

@@ -80,6 +80,7 @@ impl<H: Host> Replica<H> {
         let is_append_response = matches!(message, Message::AppendResponse { .. });
         self.with_follower(from, |follower| {
             follower.is_full = state.is_full;
+            follower.log_start = state.log_start;
             // A replica that waits for a repair reports itself as full, and acknowledges nothing.
             follower.has_failed &= state.is_full && !is_append_response;
         });

@@ -53,7 +53,10 @@ impl<H: Host> Replica<H> {
                 self.shared.is_up(node)
                     && self.with_follower(node, |follower| follower.has_failed) == Some(false)
             };
-            if self.leadership.get().is_none() || !raft.handle_idle(is_up) {
+            let lacks_log_start = |node| is_up(node) && !self.has_confirmed_log_start(node);
+            let may_sleep = self.leadership.get().is_some()
+                && !raft.peers().any(|peer| lacks_log_start(peer.node));
+            if !may_sleep || !raft.handle_idle(is_up) {
                 raft.handle_timeout(now);
             }
         } else if is_due && !self.shared.is_draining.get() {

@@ -10,7 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use replication::{LogIndex, planted};
+use replication::{LogIndex, NodeId, planted};
 use storage::{ChangeError, SideKind};
 
 use super::Replica;
@@ -262,6 +262,14 @@ impl<H: Host> Replica<H> {
             return self.trimming.start.get();
         }
         self.trimming.start.get().max(self.log.log_start_offset())
+    }
+
+    /// Whether a follower has responded with this leader's log start. Until then the group stays
+    /// awake, so that heartbeats repeat the start: nobody responds to a request to sleep.
+    pub(super) fn has_confirmed_log_start(&self, node: NodeId) -> bool {
+        let confirmed = self.with_follower(node, |follower| follower.log_start);
+        confirmed.is_some_and(|offset| offset >= self.decided_log_start())
+            || planted!(SleepsWithUnconfirmedLogStart)
     }
 
     /// Whether records are deleted that this log still has.
