@@ -28,11 +28,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::producer::ProducerCheck;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchView};
-use storage::disk::Clock;
+use storage::disk::{Clock, DiskError, Operation};
 use storage::{
-    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OnCorruption, Options, PartitionLog,
-    SideKind, prepare_shards,
+    AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, OnCorruption, OpenError, Options,
+    PartitionLog, ReadError, SideKind, prepare_shards,
 };
+use storage_segments::planted::{self, Bug};
+use test_seeds::{KnownFailure, KnownFailures};
 use tests::sim::disk::{LOSSES, SimDisk};
 use tests::sim::executor::Executor;
 use tests::sim::random::Random;
@@ -42,6 +44,8 @@ const COMMIT_BYTES: u32 = 16 * 1024;
 const BATCH_BYTES_MAX: usize = 10_000;
 /// Virtual time for one run of the engine. A reader retries an unreadable block for seconds.
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
+const CHECKPOINT: &str = "journal/shard-000/checkpoint";
+const FIRST_RING_FILE: &str = "journal/shard-000/ring-0000.journal";
 /// Parts of the paths of the files to damage. A repeated one is chosen more often.
 const FILE_KINDS: [&str; 10] = [
     "ring",
@@ -92,22 +96,65 @@ fn offsets(base_offset: i64, batch: &[u8]) -> Range<i64> {
     base_offset..base_offset + i64::from(BatchHeader::decode(batch).unwrap().records_count)
 }
 
-/// The payload of a panic that ends a run at an accepted limit.
-struct KnownFailure;
+/// Damage that may cause a known failure.
+struct Excuse {
+    failure: KnownFailure,
+    path: String,
+    is_checkpoint_missing: bool,
+}
+
+/// An error that a known failure may explain.
+trait Excusable: std::fmt::Display + From<DiskError> {
+    fn is_explained_by(&self, excuse: &Excuse) -> bool;
+}
+
+impl Excusable for OpenError {
+    fn is_explained_by(&self, excuse: &Excuse) -> bool {
+        excuse.failure == KnownFailure::OnlyCopyDamaged
+            && match self {
+                // Without a checkpoint, a start expects the first commit at the start of the ring.
+                Self::Damaged(damage) if excuse.is_checkpoint_missing => {
+                    damage.file == FIRST_RING_FILE && damage.position == 0
+                }
+                Self::Damaged(damage) => damage.file == excuse.path,
+                Self::Disk(error) => is_failed_read(error, &excuse.path),
+                // No checksum covers the version number.
+                Self::NewerFormat { file, .. } => *file == excuse.path,
+                Self::CheckpointMissing { .. } => excuse.is_checkpoint_missing,
+                Self::JournalMissing { .. }
+                | Self::Unmovable { .. }
+                | Self::Salvage { .. }
+                | Self::ForeignShard { .. } => false,
+            }
+    }
+}
+
+impl Excusable for ReadError {
+    fn is_explained_by(&self, excuse: &Excuse) -> bool {
+        excuse.failure == KnownFailure::SegmentUnreadableAgain
+            && matches!(self, Self::Disk(error) if is_failed_read(error, &excuse.path))
+    }
+}
+
+fn is_failed_read(error: &DiskError, file: &str) -> bool {
+    matches!(error, DiskError::Io { operation: Operation::Read, path, .. } if path == file)
+}
+
+/// Makes another error from the path of the damaged file.
+type PlantedError = fn(&str) -> DiskError;
 
 struct World {
-    seed: u64,
     options: Options,
     fills_disk: bool,
+    /// Replaces the error of a known failure.
+    planted_error: Option<PlantedError>,
     random: RefCell<Random>,
     logs: RefCell<BTreeMap<i32, Known>>,
     next_partition: Cell<i32>,
     /// The bytes of batches that the latest damage may cost.
     allowed_loss: Cell<usize>,
-    /// The accepted limit that the latest damage may meet.
-    known_limit: Cell<Option<&'static str>>,
-    /// Since the latest damage, a power cut has met a head that was not flushed.
-    may_have_torn_head: Cell<bool>,
+    /// Of the latest damage.
+    excuse: RefCell<Option<Excuse>>,
     /// The files that have been unreadable as a whole.
     unreadable_paths: RefCell<BTreeSet<String>>,
     history: RefCell<String>,
@@ -159,18 +206,20 @@ impl World {
         result.unwrap_or_else(|error| self.fail(&format!("[liveness] {error}")))
     }
 
-    #[expect(clippy::print_stdout, reason = "the long suite reads it")]
-    fn end_at_known_limit(&self, limit: &str) -> ! {
-        println!("KNOWN FAILURE seed {}: {limit}", self.seed);
-        std::panic::resume_unwind(Box::new(KnownFailure));
-    }
-
-    /// As [`Self::require`], for a start or a read, which may fail at an accepted limit.
-    fn require_readable<T>(&self, result: Result<T, impl std::fmt::Display>) -> T {
-        match self.known_limit.get() {
-            Some(limit) if result.is_err() && self.fills_disk => self.end_at_known_limit(limit),
-            _ => self.require(result),
+    /// As [`Self::require`], but the error of a known failure unwinds with that failure.
+    fn require_readable<T, E: Excusable>(&self, mut result: Result<T, E>) -> T {
+        if let Err(error) = &mut result
+            && let Some(excuse) = self.excuse.take()
+            && self.fills_disk
+        {
+            if let Some(plant) = self.planted_error {
+                *error = plant(&excuse.path).into();
+            }
+            if error.is_explained_by(&excuse) {
+                std::panic::resume_unwind(Box::new(excuse.failure));
+            }
         }
+        self.require(result)
     }
 
     fn partitions(&self) -> Vec<i32> {
@@ -217,9 +266,6 @@ impl World {
 
     async fn check(&self, engine: &SimEngine, partition: i32) {
         let Some(log) = engine.log(key(partition)) else {
-            if self.may_have_torn_head.get() {
-                self.end_at_known_limit("neither the journal nor its head names a new log");
-            }
             self.fail(&format!("[reuse] log {partition} is gone"));
         };
         self.require(log.failure().map_or(Ok(()), Err));
@@ -426,14 +472,12 @@ impl World {
             path.contains(kind) && !path.starts_with("damaged/") && used(path).is_some()
         });
         self.allowed_loss.set(0);
-        self.known_limit.set(None);
-        self.may_have_torn_head.set(false);
+        self.excuse.replace(None);
         let Some(path) = paths.get(self.below(paths.len())) else {
             return self.history.borrow_mut().push_str(&format!("\n{ending:?}"));
         };
-        if matches!(kind, "checkpoint" | "layout") && paths.len() == 1 {
-            self.known_limit.set(Some("the only copy is damaged"));
-        }
+        let is_only_copy = matches!(kind, "checkpoint" | "layout") && paths.len() == 1;
+        let mut known_failure = is_only_copy.then_some(KnownFailure::OnlyCopyDamaged);
         let (mut bytes, last) = (disk.contents(path).unwrap(), used(path).unwrap());
         let distance = [last + 1, last.min(600)][self.below(2)];
         let at = last - self.below(distance);
@@ -467,7 +511,7 @@ impl World {
                     .step_by(4096)
                     .for_each(|at| disk.set_block_unreadable(path, at));
                 if !self.unreadable_paths.borrow_mut().insert(path.clone()) && kind == ".log" {
-                    self.known_limit.set(Some("a segment is unreadable again"));
+                    known_failure = Some(KnownFailure::SegmentUnreadableAgain);
                 }
                 ("unreadable", bytes.len())
             }
@@ -476,6 +520,11 @@ impl World {
                 ("removed", bytes.len())
             }
         };
+        self.excuse.replace(known_failure.map(|failure| Excuse {
+            failure,
+            path: path.clone(),
+            is_checkpoint_missing: kind == "checkpoint" && disk.contents(CHECKPOINT).is_none(),
+        }));
         self.allowed_loss.set(if matches!(kind, "ring" | ".log") {
             cost
         } else {
@@ -503,20 +552,39 @@ fn options() -> Options {
 }
 
 fn simulate(seed: u64, options: Options) {
-    simulate_with(seed, options, false);
+    simulate_with(seed, options, false, None);
 }
 
-fn simulate_with(seed: u64, options: Options, fills_disk: bool) {
+/// Returns the known failure that has ended the run, or else the message of a failed check.
+fn simulate_full_disk(
+    seed: u64,
+    planted_error: Option<PlantedError>,
+) -> Result<Option<KnownFailure>, String> {
+    let run = || simulate_with(seed, options(), true, planted_error);
+    let Err(panic) = std::panic::catch_unwind(run) else {
+        return Ok(None);
+    };
+    match panic.downcast::<KnownFailure>() {
+        Ok(failure) => Ok(Some(*failure)),
+        Err(panic) => Err(panic.downcast_ref::<String>().cloned().unwrap_or_default()),
+    }
+}
+
+fn simulate_with(
+    seed: u64,
+    options: Options,
+    fills_disk: bool,
+    planted_error: Option<PlantedError>,
+) {
     let world = Rc::new(World {
-        seed,
         options,
         fills_disk,
+        planted_error,
         random: RefCell::new(Random::new(seed, 1)),
         logs: RefCell::default(),
         next_partition: Cell::new(0),
         allowed_loss: Cell::new(0),
-        known_limit: Cell::new(None),
-        may_have_torn_head: Cell::new(false),
+        excuse: RefCell::default(),
         unreadable_paths: RefCell::default(),
         history: RefCell::new(format!("seed {seed}")),
     });
@@ -555,9 +623,6 @@ fn simulate_with(seed: u64, options: Options, fills_disk: bool) {
                     .run_without_space(disk.clone(), executor.clone());
                 world.require(executor.block_on(run).ok_or("stalled"));
                 let is_power_cut = world.below(2) == 0;
-                if is_power_cut && ending == Ending::IdleKill {
-                    world.may_have_torn_head.set(true);
-                }
                 (disk, executor) = restart(disk, executor, is_power_cut);
             }
             disk.set_exhausted(world.below(2) == 0);
@@ -583,12 +648,50 @@ fn a_single_node_continues_after_damage_and_reports_what_it_has_lost() {
 
 #[test]
 fn it_also_continues_on_a_full_disk() {
-    let mut failed = Vec::from_iter(test_seeds::choose("DAMAGE_SEEDS", 0..40, 2000));
-    let simulate = |seed: u64| simulate_with(seed, options(), true);
-    failed.retain(|seed| {
-        std::panic::catch_unwind(|| simulate(*seed)).is_err_and(|panic| !panic.is::<KnownFailure>())
-    });
+    let mut failed = Vec::new();
+    let mut known = KnownFailures::default();
+    for seed in test_seeds::choose("DAMAGE_SEEDS", 0..40, 2000) {
+        match simulate_full_disk(seed, None) {
+            Ok(known_failure) => known.record(seed, known_failure),
+            Err(_) => failed.push(seed),
+        }
+    }
     assert!(failed.is_empty(), "seeds {failed:?}");
+    known.assert_rare();
+}
+
+#[test]
+fn a_known_failure_excuses_no_other_error() {
+    fn failed(operation: Operation, path: &str) -> DiskError {
+        DiskError::Io {
+            operation,
+            path: path.to_owned(),
+            code: None,
+            reason: "planted".to_owned(),
+        }
+    }
+    let other_operation: PlantedError = |path| failed(Operation::Write, path);
+    let other_file: PlantedError = |_| failed(Operation::Read, "journal/other");
+    for (seed, failure) in [
+        (387, KnownFailure::OnlyCopyDamaged),
+        (1310, KnownFailure::OnlyCopyDamaged),
+        (1602, KnownFailure::OnlyCopyDamaged),
+        (1096, KnownFailure::SegmentUnreadableAgain),
+    ] {
+        assert_eq!(simulate_full_disk(seed, None), Ok(Some(failure)));
+        for plant in [other_operation, other_file] {
+            let message = simulate_full_disk(seed, Some(plant)).unwrap_err();
+            assert!(message.contains("planted"), "{message}");
+        }
+    }
+}
+
+/// The journal loses the creation of a log, and a power cut on a full disk then tears the head.
+#[test]
+fn a_log_that_only_the_head_names_keeps_its_offsets() {
+    let run = || simulate_with(741, options(), true, None);
+    planted::assert_found(Bug::LostEntriesNotRepeated, "[reuse]", run);
+    run();
 }
 
 #[test]
@@ -602,7 +705,7 @@ fn seeds_that_have_found_bugs() {
     // truncated active segment that passed for compacted; and a reused ring file that kept the
     // replay point of the last stop.
     for seed in [167, 184, 217, 1059] {
-        simulate_with(seed, options(), true);
+        simulate_with(seed, options(), true, None);
     }
 }
 

@@ -1,11 +1,15 @@
-//! The seeds of all simulators.
+//! The seeds of all simulators, and their known failures.
 //!
 //! The default suite runs fixed seeds. The long suite sets `TEST_SEED`, and every simulator then
 //! runs new seeds from that number on. A simulator's own variable overrides both: `FIRST..END`
 //! names the seeds, and a plain number says how many there are.
 #![forbid(unsafe_code)]
 
+mod known_failure;
+
 use std::ops::Range;
+
+pub use known_failure::{KnownFailure, KnownFailures};
 
 /// Returns the seeds of a simulator: `fixed`, or `new_count` seeds from `TEST_SEED` on, unless
 /// `variable` is set.

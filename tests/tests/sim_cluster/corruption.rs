@@ -367,9 +367,10 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
     IS_ENABLED.set(true);
     let seeds = crate::cluster_seeds(DEFAULT_SEEDS);
     let (mut total, mut failed) = (Counters::new(), Vec::new());
+    let mut known = test_seeds::KnownFailures::default();
     for seed in seeds.clone() {
         let run = simulate(seed, false);
-        known_failure::print(seed, &run.counters);
+        known.record(seed, known_failure::find(&run.counters));
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
         }
@@ -384,6 +385,7 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
     if let Some(explained) = explained {
         panic!("{explained}, with corrupt_files for survives\nseeds that fail: {failed:?}");
     }
+    known.assert_rare();
     if seeds.count() >= DEFAULT_SEEDS.count() {
         let missing = REQUIRED.iter().filter(|what| !total.contains_key(*what));
         let missing: Vec<_> = missing.collect();
@@ -397,7 +399,7 @@ fn corrupt_files_are_repaired_among_the_other_faults() {
 fn the_seed_of_the_known_failure_has_no_other_fault() {
     IS_ENABLED.set(true);
     let run = simulate(524, false);
-    known_failure::print(524, &run.counters);
+    test_seeds::KnownFailures::default().record(524, known_failure::find(&run.counters));
     assert_eq!(run.failure, None);
 }
 

@@ -1,4 +1,4 @@
-//! The faults that are accepted limits. After one of them, the run goes on with all other checks.
+//! The fault that is an accepted limit. After it, the run goes on with all other checks.
 //!
 //! What it is        the offsets that patches of compacted logs have replaced. A deleted key that
 //!                   returns is excused only if its tombstone or its old value is among them.
@@ -7,13 +7,12 @@
 use std::cell::RefCell;
 use std::ops::Range;
 
+use test_seeds::KnownFailure;
+
 use crate::world::Counters;
 
 /// The counter of excused keys.
 pub(crate) const RETURNED_KEYS: &str = "keys that a patch has brought back";
-
-/// The counter of sleeping groups whose followers have missed the leader's new log start.
-pub(crate) const MISSED_LOG_STARTS: &str = "log starts that a lossy link has dropped";
 
 /// The offsets of one damaged segment.
 struct Damage {
@@ -56,13 +55,9 @@ impl PatchedOffsets {
     }
 }
 
-/// Prints the line by which the long suite lists a known failure.
-#[expect(clippy::print_stdout, reason = "the long suite reads it")]
-pub(crate) fn print(seed: u64, counters: &Counters) {
-    if counters.contains_key(RETURNED_KEYS) {
-        println!("KNOWN FAILURE seed {seed}: a patch has brought a deleted key back");
-    }
-    if counters.contains_key(MISSED_LOG_STARTS) {
-        println!("KNOWN FAILURE seed {seed}: a sleeping follower has missed a new log start");
-    }
+/// The known failure that a run has met.
+pub(crate) fn find(counters: &Counters) -> Option<KnownFailure> {
+    counters
+        .contains_key(RETURNED_KEYS)
+        .then_some(KnownFailure::DeletedKeyReturned)
 }

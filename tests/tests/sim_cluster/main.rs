@@ -195,7 +195,6 @@ fn the_cluster_survives_every_fault() {
             break;
         }
         let run = simulate(seed, false);
-        known_failure::print(seed, &run.counters);
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
         }

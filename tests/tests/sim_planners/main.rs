@@ -14,6 +14,7 @@ use std::panic::{self, AssertUnwindSafe};
 
 use cluster::control::Operation;
 use kafka_lite::catalog::NodeRole;
+use test_seeds::{KnownFailure, KnownFailures};
 use tests::sim::random::Random;
 
 use crate::site::Site;
@@ -89,8 +90,7 @@ fn step(site: &mut Site, random: &mut Random) -> Option<&'static str> {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the long suite reads it")]
-fn run(seed: u64, kinds: &mut BTreeSet<&'static str>) {
+fn run(seed: u64, kinds: &mut BTreeSet<&'static str>) -> Option<KnownFailure> {
     let mut random = Random::new(seed, 24);
     let role = [NodeRole::Standby, NodeRole::Partner][random.below(2)];
     let mut site = Site::new(2 + random.below(4), role);
@@ -112,17 +112,18 @@ fn run(seed: u64, kinds: &mut BTreeSet<&'static str>) {
         site.settle();
     }));
     assert!(outcome.is_ok(), "seed {seed}:\n{}", site.trace.join("\n"));
-    if site.has_rebuilt_while_growing {
-        println!("KNOWN FAILURE seed {seed}: a node was rebuilt before added replicas could vote");
-    }
+    site.has_rebuilt_while_growing
+        .then_some(KnownFailure::RebuildWhileGrowing)
 }
 
 #[test]
 fn operations_and_faults_lose_no_replica_and_end_in_a_whole_cluster() {
     let seeds = test_seeds::choose("PLANNER_SEEDS", 0..10, 100);
     let mut kinds = BTreeSet::new();
+    let mut known = KnownFailures::default();
     for seed in seeds {
-        run(seed, &mut kinds);
+        known.record(seed, run(seed, &mut kinds));
     }
+    known.assert_rare();
     assert_eq!(kinds, BTreeSet::from(KINDS));
 }

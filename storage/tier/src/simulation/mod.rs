@@ -15,6 +15,8 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use test_seeds::{KnownFailure, KnownFailures};
+
 use self::bucket::block_on;
 use self::site::{Batch, Leader, Partition, RECORDS, World, aborted};
 use crate::TierError;
@@ -256,7 +258,7 @@ impl Run {
 
     /// A claim of a later generation that timed out may arrive after the owner's. The owner cannot
     /// tell it from a takeover, so the operator has to claim. No other fencing is excused.
-    fn claim_after_late_claim(&self) {
+    fn claim_after_late_claim(&self) -> Option<KnownFailure> {
         let (world, mut partition) = (&self.world, self.partition.borrow_mut());
         let verified = block_on(partition.ownership.verify(&world.bucket, &world.site));
         let is_later = |key: &String| {
@@ -264,17 +266,20 @@ impl Run {
             let owned = partition.ownership.confirmed;
             late.is_some_and(|late| owned.is_some_and(|own| late.generation > own.generation))
         };
-        if verified.is_err() && world.bucket.late_keys.borrow().iter().any(is_later) {
-            assert!(claim(world, &mut partition, true));
+        let is_fenced = matches!(verified, Err(TierError::Fenced(_)));
+        if !is_fenced || !world.bucket.late_keys.borrow().iter().any(is_later) {
+            return None;
         }
+        assert!(claim(world, &mut partition, true));
+        Some(KnownFailure::FencedByLateClaim)
     }
 
     /// Without faults, all is uploaded; and once all is deleted, only the newest object stays.
-    fn finish(&mut self) {
+    fn finish(&mut self) -> Option<KnownFailure> {
         let world = Rc::clone(&self.world);
         world.bucket.failure_percent.set(0);
         world.bucket.apply_late();
-        self.claim_after_late_claim();
+        let known_failure = self.claim_after_late_claim();
         self.produce(&self.partition);
         self.settle();
         let end = self.partition.borrow().end();
@@ -300,6 +305,7 @@ impl Run {
             1,
             "left over"
         );
+        known_failure
     }
 }
 
@@ -319,8 +325,8 @@ fn claim(world: &World, partition: &mut Partition, is_forced: bool) -> bool {
     block_on(ownership.claim(&world.bucket, &world.site, attempt, save)).is_ok()
 }
 
-/// Returns the steps that succeeded.
-fn simulate(seed: u64) -> Vec<Step> {
+/// Returns the steps that succeeded, and the known failure that the run has met.
+fn simulate(seed: u64) -> (Vec<Step>, Option<KnownFailure>) {
     let mut run = Run::new(seed, OBJECT_BYTES);
     let mut partition = run.partition.borrow_mut();
     partition.retention_ms = (seed & 1 > 0).then_some(200_000);
@@ -328,21 +334,26 @@ fn simulate(seed: u64) -> Vec<Step> {
     partition.keep_from = (seed & 12 == 12).then_some(0);
     drop(partition);
     (0..3000).for_each(|_| run.event());
-    run.finish();
-    run.world.steps.take()
+    let known_failure = run.finish();
+    (run.world.steps.take(), known_failure)
 }
 
 #[test]
 fn acknowledged_records_survive_faults_failovers_and_clones() {
     let seeds = test_seeds::choose("TIER_SEEDS", 0..24, 1000);
     let (mut steps, mut failed) = (Vec::new(), Vec::new());
+    let mut known = KnownFailures::default();
     for seed in seeds {
         match catch_unwind(|| simulate(seed)) {
-            Ok(done) => steps.extend(done),
+            Ok((done, known_failure)) => {
+                steps.extend(done);
+                known.record(seed, known_failure);
+            }
             Err(_) => failed.push(seed),
         }
     }
     assert!(failed.is_empty(), "the seeds {failed:?} have failed");
+    known.assert_rare();
     for step in [
         Step::Adopt,
         Step::Commit,

@@ -132,7 +132,9 @@ impl Publication for Record {
     async fn appended(&mut self) -> Appended<ReasonCode> {
         match self.result.clone().take().await {
             Ok(offset) => Appended::At(offset),
-            Err(Verdict::Final) => Appended::Refused(ReasonCode::ImplementationSpecific),
+            Err(Verdict::Final | Verdict::Unavailable) => {
+                Appended::Refused(ReasonCode::ImplementationSpecific)
+            }
             Err(Verdict::Refused | Verdict::Unknown) => Appended::Unknown,
         }
     }

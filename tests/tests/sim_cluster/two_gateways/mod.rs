@@ -93,13 +93,14 @@ pub(crate) fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
     let seeds = test_seeds::choose("SITE_SEEDS", DEFAULT_SEEDS, 100);
     let (mut total, mut failed) = (Counters::new(), Vec::new());
     let is_replay = seeds.clone().count() < DEFAULT_SEEDS.count();
+    let mut known = test_seeds::KnownFailures::default();
     for seed in seeds.start..seeds.end + EXTRA_SEEDS_MAX {
         let is_covered = required.iter().all(|what| total.contains_key(what));
         if seed >= seeds.end && (is_covered || is_replay) {
             break;
         }
         let run = simulate(seed, false);
-        crate::known_failure::print(seed, &run.counters);
+        known.record(seed, crate::known_failure::find(&run.counters));
         for (what, count) in run.counters {
             *total.entry(what).or_default() += count;
         }
@@ -116,6 +117,7 @@ pub(crate) fn run_seeds(simulate: fn(u64, bool) -> Run, required: &[&str]) {
         let failure = run.failure.expect("a failure replays");
         panic!("{trace}\nseed {seed} {failure}\nseeds that fail: {failed:?}");
     }
+    known.assert_rare();
     let missing = required.iter().filter(|what| !total.contains_key(*what));
     let missing: Vec<_> = missing.collect();
     assert!(
