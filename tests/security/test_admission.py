@@ -13,8 +13,8 @@ from support.kafka import Connection
 from support.mqtt_client import Client, connect_packet
 from support.secure import PASSWORD, SecureConnection, SecureMqtt, Site
 
-# The first byte of a TLS handshake.
-STALLED = b"\x16"
+# Half of a TLS record, which is enough input to need a login slot.
+STALLED = b"\x16\3\1\x40\0".ljust(8192, b"\0")
 
 
 @pytest.fixture

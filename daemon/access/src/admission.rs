@@ -6,17 +6,19 @@
 
 use std::net::IpAddr;
 use std::os::fd::RawFd;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
-use node::admission::{Admission, Evicted, SharedPlaces};
+use node::admission::{Admission, Applicant, Evicted, SharedPlaces};
 use node::limit_events::Limit;
 use node::shard::{Protocol, Shard, ShardId};
 use runtime::task;
 
 use super::limits::{
-    EVICTION_WAIT, EVICTION_WAIT_STEPS, LOGIN_QUEUE, LOGINS_MAX, LOGINS_PER_ORIGIN_MAX,
-    LOGINS_PER_SHARD_MIN, PLACES_MIN,
+    EVICTION_WAIT, EVICTION_WAIT_STEPS, HANDSHAKE_MEMORY_BYTES, HANDSHAKE_MEMORY_DIVISOR,
+    LOGIN_QUEUE, LOGIN_QUEUE_TIMEOUT, LOGIN_WAIT, LOGIN_WAIT_REPORTED, LOGINS_MAX,
+    LOGINS_PER_ORIGIN_MAX, LOGINS_PER_SHARD_MIN, PLACES_MIN,
 };
 use super::ticket::{ConnectionTicket, MAX_CONNECTIONS_PER_IP, OPEN_FILES};
 use super::{AccessService, Session};
@@ -33,6 +35,17 @@ pub(super) fn of_shard(shard_count: u16) -> Arc<Admission> {
         share(LOGINS_PER_ORIGIN_MAX),
     );
     Admission::new(&LOGIN_QUEUE, all, per_origin)
+}
+
+/// The handshake slots of one shard. One address, such as a NAT's, may use all that are free.
+pub(super) fn handshakes_of_shard(shard: &Shard) -> Arc<Admission> {
+    let process_bytes = shard
+        .process()
+        .memory_bytes
+        .div_euclid(HANDSHAKE_MEMORY_DIVISOR);
+    let shard_bytes = process_bytes.div_euclid(shard.shard_count().into());
+    let slots = usize::try_from(shard_bytes.div_ceil(HANDSHAKE_MEMORY_BYTES)).unwrap_or(usize::MAX);
+    Admission::new(&LOGIN_QUEUE, slots, slots)
 }
 
 /// The descriptors that places hold in addition to their connections.
@@ -85,9 +98,9 @@ pub async fn issue_ticket(
             // Of equal counts the last one is taken.
             let all = [&*KAFKA, &*MQTT, &*HTTP, own];
             let fullest = all.into_iter().max_by_key(|places| places.count());
-            fullest.and_then(SharedPlaces::handle_connection_limit)
+            fullest.and_then(|places| places.handle_connection_limit(address))
         }
-        Err(_) => own.handle_connection_limit(),
+        Err(_) => own.handle_connection_limit(address),
     };
     let Some(evicted) = evicted else {
         return issued;
@@ -121,6 +134,26 @@ impl Session {
         if let Some(evicted) = evicted {
             evict(shard, evicted);
         }
+    }
+
+    /// Waits until `applicant` has its slot; false if that takes too long or it is evicted.
+    pub(super) async fn wait_for_slot(&self, applicant: &Applicant, purpose: &str) -> bool {
+        let mut slot = pin!(applicant.wait_for_slot(LOGIN_QUEUE_TIMEOUT));
+        let has_slot = match task::timeout(LOGIN_WAIT_REPORTED, &mut slot).await {
+            Ok(has_slot) => has_slot,
+            Err(_elapsed) => {
+                let peer = self.peer;
+                let listener = &self.listener.config.name;
+                LOGIN_WAIT.reached(format_args!(
+                    "client {peer} on {listener}, for its {purpose}"
+                ));
+                slot.await
+            }
+        };
+        if has_slot && let Some(place) = &*self.applicant.borrow() {
+            place.handle_start();
+        }
+        has_slot
     }
 
     /// What `wait` gives; `None` as soon as the connection is evicted.

@@ -1,23 +1,26 @@
-//! From an accepted socket to a stream: the wait for a login slot, TLS, and client certificates.
+//! From an accepted socket to a stream: the waits for slots, TLS, and client certificates.
 //!
 //! Invariants        1. a connection takes a slot only after its first byte, and nothing is read
 //!                      from it before it has one.
 //!                   2. a wait that is given up shuts the socket down, which ends its operation.
+//!                   3. while a device computes its part of TLS, it holds one of the many handshake
+//!                      slots. It takes a login slot only when it has more input to buffer.
 
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use config::listener::Authentication;
+use config::listener::{Authentication, ListenerProtocol};
 use node::shard::{Protocol, Shard};
 use runtime::net::TcpStream;
 use runtime::stream::Stream;
 use runtime::sys::socket;
 use runtime::task;
+use rustls::ServerConfig;
 use security::certificate::common_name;
 
-use super::limits::LOGIN_TIMEOUT;
-use super::{Client, ClientChain, Listener, Session};
+use super::limits::{HANDSHAKE_TIMEOUT, LOGIN_TIMEOUT};
+use super::{AccessService, Client, ClientChain, Listener, Session};
 
 /// The mechanism of a login by certificate, in the audit trail.
 pub const MTLS: &str = "mTLS";
@@ -52,14 +55,13 @@ async fn secure(shard: &Rc<Shard>, socket: TcpStream, session: &Session) -> Opti
         // Without TLS, a client of the password file needs its slot only for the check.
         return Some(stream);
     }
-    if !has_spoken || !session.begin_login(shard).await {
+    let is_admitted = has_spoken
+        && match session.listener.tls() {
+            Some(config) => handshake_in_turn(shard, &mut stream, session, config).await,
+            None => session.begin_login(shard).await,
+        };
+    if !is_admitted {
         socket::shut_down(stream.descriptor());
-        return None;
-    }
-    if let Some(config) = session.listener.tls()
-        && let Err(error) = stream.accept_tls(config, timeout).await
-    {
-        session.report_handshake(shard, &error);
         return None;
     }
     let certificates = stream.peer_certificates();
@@ -78,4 +80,54 @@ async fn secure(shard: &Rc<Shard>, socket: TcpStream, session: &Session) -> Opti
         Some(Authentication::Sasl | Authentication::SaslOrAnonymous) | None => {}
     }
     Some(stream)
+}
+
+/// Runs [`handshake`] in a handshake slot.
+async fn handshake_in_turn(
+    shard: &Rc<Shard>,
+    stream: &mut Stream,
+    session: &Session,
+    config: Arc<ServerConfig>,
+) -> bool {
+    let handshakes = &shard.service::<AccessService>().handshakes;
+    let applicant = handshakes.without_place(session.peer);
+    let slot = Box::pin(session.wait_for_slot(&applicant, "handshake"));
+    if session.unless_evicted(slot).await != Some(true) {
+        return false;
+    }
+    task::select! {
+        biased;
+        () = applicant.evicted() => false,
+        is_admitted = Box::pin(handshake(shard, stream, session, config)) => is_admitted,
+    }
+}
+
+/// Accepts TLS. On a listener with passwords, it ends with a login slot for the first request.
+async fn handshake(
+    shard: &Rc<Shard>,
+    stream: &mut Stream,
+    session: &Session,
+    config: Arc<ServerConfig>,
+) -> bool {
+    let divisor = shard.config().timeout_divisor();
+    let large_input = session.begin_login(shard);
+    let accepted = stream.accept_tls_with_permit(config, HANDSHAKE_TIMEOUT / divisor, large_input);
+    if let Err(error) = accepted.await {
+        session.report_handshake(shard, &error);
+        return false;
+    }
+    if !session.listener.takes_passwords() {
+        return true;
+    }
+    let input = stream.reader.wait_for_tls_input();
+    match task::timeout(LOGIN_TIMEOUT / divisor, input).await {
+        Ok(has_input) => has_input && session.begin_login(shard).await,
+        Err(_elapsed) => {
+            // Browsers open connections that they never use.
+            if session.listener.config.protocol == ListenerProtocol::Kafka {
+                session.report_failure(shard, None, "none", "timeout during the login");
+            }
+            false
+        }
+    }
 }

@@ -54,6 +54,10 @@ pub struct AccessService {
     index: RefCell<VersionedIndex>,
     has_registry: bool,
     admission: Arc<Admission>,
+    /// The slots of TLS handshakes. Their places are in `admission`.
+    handshakes: Arc<Admission>,
+    /// The turns at the thread for ordinary passwords.
+    hashes: Arc<Admission>,
     hashers: Hashers,
     shard: OnceCell<Weak<Shard>>,
     /// The version of the catalog at which users or disconnects last changed.
@@ -69,6 +73,8 @@ impl AccessService {
             index: RefCell::default(),
             has_registry: shard.config().serves_schemas(),
             admission: admission::of_shard(shard.shard_count()),
+            handshakes: admission::handshakes_of_shard(shard),
+            hashes: Admission::new(&limits::LOGIN_QUEUE, limits::HASHES_MAX, 1),
             hashers: Hashers::default(),
             shard: OnceCell::new(),
             users_changed_at: Cell::new(0),

@@ -4,8 +4,19 @@ use std::time::Duration;
 
 use node::limit_events::Limit;
 
-/// TLS handshakes and logins in progress in the whole process. Each may buffer about 80 KiB, so all
-/// take 10 MiB at most. Further connections wait and are not read.
+/// Memory of a TLS handshake whose input stays below `TLS_SMALL_HANDSHAKE_BYTES`, in bytes. One
+/// with more input counts against [`LOGINS_MAX`] too.
+pub(crate) const HANDSHAKE_MEMORY_BYTES: u64 = 24 * 1024;
+
+/// TLS handshakes may take `memory` divided by this. Further connections wait and are not read.
+pub(crate) const HANDSHAKE_MEMORY_DIVISOR: u64 = 6;
+
+/// Time for a TLS handshake; a microcontroller may compute for more than ten seconds. After it the
+/// connection is closed.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Logins in progress in the whole process. Each may buffer about 80 KiB, so all take 10 MiB at
+/// most. Further connections wait and are not read.
 pub(crate) const LOGINS_MAX: usize = 128;
 
 /// Logins in progress that a shard allows however many shards there are. It takes as many addresses
@@ -15,6 +26,10 @@ pub(crate) const LOGINS_PER_SHARD_MIN: usize = 32;
 /// Logins in progress that come from one address. With the delay of 3 s, one address gets about
 /// ten guesses a second. Further connections wait.
 pub(crate) const LOGINS_PER_ORIGIN_MAX: usize = 32;
+
+/// Passwords that a shard gives to its hashing thread at once, each from another address. The
+/// others wait in the order of login slots, since the thread's own queue is first in, first out.
+pub(crate) const HASHES_MAX: usize = 2;
 
 /// Connections that may be open before their login, however low the limit on all connections is: a
 /// client opens several at once. Above it, one is evicted.
@@ -29,13 +44,16 @@ pub(crate) const EVICTION_WAIT: Duration = Duration::from_millis(1);
 /// Such pauses for one connection. After them it is refused.
 pub(crate) const EVICTION_WAIT_STEPS: u32 = 20;
 
-/// Time for a new connection to send its first byte, then for its TLS handshake, then for its SASL
-/// exchange. After it the connection is closed.
+/// Time for a new connection to send its first byte, then the first one after its TLS handshake,
+/// then for its SASL exchange. After it the connection is closed.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time that a connection waits for its turn to log in; clients give up after as long. After it the
 /// connection is closed.
 pub(crate) const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A wait for a turn that is counted for the verdict. Many devices give up after twice as long.
+pub(crate) const LOGIN_WAIT_REPORTED: Duration = Duration::from_secs(5);
 
 /// Topics of a connection for which the decision of the ACLs is remembered. Others are looked up in
 /// the index each time.
@@ -74,6 +92,12 @@ pub(super) static LOGIN_QUEUE: Limit = Limit::new(
     "login_queue",
     "closing a connection: too many logins are in progress",
     "the limit is fixed, look for clients that fail or stall their logins",
+);
+pub(super) static LOGIN_WAIT: Limit = Limit::new(
+    "login_wait",
+    "a client has waited 5 s for its turn to log in",
+    "if it persists, look for clients that fail or stall their logins; \
+     for handshakes, raise `memory`",
 );
 pub(super) static TLS_HANDSHAKE: Limit = Limit::new(
     "tls_handshake",
@@ -123,6 +147,7 @@ pub(super) fn register() {
     let all = [
         &LOGIN_FAILED,
         &LOGIN_QUEUE,
+        &LOGIN_WAIT,
         &TLS_HANDSHAKE,
         &ACCESS_DENIED,
         &CONNECTIONS_PER_USER,

@@ -1,6 +1,7 @@
 //! The state of one connection on its shard: its login, its quotas, and remembered decisions.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -17,7 +18,7 @@ use security::revocation::Grant;
 use security::user::{Hash, PasswordCheck};
 use storage::disk::Clock;
 
-use super::limits::{CONNECTIONS_PER_USER, LOGIN_QUEUE_TIMEOUT, QUOTA, REMEMBERED_TOPICS_MAX};
+use super::limits::{CONNECTIONS_PER_USER, QUOTA, REMEMBERED_TOPICS_MAX};
 use super::users::UserTicket;
 use super::{AccessService, Client, lock, password};
 
@@ -76,10 +77,8 @@ impl Session {
         let admission = &shard.service::<AccessService>().admission;
         let new = || Arc::new(admission.without_place(self.peer));
         let applicant = Arc::clone(self.applicant.borrow_mut().get_or_insert_with(new));
-        if !applicant.wait_for_slot(LOGIN_QUEUE_TIMEOUT).await {
-            return false;
-        }
-        true
+        // Boxed, so that its timers take memory only during the wait.
+        Box::pin(self.wait_for_slot(&applicant, "login")).await
     }
 
     /// Lets the next client log in.
@@ -97,7 +96,21 @@ impl Session {
     pub async fn verify_password(&self, shard: &Rc<Shard>, user: &str, password: Vec<u8>) -> bool {
         let check = PasswordCheck::find(&shard.catalog(), user);
         self.use_catalog(shard.catalog());
+        // An expensive hash is remembered, so it helps even a client that has to retry.
+        let _turn = if check.is_expensive() {
+            None
+        } else {
+            self.wait_for_hasher(shard).await
+        };
         password::verify(shard, check, password).await
+    }
+
+    /// An address has one turn at most, so none is ever taken over, and the wait needs no timer.
+    async fn wait_for_hasher(&self, shard: &Shard) -> Option<Applicant> {
+        let hashes = &shard.service::<AccessService>().hashes;
+        let turn = hashes.next_step(self.applicant.borrow().as_deref()?, self.peer);
+        poll_fn(|context| turn.poll_slot(context)).await;
+        Some(turn)
     }
 
     /// Counts the connection against the limit of its user, if it has one; false above that.

@@ -199,12 +199,16 @@ async fn wait_until_revoked(peer: Peer, control: Option<Arc<Control>>) {
 
 /// Waits for the first byte and then for a slot; false if the connection is evicted.
 async fn wait_for_slot(stream: &TcpStream, applicant: &Applicant) -> bool {
-    if stream.readable().await.is_err() {
+    // Not `readable`: Tokio assumes that a socket is ready when it is accepted.
+    if stream.peek(&mut [0]).await.is_err() {
         return false;
     }
     loop {
         let slot = poll_fn(|context| applicant.poll_slot(context));
         if let Ok(has_slot) = timeout(SLOT_CHECK_INTERVAL, slot).await {
+            if has_slot {
+                applicant.handle_start();
+            }
             return has_slot;
         }
     }

@@ -86,8 +86,8 @@ impl SharedPlaces {
     }
 
     /// See [`Places::handle_connection_limit`].
-    pub fn handle_connection_limit(&self) -> Option<Evicted> {
-        lock(&self.0).handle_connection_limit()
+    pub fn handle_connection_limit(&self, address: IpAddr) -> Option<Evicted> {
+        lock(&self.0).handle_connection_limit(address)
     }
 }
 
@@ -133,8 +133,16 @@ impl Admission {
         self.register(peer, None)
     }
 
+    /// A further step of a login, which keeps its age from another admission.
+    pub fn next_step(self: &Arc<Self>, login: &Applicant, peer: SocketAddr) -> Applicant {
+        self.insert(login.id, peer, None)
+    }
+
     fn register(self: &Arc<Self>, peer: SocketAddr, socket: Option<OwnedFd>) -> Applicant {
-        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        self.insert(NEXT_ID.fetch_add(1, Ordering::Relaxed), peer, socket)
+    }
+
+    fn insert(self: &Arc<Self>, id: u64, peer: SocketAddr, socket: Option<OwnedFd>) -> Applicant {
         let entry = Entry {
             peer,
             socket,
@@ -194,6 +202,13 @@ impl State {
 }
 
 impl Applicant {
+    /// See [`Places::handle_start`].
+    pub fn handle_start(&self) {
+        if let Some(places) = &self.places {
+            lock(&places.0).handle_start(self.id, self.address);
+        }
+    }
+
     /// Asks for a slot; false if the connection is evicted. While it is pending, it must be polled
     /// every [`SLOT_CHECK_INTERVAL`].
     pub fn poll_slot(&self, context: &Context<'_>) -> Poll<bool> {

@@ -21,6 +21,9 @@ const TRANSFORM_REJECTED_METRIC: &str = "sluice_transform_rejected_records_total
 /// The limit that counts MQTT messages which can never be stored, whatever the cause.
 const MQTT_REJECTED: &str = "mqtt_rejected";
 
+/// The limit that counts long waits for a handshake or a login, which may still succeed.
+const LOGIN_WAIT: &str = "login_wait";
+
 /// The limits that count the cause of such a message as well.
 const REJECTION_CAUSES: &[&str] = &[
     "client_denied",
@@ -106,6 +109,7 @@ const LIMITS: &[(&str, Kind)] = &[
     ("invalid_request", Kind::Repeated),
     ("login_failed", Kind::Login),
     ("login_queue", Kind::Login),
+    (LOGIN_WAIT, Kind::Login),
     ("mqtt_login", Kind::Login),
     ("mqtt_protocol", Kind::Repeated),
     ("mqtt_websocket", Kind::Repeated),
@@ -323,7 +327,11 @@ impl Incidents {
             let limit = describe(name);
             let effect = limit.as_ref().map_or(name, |limit| limit.effect);
             let times = text::count(count, "time");
-            let mut detail = format!("requests failed {times}, {age} ({effect})");
+            let event = match name {
+                LOGIN_WAIT => "logins had to queue",
+                _ => "requests failed",
+            };
+            let mut detail = format!("{event} {times}, {age} ({effect})");
             if let Some(limit) = limit.as_ref().filter(|limit| !limit.example.is_empty()) {
                 detail = format!("{detail}; for example, {}", limit.example);
             }

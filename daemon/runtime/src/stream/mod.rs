@@ -14,6 +14,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+use std::future::ready;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
@@ -30,7 +31,7 @@ use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use self::session::{Receiving, Sending, Session};
 #[cfg(doc)]
-use crate::limits::TLS_CHUNK_BYTES;
+use crate::limits::{TLS_CHUNK_BYTES, TLS_SMALL_HANDSHAKE_BYTES};
 use crate::sys::socket;
 use crate::task;
 
@@ -88,9 +89,24 @@ impl Stream {
         config: Arc<ServerConfig>,
         timeout: Duration,
     ) -> io::Result<()> {
+        self.accept_tls_with_permit(config, timeout, ready(true))
+            .await
+    }
+
+    /// As [`Stream::accept_tls`], but awaits `permit` before it reads on after
+    /// [`TLS_SMALL_HANDSHAKE_BYTES`].
+    ///
+    /// # Errors
+    /// Also `ConnectionAborted`, if the permit is denied.
+    pub async fn accept_tls_with_permit(
+        &mut self,
+        config: Arc<ServerConfig>,
+        timeout: Duration,
+        permit: impl Future<Output = bool>,
+    ) -> io::Result<()> {
         let connection = ServerConnection::new(config).map_err(session::io_error)?;
         let session = Session::new(connection.into(), self.descriptor());
-        Box::pin(self.handshake(session, timeout)).await
+        Box::pin(self.handshake(session, timeout, permit)).await
     }
 
     /// Performs the client's side of the TLS handshake with the server `name`.
@@ -105,10 +121,16 @@ impl Stream {
     ) -> io::Result<()> {
         let connection = ClientConnection::new(config, name).map_err(session::io_error)?;
         let session = Session::new(connection.into(), self.descriptor());
-        Box::pin(self.handshake(session, timeout)).await
+        Box::pin(self.handshake(session, timeout, ready(true))).await
     }
 
-    async fn handshake(&mut self, session: Rc<Session>, timeout: Duration) -> io::Result<()> {
+    async fn handshake(
+        &mut self,
+        session: Rc<Session>,
+        timeout: Duration,
+        permit: impl Future<Output = bool>,
+    ) -> io::Result<()> {
+        let mut permit = Some(permit);
         let mut receiving = Box::new(Receiving::new(Rc::clone(&session)));
         let sending = Sending::new(Rc::clone(&session));
         let exchange = async {
@@ -116,6 +138,12 @@ impl Stream {
                 sending.flush(&mut self.writer.half).await?;
                 if !session.is_handshaking() {
                     return Ok(());
+                }
+                if session.is_handshake_large()
+                    && let Some(permit) = permit.take()
+                    && !permit.await
+                {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
                 }
                 if !receiving.receive(&mut self.reader.half, 0).await? {
                     return Err(io::ErrorKind::UnexpectedEof.into());
@@ -164,6 +192,15 @@ impl Reader {
                 let result = Box::pin(tls.read(&mut self.half, &mut buffer)).await;
                 (result, buffer)
             }
+        }
+    }
+
+    /// Waits with a small buffer until the peer sends something after its handshake. False if the
+    /// stream ends or fails first. Without TLS it does not wait.
+    pub async fn wait_for_tls_input(&mut self) -> bool {
+        match &mut self.tls {
+            Some(tls) => tls.wait_for_input(&mut self.half).await,
+            None => true,
         }
     }
 

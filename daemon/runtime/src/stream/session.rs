@@ -16,7 +16,7 @@ use monoio::net::TcpStream;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 
-use crate::limits::{TLS_CHUNK_BYTES, TLS_IDLE_BUFFER_BYTES};
+use crate::limits::{TLS_CHUNK_BYTES, TLS_IDLE_BUFFER_BYTES, TLS_SMALL_HANDSHAKE_BYTES};
 use crate::sys::buffer::Filler;
 use crate::sys::socket;
 
@@ -73,6 +73,10 @@ impl Session {
 
     pub(super) fn is_handshaking(&self) -> bool {
         self.connection.borrow().is_handshaking()
+    }
+
+    pub(super) fn is_handshake_large(&self) -> bool {
+        self.received.0.get() > TLS_SMALL_HANDSHAKE_BYTES
     }
 
     pub(super) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
@@ -164,6 +168,13 @@ impl Receiving {
                 return Ok(filler.filled());
             }
         }
+    }
+
+    /// Waits until a read has something to begin with. False if the stream ends or fails first.
+    pub(super) async fn wait_for_input(&mut self, half: &mut OwnedReadHalf<TcpStream>) -> bool {
+        let has_input =
+            self.start < self.input.len() || !self.session.connection.borrow().wants_read();
+        has_input || matches!(self.fetch(half, 0).await, Ok(true))
     }
 
     /// Gives the session more input, waiting for it if necessary. Returns false at the end of the

@@ -1,4 +1,8 @@
-//! The bound on open connections that have not authenticated. A new one is never refused.
+//! The bound on open connections that have not authenticated.
+//!
+//! Invariant: a connection whose handshake or login is in progress is evicted only for an address
+//! that holds at least two fewer. Otherwise a crowd that retries would evict each of its members
+//! before it has finished.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,13 +10,22 @@ use std::net::IpAddr;
 
 use crate::penalty::origin;
 
-/// Orders addresses by their number of places, then by the age of their oldest connection.
-type Rank = (usize, Reverse<u64>, IpAddr);
+/// Orders the connections of an address: the first one is evicted first.
+type Position = (Stage, u64);
+
+/// Orders addresses by their number of places, then by their first connection.
+type Rank = (usize, Reverse<Position>, IpAddr);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Waiting,
+    InProgress,
+}
 
 /// Connections by address. `T` tells the caller where to find one.
 #[derive(Debug)]
 pub struct Places<T> {
-    origins: BTreeMap<IpAddr, BTreeMap<u64, T>>,
+    origins: BTreeMap<IpAddr, BTreeMap<Position, T>>,
     ranking: BTreeSet<Rank>,
     count: usize,
 }
@@ -28,7 +41,7 @@ impl<T> Default for Places<T> {
 }
 
 impl<T> Places<T> {
-    /// Adds a connection. Above `capacity` it returns an older one, which must be closed.
+    /// Adds a connection. Above `capacity` it returns one to close, which may be the new one.
     ///
     /// # Panics
     /// If `id` has a place already.
@@ -39,20 +52,40 @@ impl<T> Places<T> {
         address: IpAddr,
         value: T,
     ) -> Option<(u64, T)> {
-        let replaced = self.update(origin(address), |held| held.insert(id, value));
+        let replaced = self.update(origin(address), |held| {
+            held.insert((Stage::Waiting, id), value)
+        });
         assert!(replaced.is_none(), "connection {id} was accepted twice");
         (self.count > capacity.max(1)).then(|| self.evict(1))?
     }
 
-    /// A connection has authenticated or ended. One that was evicted is ignored.
-    pub fn handle_end(&mut self, id: u64, address: IpAddr) {
-        self.update(origin(address), |held| held.remove(&id));
+    /// A connection has begun its handshake or its login. One that was evicted is ignored.
+    pub fn handle_start(&mut self, id: u64, address: IpAddr) {
+        self.update(origin(address), |held| {
+            if let Some(value) = held.remove(&(Stage::Waiting, id)) {
+                held.insert((Stage::InProgress, id), value);
+            }
+        });
     }
 
-    /// The broker's limit on all connections is reached: returns one to close, if an address holds
-    /// several places. Clients that compete for the last connection do not evict each other.
-    pub fn handle_connection_limit(&mut self) -> Option<(u64, T)> {
-        self.evict(2)
+    /// A connection has authenticated or ended. One that was evicted is ignored.
+    pub fn handle_end(&mut self, id: u64, address: IpAddr) {
+        self.update(origin(address), |held| {
+            held.remove(&(Stage::Waiting, id));
+            held.remove(&(Stage::InProgress, id));
+        });
+    }
+
+    /// A client at `address` meets the limit on all connections: returns one to close, if an
+    /// address holds several places. Clients that compete for the last connection do not evict each
+    /// other.
+    pub fn handle_connection_limit(&mut self, address: IpAddr) -> Option<(u64, T)> {
+        let (_, Reverse((stage, _)), _) = *self.ranking.last()?;
+        let own_count = self.origins.get(&origin(address)).map_or(0, BTreeMap::len);
+        match stage {
+            Stage::Waiting => self.evict(2),
+            Stage::InProgress => self.evict(own_count + 2),
+        }
     }
 
     /// The number of places that are taken.
@@ -63,13 +96,22 @@ impl<T> Places<T> {
 
     fn evict(&mut self, held_min: usize) -> Option<(u64, T)> {
         let (held, _, origin) = *self.ranking.last()?;
-        (held >= held_min).then(|| self.update(origin, BTreeMap::pop_first))?
+        if held < held_min {
+            return None;
+        }
+        let ((_, id), value) = self.update(origin, BTreeMap::pop_first)?;
+        Some((id, value))
     }
 
     /// Changes the connections of one address, and keeps the ranking and the count in step.
-    fn update<R>(&mut self, origin: IpAddr, change: impl FnOnce(&mut BTreeMap<u64, T>) -> R) -> R {
-        let rank =
-            |held: &BTreeMap<u64, T>| Some((held.len(), Reverse(*held.keys().next()?), origin));
+    fn update<R>(
+        &mut self,
+        origin: IpAddr,
+        change: impl FnOnce(&mut BTreeMap<Position, T>) -> R,
+    ) -> R {
+        let rank = |held: &BTreeMap<Position, T>| {
+            Some((held.len(), Reverse(*held.keys().next()?), origin))
+        };
         let mut held = self.origins.remove(&origin).unwrap_or_default();
         if let Some(rank) = rank(&held) {
             self.ranking.remove(&rank);
@@ -122,7 +164,27 @@ mod tests {
         for (id, address) in [(0, "10.0.0.1"), (1, "10.0.0.2"), (2, "::ffff:10.0.0.2")] {
             assert_eq!(accept(&mut places, id, address), None);
         }
-        assert_eq!(places.handle_connection_limit(), Some((1, ())));
-        assert_eq!(places.handle_connection_limit(), None);
+        let address = "10.0.0.2".parse().unwrap();
+        assert_eq!(places.handle_connection_limit(address), Some((1, ())));
+        assert_eq!(places.handle_connection_limit(address), None);
+    }
+
+    #[test]
+    fn a_login_in_progress_gives_way_only_to_an_address_with_two_fewer() {
+        let mut places = Places::default();
+        let crowd = "10.0.0.1".parse().unwrap();
+        for id in 0..4 {
+            assert_eq!(accept(&mut places, id, "10.0.0.1"), None);
+            places.handle_start(id, crowd);
+        }
+        assert_eq!(accept(&mut places, 4, "10.0.0.1"), Some(4));
+        assert_eq!(places.handle_connection_limit(crowd), None);
+        assert_eq!(accept(&mut places, 5, "10.0.0.2"), Some(0));
+        let other = "10.0.0.3".parse().unwrap();
+        assert_eq!(places.handle_connection_limit(other), Some((1, ())));
+        places.handle_end(2, crowd);
+        assert_eq!(accept(&mut places, 6, "10.0.0.3"), None);
+        assert_eq!(accept(&mut places, 7, "10.0.0.4"), None);
+        assert_eq!(accept(&mut places, 8, "10.0.0.5"), Some(5));
     }
 }

@@ -4,8 +4,10 @@
 //!                   2. a slot is taken away only after [`LOGIN_SLOT_GRACE`], and only for an
 //!                      address that holds at least two fewer. Slow clients of equal addresses
 //!                      therefore finish, and an address cannot shorten its own penalties.
+//!                   3. among equals, the oldest and the newest connection start in turn. In a long
+//!                      queue the oldest is about to give up, so serving only those completes no
+//!                      login. Serving only the newest would starve patient clients.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -28,16 +30,27 @@ pub struct Slots {
     capacity: usize,
     per_origin_max: usize,
     origins: BTreeMap<IpAddr, Share>,
-    /// Each address that waits, by its number of slots and its oldest waiting connection.
-    queue: BTreeSet<(usize, u64, IpAddr)>,
-    /// The address of each login in progress, and when it began.
-    active: BTreeMap<u64, (IpAddr, Duration)>,
+    /// The oldest and the newest waiting connection of each address, after its number of slots.
+    queue: BTreeMap<(usize, u64), IpAddr>,
+    /// The addresses by their number of slots.
+    ranking: BTreeSet<(usize, IpAddr)>,
+    /// When each login in progress began.
+    active: BTreeMap<u64, Duration>,
+    is_newest_next: bool,
 }
 
 #[derive(Debug, Default)]
 struct Share {
-    active_count: usize,
+    /// Its logins in progress, by their start.
+    active: BTreeSet<(Duration, u64)>,
     waiting: BTreeSet<u64>,
+}
+
+impl Share {
+    fn queue_positions(&self) -> impl Iterator<Item = (usize, u64)> {
+        let ends = self.waiting.first().into_iter().chain(self.waiting.last());
+        ends.map(|id| (self.active.len(), *id))
+    }
 }
 
 impl Slots {
@@ -48,8 +61,10 @@ impl Slots {
             capacity,
             per_origin_max,
             origins: BTreeMap::new(),
-            queue: BTreeSet::new(),
+            queue: BTreeMap::new(),
+            ranking: BTreeSet::new(),
             active: BTreeMap::new(),
+            is_newest_next: false,
         }
     }
 
@@ -66,16 +81,18 @@ impl Slots {
 
     /// A connection needs no slot any more, whether it has one, waits or was evicted.
     pub fn handle_end(&mut self, id: u64, address: IpAddr) {
-        let was_active = self.active.remove(&id).is_some();
+        let started_at = self.active.remove(&id);
         self.update(origin(address), |share| {
             share.waiting.remove(&id);
-            share.active_count -= usize::from(was_active);
+            if let Some(started_at) = started_at {
+                share.active.remove(&(started_at, id));
+            }
         });
     }
 
     /// The next decision. To be called after every input, and periodically while connections wait.
     pub fn poll(&mut self, now: Duration) -> Option<Decision> {
-        let (held, id, origin) = *self.queue.first()?;
+        let (held, _) = *self.queue.keys().next()?;
         if held >= self.per_origin_max {
             return None;
         }
@@ -84,37 +101,49 @@ impl Slots {
             self.handle_end(evicted, origin);
             return Some(Decision::Evict(evicted));
         }
-        self.active.insert(id, (origin, now));
+        let mut equals = self.queue.range(..=(held, u64::MAX));
+        let (&(_, id), &origin) = if self.is_newest_next {
+            equals.next_back()?
+        } else {
+            equals.next()?
+        };
+        self.is_newest_next = !self.is_newest_next;
+        self.active.insert(id, now);
         self.update(origin, |share| {
             share.waiting.remove(&id);
-            share.active_count += 1;
+            share.active.insert((now, id));
         });
         Some(Decision::Start(id))
     }
 
     /// The oldest login of the address that holds the most, among those past their grace period.
     fn evictable(&self, now: Duration, held_min: usize) -> Option<(u64, IpAddr)> {
-        let ranked = self.active.iter().filter_map(|(id, (origin, since))| {
-            let held = self.origins.get(origin)?.active_count;
-            let is_evictable = held >= held_min && now >= *since + LOGIN_SLOT_GRACE;
-            is_evictable.then_some((held, Reverse(*id), *origin))
-        });
-        ranked.max().map(|(_, Reverse(id), origin)| (id, origin))
+        let ranked = self.ranking.iter().rev();
+        ranked
+            .take_while(|(held, _)| *held >= held_min)
+            .find_map(|(_, origin)| {
+                let (started_at, id) = *self.origins.get(origin)?.active.first()?;
+                (now >= started_at + LOGIN_SLOT_GRACE).then_some((id, *origin))
+            })
     }
 
-    /// Changes the share of one address, and keeps the queue in step.
+    /// Changes the share of one address, and keeps the queue and the ranking in step.
     fn update(&mut self, origin: IpAddr, change: impl FnOnce(&mut Share)) {
-        let position = |share: &Share| Some((share.active_count, *share.waiting.first()?, origin));
         let mut share = self.origins.remove(&origin).unwrap_or_default();
-        if let Some(position) = position(&share) {
+        for position in share.queue_positions() {
             self.queue.remove(&position);
         }
+        self.ranking.remove(&(share.active.len(), origin));
         change(&mut share);
-        self.queue.extend(position(&share));
-        if share.active_count > 0 || !share.waiting.is_empty() {
+        for position in share.queue_positions() {
+            self.queue.insert(position, origin);
+        }
+        if !share.active.is_empty() || !share.waiting.is_empty() {
+            self.ranking.insert((share.active.len(), origin));
             self.origins.insert(origin, share);
         }
         debug_assert!(self.active.len() <= self.capacity);
+        debug_assert_eq!(self.ranking.len(), self.origins.len());
     }
 }
 
@@ -142,10 +171,10 @@ mod tests {
     fn an_address_waits_for_its_own_share_however_old_its_logins_are() {
         let mut slots = Slots::new(4, 2);
         let started = request(&mut slots, Duration::ZERO, &[10, 11, 12]);
-        assert_eq!(started, [Start(10), Start(11)]);
+        assert_eq!(started, [Start(10), Start(12)]);
         assert_eq!(request(&mut slots, LOGIN_SLOT_GRACE, &[20]), [Start(20)]);
-        slots.handle_end(11, address(11));
-        assert_eq!(request(&mut slots, LOGIN_SLOT_GRACE, &[]), [Start(12)]);
+        slots.handle_end(12, address(12));
+        assert_eq!(request(&mut slots, LOGIN_SLOT_GRACE, &[]), [Start(11)]);
     }
 
     #[test]
@@ -170,5 +199,18 @@ mod tests {
         assert_eq!(request(&mut slots, LOGIN_SLOT_GRACE, &[11, 30]), []);
         slots.handle_end(20, address(20));
         assert_eq!(request(&mut slots, LOGIN_SLOT_GRACE, &[]), [Start(30)]);
+    }
+
+    #[test]
+    fn a_queue_is_served_from_both_ends() {
+        for ids in [[10, 11, 12, 13], [10, 20, 30, 40]] {
+            let mut slots = Slots::new(1, 1);
+            let mut decisions = request(&mut slots, Duration::ZERO, &ids);
+            for id in [ids[0], ids[3], ids[1], ids[2]] {
+                assert_eq!(decisions, [Start(id)]);
+                slots.handle_end(id, address(id));
+                decisions = request(&mut slots, Duration::ZERO, &[]);
+            }
+        }
     }
 }
