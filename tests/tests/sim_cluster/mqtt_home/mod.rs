@@ -39,7 +39,7 @@ const BUGS: [(Bug, &str, u64); 10] = [
     (Bug::SearchesWithoutFence, "[duplicate]", 5),
     (Bug::ResumesUnsettled, "[lost message]", 0),
     (Bug::WillWithoutConfirmation, "[deposed will]", 3),
-    (Bug::WillRepeatedBlindly, "[duplicate]", 12),
+    (Bug::WillRepeatedBlindly, "[duplicate]", 17),
     (Bug::WillOvertakesMessages, "[early will]", 3),
     (Bug::AdmitsBeforeLoad, "[early client]", 0),
     (Bug::UnloadsBeforeDrained, "[early unload]", 0),
