@@ -100,7 +100,7 @@ impl MqttCommand {
 impl StatusArguments {
     fn run(&self) -> Result<(), CommandError> {
         let status = self.admin.ask_json("/mqtt")?;
-        // Every release reports these. The other lists are absent where a release lacks the feature.
+        // Every release reports these. An older one may lack the other lists.
         read_list(&status, "/rules")?;
         read_list(&status, "/clients")?;
         let mut report = Report::default();
