@@ -478,7 +478,7 @@ fn planted_bugs_of_suspect_replicas_are_found() {
         (Bug::PinnedNodeNotAsked, "[loss]", 7),
         (Bug::OlderCopyTrusted, "[unnoticed loss]", 7),
         (Bug::SuspectReplicaVotes, "[loss]", 38),
-        (Bug::SurveyOfMajority, "[loss]", 25),
+        (Bug::SurveyOfMajority, "[loss]", 61),
         (Bug::ContactNotStored, "[contact]", 0),
         (Bug::SuspicionEndsEarly, "[loss]", 7),
     ];

@@ -34,9 +34,9 @@ pub(crate) const OFFSETS_PARTITION: usize = DATA_PARTITIONS + 1;
 
 const BUGS: &[planted::Planted] = &[
     (Bug::StableBeforeMarkerCommits, "[stable offset]", 0),
-    (Bug::TruncatedMarkerNotUndone, "[aborted read]", 24),
+    (Bug::TruncatedMarkerNotUndone, "[aborted read]", 54),
     (Bug::GrantSurvivesMarker, "[late batch]", 17),
-    (Bug::StaleMarkerAccepted, "[atomicity]", 10),
+    (Bug::StaleMarkerAccepted, "[atomicity]", 12),
     (Bug::MarkerBeforeDecision, "[early marker]", 0),
     (Bug::EndBeforeFlush, "[early response]", 0),
     (
@@ -44,7 +44,7 @@ const BUGS: &[planted::Planted] = &[
         "[early acknowledgement]",
         0,
     ),
-    (Bug::MarkersNotResent, "[atomicity]", 10),
+    (Bug::MarkersNotResent, "[atomicity]", 12),
     (Bug::GrantWithoutMarker, "[atomicity]", 0),
 ];
 
