@@ -4,13 +4,14 @@
 feature. `tests/operations/test_required_features_rollback.py` has the case that runs 0.4.0.
 """
 
+import json
 import shutil
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from support import Broker, free_port, stored, wait_until
+from support import Broker, free_port, run_sluice, stored, wait_until
 from support.producers import publish
 from support.rebuilds import last_line, set_features
 from support.site_settings import apply
@@ -72,6 +73,13 @@ def test_an_unknown_feature_stops_a_start_and_nothing_changes(gateway):
     assert UNKNOWN in refusal(gateway, "--seeds", address, "--rpc-listen", address)
     flip_bit_in_list(gateway.data_dir / "sluice.meta")
     assert UNKNOWN in refusal(gateway)
+
+
+def test_doctor_advises_the_newer_release_and_no_other_directory(gateway):
+    arguments = ["--config", gateway.write_config(), "--data-dir", gateway.data_dir]
+    report = run_sluice("doctor", *arguments, "--output=json", check=False).stdout
+    (finding,) = [check for check in json.loads(report)["checks"] if UNKNOWN in check["detail"]]
+    assert "start that release" in finding["advice"]
 
 
 def test_a_member_is_neither_repaired_nor_rebuilt(make_cluster):

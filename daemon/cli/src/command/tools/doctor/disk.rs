@@ -74,6 +74,9 @@ fn directory(config: &Config) -> Finding {
         {
             Finding::skipped(NAME, format!("cannot read {path}")).advise(AS_ROOT)
         }
+        // No setting helps here, and another directory would lack the records.
+        Err(error @ DataDirectoryError::Marker { .. }) => Finding::failed(NAME, error.to_string())
+            .advise("keep the directory; if a newer release has written it, start that release"),
         Err(error) => {
             Finding::failed(NAME, error.to_string()).advise("correct data.dir or node.id")
         }
