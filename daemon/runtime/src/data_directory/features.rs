@@ -150,7 +150,7 @@ pub static FEATURES: &[Feature] = &[
     },
     Feature {
         version: "1.6",
-        change: "[MQTT](mqtt-sessions.md) `L`, the entry `mqtt.partitions`",
+        change: "[MQTT](mqtt-sessions.md) `L`, the entry with the partition counts",
         compatibility: Compatibility::Ignorable,
         rollback: "Stored wills are not published, and added partitions are used. With the entry, \
             no rollback to 0.1.0",
