@@ -416,15 +416,16 @@ fn start_without_space(disk: &SimDisk, loss: Loss, known: &Oracle, seed: u64, st
     assert!(finished.is_some(), "{description}: stalled");
     let failures = oracle.failures.borrow();
     assert!(failures.is_empty(), "{description}: {failures:?}");
+    executor.clear();
 }
 
 /// How many operations the script takes when nothing happens.
 fn operations_of(seed: u64) -> u64 {
     let executor = Executor::new(seed);
     let disk = SimDisk::new(seed, &executor, 512);
-    live(disk, &executor, &Rc::default(), 1, seed, "no crash")
-        .counts()
-        .operations
+    let counts = live(disk, &executor, &Rc::default(), 1, seed, "no crash").counts();
+    executor.clear();
+    counts.operations
 }
 
 /// Returns how many acknowledged records the log without flushes lost.
@@ -446,6 +447,9 @@ fn crash_and_recover(seed: u64, at: u64, loss: Loss) -> i64 {
     let disk = disk.after_crash(loss, &last);
     let story = format!("{story}, third life");
     live(disk, &last, &oracle, 3, seed + 2, &story);
+    for executor in [executor, again, last] {
+        executor.clear();
+    }
     oracle.lost.get()
 }
 
