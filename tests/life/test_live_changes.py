@@ -68,6 +68,9 @@ def test_an_earlier_target_lacks_exactly_the_records_that_are_listed(tmp_path):
             for loss in life.losses
             for offset in range(loss["first_offset"], last_offset(loss) + 1)
         }
+        # A kill can leave a batch that has offsets and was never acknowledged.
+        readings = life.books.select(TOPICS)
+        acknowledged = {(reading.topic, reading.partition, reading.offset) for reading in readings}
         assert missing
-        assert missing == listed
+        assert missing == listed & acknowledged
         life.recover()
