@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 39] = [
+const ARROWS: [(&str, &[&str]); 40] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
@@ -34,7 +34,8 @@ const ARROWS: [(&str, &[&str]); 39] = [
         "cluster",
         &["kafka-coordinator", "kafka-lite", "replication", "storage"],
     ),
-    ("mirror", &["kafka-lite"]),
+    ("mirror-policy", &["kafka-lite"]),
+    ("mirror", &["kafka-lite", "mirror-policy"]),
     ("bridge", &["kafka-lite", "mirror", "mqtt"]),
     ("mqtt", &["kafka-lite"]),
     ("transform", &["kafka-lite", "sparkplug"]),
@@ -320,7 +321,7 @@ const ARROWS: [(&str, &[&str]); 39] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 22] = [
+const CORES: [&str; 23] = [
     "operations/fleet",
     "operations/admin-api",
     "processing/routes",
@@ -339,6 +340,7 @@ const CORES: [&str; 22] = [
     "replication",
     "replication/cluster",
     "mirror",
+    "mirror/policy",
     "mirror/bridge",
     "protocols/mqtt",
     "processing/transform",

@@ -23,7 +23,7 @@ pub struct Pace {
     /// Bytes per second that the operator allows.
     rate: Option<u64>,
     /// Something urgent may come while something else is on the link.
-    pub(crate) has_priorities: bool,
+    pub has_priorities: bool,
     bytes_max: u64,
     /// Sent and not answered.
     under_way: u64,

@@ -22,7 +22,7 @@ pub struct Streak {
     failures: u32,
     since: Duration,
     /// When the next attempt is expected.
-    pub(crate) until: Duration,
+    pub until: Duration,
 }
 
 impl Streak {
@@ -42,15 +42,21 @@ impl Streak {
         pause
     }
 
-    pub(crate) fn failures(&self) -> u32 {
+    /// Refusals so far.
+    #[must_use]
+    pub fn failures(&self) -> u32 {
         self.failures
     }
 
-    pub(crate) fn is_standing(&self) -> bool {
+    /// Whether the free attempts are used up.
+    #[must_use]
+    pub fn is_standing(&self) -> bool {
         self.failures > REFUSALS_FREE
     }
 
-    pub(crate) fn age(&self, now: Duration) -> Duration {
+    /// Time since the first refusal.
+    #[must_use]
+    pub fn age(&self, now: Duration) -> Duration {
         now.saturating_sub(self.since)
     }
 }
@@ -75,7 +81,7 @@ impl Turns {
 }
 
 /// The time in which [`REFUSAL_DAY_BYTES`] a day pay for these bytes.
-pub(crate) fn price(bytes: u64) -> Duration {
+pub fn price(bytes: u64) -> Duration {
     Duration::from_secs(86_400).saturating_mul(saturated(bytes)) / REFUSAL_DAY_BYTES
 }
 

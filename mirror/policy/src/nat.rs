@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 /// A connection that was silent for this time may have been forgotten.
-pub(crate) const IDLE_TIME: Duration = Duration::from_secs(5);
+pub const IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// A larger request follows a small one after a silence. The slowest link takes 4 s for this size.
 pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
@@ -28,7 +28,7 @@ pub fn timeout(idle: Duration, last_response_time: Duration) -> Option<Duration>
 
 /// How long a broker may hold a fetch. If a NAT forgets sooner, no response ever arrives.
 #[derive(Debug, Default)]
-pub(crate) struct LongPoll {
+pub struct LongPoll {
     /// The shortened time, and when it was set.
     limit: Option<(Duration, Duration)>,
     /// When a poll was lost, unless one was answered or the link failed since.
@@ -36,17 +36,21 @@ pub(crate) struct LongPoll {
 }
 
 impl LongPoll {
-    pub(crate) fn wait(&self, configured: Duration) -> Duration {
+    /// The time to ask for, at most `configured`.
+    #[must_use]
+    pub fn wait(&self, configured: Duration) -> Duration {
         self.limit
             .map_or(configured, |(wait, _)| wait.min(configured))
     }
 
-    pub(crate) const fn is_lost(&self) -> bool {
+    /// Whether the last poll got no response.
+    #[must_use]
+    pub const fn is_lost(&self) -> bool {
         self.lost_at.is_some()
     }
 
     /// A poll got no response. The second in a row halves the time.
-    pub(crate) fn handle_lost(&mut self, now: Duration, sent_at: Duration, wait: Duration) {
+    pub fn handle_lost(&mut self, now: Duration, sent_at: Duration, wait: Duration) {
         // Polls that were pending together count once.
         if self.lost_at.replace(now).is_some_and(|at| at <= sent_at) {
             self.limit = Some(((wait / 2).max(IDLE_TIME), now));
@@ -54,7 +58,7 @@ impl LongPoll {
     }
 
     /// A poll was answered after its whole time.
-    pub(crate) fn handle_survived(&mut self, now: Duration) {
+    pub fn handle_survived(&mut self, now: Duration) {
         self.lost_at = None;
         if let Some((wait, since)) = self.limit
             && now >= since + POLL_RETRY_INTERVAL
@@ -64,7 +68,7 @@ impl LongPoll {
     }
 
     /// New connections fail too, so the cause is an outage.
-    pub(crate) fn handle_outage(&mut self) {
+    pub fn handle_outage(&mut self) {
         self.lost_at = None;
     }
 }
