@@ -44,11 +44,11 @@ def test_the_epoch_outlasts_the_leader_and_a_restart(make_cluster):
         assert epoch_without_leader(cluster, survivor, topic) >= epoch > UNKNOWN_EPOCH
     assert controller_epoch(cluster, survivor) >= controller_before
 
-    survivor.stop()
+    survivor.kill()
     survivor.spawn()
     assert survivor.wait_until_serving() is None
-    assert epoch_without_leader(cluster, survivor, "here") >= before["here"]
-    assert epoch_without_leader(cluster, survivor, "elsewhere") == UNKNOWN_EPOCH
+    for topic, epoch in before.items():
+        assert epoch_without_leader(cluster, survivor, topic) >= epoch
     assert controller_epoch(cluster, survivor) > UNKNOWN_EPOCH
 
     cluster.start(*others)

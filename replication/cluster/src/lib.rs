@@ -17,6 +17,7 @@ pub mod link;
 pub mod liveness;
 pub mod message;
 mod replica;
+pub mod reported_epochs;
 mod state;
 mod survey;
 pub mod time;

@@ -254,16 +254,10 @@ pub(super) async fn wait_for_leaders(shard: &Shard, names: &[String]) {
 
 /// The leaders of all partitions of `topics`.
 pub(super) async fn leaders(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Vec<Vec<Leadership>> {
-    if shard.is_clustered() {
-        let of_topic = |topic: &Arc<Topic>| {
-            let indexes = (0..).zip(topic.partitions.iter());
-            indexes
-                .map(|(index, _)| route::leadership(shard, route::key(topic, index)))
-                .collect()
-        };
-        return topics.iter().map(of_topic).collect();
+    match peers::report_leaders(shard, topics).await {
+        Some(leaders) => leaders,
+        None => local_leaders(shard, topics).await,
     }
-    local_leaders(shard, topics).await
 }
 
 /// As [`leaders`] on a single node, where only the partitions know their epochs.

@@ -10,6 +10,7 @@ use cluster::addresses::{AddressBook, Subject};
 use cluster::control::{Claimant, Credentials, Rejection, offered_versions};
 use cluster::leaders::LeaderTable;
 use cluster::link::{NodeCard, VERSIONS, Versions};
+use cluster::reported_epochs::ReportedEpochs;
 use config::cluster::{ClusterConfig, ClusterSecrets, is_unspecified};
 use config::{HostPort, machine_name};
 use runtime::data_directory::{Identity, Origin, Progress};
@@ -35,6 +36,8 @@ pub struct Endpoint {
     leaders: Mutex<LeaderTable>,
     /// Counts the changes of `leaders`, so that shards can keep what they have read.
     leaders_version: AtomicU64,
+    /// Locked before `leaders`.
+    pub(super) reported_epochs: Mutex<ReportedEpochs>,
     credentials: Mutex<Credentials>,
     pub(super) rejection: OnceLock<Rejection>,
     /// Of fenced appends; the lower half of their fence.
@@ -63,6 +66,7 @@ impl Endpoint {
             visitors: Handshakes::default().0,
             leaders: Mutex::default(),
             leaders_version: AtomicU64::new(0),
+            reported_epochs: Mutex::default(),
             credentials: Mutex::default(),
             rejection: OnceLock::new(),
             unknown_outcomes: AtomicU32::new(0),

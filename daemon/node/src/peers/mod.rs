@@ -12,6 +12,7 @@ mod calls;
 mod claimants;
 mod dial;
 mod endpoint;
+mod epochs;
 mod fence;
 mod forward;
 mod inbound;
@@ -51,6 +52,7 @@ pub use self::calls::{Call, CallError, call, call_others, lacks_call, serve, ser
 use self::claimants::FirstClaims;
 pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_rejected};
 pub use self::endpoint::Endpoint;
+pub use self::epochs::report_leaders;
 pub use self::fence::{FencedWriter, Order, Sequence, current_fence};
 use self::forward::Forwards;
 pub(crate) use self::forward::send_deferred;
@@ -147,6 +149,7 @@ pub(crate) fn start(shard: &Rc<Shard>) -> Result<(), String> {
     rejections::register();
     spawn(shard, beats::report_progress(Rc::clone(shard)));
     if shard.id() == beats::SHARD {
+        epochs::load(shard, &endpoint);
         let listener = listener::open(&endpoint).map_err(|error| format!("rpc.listen: {error}"))?;
         let first = Rc::clone(shard);
         spawn(shard, async move {
