@@ -3,9 +3,11 @@
 
 use mqtt::session::{Cursor, PartitionName};
 
+pub use crate::commands::withhold_restored;
 pub use crate::messages::{Deliverable, Tail};
 pub use crate::publish::{OwnRecord, is_rejected, place_of, retaining};
 pub use crate::registry::owner_of;
+pub use crate::sys::set_bridge_state;
 
 /// The index of retained messages.
 pub mod retained {

@@ -19,6 +19,7 @@ mod appender;
 mod batcher;
 pub mod bridging;
 pub mod clients;
+mod commands;
 mod connection;
 mod deliver;
 mod exact;
@@ -27,6 +28,7 @@ pub mod home;
 mod host;
 mod leader_reads;
 pub mod limits;
+mod live;
 mod login;
 mod member;
 mod messages;
@@ -110,11 +112,12 @@ pub struct MqttService {
     registry: RefCell<Registry<Holder, CallAnswer<()>>>,
     takeovers: RefCell<health::takeovers::Takeovers>,
     drops: RefCell<health::mqtt::Drops>,
-    /// The results of [`topics::batch_bytes_max`] since the catalog last changed.
+    /// The results of [`topics::accepted_bytes_max`] since the catalog last changed.
     batch_limits: RefCell<BTreeMap<TopicId, usize>>,
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
     batcher: batcher::Batcher,
+    live: live::LiveState,
     exact: exact::ExactState,
     /// Copies the messages that are retained or wait for their intent.
     packer: RefCell<mqtt::packed::Packer>,
@@ -124,6 +127,8 @@ pub struct MqttService {
     sessions: Sessions,
     retained: RetainedIndex,
     shares: Shares,
+    withheld: commands::Withheld,
+    bridge_states: sys::BridgeStates,
     router: Rc<Router>,
     unsaved: Unsaved,
     shared_window: SharedWindow,
@@ -167,11 +172,14 @@ impl MqttService {
             batch_limits: RefCell::default(),
             ready_topics: RefCell::default(),
             batcher: batcher::Batcher::default(),
+            live: live::LiveState::default(),
             exact: exact::ExactState::default(),
             packer: RefCell::default(),
             acknowledgements: member::Acknowledgements::default(),
             route_cache: Cell::new(None),
             sessions: Sessions::default(),
+            withheld: commands::Withheld::default(),
+            bridge_states: sys::BridgeStates::default(),
             retained: RetainedIndex::new(shard.process().memory_bytes),
             shares: Shares::default(),
             router: Rc::default(),
@@ -302,6 +310,7 @@ impl Service for MqttService {
         refusals::register();
         self.login.start(shard);
         task::spawn(batcher::run(Rc::clone(shard)));
+        task::spawn(live::follow_setting(Rc::clone(shard)));
         task::spawn(exact::run(Rc::clone(shard)));
         task::spawn(retained::run(Rc::clone(shard)));
         task::spawn(timers::run(Rc::clone(shard)));
@@ -349,6 +358,7 @@ impl Service for MqttService {
 
     fn handle_catalog_changed(&self) {
         self.batch_limits.take();
+        self.live.settings_changed.notify();
         self.rules.changed.notify();
     }
 
@@ -358,6 +368,7 @@ impl Service for MqttService {
 
     fn handle_settings_changed(&self, shard: &Rc<Shard>, previous: &Config) {
         self.rules.handle_settings_changed(shard, previous);
+        self.live.settings_changed.notify();
         if self.is_dormant.take() {
             self.start(shard);
         }
@@ -382,7 +393,7 @@ impl Service for MqttService {
 async fn expire_sessions(shard: Rc<Shard>) {
     loop {
         task::sleep(MQTT_EXPIRY_INTERVAL).await;
-        retained::expire(&shard);
+        retained::expire(&shard).await;
         sessions::expire(&shard).await;
         users::sweep(&shard).await;
         router::offline::sweep(&shard);

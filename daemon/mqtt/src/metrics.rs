@@ -19,6 +19,8 @@ pub(super) struct MqttMetrics {
     pub(super) received: Cell<Traffic>,
     pub(super) sent: Cell<Traffic>,
     dropped: Cell<u64>,
+    not_stored: Cell<u64>,
+    expired: Cell<u64>,
     refused: Cell<u64>,
     logins_refused: Cell<u64>,
     /// Messages per rule; the last one is the catch-all.
@@ -36,6 +38,10 @@ pub struct Totals {
     pub delivered: u64,
     /// Messages dropped.
     pub dropped: u64,
+    /// QoS 0 messages that the log could not take.
+    pub not_stored: u64,
+    /// Deliveries that were skipped because the message had expired.
+    pub expired: u64,
     /// Publishes refused.
     pub refused: u64,
     /// Logins refused.
@@ -120,6 +126,17 @@ impl MqttMetrics {
     /// A message with QoS 0 found no memory.
     pub(super) fn count_dropped(&self) {
         add(&self.dropped);
+        self.count_not_stored();
+    }
+
+    /// The log could not take a message with QoS 0. Live subscribers may have it.
+    pub(super) fn count_not_stored(&self) {
+        add(&self.not_stored);
+    }
+
+    /// A subscriber did not get a message, because it had expired.
+    pub(super) fn count_expired(&self) {
+        add(&self.expired);
     }
 
     /// Messages were not taken by the log.
@@ -138,6 +155,8 @@ impl MqttMetrics {
             publishes: self.publishes.each_ref().map(Cell::get),
             delivered: self.sent.get().publishes,
             dropped: self.dropped.get(),
+            expired: self.expired.get(),
+            not_stored: self.not_stored.get(),
             refused: self.refused.get(),
             logins_refused: self.logins_refused.get(),
         }
@@ -170,6 +189,8 @@ impl MqttMetrics {
         collector.number(&GROUPS, &[], count(service.shares.count()));
         collector.number(&READS, &[], service.reads.count());
         collector.number(&DROPPED, &[], self.dropped.get());
+        collector.number(&EXPIRED, &[], self.expired.get());
+        collector.number(&NOT_STORED, &[], self.not_stored.get());
         collector.number(&REFUSED, &[], self.refused.get());
         collector.number(&LOGINS_REFUSED, &[], self.logins_refused.get());
         for (rule, count) in self.rules.borrow().iter() {
@@ -196,6 +217,11 @@ static PUBLISHES: Family = Family {
 static DELIVERED: Family = Family {
     name: "sluice_mqtt_deliveries_total",
     help: "Messages that were sent to MQTT subscribers.",
+    kind: Kind::Counter,
+};
+static EXPIRED: Family = Family {
+    name: "sluice_mqtt_deliveries_expired_total",
+    help: "Messages that were not sent to an MQTT subscriber because they had expired.",
     kind: Kind::Counter,
 };
 static SESSIONS: Family = Family {
@@ -231,6 +257,11 @@ static READS: Family = Family {
 static DROPPED: Family = Family {
     name: "sluice_mqtt_publishes_dropped_total",
     help: "QoS 0 messages dropped under memory backpressure.",
+    kind: Kind::Counter,
+};
+static NOT_STORED: Family = Family {
+    name: "sluice_mqtt_publishes_not_stored_total",
+    help: "QoS 0 messages that the log could not take, as on a full or stalled disk.",
     kind: Kind::Counter,
 };
 static REFUSED: Family = Family {

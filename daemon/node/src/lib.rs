@@ -13,6 +13,7 @@ pub mod cadence;
 pub mod clock;
 pub mod controller;
 pub mod dead_letter;
+pub mod entries;
 pub mod health;
 pub mod housekeeping;
 pub mod ingest;

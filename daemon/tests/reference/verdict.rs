@@ -72,6 +72,11 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     ("mqtt_bridge_sent_bytes_total", "traffic"),
     ("mqtt_bridge_received_bytes_total", "traffic"),
+    ("mqtt_bridge_dropped_total", "qos=0 asks for it"),
+    (
+        "mqtt_deliveries_expired_total",
+        "the limit mqtt_command_expired has those of commands",
+    ),
     ("mqtt_bridge_expired_total", "the publisher asked for it"),
     ("mqtt_retained_index_limit_bytes", "a size"),
     (

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use kafka_lite::wall_clock::ExpiryClock;
 
-use crate::filter::matches;
+use crate::filter::{covers, matches};
 use crate::record::StoredMessage;
 
 /// What a bridge forwards.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Selection {
     /// Filters over the local topics; empty if the bridge forwards nothing.
     pub filters: Vec<String>,
@@ -26,6 +26,26 @@ pub struct Selection {
     pub drops_properties: bool,
     /// The user property that gets the time of each message.
     pub time_property: Option<Arc<str>>,
+    /// Those of `filters` that have `qos=0`.
+    pub live_filters: Vec<String>,
+}
+
+/// The nodes of a cluster compare this form, so without `qos=0` it is that of release 0.4.0.
+impl std::fmt::Debug for Selection {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = formatter.debug_struct("Selection");
+        fields
+            .field("filters", &self.filters)
+            .field("prefix", &self.prefix)
+            .field("payload_bytes_max", &self.payload_bytes_max)
+            .field("clears_retain", &self.clears_retain)
+            .field("drops_properties", &self.drops_properties)
+            .field("time_property", &self.time_property);
+        if !self.live_filters.is_empty() {
+            fields.field("live_filters", &self.live_filters);
+        }
+        fields.finish()
+    }
 }
 
 /// What becomes of a stored message.
@@ -42,6 +62,21 @@ pub enum Selected {
 }
 
 impl Selection {
+    /// Whether a filter with `qos=0` matches a local topic, and no narrower one without it does.
+    #[must_use]
+    pub fn is_live_only(&self, topic: &str) -> bool {
+        let has_exception = |live: &str| {
+            self.filters.iter().any(|filter| {
+                matches(filter, topic)
+                    && covers(live, filter)
+                    && !self.live_filters.contains(filter)
+            })
+        };
+        self.live_filters
+            .iter()
+            .any(|live| matches(live, topic) && !has_exception(live))
+    }
+
     /// Why a payload of this size is not sent.
     #[must_use]
     pub fn refusal(&self, bytes: usize) -> Option<String> {
@@ -98,6 +133,7 @@ mod tests {
                 ..MessageProperties::default()
             };
             let stored = StoredMessage {
+                provenance: crate::record::Provenance::Local,
                 message: Message {
                     topic: topic.into(),
                     payload: payload.into(),

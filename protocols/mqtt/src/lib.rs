@@ -32,6 +32,7 @@ macro_rules! planted {
 }
 
 pub mod activity;
+pub mod commands;
 pub mod connection;
 pub mod encode;
 pub mod filter;
@@ -41,6 +42,7 @@ pub mod framing;
 pub mod history;
 pub mod inbound;
 pub mod limits;
+pub mod live;
 pub mod mapping;
 pub mod message;
 pub mod ordering;

@@ -14,6 +14,7 @@ use kafka_lite::record_batch::{BatchBuilder, BuildError, Record, RecordHeader};
 use kafka_lite::wall_clock::ExpiryClock;
 use smallvec::SmallVec;
 
+use crate::commands::expiry::{remote_age_ms, shorter};
 use crate::filter::{is_clean, is_topic_name};
 use crate::mapping::Target;
 use crate::message::{Message, MessageProperties, Qos};
@@ -34,6 +35,10 @@ const RESPONSE_TOPIC: &[u8] = b"mqtt.response_topic";
 const CORRELATION: &[u8] = b"mqtt.correlation";
 const EXPIRY: &[u8] = b"mqtt.expiry";
 const UTF8: &[u8] = b"mqtt.utf8";
+/// The downlink's mark on a command that an earlier gateway of the site may have delivered.
+const REPEAT: &[u8] = b"mqtt.repeat";
+/// The header that a mirror or a downlink adds.
+pub(crate) const ORIGIN: &[u8] = b"_o";
 
 /// Names of our own headers begin with this; a user property of such a name is not taken over.
 pub(crate) const RESERVED: &[u8] = b"mqtt.";
@@ -141,6 +146,20 @@ impl RecordParts<'_> {
     }
 }
 
+/// Where a record was first stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Provenance {
+    /// At this site.
+    Local,
+    /// In another cluster, so its timestamp is not that of this site's clock.
+    Remote {
+        /// Its publish rule has an expiry.
+        has_rule_expiry: bool,
+    },
+    /// In another cluster, and the site may have had it before. It is not delivered.
+    Repeated,
+}
+
 /// A message read from a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMessage {
@@ -150,6 +169,8 @@ pub struct StoredMessage {
     pub client_id: Option<Arc<str>>,
     /// When it was published, ms since 1970.
     pub timestamp_ms: i64,
+    /// Where its record was first stored.
+    pub provenance: Provenance,
 }
 
 impl StoredMessage {
@@ -186,10 +207,16 @@ impl StoredMessage {
             },
             client_id: None,
             timestamp_ms: record.timestamp,
+            provenance: Provenance::Local,
         };
         let mut properties = MessageProperties::default();
         for header in record.headers {
             let value = header.value.unwrap_or_default();
+            if header.key == ORIGIN && stored.provenance == Provenance::Local {
+                stored.provenance = Provenance::Remote {
+                    has_rule_expiry: false,
+                };
+            }
             if header.key == TOPIC {
                 let topic = std::str::from_utf8(value).ok();
                 let topic = topic.filter(|topic| is_topic_name(topic));
@@ -225,6 +252,8 @@ impl StoredMessage {
             properties.correlation_data = Some(Bytes::copy_from_slice(value));
         } else if name == EXPIRY {
             properties.expiry_seconds = text().and_then(|text| text.parse().ok());
+        } else if name == REPEAT {
+            self.provenance = Provenance::Repeated;
         } else if name == UTF8 {
             properties.payload_is_utf8 = Some(value == b"true");
         } else if !name.starts_with(RESERVED)
@@ -251,6 +280,15 @@ impl StoredMessage {
         self.message.topic.len() + self.message.payload.len() + properties
     }
 
+    /// Applies the expiry of a publish rule, unless the record has a shorter one.
+    pub(crate) fn limit_expiry(&mut self, seconds: u32) {
+        let properties = self.message.properties.get_or_insert_default();
+        properties.expiry_seconds = shorter(properties.expiry_seconds, Some(seconds));
+        if let Provenance::Remote { has_rule_expiry } = &mut self.provenance {
+            *has_rule_expiry = true;
+        }
+    }
+
     /// Seconds of message expiry that are left; `Err` when it is over.
     ///
     /// # Errors
@@ -260,8 +298,16 @@ impl StoredMessage {
         let Some(seconds) = properties.and_then(|properties| properties.expiry_seconds) else {
             return Ok(None);
         };
-        // What was stored before the clock was set has all its time.
-        let passed_ms = clock.message_age_ms(self.timestamp_ms).unwrap_or(0).max(0);
+        let age_ms = if let Provenance::Remote {
+            has_rule_expiry: true,
+        } = self.provenance
+        {
+            remote_age_ms(&clock, self.timestamp_ms).ok_or(Expired)?
+        } else {
+            // What was stored before the clock was set has all its time.
+            clock.message_age_ms(self.timestamp_ms).unwrap_or(0)
+        };
+        let passed_ms = age_ms.max(0);
         let passed = u32::try_from(passed_ms.div_euclid(1000)).unwrap_or(u32::MAX);
         match seconds.checked_sub(passed) {
             Some(left) if left > 0 => Ok(Some(left)),
@@ -286,6 +332,7 @@ mod tests {
             message: message.clone(),
             client_id: Some("sensor-1".into()),
             timestamp_ms: 1_000,
+            provenance: super::Provenance::Local,
         };
         let mut builder = BatchBuilder::new(BatchOptions::default());
         crate::packed::Packer::default()

@@ -62,6 +62,7 @@ pub(crate) fn offset(index: usize) -> i64 {
 /// A retained message that was published at time 0.
 pub(crate) fn retained_message(topic: &str, payload: &str) -> StoredMessage {
     StoredMessage {
+        provenance: crate::record::Provenance::Local,
         message: Message {
             topic: topic.into(),
             payload: payload.to_owned().into(),

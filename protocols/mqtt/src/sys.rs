@@ -1,12 +1,20 @@
 //! The `$SYS` tree: broker statistics under the topic names that Mosquitto uses.
 
-use crate::filter::matches;
+use crate::filter::{is_disallowed, matches};
 
 /// Whether clients may not publish to a topic. As with Mosquitto, a broker that bridges to this one
 /// may report the state of its connection.
 #[must_use]
 pub fn is_reserved(topic: &str) -> bool {
     is_in_tree(topic) && !matches("$SYS/broker/connection/+/state", topic)
+}
+
+/// The topic with the state of the gateway's bridge that has this client id at its broker.
+#[must_use]
+pub fn bridge_state_topic(client_id: &str) -> String {
+    let is_illegal = |character| matches!(character, '+' | '#') || is_disallowed(character);
+    let level = client_id.replace(is_illegal, "_");
+    format!("$SYS/broker/connection/{level}/state")
 }
 
 /// Whether a topic or filter is in the tree. A leading wildcard never matches it.

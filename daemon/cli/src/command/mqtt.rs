@@ -99,10 +99,13 @@ impl MqttCommand {
 
 impl StatusArguments {
     fn run(&self) -> Result<(), CommandError> {
-        let status = self.admin.ask_json("/mqtt")?;
+        Self::show(&self.admin.ask_json("/mqtt")?, self.output)
+    }
+
+    pub(super) fn show(status: &Value, output: Format) -> Result<(), CommandError> {
         // Every release reports these. An older one may lack the other lists.
-        read_list(&status, "/rules")?;
-        read_list(&status, "/clients")?;
+        read_list(status, "/rules")?;
+        read_list(status, "/clients")?;
         let mut report = Report::default();
         if let Some(node) = status.get("home_node") {
             report = report.field("HOME-NODE", node.clone());
@@ -124,17 +127,17 @@ impl StatusArguments {
         if !bridges.is_empty() {
             report = report.table("BRIDGES", bridges);
         }
-        let forwarding = forwarding(&status);
+        let forwarding = forwarding(status);
         if !forwarding.is_empty() {
             report = report.table("FORWARDING", forwarding);
         }
         let shares = table("shared_subscriptions", &SHARE_TITLES, &SHARE_NAMES);
         let clients = table("clients", &CLIENT_TITLES, &CLIENT_NAMES);
         let report = report.table("SHARED-SUBSCRIPTIONS", shares);
-        let offline = OfflineClients::of_status(&status);
+        let offline = OfflineClients::of_status(status);
         let report = with_offline(report.table("CLIENTS", clients), &offline);
         offline.notices().iter().for_each(super::complain);
-        Ok(Output::new(self.output).report(&report)?)
+        Ok(Output::new(output).report(&report)?)
     }
 }
 
@@ -241,7 +244,7 @@ const SHARE_NAMES: [&str; 6] = [
 ];
 
 /// Titles and names of what `status` shows once.
-const FIELDS: [(&str, &str); 13] = [
+const FIELDS: [(&str, &str); 16] = [
     ("CONNECTIONS", "connections"),
     ("CONNECTIONS-OPENED", "connections_opened"),
     ("LOGINS-REFUSED", "logins_refused"),
@@ -252,7 +255,10 @@ const FIELDS: [(&str, &str); 13] = [
     ("PUBLISHES-QOS-2", "publishes_qos_2"),
     ("PUBLISHES-DROPPED", "publishes_dropped"),
     ("PUBLISHES-REFUSED", "publishes_refused"),
+    ("PUBLISHES-NOT-STORED", "publishes_not_stored"),
     ("DELIVERIES", "deliveries"),
+    ("LIVE-DELIVERY", "live_delivery"),
+    ("DELIVERIES-EXPIRED", "deliveries_expired"),
     ("CLIENTS-LEFT-OUT", "clients_left_out"),
     (
         "SHARED-SUBSCRIPTIONS-LEFT-OUT",

@@ -93,13 +93,18 @@ pub(super) static KEYS: &[Key] = &[
         })
         .with_change(Change::Site),
     Key::new("mqtt.publish.rules", "off", "RULES|off",
-        "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC qos=1`, one rule per \
-         line; the MQTT topic may hold {topic} and {key}",
+        "Which Kafka topics MQTT subscribers get: `KAFKA-TOPIC -> MQTT-TOPIC qos=1 expiry=30s`, \
+         one rule per line; the MQTT topic may hold {topic} and {key}",
         |config, text| {
             let rules = rules("off", "a rule `KAFKA-TOPIC -> MQTT-TOPIC`", text)?;
             let parsed = Outgoing::parse(rules).map_err(|error| error.to_string());
             set(&mut config.mqtt_publish_rules, parsed)
         })
+        .with_change(Change::Site),
+    Key::new("mqtt.live.delivery", "auto", "auto|true|false",
+        "Whether connected subscribers get QoS 0 and 1 messages before they are flushed; auto is \
+         yes unless a release before 0.5.0 created the cluster",
+        |config, text| set(&mut config.mqtt_live_delivery, unless("auto", text, boolean)))
         .with_change(Change::Site),
     Key::new("mqtt.topics.max", "1000", "N",
         "Number of topics from which rules create no more; their messages then go to the topic \

@@ -9,11 +9,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::encode::Delivery;
+use mqtt::live::Verdict;
 use mqtt::message::Qos;
 use mqtt::reason::ReasonCode;
 use mqtt::record::StoredMessage;
 use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
+use mqtt::subscriptions::Match;
 use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::task;
@@ -21,19 +23,29 @@ use runtime::task;
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
 use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, wait_until_retry};
-use crate::messages::{self, Messages, Read};
+use crate::messages::{self, Deliverable, Messages, Read};
 use crate::router::membership::Found;
 use crate::router::{Subscriber, lagging};
 use crate::sessions::name_of;
 
 /// Why a message cannot be sent yet.
 #[derive(Clone, Copy)]
-enum Blocked {
-    /// The retained message of its topic may have to go first.
+pub(super) enum Blocked {
+    /// See [`Verdict::Wait`].
+    InLiveQueue,
+    /// Retained messages go first.
     ByRetained,
     ByClient {
         needs_window: bool,
     },
+}
+
+/// How the turn of a partition has ended.
+enum TurnEnd {
+    Done,
+    Downloading,
+    /// This record may wait for other partitions, which need the turn.
+    WaitsForLiveQueue(Read),
 }
 
 /// One partition of one subscriber.
@@ -72,6 +84,9 @@ impl Subscriber for MqttConnection {
     fn handle_deleted(&self, name: PartitionName) {
         if let Some(deliveries) = self.deliveries_if_any() {
             deliveries.sources.borrow_mut().remove(&name);
+            if let Some(registration) = deliveries.registration.get() {
+                deliveries.live.handle_consumed(registration, name);
+            }
         }
     }
 
@@ -89,7 +104,7 @@ pub(super) fn serve(
     source: &Rc<Source>,
     read: Option<&Messages>,
 ) -> usize {
-    if source.is_reading.get() {
+    if source.is_reading.get() || source.has_stopped.get() {
         return 0;
     }
     let context = Context {
@@ -105,7 +120,7 @@ pub(super) fn serve(
         (Some(Ok(Pending { offsets, .. })), Some(read)) if read.holds(offsets.start) => {
             let end = offsets.end.min(read.end);
             let messages = read.range(offsets.start..end);
-            let rest = context.send_run(messages, end, None);
+            let rest = context.send_run(messages, end);
             handled = messages.len() - rest.map_or(0, |(rest, _)| rest.len());
         }
         (Some(_), _) => {}
@@ -152,6 +167,9 @@ impl Context<'_> {
 
     /// The pending records that may be sent now, or the partition whose older ones come first.
     fn sendable(self) -> Option<Result<Pending, PartitionName>> {
+        if self.source.has_stopped.get() {
+            return None;
+        }
         let (deliveries, pending) = (self.deliveries, (self.name(), self.pending()?));
         Some(deliveries.gate.admit(self.shard, pending, |name| {
             deliveries.position(self.shard, name)
@@ -165,6 +183,7 @@ impl Context<'_> {
             return;
         };
         registration.consume(self.shard, name, end);
+        deliveries.live.handle_consumed(registration, name);
         deliveries.gate.handle_moved(name);
         if deliveries.outbound.borrow().has_resends()
             && let Some(cursor) = registration.cursor(name)
@@ -189,13 +208,22 @@ impl Context<'_> {
                 .await;
                 continue;
             }
+            if sendable.is_ok_and(|pending| self.follows_retained(pending.offsets.start)) {
+                let changes = &self.deliveries.owed.room;
+                changes.after(changes.seen()).await;
+                continue;
+            }
             let turn = self.deliveries.turn.reserve(1).await;
             // Boxed, so that its state takes no memory while other partitions have the turn.
             let served = Box::pin(self.read_turn()).await;
             drop(turn);
-            match served {
-                Ok(false) => pause.wait().await,
-                Ok(true) | Err(Unreadable) => pause = DownloadPause::default(),
+            match &served {
+                Ok(TurnEnd::Downloading) => pause.wait().await,
+                Ok(TurnEnd::WaitsForLiveQueue(read)) => {
+                    let waits = || self.pending().is_some() && self.verdict(read) == Verdict::Wait;
+                    Box::pin(self.deliveries.live.wait_while(self.shard, waits)).await;
+                }
+                Ok(TurnEnd::Done) | Err(Unreadable) => pause = DownloadPause::default(),
             }
             let goes_on = served.is_ok()
                 || task::select! {
@@ -209,8 +237,7 @@ impl Context<'_> {
     }
 
     /// Sends all that one read has decoded: after other partitions' turns it would be read again.
-    /// False if the records are being downloaded.
-    async fn read_turn(self) -> Result<bool, Unreadable> {
+    async fn read_turn(self) -> Result<TurnEnd, Unreadable> {
         let (client_id, name) = (self.connection.client_id(), self.name());
         let is_wanted = |offset, stored: &StoredMessage| {
             let is_own = stored.client_id.as_deref() == Some(&*client_id);
@@ -220,50 +247,52 @@ impl Context<'_> {
         let mut turn_end = i64::MAX;
         while let Some(Ok(pending)) = self.sendable()
             && pending.offsets.start < turn_end
+            && !self.follows_retained(pending.offsets.start)
         {
             let read = messages::read(self.shard, self.source.place, &pending, is_wanted).await?;
-            let Some(read) = read else { return Ok(false) };
+            let Some(read) = read else {
+                return Ok(TurnEnd::Downloading);
+            };
             turn_end = turn_end.min(read.decoded_end);
-            self.send_all(&read.messages, read.end).await;
+            if let Some(waiting) = self.send_all(&read.messages, read.end).await {
+                return Ok(TurnEnd::WaitsForLiveQueue(waiting));
+            }
         }
-        Ok(true)
+        Ok(TurnEnd::Done)
     }
 
-    async fn send_all(self, mut messages: &[Read], end: i64) {
-        let (deliveries, mut released) = (self.deliveries, None);
-        while let Some((rest, blocked)) = self.send_run(messages, end, released)
-            && let Some((offset, message)) = rest.first()
+    /// Returns the message that waits for the live queue, if it has stopped at one.
+    async fn send_all(self, mut messages: &[Read], end: i64) -> Option<Read> {
+        let deliveries = self.deliveries;
+        while let Some((rest, blocked)) = self.send_run(messages, end)
             && !deliveries.has_ended()
         {
             messages = rest;
             match blocked {
+                Blocked::ByClient { .. } if self.connection.is_closed() => {
+                    self.source.has_stopped.set(true);
+                    deliveries.live.changed.notify();
+                    break;
+                }
                 Blocked::ByClient { needs_window } => {
                     let room = (&deliveries.room, needs_window);
-                    wait_for_room(self.connection, deliveries, room).await;
+                    let has_room = wait_for_room(self.connection, deliveries, room);
+                    self.connection.unless_closed(has_room).await;
                 }
-                Blocked::ByRetained => {
-                    let topic = &message.stored.message.topic;
-                    match deliveries.owed.has(self.shard, topic).await {
-                        true => deliveries.room.wait().await,
-                        false => released = Some(*offset),
-                    }
-                }
+                Blocked::ByRetained => break,
+                Blocked::InLiveQueue => return rest.first().cloned(),
             }
         }
+        None
     }
 
     /// Sends messages in one write, and consumes up to `end` if that were all. Otherwise returns
-    /// the rest. The message at the offset `released` is known not to wait for a retained one.
-    fn send_run(
-        self,
-        messages: &[Read],
-        end: i64,
-        released: Option<i64>,
-    ) -> Option<(&[Read], Blocked)> {
+    /// the rest.
+    fn send_run(self, messages: &[Read], end: i64) -> Option<(&[Read], Blocked)> {
         let mut numbered = messages.iter().enumerate();
         let blocked = outbox::coalesce(self.shard, self.connection, self.deliveries, || {
             numbered.find_map(|(index, read)| {
-                let blocked = self.send_one(read, released == Some(read.0)).err()?;
+                let blocked = self.send_one(read).err()?;
                 Some((index, read.0, blocked))
             })
         });
@@ -272,49 +301,78 @@ impl Context<'_> {
         Some((messages.get(index..)?, blocked))
     }
 
+    fn verdict(self, (offset, message): &Read) -> Verdict {
+        let live = &self.deliveries.live;
+        let verdict = || live.verdict(self.shard, (self.name(), *offset), &message.stored);
+        let first = verdict();
+        let precedes_retained =
+            || self.deliveries.owed.is_pending() && !self.follows_retained(*offset);
+        if first == Verdict::Wait && live.has_queued() && precedes_retained() {
+            // The queue waits for the retained messages, and those wait for this record.
+            live.fall_back(self.shard);
+            return verdict();
+        }
+        first
+    }
+
     /// Sends a message or skips it.
-    fn send_one(self, (offset, message): &Read, is_released: bool) -> Result<(), Blocked> {
+    fn send_one(self, read: &Read) -> Result<(), Blocked> {
+        let deliveries = self.deliveries;
+        let place = (self.name(), read.0);
+        let stored = &read.1.stored;
+        let is_own = stored.client_id.as_deref() == Some(&*self.connection.client_id());
+        let Some(found) = deliveries.matching(&stored.message.topic, is_own, place) else {
+            return Ok(());
+        };
+        match self.verdict(read) {
+            Verdict::Wait => return Err(Blocked::InLiveQueue),
+            Verdict::Skip(_) if self.connection.expiry_seconds.get() == 0 => {}
+            Verdict::Skip(id) => {
+                if let Some(id) = id {
+                    deliveries
+                        .outbound
+                        .update(|window| window.handle_located(id, place));
+                }
+                schedule_save(self.shard, deliveries);
+            }
+            Verdict::Send(id) => {
+                self.send_record(read, found)?;
+                deliveries.live.handle_sent(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a message that the client has not got live, unless it is outdated.
+    fn send_record(self, (offset, message): &Read, found: Match) -> Result<(), Blocked> {
         let (shard, connection, deliveries) = (self.shard, self.connection, self.deliveries);
         let (stored, name, offset) = (&message.stored, self.name(), *offset);
-        let topic = &stored.message.topic;
-        let is_own = stored.client_id.as_deref() == Some(&*connection.client_id());
-        let Some(found) = deliveries.matching(topic, is_own, (name, offset)) else {
-            return Ok(());
-        };
-        let Ok(expiry_seconds) = stored.expiry_left(shard.expiry_clock()) else {
-            return Ok(());
-        };
         let qos = found.qos.min(stored.message.qos);
         let needs_window = qos != Qos::AtMostOnce;
         let was_missed = !needs_window && !self.is_live(offset);
         if was_missed || deliveries.outbound.borrow().was_delivered(name, offset) {
             return Ok(());
         }
-        if !is_released && deliveries.owed.may_have(topic) {
+        let Ok(expiry_seconds) = crate::commands::admit(shard, (name, offset), stored) else {
+            schedule_save(shard, deliveries);
+            return Ok(());
+        };
+        if self.follows_retained(offset) {
             return Err(Blocked::ByRetained);
         }
-        if !deliveries.has_room(connection, needs_window) {
-            return Err(Blocked::ByClient { needs_window });
-        }
-        if connection.session.is_revoked(shard) {
-            // The message stays in the session until its user is back with the new password.
-            deliveries.end();
-            connection.end(shard, ReasonCode::NotAuthorized);
-            return Err(Blocked::ByClient { needs_window });
-        }
-        schedule_save(shard, deliveries);
-        if !connection.may_receive(shard, topic) {
-            return Ok(());
-        }
-        let mut delivery = Delivery {
-            retain: found.keeps_retain && stored.message.retain,
-            identifiers: found.identifiers,
-            expiry_seconds,
-            ..Delivery::default()
-        };
-        deliveries.begin(&mut delivery, qos, (name, offset));
-        send(shard, connection, deliveries, Arc::clone(message), delivery);
-        Ok(())
+        let options = (found, expiry_seconds);
+        send_matched(
+            shard,
+            connection,
+            deliveries,
+            ((name, offset), message),
+            options,
+        )
+    }
+
+    /// Whether the record at an offset has to wait for the retained messages of a subscription.
+    fn follows_retained(self, offset: i64) -> bool {
+        offset >= self.deliveries.owed.limit(self.name())
     }
 
     /// Whether a message was published while the client was connected.
@@ -323,4 +381,40 @@ impl Context<'_> {
         let live_from = self.source.live_from.or_else(first_head);
         live_from.is_some_and(|live_from| offset >= live_from)
     }
+}
+
+/// Sends a message from the log or the live queue, or skips it if the client may not read it.
+pub(super) fn send_matched(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    (place, message): ((PartitionName, i64), &Arc<Deliverable>),
+    (found, expiry_seconds): (Match, Option<u32>),
+) -> Result<(), Blocked> {
+    let stored = &message.stored;
+    let topic = &stored.message.topic;
+    let qos = found.qos.min(stored.message.qos);
+    let needs_window = qos != Qos::AtMostOnce;
+    if !deliveries.has_room(connection, needs_window) {
+        return Err(Blocked::ByClient { needs_window });
+    }
+    if connection.session.is_revoked(shard) {
+        // The message stays in the session until its user is back with the new password.
+        deliveries.end();
+        connection.end(shard, ReasonCode::NotAuthorized);
+        return Err(Blocked::ByClient { needs_window });
+    }
+    schedule_save(shard, deliveries);
+    if !connection.may_receive(shard, topic) {
+        return Ok(());
+    }
+    let mut delivery = Delivery {
+        retain: found.keeps_retain && stored.message.retain,
+        identifiers: found.identifiers,
+        expiry_seconds,
+        ..Delivery::default()
+    };
+    deliveries.begin(&mut delivery, qos, place);
+    send(shard, connection, deliveries, Arc::clone(message), delivery);
+    Ok(())
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use kafka_lite::catalog::Topic;
 use mqtt::filter::matches;
 use mqtt::history::History;
+use mqtt::live::Verdict;
 use mqtt::message::Qos;
 use mqtt::record::StoredMessage;
 use mqtt::routing::{Pending, Progress};
@@ -30,6 +31,7 @@ use super::super::rules::order::{self, Opening};
 use super::super::sessions::name_of;
 use super::{Group, kept};
 use crate::limits::MQTT_UNREADABLE_PAUSE;
+use crate::live::joining;
 
 /// A partition that is read for a group.
 pub(super) struct Source {
@@ -46,9 +48,14 @@ pub(super) struct Source {
 /// from its beginning what was made while the group was there, else from the end. False if in a
 /// cluster one of them has no leader.
 pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -> bool {
+    let is_new = group.registration.get().is_none() && !group.is_stored.get();
     let Some(registration) = group.register(shard) else {
         return true;
     };
+    if is_new {
+        let filters = [Arc::clone(&group.filter)];
+        joining::subscribe(shard, Rc::<Group>::clone(group), &filters, true).await;
+    }
     let Some(openings) = Box::pin(registration.openings(shard, group.request())).await else {
         return false;
     };
@@ -72,6 +79,9 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -
     }
     group.made_behind.set(u64::MAX);
     group.gate.wake();
+    if group.has_connections() {
+        joining::resume(shard, Rc::<Group>::clone(group));
+    }
     true
 }
 
@@ -227,7 +237,7 @@ fn give_at_once(
     let (mut end, mut count) = (offsets.end.min(read.end), 0);
     for (offset, message) in read.range(offsets.start..end) {
         let is_handled = !matches(&group.filter, &message.stored.message.topic)
-            || group.can_give(false) && offer(shard, group, source, (*offset, message));
+            || offer(shard, group, source, (*offset, message));
         if !is_handled {
             end = *offset;
             break;
@@ -262,12 +272,33 @@ fn consume(
     end: i64,
 ) {
     registration.consume(shard, name, end);
+    group.live.handle_consumed(registration, name);
     group.gate.handle_moved(name);
     kept::schedule_save(shard, group);
 }
 
-/// Gives a message to a member, or skips it if it is outdated. False if nobody took it.
+/// Gives a record to a member or skips it. False if it has to wait.
 fn offer(
+    shard: &Rc<Shard>,
+    group: &Rc<Group>,
+    source: &Source,
+    (offset, message): (i64, &Arc<Deliverable>),
+) -> bool {
+    let id = match group.verdict(shard, (name_of(source.place), offset), &message.stored) {
+        Verdict::Wait => return false,
+        Verdict::Skip(_) => return true,
+        Verdict::Send(id) => id,
+    };
+    let is_taken = group.can_give(false) && give_record(shard, group, source, (offset, message));
+    if is_taken {
+        group.live.handle_sent(id);
+        group.live.changed.notify();
+    }
+    is_taken
+}
+
+/// Gives a message to a member, or skips it if it is outdated. False if nobody took it.
+fn give_record(
     shard: &Rc<Shard>,
     group: &Rc<Group>,
     source: &Source,
@@ -276,7 +307,7 @@ fn offer(
     let stored = &message.stored;
     let was_missed = stored.message.qos == Qos::AtMostOnce && offset < source.live_from.get();
     was_missed
-        || stored.expiry_left(shard.expiry_clock()).is_err()
+        || crate::commands::admit(shard, (name_of(source.place), offset), stored).is_err()
         || group.give(shard, name_of(source.place), (offset, message))
 }
 
@@ -331,6 +362,10 @@ async fn give_one(
         if offer(shard, group, source, message) {
             return true;
         }
+        let place = (name_of(source.place), message.0);
+        let verdict = || group.verdict(shard, place, &message.1.stored);
+        let waits = || !group.ended.get() && verdict() == Verdict::Wait;
+        Box::pin(group.live.wait_while(shard, waits)).await;
     }
     false
 }
@@ -390,7 +425,8 @@ async fn run_returned(shard: &Rc<Shard>, group: &Rc<Group>) {
                 Cause::Unknown,
             );
         }
-        let found = found.filter(|one| one.stored.expiry_left(shard.expiry_clock()).is_ok());
+        let found =
+            found.filter(|one| crate::commands::admit(shard, (name, offset), &one.stored).is_ok());
         match found {
             // It stays the next one when nobody asks any more.
             Some(message) => {
@@ -444,7 +480,7 @@ impl Group {
         }
     }
 
-    fn can_give(&self, is_returned: bool) -> bool {
+    pub(super) fn can_give(&self, is_returned: bool) -> bool {
         let rules = self.rules.borrow();
         rules.has_ready() && (is_returned || rules.returned().is_none())
     }

@@ -10,10 +10,12 @@ use kafka_lite::catalog::is_internal;
 use kafka_lite::producer::Watermark;
 use kafka_lite::record_batch::{BatchHeader, Record};
 
-use super::{Basis, History, Span, span_at};
-use crate::filter::is_topic_name;
-use crate::mapping::OutgoingRule;
-use crate::record::{StoredMessage, TOPIC};
+use super::{ANY_TOPIC, Basis, History, Span, span_at};
+use crate::commands::expiry::shorter;
+use crate::commands::inherited::is_inherited;
+use crate::filter::{is_topic_name, matches};
+use crate::mapping::{Mapping, OutgoingRule};
+use crate::record::{Provenance, StoredMessage, TOPIC};
 use crate::session::PartitionName;
 
 /// Reads the records of one partition.
@@ -22,6 +24,7 @@ pub struct Decoder<'a> {
     topic: &'a str,
     partition: i32,
     spans: &'a [Span],
+    incoming: &'a Mapping,
     present_rule: Option<&'a OutgoingRule>,
     /// Under any rules, because a home of an older release stores messages without a cut. Retained
     /// messages are read from an internal topic.
@@ -51,6 +54,7 @@ impl History {
             partition: name.partition,
             spans,
             is_for_bridge: false,
+            incoming: &self.rules.incoming,
             present_rule: self.rules.outgoing.rule(topic),
             has_publishers: is_internal(topic)
                 || self.rules.incoming.may_make(topic)
@@ -83,7 +87,11 @@ impl Decoder<'_> {
         let header = record.headers.filter(|header| header.key == TOPIC).last();
         let named = header.and_then(|header| std::str::from_utf8(header.value?).ok());
         match named.filter(|name| is_topic_name(name)) {
-            Some(name) if self.has_publishers && !self.is_derived(batch, record) => {
+            Some(name)
+                if self.has_publishers
+                    && self.present_rule.is_none()
+                    && !self.is_derived(batch, record) =>
+            {
                 Some(name.into())
             }
             Some(_) | None => Some(
@@ -115,17 +123,68 @@ impl Decoder<'_> {
         let is_unnamed = span.is_some_and(|one| one.basis == Basis::Unnamed);
         let rule = rule.filter(|_| self.is_for_bridge || !is_unnamed);
         let is_derived = self.is_derived(batch, record);
-        if !is_derived
-            && (self.has_publishers || rule.is_some())
-            && let Some(published) = StoredMessage::read(record)
-        {
-            return Ok(Some(published));
-        }
-        let Some(rule) = rule else { return Ok(None) };
-        let mut stored = rule.message(self.topic, record).ok_or(UnnamedRecord)?;
-        if is_derived {
-            stored.message.qos = rule.qos();
-        }
-        Ok(Some(stored))
+        let may_name_itself = !is_derived && (self.has_publishers || rule.is_some());
+        let named = may_name_itself
+            .then(|| StoredMessage::read(record))
+            .flatten();
+        let stored = match (named, rule) {
+            (named, None) => named,
+            (Some(named), Some(_)) if self.is_of_local_client(&named) => Some(named),
+            (named, Some(rule)) => {
+                let mut stored = self.apply_rule(rule, record, named)?;
+                if is_derived {
+                    stored.message.qos = rule.qos();
+                }
+                Some(stored)
+            }
+        };
+        Ok(stored.filter(|stored| stored.provenance != Provenance::Repeated))
     }
+
+    /// Whether the present or earlier MQTT rules store such a message in this topic.
+    fn is_of_local_client(&self, stored: &StoredMessage) -> bool {
+        let is_local = stored.client_id.is_some() && stored.provenance == Provenance::Local;
+        if !self.has_publishers || !is_local {
+            return false;
+        }
+        let topic = &stored.message.topic;
+        let earlier = self.spans.iter().filter(|span| span.meaning.has_publishers);
+        let mut earlier_filters = earlier.flat_map(|span| &span.meaning.filters);
+        is_internal(self.topic)
+            || self.incoming.may_feed(self.topic, topic)
+            || earlier_filters.any(|filter| filter == ANY_TOPIC || matches(filter, topic))
+    }
+
+    /// The message of a Kafka producer's record. `named` is what its own headers make of it.
+    fn apply_rule(
+        &self,
+        rule: &OutgoingRule,
+        record: &Record<'_>,
+        named: Option<StoredMessage>,
+    ) -> Result<StoredMessage, UnnamedRecord> {
+        let by_rule = || rule.message(self.topic, record).ok_or(UnnamedRecord);
+        let mut stored = match named {
+            Some(named) if !is_inherited(record, rule, self.topic) => named,
+            Some(_) => without_reading(by_rule()?, rule),
+            None => by_rule()?,
+        };
+        // A new or shorter expiry also applies to the commands that are waiting.
+        let present_expiry = self.present_rule.and_then(OutgoingRule::expiry_seconds);
+        if let Some(seconds) = shorter(rule.expiry_seconds(), present_expiry) {
+            stored.limit_expiry(seconds);
+        }
+        Ok(stored)
+    }
+}
+
+/// Removes what describes only the reading whose headers a command has inherited. The correlation
+/// data stays, because the command may be a response.
+fn without_reading(mut stored: StoredMessage, rule: &OutgoingRule) -> StoredMessage {
+    stored.message.qos = rule.qos();
+    if let Some(properties) = &mut stored.message.properties {
+        properties.payload_is_utf8 = None;
+        properties.content_type = None;
+        properties.response_topic = None;
+    }
+    stored
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use kafka_lite::catalog::TopicId;
 use kafka_lite::limits::ENTRY_OVERHEAD_BYTES;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::{Bypassed, History, Rules, Span};
 use crate::mapping::{Mapping, Outgoing};
@@ -23,6 +23,19 @@ const PART_BYTES: usize = 60_000;
 
 type Entries = BTreeMap<String, Vec<u8>>;
 
+/// The incoming rules, the publish rules, and the bypassed transforms.
+type StoredRules = (String, String, Vec<[String; 3]>);
+
+/// The expiries of publish rules, in seconds. They follow the [`StoredRules`], where release 0.4.0
+/// ignores them.
+#[derive(Default, Serialize, Deserialize)]
+struct Expiries {
+    /// Of each rule in force.
+    present: Vec<Option<u32>>,
+    /// By the topic and the closing version of a span.
+    spans: BTreeMap<(TopicId, u64), u32>,
+}
+
 impl History {
     /// Reads the entries, given in the order of their keys, which last changed at `version`.
     ///
@@ -37,14 +50,18 @@ impl History {
             let name = key.split_once('.').map_or(key, |(name, _)| name);
             values.entry(name).or_default().extend_from_slice(part);
         }
-        let (incoming, outgoing, bypassed): (String, String, Vec<[String; 3]>) =
-            decode_value(RULES, &values.remove(RULES).unwrap_or_default())?;
+        let rules = values.remove(RULES).unwrap_or_default();
+        let ((incoming, outgoing, bypassed), expiries): (StoredRules, Expiries) =
+            decode_value(RULES, &rules).or_else(|_| {
+                decode_value(RULES, &rules).map(|rules| (rules, Expiries::default()))
+            })?;
         let mapping = |text: &str| Mapping::parse(text).map_err(|error| error.to_string());
         let mut history = Self::unrecorded(Rules {
             incoming: mapping(&incoming)?,
             outgoing: Outgoing::parse(&outgoing).map_err(|error| error.to_string())?,
         });
         history.version = version;
+        history.rules.outgoing.set_expiries(&expiries.present);
         for [transform, topic, rules] in bypassed {
             let rules = mapping(&rules)?;
             history.bypassed.push(Bypassed {
@@ -60,7 +77,10 @@ impl History {
             if let (Some((_, span)), Some(text)) = (spans.first(), replaced) {
                 history.replaced.insert(span.closed_at, mapping(&text)?);
             }
-            for (topic_id, span) in spans {
+            for (topic_id, mut span) in spans {
+                if let Some(rule) = &mut span.meaning.publish_rule {
+                    rule.expiry_seconds = expiries.spans.get(&(topic_id, span.closed_at)).copied();
+                }
                 history.topics.entry(topic_id).or_default().push(span);
             }
         }
@@ -79,8 +99,27 @@ impl History {
             .map(|one| (&one.transform, &one.topic, one.rules.text()));
         let (incoming, outgoing) = (self.rules.incoming.text(), self.rules.outgoing.text());
         let value = (incoming, outgoing, Vec::from_iter(bypassed));
-        encode_value(&mut entries, RULES, &value);
+        match self.expiries() {
+            Some(expiries) => encode_value(&mut entries, RULES, &(value, expiries)),
+            None => encode_value(&mut entries, RULES, &value),
+        }
         entries
+    }
+
+    /// `None` if no rule has an expiry.
+    fn expiries(&self) -> Option<Expiries> {
+        let present = Vec::from_iter(self.rules.outgoing.expiries());
+        let mut spans = BTreeMap::new();
+        for (topic_id, topic_spans) in &self.topics {
+            for span in topic_spans {
+                let rule = span.meaning.publish_rule.as_ref();
+                if let Some(seconds) = rule.and_then(|rule| rule.expiry_seconds) {
+                    spans.insert((*topic_id, span.closed_at), seconds);
+                }
+            }
+        }
+        let is_used = present.iter().any(Option::is_some) || !spans.is_empty();
+        is_used.then_some(Expiries { present, spans })
     }
 
     /// What the spans take of the catalog's limit.

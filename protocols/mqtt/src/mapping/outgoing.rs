@@ -1,8 +1,8 @@
 //! From a Kafka topic to MQTT subscribers.
 //!
-//! What it is        the way back: rules `KAFKA-TOPIC -> MQTT-TOPIC [qos=0|1]`, the first one whose
-//!                   topic matches holds. The Kafka topic may end with `*`; the MQTT topic may hold
-//!                   `{topic}` (the Kafka topic) and `{key}` (the key of the record).
+//! What it is        the way back: rules `KAFKA-TOPIC -> MQTT-TOPIC [qos=0|1] [expiry=TIME]`, the
+//!                   first one whose topic matches holds. The Kafka topic may end with `*`; the
+//!                   MQTT topic may hold `{topic}` (the Kafka topic) and `{key}` (the record's).
 //! What it is not    needed for what MQTT clients published: that carries its MQTT topic.
 //! Invariants        1. what comes out is a valid MQTT topic name, or the record is passed over.
 //! Source            docs/reference/mqtt.md#kafka-records-to-mqtt-subscribers.
@@ -11,7 +11,8 @@ use kafka_lite::catalog::{check_topic_name, is_internal};
 use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
-use super::RuleError;
+use super::{RuleError, matches_pattern};
+use crate::commands::expiry::parse_seconds;
 use crate::filter::{is_disallowed, is_topic_name, overlap};
 use crate::limits::RULES_MAX;
 use crate::message::Qos;
@@ -23,14 +24,32 @@ pub struct Outgoing {
     rules: Vec<OutgoingRule>,
 }
 
-/// Which Kafka topics, and what their records become.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Which Kafka topics, and what their records become. It is serialised without its expiry, which
+/// release 0.4.0 cannot read.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct OutgoingRule {
     kafka_topic: String,
     is_prefix: bool,
     parts: Vec<Part>,
     qos: Qos,
+    pub(crate) expiry_seconds: Option<u32>,
+}
+
+/// The nodes of a cluster compare this form, so without an expiry it is that of release 0.4.0.
+impl std::fmt::Debug for OutgoingRule {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = formatter.debug_struct("OutgoingRule");
+        fields
+            .field("kafka_topic", &self.kafka_topic)
+            .field("is_prefix", &self.is_prefix)
+            .field("parts", &self.parts)
+            .field("qos", &self.qos);
+        if let Some(seconds) = &self.expiry_seconds {
+            fields.field("expiry_seconds", seconds);
+        }
+        fields.finish()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,9 +82,20 @@ impl Outgoing {
         Ok(Self { rules })
     }
 
-    /// The text that [`Outgoing::parse`] reads as these rules.
+    /// The text that [`Outgoing::parse`] reads as these rules without their expiries.
     pub(crate) fn text(&self) -> String {
         Vec::from_iter(self.rules.iter().cloned().map(String::from)).join("\n")
+    }
+
+    /// The expiry of each rule, in seconds.
+    pub fn expiries(&self) -> impl Iterator<Item = Option<u32>> {
+        self.rules.iter().map(OutgoingRule::expiry_seconds)
+    }
+
+    pub(crate) fn set_expiries(&mut self, expiries: &[Option<u32>]) {
+        for (rule, seconds) in self.rules.iter_mut().zip(expiries) {
+            rule.expiry_seconds = *seconds;
+        }
     }
 
     /// The rule for a Kafka topic.
@@ -103,6 +133,17 @@ impl OutgoingRule {
         self.qos
     }
 
+    /// How long after its timestamp a record is still delivered.
+    #[must_use]
+    pub fn expiry_seconds(&self) -> Option<u32> {
+        self.expiry_seconds
+    }
+
+    /// Whether some key would give a record of this Kafka topic this MQTT topic.
+    pub(crate) fn may_name(&self, kafka_topic: &str, mqtt_topic: &str) -> bool {
+        matches_pattern(&self.fill(kafka_topic, "*"), mqtt_topic)
+    }
+
     fn read(line: &str) -> Result<Self, String> {
         let (kafka_topic, rest) = line
             .split_once("->")
@@ -121,18 +162,28 @@ impl OutgoingRule {
         let mut words = rest.split_whitespace();
         let template = words.next().ok_or("an MQTT topic is expected after ->")?;
         let mut qos = Qos::AtLeastOnce;
+        let mut expiry_seconds = None;
         for word in words {
-            qos = match word {
-                "qos=0" => Qos::AtMostOnce,
-                "qos=1" => Qos::AtLeastOnce,
-                _ => return Err(format!("`{word}`: qos=0 or qos=1 is expected")),
-            };
+            match word.split_once('=') {
+                Some(("qos", "0")) => qos = Qos::AtMostOnce,
+                Some(("qos", "1")) => qos = Qos::AtLeastOnce,
+                Some(("expiry", _)) if expiry_seconds.is_some() => {
+                    return Err("a second expiry".to_owned());
+                }
+                Some(("expiry", time)) => {
+                    let expected =
+                        || format!("`{word}`: a time such as 30s, 5m, 2h or 7d is expected");
+                    expiry_seconds = Some(parse_seconds(time).ok_or_else(expected)?);
+                }
+                _ => return Err(format!("`{word}`: qos=0, qos=1 or expiry=TIME is expected")),
+            }
         }
         let rule = Self {
             kafka_topic: name.to_owned(),
             is_prefix,
             parts: read_parts(template)?,
             qos,
+            expiry_seconds,
         };
         if !is_topic_name(&rule.fill("t", "k")) {
             return Err(format!("`{template}` is not a valid MQTT topic"));
@@ -280,6 +331,10 @@ mod tests {
             ("a -> b/{client}", "{client}"),
             ("a -> b/{key", "}"),
             ("a -> b qos=2", "qos=2"),
+            ("a -> b expiry=30", "such as 30s"),
+            ("a -> b expiry=0s", "such as 30s"),
+            ("a -> b expiry=99999d", "such as 30s"),
+            ("a -> b expiry=1s expiry=2s", "second expiry"),
         ] {
             let error = Outgoing::parse(text).unwrap_err().to_string();
             assert!(error.contains(word), "{text}: {error}");

@@ -150,6 +150,7 @@ impl Entry {
     pub(super) fn located(&self) -> Located {
         let (topic, fields) = (Arc::<str>::from(self.topic()), self.fields());
         let cached = fields.cached.map(|cached| StoredMessage {
+            provenance: crate::record::Provenance::Local,
             message: Message {
                 topic: Arc::clone(&topic),
                 payload: Bytes::copy_from_slice(cached.payload),

@@ -3,13 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::{Backlog, IndexFull, Missing, Retained, RetainedLimits, Ticket, Undo, entry_bytes};
+use super::{
+    Backlog, IndexFull, Missing, PageLimits, Retained, RetainedLimits, Ticket, Undo, entry_bytes,
+};
 use crate::message::MessageProperties;
 use crate::packed::{PackedMessage, Packer};
 use crate::record::StoredMessage;
 use crate::simulation::{Random, offset, partition, retained_message};
 
 const TOPICS: [&str; 4] = ["a/0", "a/1", "a/2", "a/3"];
+
+const SMALL_PAGE: PageLimits = PageLimits {
+    visits: 3,
+    messages: 1,
+    bytes: 1000,
+};
 
 fn index(topics: usize, cache_bytes: usize) -> Retained {
     Retained::new(RetainedLimits {
@@ -24,6 +32,7 @@ fn pack(stored: &StoredMessage) -> PackedMessage {
 
 fn unpack(packed: &PackedMessage) -> StoredMessage {
     StoredMessage {
+        provenance: crate::record::Provenance::Local,
         message: packed.view().to_message(),
         client_id: packed.client_id().map(Arc::from),
         timestamp_ms: packed.timestamp_ms,
@@ -127,11 +136,7 @@ impl World {
     }
 
     fn value(&self, topic: &str) -> Option<StoredMessage> {
-        let missing = Missing {
-            from: "".into(),
-            end: i64::MAX,
-        };
-        let located = self.retained.next(topic, &missing)?;
+        let located = self.retained.get(topic)?;
         let stored = &self.retained_log[usize::try_from(located.offset).unwrap()];
         assert!(located.cached.is_none_or(|cached| cached == *stored));
         Some(stored.clone())
@@ -200,11 +205,13 @@ fn a_subscriber_ends_with_the_last_value_whenever_it_subscribes() {
             step(&mut world, &mut random, 100);
         }
         let (mut backlog, filter) = (Backlog::default(), Arc::from("a/#"));
-        let missing = |end| Missing {
+        let snapshot = world.retained.snapshot();
+        let values = BTreeMap::from(TOPICS.map(|topic| (topic, world.value(topic))));
+        let missing = Missing {
             from: "".into(),
-            end,
+            end: snapshot.end,
         };
-        backlog.set(&filter, world.retained.end_for(&filter).map(missing));
+        backlog.set(&filter, Some(missing));
         let mut seen = BTreeMap::new();
         for number in 101..700 {
             match random.below(4) {
@@ -212,26 +219,22 @@ fn a_subscriber_ends_with_the_last_value_whenever_it_subscribes() {
                     let Some((_, missing)) = backlog.first() else {
                         continue;
                     };
-                    let Some(located) = world.retained.next(&filter, &missing) else {
-                        backlog.set(&filter, None);
-                        continue;
-                    };
-                    backlog.handle_sent(&filter, &located.topic, None);
-                    seen.insert(
-                        Arc::clone(&located.topic),
-                        world.value(&located.topic).unwrap(),
-                    );
-                }
-                1 if cursor < world.partition.len() => {
-                    let live = &world.partition[cursor];
-                    let topic = &live.message.topic;
-                    if !backlog
-                        .end_for(topic)
-                        .is_some_and(|end| world.retained.has(topic, end))
-                    {
-                        seen.insert(Arc::clone(topic), live.clone());
-                        cursor += 1;
+                    let page = world.retained.page(&filter, &missing, SMALL_PAGE);
+                    for located in page.messages {
+                        let stored = &world.retained_log[usize::try_from(located.offset).unwrap()];
+                        assert_eq!(
+                            values[&*located.topic].as_ref(),
+                            Some(stored),
+                            "seed {seed}"
+                        );
+                        seen.insert(located.topic, stored.clone());
                     }
+                    backlog.advance(page.next);
+                }
+                1 if cursor < world.partition.len() && backlog.first().is_none() => {
+                    let live = &world.partition[cursor];
+                    seen.insert(Arc::clone(&live.message.topic), live.clone());
+                    cursor += 1;
                 }
                 _ if number < 200 => step(&mut world, &mut random, number),
                 _ => world.advance(&mut random),
@@ -286,28 +289,50 @@ fn what_has_expired_makes_room() {
         Ok(())
     );
     assert_eq!(
-        TOPICS.map(|topic| retained.has(topic, i64::MAX)),
+        TOPICS.map(|topic| retained.get(topic).is_some()),
         [true, false, true, true]
     );
     assert_eq!(
         publish(&mut retained, &expiring("a/4", None), 1_000),
         Err(IndexFull)
     );
+    assert_eq!(retained.remove_expired("", 1, 9_000).unwrap(), "a/2");
+    assert_eq!(retained.count(), 3);
+    assert_eq!(retained.remove_expired("a/2", 2, 9_000), None);
+    assert_eq!(retained.index_bytes(), 2 * entry_bytes("a/0"));
+}
+
+/// The topics and offsets of a filter in the snapshot with this end.
+fn search(retained: &Retained, filter: &str, from: &str, end: i64) -> Vec<(Arc<str>, i64)> {
+    let mut found = Vec::new();
+    let mut next = Some(from.into());
+    while let Some(from) = next {
+        let page = retained.page(filter, &Missing { from, end }, SMALL_PAGE);
+        assert!(page.messages.len() <= SMALL_PAGE.messages);
+        let messages = page.messages.into_iter();
+        found.extend(messages.map(|located| (located.topic, located.offset)));
+        next = page.next;
+    }
+    found
 }
 
 #[test]
-fn a_list_continues_after_each_step_whether_or_not_it_has_matches() {
-    let mut retained = index(20, 1000);
-    for topic in ["a/x", "b/y", "c/y", "d/y", "e/x", "f/x"] {
-        publish(&mut retained, &retained_message(topic, "1"), 0).unwrap();
-    }
-    let (mut steps, mut after) = (Vec::new(), Some(String::new()));
-    while let Some(last) = after {
-        let (found, next) = retained.list("+/x", &last, 2);
-        steps.push(Vec::from_iter(found.iter().map(|located| &*located.topic)).join(" "));
-        after = next;
-    }
-    assert_eq!(steps, ["a/x", "", "e/x f/x"]);
+fn each_snapshot_keeps_its_values_until_the_memory_for_them_is_full() {
+    let mut retained = index(20, 10_000);
+    let mut snapshots = vec![retained.snapshot()];
+    let mut update = |retained: &mut Retained, count| {
+        for _ in 0..count {
+            publish(retained, &retained_message("a/0", &"x".repeat(1000)), 0).unwrap();
+            snapshots.push(retained.snapshot());
+        }
+    };
+    let offset_at = |retained: &Retained, end| Some(search(retained, "#", "", end).pop()?.1);
+    update(&mut retained, 3);
+    let offsets = [0, 1, 2, 3].map(|end| offset_at(&retained, end));
+    assert_eq!(offsets, [None, Some(0), Some(1), Some(2)]);
+    update(&mut retained, 997);
+    let offsets = [1, 999].map(|end| offset_at(&retained, end));
+    assert_eq!(offsets, [Some(999), Some(998)]);
 }
 
 #[test]
@@ -316,37 +341,25 @@ fn what_is_missing_comes_in_the_order_of_topics() {
     for topic in ["$SYS/a", "a", "a/b", "a/b/c", "a/d", "a0", "ab", "b/b"] {
         publish(&mut retained, &retained_message(topic, "x"), 0).unwrap();
     }
-    let end = retained.end_for("a/#").unwrap();
+    let snapshot = retained.snapshot();
     // Later updates reach that subscriber as live messages.
     for topic in ["a/d", "a/e"] {
         publish(&mut retained, &retained_message(topic, "y"), 0).unwrap();
     }
-    assert!(!retained.has("a/d", end) && retained.has("a/b", end));
     let topics = |filter: &str, from: &str| {
-        let (mut missing, mut found) = (
-            Missing {
-                from: from.into(),
-                end,
-            },
-            Vec::new(),
-        );
-        while let Some(located) = retained.next(filter, &missing) {
-            missing.from = format!("{}\0", located.topic).into();
-            found.push(located.topic);
-        }
-        found.join(" ")
+        let found = search(&retained, filter, from, snapshot.end);
+        assert!(found.iter().all(|(_, offset)| *offset < snapshot.end));
+        Vec::from_iter(found.into_iter().map(|(topic, _)| topic)).join(" ")
     };
-    assert_eq!(topics("#", ""), "a a/b a/b/c a0 ab b/b");
-    assert_eq!(topics("a/#", ""), "a a/b a/b/c");
-    assert_eq!(topics("a/#", "a/b\0"), "a/b/c");
+    assert_eq!(topics("#", ""), "a a/b a/b/c a/d a0 ab b/b");
+    assert_eq!(topics("a/#", ""), "a a/b a/b/c a/d");
+    assert_eq!(topics("a/#", "a/b\0"), "a/b/c a/d");
     assert_eq!(topics("+/b", "a/b"), "a/b b/b");
     assert_eq!(topics("a/+", "b"), "");
     assert_eq!(topics("a/b", "") + &topics("a/b", "a/b\0"), "a/b");
     assert_eq!(topics("$SYS/#", ""), "$SYS/a");
-    assert_eq!(
-        (retained.end_for("c"), retained.end_for("c/+")),
-        (None, None)
-    );
+    let candidates = ["a/c", "c/+", "a/#", "+/z"].map(|filter| retained.may_match(filter, 2));
+    assert_eq!(candidates, [false, false, true, true]);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchReadError, BatchView, DecompressLimits, Record};
+use mqtt::commands::inherited::is_inherited;
 use mqtt::mapping::OutgoingRule;
 use mqtt::record::StoredMessage;
 
@@ -67,10 +68,14 @@ impl<'a> SubscribedTopic<'a> {
         let by_rule = rule.and_then(|rule| rule.message(self.name, &record));
         let by_rule = by_rule.map(|stored| stored.message.topic);
         match by_header.filter(|topic| Some(topic) != by_rule.as_ref()) {
-            Some(topic) => {
-                (!access.allows_mqtt(Operation::Write, NO_CLIENT_ID, &topic)).then_some(topic)
+            Some(topic) if !access.allows_mqtt(Operation::Write, NO_CLIENT_ID, &topic) => {
+                Some(topic)
             }
-            None => by_rule.filter(|one| access.denies_mqtt(Operation::Write, NO_CLIENT_ID, one)),
+            // With an inherited header, the MQTT rules decide which of the two topics is used.
+            Some(_) if !rule.is_some_and(|rule| is_inherited(&record, rule, self.name)) => None,
+            Some(_) | None => {
+                by_rule.filter(|one| access.denies_mqtt(Operation::Write, NO_CLIENT_ID, one))
+            }
         }
     }
 }

@@ -1,0 +1,72 @@
+//! Tells an `mqtt.topic` that a record has inherited from a reading from one that names its topic.
+//!
+//! Kafka Streams keeps a record's headers, so a command that is computed from a reading still has
+//! that reading's topic. The downlink decides where it has evidence, and stores its decision in
+//! [`INHERITED`]. Otherwise the record and its publish rule decide.
+
+use kafka_lite::record_batch::Record;
+use serde::{Deserialize, Serialize};
+
+use crate::mapping::OutgoingRule;
+use crate::record::{CLIENT, ORIGIN, TOPIC};
+
+/// The header with the downlink's decision: `true` or `false`.
+pub const INHERITED: &[u8] = b"mqtt.inherited";
+
+/// The headers with which a broker begins the record of a client's message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publication {
+    /// The value of `mqtt.topic`.
+    pub topic: String,
+    /// The value of `mqtt.client`.
+    pub client_id: Vec<u8>,
+}
+
+impl Publication {
+    /// `None` if a program has added `mqtt.topic`, or has removed it and set it again.
+    #[must_use]
+    pub fn of(record: &Record<'_>) -> Option<Self> {
+        let mut headers = record.headers.skip_while(|header| header.key != TOPIC);
+        let topic = std::str::from_utf8(headers.next()?.value?).ok()?;
+        let client = headers.next().filter(|header| header.key == CLIENT)?;
+        if headers.any(|header| header.key == TOPIC) {
+            return None;
+        }
+        Some(Self {
+            topic: topic.to_owned(),
+            client_id: client.value.unwrap_or_default().to_vec(),
+        })
+    }
+
+    /// Whether a record that was computed from one of this site's readings still has its topic.
+    /// `reading` is what the gateway now stores at the offset of that reading.
+    #[must_use]
+    pub fn is_inherited_from(
+        &self,
+        reading: Option<&Self>,
+        rule: &OutgoingRule,
+        kafka_topic: &str,
+    ) -> bool {
+        // After a restore, the offset may hold the message of another client.
+        match reading.filter(|reading| reading.client_id == self.client_id) {
+            Some(reading) => reading.topic == self.topic,
+            None => !rule.may_name(kafka_topic, &self.topic),
+        }
+    }
+}
+
+/// Whether the publish rule names the message of a record although it has `mqtt.topic`. The record
+/// is not that of a local MQTT client.
+#[must_use]
+pub fn is_inherited(record: &Record<'_>, rule: &OutgoingRule, kafka_topic: &str) -> bool {
+    let Some(publication) = Publication::of(record) else {
+        return false;
+    };
+    let last_header = |key| record.headers.filter(|header| header.key == key).last();
+    if let Some(decision) = last_header(INHERITED) {
+        return decision.value == Some(b"true");
+    }
+    let has_default_key = record.key == Some(publication.topic.as_bytes());
+    let is_exchanged = has_default_key && last_header(ORIGIN).is_some();
+    !is_exchanged && !rule.may_name(kafka_topic, &publication.topic)
+}

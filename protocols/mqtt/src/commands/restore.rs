@@ -1,0 +1,221 @@
+//! What the catalog keeps for a partition of commands: whether its data directory is a copy, and
+//! which commands are *held* because an earlier gateway may have delivered them.
+//!
+//! Layout: `docs/formats/device-commands.md`.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::session::PartitionName;
+
+/// The space of the entries.
+pub const SPACE: &str = "mqtt.commands";
+
+/// The waiting commands of one partition that are listed. Further ones are withheld too, but only
+/// counted, because an entry of the catalog is small.
+pub const WAITING_MAX: usize = 4096;
+
+const VERSION: u8 = 1;
+
+/// Numbers that a copy of a data directory does not share with it; 0 where one is unknown.
+pub type DirectoryId = [u64; 2];
+
+/// The key of a partition's entry.
+#[must_use]
+pub fn entry_key(name: PartitionName) -> String {
+    let topic_id = u128::from_be_bytes(name.topic_id);
+    format!("{topic_id:032x}/{}", name.partition)
+}
+
+/// The partition that a key names.
+#[must_use]
+pub fn partition_of(key: &str) -> Option<PartitionName> {
+    let (topic_id, partition) = key.split_once('/')?;
+    Some(PartitionName {
+        topic_id: u128::from_str_radix(topic_id, 16).ok()?.to_be_bytes(),
+        partition: partition.parse().ok()?,
+    })
+}
+
+/// Whether a partition has been restored. It begins the entry, so delivery decodes only this.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The data directory in which each node has last filled the partition.
+    directories: BTreeMap<i32, DirectoryId>,
+    /// The end of the records that came from a backup.
+    restored_end: i64,
+    /// The directory is new or a copy, and the downlink has not caught up since.
+    pub may_have_predecessor: bool,
+}
+
+/// A downlink that begins to fill a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    /// The node that leads the partition.
+    pub node_id: i32,
+    /// Its data directory.
+    pub directory: DirectoryId,
+    /// Whether it is a member of a cluster.
+    pub is_clustered: bool,
+    /// Whether the downlink has a stored position.
+    pub has_cursor: bool,
+    /// The partition's high watermark.
+    pub end_offset: i64,
+}
+
+impl Lineage {
+    /// Reads the beginning of an entry. A missing or unreadable one is the default.
+    #[must_use]
+    pub fn decode(value: Option<&[u8]>) -> Self {
+        decode(value)
+    }
+
+    /// Whether the node runs on a copy of the directory in which it has filled the partition.
+    #[must_use]
+    pub fn is_copy(&self, node_id: i32, directory: DirectoryId) -> bool {
+        let stored = self.directories.get(&node_id).copied().unwrap_or_default();
+        let mut pairs = stored.into_iter().zip(directory);
+        pairs.any(|(stored, found)| stored != 0 && found != 0 && stored != found)
+    }
+
+    /// Whether a command of a single node came from a backup. Until the downlink has started on a
+    /// copy, all of them did.
+    #[must_use]
+    pub fn is_restored(&self, node_id: i32, directory: DirectoryId, offset: i64) -> bool {
+        offset < self.restored_end || self.is_copy(node_id, directory)
+    }
+
+    /// Must be stored before the downlink appends.
+    pub fn handle_start(&mut self, start: &Start) {
+        if self.is_copy(start.node_id, start.directory) {
+            self.directories.clear();
+            self.may_have_predecessor = true;
+            // One member's new directory says nothing about the sessions of its cluster.
+            if !start.is_clustered {
+                self.restored_end = start.end_offset;
+            }
+        }
+        self.restored_end = self.restored_end.min(start.end_offset);
+        self.may_have_predecessor |= !start.has_cursor;
+        self.directories.insert(start.node_id, start.directory);
+    }
+}
+
+/// Held commands that the downlink has appended with the header `mqtt.repeat=possible`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Fetched {
+    /// None of them is below this local offset.
+    first_offset: i64,
+    count: u64,
+    /// The offset at the centre after the last one that was counted.
+    centre_end: i64,
+}
+
+/// The entry of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Whether it has been restored.
+    pub lineage: Lineage,
+    /// The mirror that fills it.
+    pub mirror: String,
+    fetched: Option<Fetched>,
+    /// The offsets for which a subscriber waited in the backup, and whether each is still held.
+    waiting: BTreeMap<i64, bool>,
+}
+
+impl Entry {
+    /// A missing or unreadable entry is the default.
+    #[must_use]
+    pub fn decode(value: Option<&[u8]>) -> Self {
+        decode(value)
+    }
+
+    /// The stored value after a change.
+    ///
+    /// # Panics
+    /// Never: it encodes into memory.
+    #[must_use]
+    pub fn changed(value: Option<&[u8]>, change: impl FnOnce(&mut Self)) -> Vec<u8> {
+        let mut entry = Self::decode(value);
+        change(&mut entry);
+        let bytes = postcard::to_extend(&entry, vec![VERSION]).unwrap_or_default();
+        assert!(!bytes.is_empty(), "encoding into memory does not fail");
+        bytes
+    }
+
+    /// The commands at these rising offsets of the centre will be appended from `local_end` on.
+    /// An append that is repeated counts once.
+    pub fn hold_fetched(&mut self, local_end: i64, centre_offsets: &[i64]) {
+        let fetched = self.fetched.get_or_insert(Fetched {
+            first_offset: local_end,
+            count: 0,
+            centre_end: 0,
+        });
+        fetched.first_offset = fetched.first_offset.min(local_end);
+        for &offset in centre_offsets {
+            if offset >= fetched.centre_end {
+                fetched.count += 1;
+                fetched.centre_end = offset.saturating_add(1);
+            }
+        }
+    }
+
+    /// A command from the backup was withheld from a subscriber.
+    pub fn hold_waiting(&mut self, offset: i64) {
+        if self.waiting.len() >= WAITING_MAX {
+            self.waiting.retain(|_, is_held| *is_held);
+        }
+        if self.waiting.len() < WAITING_MAX {
+            self.waiting.entry(offset).or_insert(true);
+        }
+    }
+
+    fn held_waiting(&self) -> impl Iterator<Item = i64> {
+        let held = self.waiting.iter().filter(|(_, is_held)| **is_held);
+        held.map(|(offset, _)| *offset)
+    }
+
+    /// The commands that await the owner's decision.
+    #[must_use]
+    pub fn held_count(&self) -> u64 {
+        self.fetched.map_or(0, |fetched| fetched.count) + self.held_waiting().count() as u64
+    }
+
+    /// No held command is below this offset; `None` if none is held.
+    #[must_use]
+    pub fn first_held(&self) -> Option<i64> {
+        let fetched = self.fetched.map(|fetched| fetched.first_offset);
+        self.held_waiting().chain(fetched).min()
+    }
+
+    /// Whether the record at a local offset is held. `is_marked`: it is a possible repeat.
+    #[must_use]
+    pub fn is_held(&self, offset: i64, is_marked: bool) -> bool {
+        let is_fetched = self.fetched.is_some_and(|held| offset >= held.first_offset);
+        (is_marked && is_fetched) || self.waiting.get(&offset) == Some(&true)
+    }
+
+    /// Whether the downlink may still be appending held commands.
+    #[must_use]
+    pub fn is_growing(&self) -> bool {
+        self.fetched.is_some() && self.lineage.may_have_predecessor
+    }
+
+    /// The owner has decided about the commands that `decided` holds.
+    pub fn release(&mut self, decided: &Self) {
+        if self.fetched == decided.fetched {
+            self.fetched = None;
+        }
+        for offset in decided.held_waiting() {
+            self.waiting.insert(offset, false);
+        }
+    }
+}
+
+fn decode<T: DeserializeOwned + Default>(value: Option<&[u8]>) -> T {
+    let content = value.and_then(|value| value.strip_prefix(&[VERSION]));
+    let decoded = content.and_then(|content| postcard::from_bytes(content).ok());
+    decoded.unwrap_or_default()
+}

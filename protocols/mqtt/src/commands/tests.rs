@@ -1,0 +1,161 @@
+//! Commands as subscribers get them.
+
+use kafka_lite::record_batch::{
+    BatchBuilder, BatchOptions, BatchView, DecompressLimits, RecordHeader,
+};
+use kafka_lite::wall_clock::ExpiryClock;
+
+use super::restore::{Entry, Lineage, Start};
+use crate::history::{History, Rules, TopicEnds};
+use crate::mapping::{Mapping, Outgoing};
+use crate::message::Qos;
+use crate::record::{Expired, StoredMessage};
+use crate::session::PartitionName;
+
+const SENT_MS: i64 = 1_795_000_000_000;
+const PARTITION: PartitionName = PartitionName {
+    topic_id: [1; 16],
+    partition: 0,
+};
+
+fn rules(incoming: &str, outgoing: &str) -> Rules {
+    Rules {
+        incoming: Mapping::parse(incoming).unwrap(),
+        outgoing: Outgoing::parse(outgoing).unwrap(),
+    }
+}
+
+/// The message of the first record of the topic `to`. `headers` is like `a=1 b=2`.
+fn decode(history: &History, key: &str, headers: &str) -> Option<StoredMessage> {
+    let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
+    let headers = Vec::from_iter(pairs.map(|(key, value)| RecordHeader {
+        key: key.as_bytes(),
+        value: Some(value.as_bytes()),
+    }));
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder
+        .append(SENT_MS, Some(key.as_bytes()), Some(b"65"), &headers)
+        .unwrap();
+    let batch = builder.finish().unwrap();
+    let view = BatchView::new(&batch).unwrap();
+    let mut scratch = Vec::new();
+    let records = view.records(&DecompressLimits::default(), &mut scratch);
+    let record = records.unwrap().next().unwrap().unwrap();
+    history
+        .decoder("to", PARTITION)
+        .message(view.header(), &record)
+        .unwrap()
+}
+
+#[test]
+fn the_rule_names_a_command_that_has_inherited_its_topic() {
+    let history = History::unrecorded(rules("local/# -> to", "to -> cmd/{key}"));
+    for (key, headers, expected) in [
+        ("b", "mqtt.topic=p/t mqtt.client=c", "cmd/b"),
+        ("b", "mqtt.topic=p/t mqtt.client=c _o=1", "cmd/b"),
+        ("p/t", "mqtt.topic=p/t mqtt.client=c", "cmd/p/t"),
+        (
+            "b",
+            "mqtt.topic=cmd/t mqtt.client=c mqtt.inherited=true",
+            "cmd/b",
+        ),
+        // Set on purpose.
+        ("b", "mqtt.topic=p/t", "p/t"),
+        ("b", "mqtt.client=c mqtt.topic=p/t", "p/t"),
+        ("b", "mqtt.topic=p/t mqtt.client=c mqtt.topic=x", "x"),
+        ("b", "mqtt.topic=cmd/b/set mqtt.client=c", "cmd/b/set"),
+        ("b", "mqtt.topic=x mqtt.client=c mqtt.inherited=false", "x"),
+        // The message of another site, and that of a local client.
+        ("p/t", "mqtt.topic=p/t mqtt.client=c _o=1", "p/t"),
+        ("b", "mqtt.topic=local/t mqtt.client=c", "local/t"),
+    ] {
+        let stored = decode(&history, key, headers).unwrap();
+        assert_eq!(&*stored.message.topic, expected, "{key} {headers}");
+    }
+    let reading = "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 mqtt.retain=true";
+    let command = decode(&history, "b", reading).unwrap().message;
+    assert_eq!((command.qos, command.retain), (Qos::AtLeastOnce, false));
+    assert_eq!(decode(&history, "b", "mqtt.repeat=certain _o=1"), None);
+}
+
+/// A clock that shows 1970, and knows the true time.
+struct Corrected(i64);
+
+impl ExpiryClock for Corrected {
+    fn now_ms(&self) -> i64 {
+        0
+    }
+
+    fn confirmed_now_ms(&self) -> Option<i64> {
+        Some(self.0)
+    }
+}
+
+#[test]
+fn a_command_expires_by_the_true_time_and_when_its_age_is_unknown() {
+    let history = History::unrecorded(rules("", "to -> cmd/{key} expiry=30s"));
+    let command = |headers| decode(&history, "b", headers).unwrap();
+    for headers in ["_o=1", "mqtt.expiry=99 _o=1", "mqtt.topic=x _o=1"] {
+        let stored = command(headers);
+        assert_eq!(stored.expiry_left(Corrected(SENT_MS + 9000)), Ok(Some(21)));
+        assert_eq!(
+            stored.expiry_left(Corrected(SENT_MS + 30_000)),
+            Err(Expired)
+        );
+        assert_eq!(stored.expiry_left(SENT_MS - 1000), Ok(Some(30)));
+        assert_eq!(stored.expiry_left(SENT_MS - 3_600_000), Err(Expired));
+    }
+    assert_eq!(command("mqtt.expiry=5").expiry_left(SENT_MS), Ok(Some(5)));
+}
+
+#[test]
+fn a_waiting_command_has_the_shorter_of_its_own_and_the_present_expiry() {
+    for (before, after) in [
+        ("to -> a expiry=1m", ""),
+        ("to -> a", "to -> a expiry=1m"),
+        ("to -> a expiry=1m", "to -> a expiry=1h"),
+    ] {
+        let mut history = History::unrecorded(rules("", before));
+        let ends = TopicEnds {
+            topic_id: PARTITION.topic_id,
+            name: "to".to_owned(),
+            ends: vec![1],
+        };
+        history.change(rules("", after), 1, &[ends]);
+        let entries = history.encode();
+        let entries = entries.iter().map(|(key, value)| (&key[..], &value[..]));
+        let stored = History::decode(1, entries).unwrap();
+        assert_eq!(stored, history);
+        let left = decode(&stored, "b", "").unwrap().expiry_left(SENT_MS);
+        assert_eq!(left, Ok(Some(60)), "{before}; {after}");
+    }
+}
+
+#[test]
+fn a_copy_holds_the_commands_of_its_backup_until_one_decision() {
+    let start = |directory| Start {
+        node_id: 0,
+        directory,
+        is_clustered: false,
+        has_cursor: true,
+        end_offset: 5,
+    };
+    let value = Entry::changed(None, |entry| entry.lineage.handle_start(&start([7, 9])));
+    let lineage = Lineage::decode(Some(&value));
+    assert!(!lineage.may_have_predecessor && !lineage.is_restored(0, [7, 0], 4));
+    assert!(lineage.is_restored(0, [8, 9], 4));
+
+    let mut entry = Entry::decode(Some(&value));
+    entry.lineage.handle_start(&start([8, 9]));
+    assert_eq!(
+        [4, 5].map(|offset| entry.lineage.is_restored(0, [8, 9], offset)),
+        [true, false]
+    );
+    entry.hold_waiting(4);
+    entry.hold_fetched(5, &[20, 21]);
+    entry.hold_fetched(5, &[20, 21, 22]);
+    assert_eq!((entry.first_held(), entry.held_count()), (Some(4), 4));
+    entry.release(&entry.clone());
+    entry.hold_waiting(4);
+    assert_eq!(entry.first_held(), None);
+}
