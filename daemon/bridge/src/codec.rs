@@ -217,7 +217,7 @@ pub(super) fn request(protocol: Protocol, request: &Request, retain: bool) -> Pa
     }
 }
 
-/// A PUBLISH with QoS 1.
+/// A PUBLISH with QoS 1, or with QoS 0 if its packet identifier is 0.
 pub(super) fn publish(
     protocol: Protocol,
     pkid: u16,
@@ -226,7 +226,12 @@ pub(super) fn publish(
     properties: MessageProperties,
 ) -> Packet {
     if protocol == Protocol::V3 {
-        let publish = v4::Publish::from_bytes(topic, Qos3::AtLeastOnce, payload);
+        let qos = if pkid == 0 {
+            Qos3::AtMostOnce
+        } else {
+            Qos3::AtLeastOnce
+        };
+        let publish = v4::Publish::from_bytes(topic, qos, payload);
         return Packet::V3(v4::Packet::Publish(v4::Publish {
             pkid,
             retain,
@@ -245,7 +250,12 @@ pub(super) fn publish(
             .collect(),
         ..v5::PublishProperties::default()
     });
-    let publish = v5::Publish::new(topic, Qos5::AtLeastOnce, payload, properties);
+    let qos = if pkid == 0 {
+        Qos5::AtMostOnce
+    } else {
+        Qos5::AtLeastOnce
+    };
+    let publish = v5::Publish::new(topic, qos, payload, properties);
     Packet::V5(Box::new(v5::Packet::Publish(v5::Publish {
         pkid,
         retain,

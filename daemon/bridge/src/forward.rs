@@ -1,7 +1,7 @@
 //! The tasks of a bridge that forwards, beside its connection: they find and watch the partitions,
 //! read them, write dead letters and store the cursors. The rules are the crate `bridge`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,6 +12,7 @@ use bridge::history::{Routes, encode};
 use bridge::{ForwardStatus, Forwarder, LogBounds, RETRY_PARTITION, StoredCursor};
 use config::mqtt_bridge::BridgeConfig;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
+use kafka_lite::order::CollectByInsert;
 use kafka_lite::wall_clock::WALL_CLOCK_PLAUSIBLE_MS;
 use mirror::{Now, SourceKey};
 use node::partition::DownloadPause;
@@ -73,6 +74,15 @@ pub(super) struct Forward {
     is_resend_delayed: AtomicBool,
     /// There may be something to send.
     pub(super) sendable: Notify,
+}
+
+/// Whether a mirror reads its centre's clock without waiting for records of its own.
+fn reads_centre_clock(shard: &Shard) -> bool {
+    shard
+        .settings()
+        .mirrors
+        .iter()
+        .any(|mirror| mirror.status_interval.is_some())
 }
 
 impl Forward {
@@ -147,10 +157,16 @@ impl Forward {
 
     /// Gives the core the node's corrections. The clock is often set when the uplink returns.
     pub(super) async fn refresh_clock(&self, control: &Control) {
-        if self.config.forward.selection.time_property.is_some()
-            && let Ok(status) = control.ask(self.shard, |shard| shard.clock_status()).await
-        {
-            self.core().set_corrections(status.corrections.clone());
+        if self.config.forward.selection.time_property.is_none() {
+            return;
+        }
+        let marked_count = self.core().poll_marked();
+        let asked = control.ask(self.shard, move |shard| {
+            shard.count_marked(marked_count);
+            (shard.clock_status(), reads_centre_clock(shard))
+        });
+        if let Ok((status, has_mirror)) = asked.await {
+            self.core().set_clock_status(status, has_mirror);
         }
     }
 
@@ -240,7 +256,7 @@ impl Forward {
             self.read(control, selector, routes),
             self.write_letters(control),
             self.keep_saving(control, resend),
-            self.keep_retrying(),
+            self.keep_retrying(control),
         );
     }
 
@@ -278,6 +294,7 @@ impl Forward {
     async fn follow_catalog(self: &Arc<Self>, control: &Arc<Control>, mut stored: Stored) {
         let (mut tasks, mut version) = (JoinSet::new(), None);
         let mut watchers: BTreeMap<SourceKey, AbortHandle> = BTreeMap::new();
+        let mut known = None;
         *lock(&self.followed) = Followed::default();
         let retries = Vec::from_iter(
             stored
@@ -299,6 +316,7 @@ impl Forward {
             let Some(sources) = sources else { continue };
             version = Some(sources.catalog.version());
             let mut all = sources.all(&self.config.forward.selection.filters);
+            self.note_created(&mut known, &all);
             all.extend(retries.iter().filter_map(|key| {
                 let topic = sources.catalog.topic_by_id(&key.topic_id.0)?;
                 Some((*key, (Arc::clone(&topic.name), NO_END)))
@@ -332,6 +350,24 @@ impl Forward {
             drop(sources);
             if version.is_none() {
                 sleep(MQTT_FORWARD_RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Tells the core of the partitions that the previous catalog, with the `known` ones, lacked.
+    fn note_created(
+        &self,
+        known: &mut Option<BTreeSet<SourceKey>>,
+        all: &BTreeMap<SourceKey, (Arc<str>, i64)>,
+    ) {
+        let mut core = self.core();
+        if core.has_live_filters()
+            && let Some(earlier) = known.replace(all.keys().copied().collect_by_insert())
+        {
+            for (key, (_, end)) in all {
+                if *end == NO_END && !earlier.contains(key) {
+                    core.handle_source_created(*key);
+                }
             }
         }
     }
@@ -480,7 +516,10 @@ impl Forward {
                         .await;
                     // After the read, because a period of the clock may begin with its records.
                     if forward.config.forward.selection.time_property.is_some() {
-                        (forward.core()).set_corrections(shard.clock_status().corrections.clone());
+                        let status = shard.clock_status();
+                        forward
+                            .core()
+                            .set_clock_status(status, reads_centre_clock(&shard));
                     }
                     read
                 })
@@ -536,9 +575,12 @@ impl Forward {
         }
     }
 
-    async fn keep_retrying(&self) {
+    async fn keep_retrying(&self, control: &Control) {
         loop {
             sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+            if self.core().needs_clock(&self.now()) {
+                self.refresh_clock(control).await;
+            }
             self.core().handle_tick(&self.now());
             self.sendable.notify_one();
             self.core().retry_reads();

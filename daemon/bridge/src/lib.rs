@@ -23,6 +23,7 @@ mod limits;
 mod link;
 mod losses;
 mod metrics;
+mod notification;
 mod reads;
 mod removed;
 mod resend;
@@ -100,6 +101,8 @@ pub struct BridgeTask {
     has_new_session: AtomicBool,
     meter: Meter,
     mode: watch::Sender<Mode>,
+    /// The state that local subscribers get.
+    connected: watch::Sender<bool>,
     /// The shard that appends for it.
     shard: ShardId,
     core: Mutex<Bridge>,
@@ -165,6 +168,7 @@ impl BridgeTask {
             has_new_session: AtomicBool::new(false),
             meter: Meter::default(),
             mode: watch::Sender::new(Mode::Running),
+            connected: watch::Sender::new(false),
             shard,
             forward: config
                 .forward
@@ -265,6 +269,7 @@ impl BridgeTask {
                 false => "it is restarting",
             };
             self.core().handle_lost(self.now_ms(), reason.to_owned());
+            self.set_connected(false);
             if let Some(forward) = &self.forward {
                 forward.reset();
             }

@@ -269,6 +269,7 @@ impl BridgeTask {
             self.core().handle_dialling();
             let (before, stored) = (self.meter.totals(), self.core().counts().acknowledged);
             let reason = self.serve(control).await?;
+            self.set_connected(false);
             let is_new = self.core().error() != Some(&reason);
             let (bridge, address) = (&self.config.name, &self.config.address);
             if is_new {

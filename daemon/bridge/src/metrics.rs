@@ -38,6 +38,7 @@ impl BridgeTask {
             (&DENIED, forward.denied_topics as u64),
             (&LOOPS, forward.counts.loops),
             (&EXPIRED, forward.counts.expired),
+            (&DROPPED, forward.counts.dropped),
         ] {
             collector.number(family, &labels, value);
         }
@@ -81,7 +82,7 @@ static SESSIONS_LOST: Family = Family {
 };
 static FORWARDED: Family = Family {
     name: "sluice_mqtt_bridge_forwarded_total",
-    help: "Forwarded messages that the bridged broker acknowledged.",
+    help: "Forwarded messages that the bridged broker acknowledged, or that had QoS 0.",
     kind: Kind::Counter,
 };
 static FORWARDED_BYTES: Family = Family {
@@ -117,6 +118,11 @@ static LOOPS: Family = Family {
 static EXPIRED: Family = Family {
     name: "sluice_mqtt_bridge_expired_total",
     help: "Messages that were not forwarded because their message expiry had passed.",
+    kind: Kind::Counter,
+};
+static DROPPED: Family = Family {
+    name: "sluice_mqtt_bridge_dropped_total",
+    help: "Messages of filters with qos=0 that were not forwarded, as during an outage.",
     kind: Kind::Counter,
 };
 static SKIPPED: Family = Family {

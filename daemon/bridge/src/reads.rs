@@ -17,7 +17,8 @@ use kafka_lite::wall_clock::{ClockTag, ExpiryClock};
 use mirror::SourceKey;
 use mqtt::forward::{Selected, Selection};
 use mqtt::history::{Decoder, is_dead_letter};
-use mqtt::record::StoredMessage;
+use mqtt::record::{Provenance, StoredMessage};
+use mqtt_server::bridging::withhold_restored;
 use mqtt_server::{refusals, rules};
 use node::housekeeping;
 use node::leader_call::Answered;
@@ -173,6 +174,24 @@ impl Selector {
         }
     }
 
+    /// Holds a command that this bridge would send, if it was waiting in a restored backup.
+    fn withholds(
+        &self,
+        shard: &Rc<Shard>,
+        (key, offset): (SourceKey, i64),
+        stored: &StoredMessage,
+    ) -> bool {
+        if stored.provenance == Provenance::Local {
+            return false;
+        }
+        let selected = self
+            .selection
+            .select(stored, &self.own_clients, shard.expiry_clock());
+        matches!(selected, Selected::Forward(..))
+            && !self.selection.is_live_only(&stored.message.topic)
+            && withhold_restored(shard, (name_of(key), offset), stored)
+    }
+
     /// Adds a message to a chunk if it is to be sent; returns the bytes that this takes.
     pub(super) fn add(
         &self,
@@ -223,6 +242,7 @@ pub(super) async fn read(
     let catalog = shard.catalog();
     let topic = catalog.topic_by_id(&key.topic_id.0);
     let topic: &str = &topic.ok_or("it was deleted")?.name;
+    let pieces = node::site::routes::redact_early(&shard, topic, pieces)?;
     let (history, clock) = (rules::history(&shard), shard.expiry_clock());
     let decoder = history.decoder(topic, name_of(key)).for_bridge();
     let first_offset = offset.max(bounds.log_start_offset);
@@ -233,7 +253,9 @@ pub(super) async fn read(
         if record.offset >= end {
             return false;
         }
-        if let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed) {
+        if let Some(stored) = message_of(topic, &decoder, (batch, record), &mut unnamed)
+            && !selector.withholds(&shard, (key, record.offset), &stored)
+        {
             bytes += selector.add(&mut chunk, record.offset, batch.clock_tag(), stored, clock);
         }
         bytes < BRIDGE_CHUNK_BYTES

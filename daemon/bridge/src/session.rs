@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 use bridge::echo::ORIGIN;
 use bridge::inbound::{BridgeState, KeepAlive, RequestKind};
 use mqtt::message::Qos;
+use node::shard::Process;
 use node::shard::control::Control;
+use node::site::order_gate;
+use node::site::routes::Destination;
 use rumqttc::mqttbytes::v4;
 
 use super::client::Client;
@@ -43,6 +46,8 @@ pub(super) struct Session<'a> {
     /// The broker has ended it for the quota of a topic that was already paced. The pauses between
     /// connections then grow until a message is accepted, since the quota may be used up for hours.
     is_quota_repeated: bool,
+    /// Until the orders of the site have been read: who knows that, and this bridge's name there.
+    order_wait: Option<(Arc<Process>, Destination)>,
 }
 
 impl<'a> Session<'a> {
@@ -67,12 +72,25 @@ impl<'a> Session<'a> {
             stopping_since: None,
             has_other_cause: false,
             is_quota_repeated: false,
+            order_wait: None,
         }
     }
 
     /// Returns why the connection has failed, or `None` after a stop.
     pub(super) async fn serve(mut self) -> Option<String> {
         let bridge = self.bridge;
+        let process = match self
+            .control
+            .execute(0, |shard| Arc::clone(shard.process()))
+            .await
+        {
+            Ok(process) => process,
+            Err(error) => return Some(error.to_string()),
+        };
+        let destination = Destination::Bridge(bridge.config.name.clone());
+        if process.site.handle_connected(destination.clone()) {
+            self.order_wait = Some((process, destination));
+        }
         while !self.is_drained() {
             if let Err(reason) = self.turn().await {
                 self.handle_failure();
@@ -270,6 +288,15 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// QoS 0 gets no response, so after an idle time a ping shows whether the connection works.
+    fn publish_once(&mut self, packet: &Packet) -> Result<(), String> {
+        packet.write(self.client.writer.buffer())?;
+        if self.asked_at.is_none() && self.is_idle() {
+            self.ask(&Packet::V3(v4::Packet::PingReq))?;
+        }
+        Ok(())
+    }
+
     /// Queues a packet that gets a response.
     fn ask(&mut self, packet: &Packet) -> Result<(), String> {
         if self.asked_at.is_none() {
@@ -363,14 +390,24 @@ impl<'a> Session<'a> {
         let bridge = self.bridge;
         let (protocol, takes_retained) =
             (self.client.terms.protocol, self.client.terms.takes_retained);
+        bridge.set_connected(bridge.core().state() != BridgeState::Connecting);
         // Not before the subscriptions, or an echo would be expected in vain.
         let is_ready = bridge.core().state() != BridgeState::Connecting
             && self.client.terms.limits.in_flight > 0;
         let Some(forward) = bridge.forward.as_deref().filter(|_| is_ready) else {
             return Ok(Duration::MAX);
         };
+        if let Some((process, destination)) = &self.order_wait
+            && process.site.must_wait_for_orders(destination)
+        {
+            return Ok(order_gate::POLL_INTERVAL);
+        }
+        self.order_wait = None;
         let now = forward.now();
-        for publish in std::iter::from_fn(|| forward.core().poll_publish(&now)) {
+        // No window limits QoS 0, so the socket has to.
+        let is_blocked = self.client.writer.is_pending() && forward.core().has_live_filters();
+        let limit = if is_blocked { 0 } else { usize::MAX };
+        for publish in std::iter::from_fn(|| forward.core().poll_publish(&now)).take(limit) {
             let (origin, message) = (self.own.handle_sent(&publish.message), publish.message);
             let bytes = message.payload.len() + message.property_bytes();
             let mut properties = *message.properties.unwrap_or_default();
@@ -381,7 +418,11 @@ impl<'a> Session<'a> {
                 message.is_retained && takes_retained,
             );
             let packet = codec::publish(protocol, publish.packet_id, content, retain, properties);
-            self.publish(packet, bytes)?;
+            if publish.packet_id == 0 {
+                self.publish_once(&packet)?;
+            } else {
+                self.publish(packet, bytes)?;
+            }
         }
         forward.wake();
         let due = forward.core().poll_timeout(&now);

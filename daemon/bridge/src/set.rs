@@ -71,6 +71,7 @@ impl Bridges {
         let _unusable = bridge.reload();
         let (bridge, mut tasks) = (Arc::new(bridge), JoinSet::new());
         tasks.spawn(Arc::clone(&bridge).run(Arc::clone(&self.control), self.is_clustered));
+        tasks.spawn(Arc::clone(&bridge).publish_states(Arc::clone(&self.control)));
         if self.is_clustered {
             tasks.spawn(Arc::clone(&bridge).check_on_request());
         }
@@ -107,6 +108,7 @@ impl Bridges {
             };
             let _late: Result<(), _> = tokio::time::timeout(MQTT_FORWARD_STOP_WAIT, stopped).await;
             tasks.shutdown().await;
+            bridge.publish_state(&self.control, None).await;
         });
         join_all(stops).await;
     }

@@ -7,6 +7,17 @@ pub fn effects(old: Option<&BridgeConfig>, new: Option<&BridgeConfig>) -> Vec<St
     let forwards = |one: &&BridgeConfig| one.forward.is_enabled();
     let subscribes = |one: &&BridgeConfig| !one.filters.is_empty();
     let mut lines = outbound(old.filter(forwards), new.filter(forwards));
+    let was_live = |filter: &String| {
+        old.is_some_and(|old| old.forward.selection.live_filters.contains(filter))
+    };
+    let live = new
+        .iter()
+        .flat_map(|new| &new.forward.selection.live_filters);
+    if let Some(filters) = missing(live, was_live) {
+        lines.push(format!(
+            "Because of qos=0, stored messages that match {filters} are not sent."
+        ));
+    }
     lines.extend(
         old.filter(subscribes)
             .map(|old| inbound(old, new))

@@ -593,7 +593,7 @@ mod tests {
                 "forward of bridge p is missing",
             ),
             (&[("forward", "a/#/b")], "a topic filter"),
-            (&[("forward", "a qos=0")], "QoS 1"),
+            (&[("forward", "a qos=2")], "QoS 1"),
             (&[("forward", "$SYS/#")], "not stored"),
             (&[("forward.prefix", "a/+/")], "beginning of a topic"),
             (&[("forward.in.flight.max", "0")], "1"),

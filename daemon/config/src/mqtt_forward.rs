@@ -19,11 +19,15 @@ const IN_FLIGHT_MAX: usize = 1_000;
 /// The longest name of a user property that can be configured; every message carries it.
 const PROPERTY_NAME_BYTES_MAX: usize = 128;
 
+/// Follows a filter whose messages are forwarded only while the bridge is connected.
+const LIVE_ONLY: &str = " qos=0";
+
 /// In the order of the reference.
 #[rustfmt::skip]
 pub(super) const KEYS: &[Key] = &[
     Key::array("forward", UNSET, "FILTERS",
-        "Up to 64 filters for the messages to publish at that broker",
+        "Up to 64 filters for the messages to publish at that broker; after a filter, ` qos=0` \
+         drops its messages during an outage",
         |bridge, values| bridge.forward.set_filters(values)),
     Key::new("forward.prefix", UNSET, "TEXT",
         "Prepended to each forwarded topic, such as site-7/; up to 128 bytes",
@@ -89,17 +93,23 @@ impl ForwardConfig {
     pub(super) fn set_filters(&mut self, values: &[String]) -> Result<(), String> {
         // A topic may contain a comma, so only what is not one filter is a list.
         let items = values.iter().flat_map(|value| match value.trim() {
-            filter if is_topic_filter(filter) || list(value).count() < 2 => vec![filter],
+            filter if is_one_filter(filter) || list(value).count() < 2 => vec![filter],
             _ => list(value).collect(),
         });
-        let filters: Vec<String> = items.map(str::to_owned).collect();
+        let mut filters = Vec::new();
+        let mut live_filters = Vec::new();
+        for item in items {
+            let live = item.strip_suffix(LIVE_ONLY).map(str::trim_end);
+            filters.push(live.unwrap_or(item).to_owned());
+            live_filters.extend(live.map(str::to_owned));
+        }
         if filters.len() > BRIDGE_FILTERS_MAX {
             let reason = format!("expected at most {BRIDGE_FILTERS_MAX} topic filters");
             return Err(reason);
         }
         for filter in &filters {
             if filter.contains(" qos=") {
-                return Err("messages are always forwarded with QoS 1".to_owned());
+                return Err(expected("a filter alone for QoS 1, or with qos=0", filter));
             }
             if !is_topic_filter(filled_in(filter)?) || filter.starts_with("$share/") {
                 return Err(expected("a topic filter", filter));
@@ -109,8 +119,14 @@ impl ForwardConfig {
             }
         }
         self.selection.filters = filters;
+        self.selection.live_filters = live_filters;
         Ok(())
     }
+}
+
+fn is_one_filter(text: &str) -> bool {
+    let filter = text.strip_suffix(LIVE_ONLY).unwrap_or(text).trim_end();
+    is_topic_filter(filter) && !filter.contains(LIVE_ONLY)
 }
 
 /// It may begin with `$`, as AWS IoT's `$aws/rules/NAME/` does.

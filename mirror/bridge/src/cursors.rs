@@ -508,6 +508,13 @@ impl Cursors {
         );
     }
 
+    /// Each partition with its stable offset.
+    pub(super) fn ends(&self) -> impl Iterator<Item = (SourceKey, i64)> {
+        self.sources
+            .iter()
+            .map(|(key, source)| (*key, source.stable_offset))
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = SourceKey> {
         self.sources.keys().copied()
     }

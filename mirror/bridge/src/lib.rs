@@ -20,6 +20,7 @@ pub mod history;
 pub mod inbound;
 mod invariants;
 pub mod limits;
+mod live;
 mod message;
 mod refusal;
 mod resend;
@@ -27,13 +28,13 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod throttles;
+mod timing;
 mod window;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_lite::wall_clock::Corrections;
 use mirror::Now;
 use mirror::SourceKey;
 use mqtt::forward::Selection;
@@ -118,6 +119,8 @@ pub struct ForwardCounts {
     pub loops: u64,
     /// See [`Chunk::expired`].
     pub expired: u64,
+    /// Messages of filters with `qos=0` that were not sent.
+    pub dropped: u64,
     /// Messages whose properties were left out, since the last connection in MQTT 5.
     pub without_properties: u64,
 }
@@ -166,7 +169,7 @@ enum State {
     /// It waits for its dead letter.
     Refused,
     DeadLetter,
-    /// It has expired, or it is a copy whose outcome is known.
+    /// It has expired, it has QoS 0, or it is a copy whose outcome is known.
     Skipped,
     Done,
 }
@@ -188,10 +191,11 @@ pub struct Forwarder {
     denials: Denials,
     throttles: Throttles,
     resend: Resend,
+    live: live::Live,
     /// Deferred topics were due at this time. Nothing is read until the queue is empty.
     release_at: Option<Now>,
     selection: Selection,
-    corrections: Corrections,
+    timing: timing::Timing,
     counts: ForwardCounts,
 }
 
@@ -211,9 +215,10 @@ impl Forwarder {
             denials: Denials::default(),
             throttles: Throttles::default(),
             resend: Resend::default(),
+            live: live::Live::default(),
             release_at: None,
             selection,
-            corrections: Corrections::NONE,
+            timing: timing::Timing::default(),
             counts: ForwardCounts::default(),
         }
     }
@@ -230,11 +235,6 @@ impl Forwarder {
         }
     }
 
-    /// Takes what the node now knows about the errors of its clock.
-    pub fn set_corrections(&mut self, corrections: Corrections) {
-        self.corrections = corrections;
-    }
-
     /// A partition that may hold messages. `stored` is its cursor, and the offset at which the
     /// cursor's leader epoch ends in the log.
     pub fn handle_source(
@@ -245,6 +245,7 @@ impl Forwarder {
         bounds: LogBounds,
     ) {
         self.cursors.add(now, (key, topic), stored, bounds);
+        self.live.start_at(key, bounds.stable_offset);
         self.handle_source_moved(key, bounds);
     }
 
@@ -289,6 +290,7 @@ impl Forwarder {
     /// Starts the trials of denied topics that are due; to be called about once a second.
     pub fn handle_tick(&mut self, now: &Now) {
         self.finish_resend();
+        self.review_live(now);
         let needs_copies = self.review_throttles(now);
         if self.refusals.is_examining {
             return;
@@ -348,6 +350,7 @@ impl Forwarder {
         entries.retain(|entry| {
             self.cursors
                 .is_unsent(key, entry.topic_key, entry.message.offset)
+                && self.admit_live(entry)
                 && self.resend.admit(entry)
         });
         self.handle_source_moved(key, chunk.bounds);

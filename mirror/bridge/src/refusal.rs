@@ -97,6 +97,10 @@ impl Forwarder {
         if entry.state != State::Open {
             return Some(Next::Skip);
         }
+        if self.is_stale(entry) {
+            self.drop_live(number);
+            return Some(Next::Skip);
+        }
         let (topic, is_copy) = (entry.topic_key, entry.is_copy);
         let message = self.outgoing(now, &entry.message);
         let defect = entry.defect.clone().or_else(|| self.size_defect(&message));
@@ -134,8 +138,9 @@ impl Forwarder {
 
     /// A message as it would be sent now.
     fn outgoing(&self, now: &Now, message: &Message) -> Message {
-        let properties = (self.window.limits.takes_properties)
-            .then(|| message.outgoing_properties(now, &self.selection, &self.corrections));
+        let properties = (self.window.limits.takes_properties).then(|| {
+            message.outgoing_properties(now, &self.selection, &self.timing.clock.corrections)
+        });
         Message {
             properties: properties.flatten(),
             ..message.clone()

@@ -21,10 +21,10 @@ use crate::limits::{BRIDGE_CLOSING_TIME, BRIDGE_QUOTA_PAUSE, BRIDGE_RATE_SLACK};
 /// The lowest packet identifier of a PUBLISH. The bridge's SUBSCRIBE has 1.
 const FIRST_PACKET_ID: u16 = 2;
 
-/// A PUBLISH with QoS 1.
+/// A PUBLISH.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// Its packet identifier.
+    /// Its packet identifier; 0 with QoS 0.
     pub packet_id: u16,
     /// Its content.
     pub message: Message,
@@ -123,6 +123,12 @@ impl Window {
         Some(self.waiting_since + self.sent.front()?.passage.expected_time)
     }
 
+    fn spend(&mut self, now: &Now, bytes: u64) {
+        let at = now.monotonic.saturating_sub(BRIDGE_RATE_SLACK);
+        self.messages.spend(at, 1);
+        self.bytes.spend(at, bytes);
+    }
+
     fn send(&mut self, now: &Now, number: u64, message: Message) -> Publish {
         let mut packet_id = self.next_packet_id;
         // Only the oldest can be unacknowledged for a whole round of identifiers.
@@ -138,9 +144,7 @@ impl Window {
             self.waiting_since = now.monotonic;
         }
         let bytes = message.content_bytes() as u64;
-        let at = now.monotonic.saturating_sub(BRIDGE_RATE_SLACK);
-        self.messages.spend(at, 1);
-        self.bytes.spend(at, bytes);
+        self.spend(now, bytes);
         self.sent.push_back(Sent {
             packet_id,
             number,
@@ -177,10 +181,13 @@ impl Forwarder {
             };
             let pace = &self.window.pace;
             let fits = pace.is_clear() || pace.has_room(message.content_bytes());
-            if !fits || self.window.clear_at() > now.monotonic {
+            if !fits || self.window.clear_at() > now.monotonic || !self.admit_time(now, number) {
                 return None;
             }
             self.window.next_number = number + 1;
+            if self.is_live_only(self.entry(number)?) {
+                return Some(self.send_once(now, number, message));
+            }
             self.set_state(number, State::Sent);
             self.denials.handle_sent(topic?, &message);
             let source = self.entry(number)?.source;
@@ -190,9 +197,23 @@ impl Forwarder {
         None
     }
 
+    /// Sends a message with QoS 0.
+    fn send_once(&mut self, now: &Now, number: u64, message: Message) -> Publish {
+        let bytes = message.content_bytes() as u64;
+        self.window.spend(now, bytes);
+        self.counts.messages += 1;
+        self.counts.bytes += bytes;
+        self.finish(number, State::Skipped);
+        Publish {
+            packet_id: 0,
+            message,
+        }
+    }
+
     /// The broker has accepted a connection.
     pub fn handle_connected(&mut self, limits: BrokerLimits) {
         self.window.limits = limits;
+        self.start_live();
         if limits.takes_properties {
             self.counts.without_properties = 0;
         }
@@ -256,7 +277,7 @@ impl Forwarder {
             && self.entry(sent.number).is_some_and(|entry| {
                 let message = &entry.message;
                 message
-                    .outgoing_properties(now, &self.selection, &self.corrections)
+                    .outgoing_properties(now, &self.selection, &self.timing.clock.corrections)
                     .is_some()
             });
         self.counts.without_properties += u64::from(has_lost_properties);
@@ -295,6 +316,7 @@ impl Forwarder {
         if self.is_overdue(now) {
             self.window.timeout = (self.window.timeout * 2).min(ANSWER_TIMEOUT);
         }
+        self.live.handle_lost();
         let sent = std::mem::take(&mut self.window.sent);
         for one in &sent {
             self.window.pace.handle_lost(one.passage);
