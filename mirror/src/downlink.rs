@@ -37,6 +37,7 @@ mod inlet;
 mod invariants;
 mod options;
 mod records;
+pub mod repeats;
 mod returned;
 mod session;
 mod status;

@@ -78,6 +78,8 @@ pub(crate) enum Purpose {
     Receipt(LaneKey),
     /// A request of `sluice mirror verify`, by its id.
     Verify(u64),
+    /// A request about the consumer group with the downlink's positions.
+    Group,
     Downlink(Question),
 }
 
@@ -350,6 +352,7 @@ impl Link {
             | Purpose::TailFetch(_)
             | Purpose::Receipt(_)
             | Purpose::Verify(_)
+            | Purpose::Group
             | Purpose::Downlink(_) => return Ok(Some(answer)),
         }
         Ok(None)

@@ -25,6 +25,7 @@ use crate::progress::{LaneKey, Progress, StateKey};
 use crate::random::Random;
 use crate::schedule::{Gate, Schedule, Share, Usage};
 use crate::status::Counters;
+use crate::tail::ScanBudget;
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
 
@@ -34,6 +35,7 @@ mod deleted;
 mod destination;
 mod drive;
 mod expiry_checks;
+mod group;
 mod heartbeat;
 mod idle_checks;
 mod invariants;
@@ -49,12 +51,14 @@ mod send;
 mod start;
 mod stop;
 mod survey;
+mod timing;
 mod translate;
 mod unplaced;
 mod verification;
 mod waking;
 
 pub use expiry_checks::Expired;
+pub use group::{ReadId, StoredPosition};
 use heartbeat::Heartbeat;
 pub use heartbeat::{CLOCK_HEADER, STATUS_TOPIC, StatusRecord};
 pub use start::SourceStart;
@@ -103,9 +107,11 @@ pub struct Mirror {
     counted_bytes: u64,
     counters: Counters,
     idle_checks: idle_checks::IdleChecks,
+    scan_budget: ScanBudget,
     /// Lanes that may have offsets for [`Mirror::unrecoverable`].
     unrecoverable: BTreeSet<LaneKey>,
     queries: verification::Queries,
+    group: group::Group,
     /// Missing records of topics that were deleted.
     deleted_records: u64,
     outcomes: crate::Outcomes,
@@ -123,6 +129,7 @@ pub struct Mirror {
     /// The lane that sent last, for fairness between equals.
     last_sent: Option<LaneKey>,
     clocks: centre_clock::Clocks,
+    timing: timing::Timing,
     expiry: expiry_checks::ExpiryChecks,
     /// Something was to be sent or found out at the last input.
     was_wanted: bool,
@@ -153,8 +160,10 @@ impl Mirror {
             was_month_spent: false,
             counted_bytes: 0,
             idle_checks: idle_checks::IdleChecks::new(now, options.month_bytes_max),
+            scan_budget: ScanBudget::new(options.month_bytes_max),
             unrecoverable: BTreeSet::new(),
             queries: verification::Queries::default(),
+            group: group::Group::default(),
             options,
             lanes: Indexed::new(),
             unplaced: BTreeMap::new(),
@@ -181,6 +190,7 @@ impl Mirror {
             turns: 0,
             last_sent: None,
             clocks: centre_clock::Clocks::default(),
+            timing: timing::Timing::default(),
             expiry: expiry_checks::ExpiryChecks::default(),
             was_wanted: false,
             progressed_at: now.monotonic,
@@ -600,7 +610,9 @@ impl Mirror {
             .chain([
                 self.idle_checks_timeout(),
                 self.queries.poll_timeout(),
+                self.group.poll_timeout(),
                 self.expiry.poll_timeout(),
+                self.evidence_timeout(),
                 self.unplaced_retry_at,
             ])
             .flatten()
@@ -675,9 +687,17 @@ impl Mirror {
         !self.is_paused
             && (self.any_lane(Fact::WantsLink)
                 || self.heartbeat.wants_link()
+                || self.clocks.wants_link(&self.last_now)
                 || self.idle_checks.is_open()
                 || self.queries.wants_link()
+                || self.group.wants_link()
                 || !self.unplaced_filled.is_empty())
+    }
+
+    /// Whether a broker of the centre has accepted a connection that is still open.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.link.is_up()
     }
 
     /// Whether the link should move and does not.
@@ -703,6 +723,7 @@ impl Mirror {
 
     /// Requests that will not be answered.
     fn handle_lost(&mut self, lost: Vec<Purpose>) {
+        self.clocks.handle_disconnected();
         for lane in self.lanes.values_mut() {
             lane.handle_disconnected();
         }
@@ -724,6 +745,7 @@ impl Mirror {
                         self.counters.retries += 1;
                     }
                 }
+                Purpose::Group => self.handle_group_lost(),
                 Purpose::Verify(id) => self.queries.handle_lost(id),
                 Purpose::Receipt(key) => {
                     let lane = self.lanes.get_mut(&key);

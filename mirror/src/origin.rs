@@ -1,45 +1,45 @@
 //! The origin header: where a mirrored record comes from.
 //!
-//! What it is        header `_o` with a binary value, one for each hop; the last one is of the
+//! What it is        header `_o`, binary or as text, one for each hop; the last one is of the
 //!                   gateway that wrote to this cluster. Layout in `docs/formats/mirror-state.md`.
 //! Invariants        1. (site, incarnation, topic id, partition, offset) names a record for ever: a
 //!                   topic that was deleted and created again has another id, a reinstalled gateway
 //!                   another incarnation. 2. a record goes through a cluster once: the headers say
 //!                   through which ones it went.
 
-use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, RecordHeader, RecordHeaders};
 
+use crate::downlink::repeats::{INHERITED_HEADER, REPEAT_HEADER};
 use crate::limits::SITE_BYTES_MAX;
 use crate::output::SourceKey;
+
+mod format;
+
+pub use format::{HeaderFormat, read_gap, read_timestamp};
+pub(crate) use format::{OriginWriter, read_text_delivery};
 
 /// Key of the origin header.
 pub const ORIGIN_HEADER: &[u8] = b"_o";
 
-/// Key of the header with the timestamp that was changed on the way: 8 bytes, ms since 1970.
+/// Key of the header with the timestamp that was changed on the way, ms since 1970.
 pub const TIMESTAMP_HEADER: &[u8] = b"_ots";
 
 /// The key and the value of the header on a record whose time may be wrong.
 pub const UNVERIFIED_HEADER: (&[u8], &[u8]) = (b"_clock", b"unverified");
 
-/// Key of the gap marker: first missing offset and the end (exclusive), 8 bytes each. The record
+/// Key of the gap marker: first missing offset and the end (exclusive). The record
 /// that carries it is the first one behind the gap.
 pub const GAP_HEADER: &[u8] = b"_gap";
 
 /// Length of a cluster id that is 16 random bytes in base64.
 const KAFKA_ID_BYTES: usize = 22;
 
-/// Version of the layout.
-const VERSION: u8 = 1;
-
-/// Bytes behind the site's name.
-const FIXED_BYTES: usize = 8 + 16 + 4 + 8;
-
 /// This gateway in the eyes of the centre.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
     name: String,
     incarnation: [u8; 8],
+    header_format: HeaderFormat,
 }
 
 /// A decoded origin header.
@@ -67,7 +67,25 @@ impl Site {
         Ok(Self {
             name: name.to_owned(),
             incarnation,
+            header_format: HeaderFormat::default(),
         })
+    }
+
+    /// The same site, writing its headers in this form.
+    #[must_use]
+    pub fn with_header_format(self, header_format: HeaderFormat) -> Self {
+        Self {
+            header_format,
+            ..self
+        }
+    }
+
+    pub(crate) const fn header_format(&self) -> HeaderFormat {
+        self.header_format
+    }
+
+    pub(crate) const fn incarnation(&self) -> [u8; 8] {
+        self.incarnation
     }
 
     /// Its name.
@@ -76,16 +94,15 @@ impl Site {
         &self.name
     }
 
-    /// The value of the origin header of one record, into `out`, which is emptied first.
-    pub(crate) fn encode_origin(&self, source: &SourceKey, offset: i64, out: &mut Vec<u8>) {
-        out.clear();
-        out.push(VERSION);
-        out.push(u8::try_from(self.name.len()).unwrap_or(u8::MAX));
-        out.extend_from_slice(self.name.as_bytes());
-        out.extend_from_slice(&self.incarnation);
-        out.extend_from_slice(&source.topic_id.0);
-        out.extend_from_slice(&source.partition.to_be_bytes());
-        out.extend_from_slice(&offset.to_be_bytes());
+    /// Writes the origin headers for a partition of `topic`.
+    pub(crate) fn origin_writer(&self, topic: &str, source: SourceKey) -> OriginWriter {
+        let origin = Origin {
+            site: &self.name,
+            incarnation: self.incarnation,
+            source,
+            offset: 0,
+        };
+        OriginWriter::new(self.header_format, &origin, topic)
     }
 
     /// The offset of our record with these headers, if the last hop was ours and this partition.
@@ -131,6 +148,7 @@ pub(crate) fn is_mirror_header(header: &RecordHeader<'_>) -> bool {
     match header.key {
         ORIGIN_HEADER => header.value.and_then(Origin::decode).is_some(),
         key if key == UNVERIFIED_HEADER.0 => header.value == Some(UNVERIFIED_HEADER.1),
+        REPEAT_HEADER | INHERITED_HEADER => true,
         key => key == GAP_HEADER || key == TIMESTAMP_HEADER,
     }
 }
@@ -171,24 +189,7 @@ impl<'a> Origin<'a> {
     /// Reads the value of an origin header; `None` if it is not one.
     #[must_use]
     pub fn decode(value: &'a [u8]) -> Option<Self> {
-        let (version, rest) = value.split_first()?;
-        let (length, rest) = rest.split_first()?;
-        let (site, rest) = rest.split_at_checked(usize::from(*length))?;
-        if *version != VERSION || rest.len() != FIXED_BYTES {
-            return None;
-        }
-        let (incarnation, rest) = rest.split_first_chunk::<8>()?;
-        let (topic_id, rest) = rest.split_first_chunk::<16>()?;
-        let (partition, rest) = rest.split_first_chunk::<4>()?;
-        Some(Self {
-            site: core::str::from_utf8(site).ok()?,
-            incarnation: *incarnation,
-            source: SourceKey {
-                topic_id: Uuid(*topic_id),
-                partition: i32::from_be_bytes(*partition),
-            },
-            offset: i64::from_be_bytes(*rest.first_chunk::<8>()?),
-        })
+        format::read_binary_origin(value).or_else(|| format::read_text_origin(value))
     }
 }
 
@@ -215,8 +216,7 @@ mod tests {
             topic_id: Uuid([3; 16]),
             partition: 12,
         };
-        let mut value = Vec::new();
-        site.encode_origin(&source, 1 << 40, &mut value);
+        let mut value = site.origin_writer("t", source).value(1 << 40).to_vec();
         let origin = Origin::decode(&value).unwrap();
         assert_eq!(
             (

@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which workspace crates a crate may depend on. Packages below `tests/` may use all.
-const ARROWS: [(&str, &[&str]); 40] = [
+const ARROWS: [(&str, &[&str]); 41] = [
     ("kafka-lite", &[]),
     ("replication", &[]),
     ("kafka-coordinator", &["kafka-lite"]),
+    ("clock-timeline", &["kafka-lite"]),
     ("storage-segments", &["kafka-lite"]),
     ("storage-journal", &["kafka-lite", "storage-segments"]),
     ("storage-policy", &["kafka-lite", "storage-segments"]),
@@ -114,6 +115,7 @@ const ARROWS: [(&str, &[&str]); 40] = [
         "daemon-node",
         &[
             "admin-api",
+            "clock-timeline",
             "cluster",
             "daemon-config",
             "daemon-runtime",
@@ -197,6 +199,7 @@ const ARROWS: [(&str, &[&str]); 40] = [
             "health",
             "kafka-lite",
             "mirror",
+            "mqtt",
             "schema",
             "storage",
         ],
@@ -321,7 +324,7 @@ const ARROWS: [(&str, &[&str]); 40] = [
 ];
 
 /// The crates that decide and do no I/O of their own.
-const CORES: [&str; 23] = [
+const CORES: [&str; 24] = [
     "operations/fleet",
     "operations/admin-api",
     "processing/routes",
@@ -333,6 +336,7 @@ const CORES: [&str; 23] = [
     "protocols/security",
     "kafka-lite",
     "kafka-lite/coordinator",
+    "kafka-lite/timeline",
     "storage",
     "storage/journal",
     "storage/policy",

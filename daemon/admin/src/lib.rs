@@ -8,6 +8,7 @@
 
 mod access;
 mod bridges;
+mod bundle_users;
 mod cluster;
 pub mod degraded;
 mod flash;
@@ -15,6 +16,7 @@ mod group_lag;
 mod limits;
 mod listener;
 mod losses;
+mod mirror_commands;
 mod mirror_replay;
 mod mirror_verify;
 mod mirrors;
@@ -55,9 +57,11 @@ use runtime::metrics::{Collector, Family, Kind, Sample, prometheus};
 use runtime::sys::memory::ResidentMemory;
 use tracing::{error, warn};
 
+pub use self::bundle_users::{BundleProblems, import_bundle_users};
 use self::listener::{AdminListener, Peer};
 pub use self::mqtt::serve_mqtt_status;
-pub use self::orders::{OrderStatus, take_orders};
+pub use self::orders::{OrderStatus, OwnFiles, take_orders};
+pub use self::page::keep_warning;
 
 /// What the admin routes work with.
 pub struct Admin {
@@ -75,6 +79,8 @@ pub struct Admin {
     pub files: Mutex<Vec<Arc<Mutex<Files>>>>,
     /// How the node takes orders from the centre.
     pub orders: OrderStatus,
+    /// What is wrong with the node's bundle.
+    pub bundle_problems: BundleProblems,
     /// Finds what a start would find wrong with the configuration and its files. It blocks.
     pub check_next_start: Arc<dyn Fn() -> Option<health::node::StartProblem> + Send + Sync>,
     /// Runs the probes of `sluice doctor`, given `/config`, `/mirrors` and the verdict. It blocks.
@@ -128,6 +134,7 @@ impl Admin {
 /// What the system says about the listener.
 pub fn start(socket: TcpListener, listener: Arc<Listener>, admin: &Arc<Admin>) -> io::Result<()> {
     socket.set_nonblocking(true)?;
+    process_info::set_cluster_id(&admin.process.identity.cluster_id);
     let guard = access::Guard::new(Arc::clone(&listener), Arc::clone(&admin.control));
     let site = page::Site::new(&listener, socket.local_addr()?, &admin.process);
     let served = Some((listener, Arc::clone(&admin.control)));
@@ -179,6 +186,7 @@ fn api_routes() -> Router<Arc<Admin>> {
         .route("/tier/claim", get(tier::claim).post(tier::claim))
         .route("/tier/flush", get(tier::flush).post(tier::flush))
         .merge(site::routes())
+        .route("/log", get(page::log))
         .route("/losses", get(losses::list))
         .route("/mqtt", get(mqtt::status))
         .route("/mqtt/topics", get(mqtt_topics::list))
@@ -187,6 +195,11 @@ fn api_routes() -> Router<Arc<Admin>> {
         .route("/readers", get(readers::list))
         .route("/readers/{kind}/{name}/forget", post(readers::forget))
         .merge(mirror_verify::routes())
+        .route("/mirrors/{name}/commands", get(mirror_commands::list))
+        .route(
+            "/mirrors/{name}/commands/{decision}",
+            post(mirror_commands::decide),
+        )
         .route("/mirrors/{name}/pause", post(mirrors::pause))
         .route("/mirrors/{name}/resume", post(mirrors::resume))
         .route("/mirrors/{name}/retry", post(mirrors::retry))

@@ -28,6 +28,7 @@ use runtime::task;
 use storage::disk::Clock;
 use tracing::{debug, info, warn};
 
+use super::commands::Commands;
 use super::connection::{Host, Links};
 use super::lookup::Lookups;
 use super::runner::{Runner, now};
@@ -43,6 +44,7 @@ pub(crate) struct DownlinkRunner {
     uplink: Rc<Runner>,
     downlink: RefCell<Downlink>,
     links: Links,
+    pub(super) commands: Commands,
     pub(super) sources: Rc<Sources>,
     /// Memory of answers whose records are not appended yet.
     reserved: RefCell<Vec<Reservation>>,
@@ -63,6 +65,7 @@ impl DownlinkRunner {
             uplink: Rc::clone(uplink),
             downlink: RefCell::new(downlink),
             links: Links::default(),
+            commands: Commands::new(uplink),
             sources: Rc::default(),
             reserved: RefCell::default(),
             counted: Cell::default(),
@@ -124,6 +127,8 @@ impl DownlinkRunner {
         if self.kept_bytes() == 0 {
             self.reserved.borrow_mut().clear();
         }
+        self.commands
+            .follow(|key| self.downlink.borrow().position(key));
         self.count_bytes();
         self.timer_changed.notify();
     }
@@ -240,7 +245,7 @@ impl DownlinkRunner {
     async fn append(self: Rc<Self>, lane: SourceKey, batch: Bytes) {
         let result = match self.sources.active(lane) {
             None => Err(ErrorCode::UnknownTopicOrPartition),
-            Some(source) => match self.uplink.fetch_schemas(&source, batch).await {
+            Some(source) => match self.prepare_batch(&source, batch).await {
                 Ok(batch) => append_to_log(self.shard(), &source, batch).await,
                 Err(reason) => {
                     return self
@@ -249,6 +254,17 @@ impl DownlinkRunner {
             },
         };
         self.input(|downlink, now| downlink.handle_appended(now, lane, result));
+    }
+
+    /// The batch as it is stored, or why it has to wait.
+    async fn prepare_batch(&self, source: &Rc<Source>, batch: Bytes) -> Result<Bytes, String> {
+        // The topic may have got its publish rule since the start.
+        if let Some(topic) = self.centre_of(source.partition.topic()) {
+            self.commands.start(source, &topic, true).await?;
+        }
+        let position = self.downlink.borrow().position(source.key);
+        let batch = Box::pin(self.commands.mark(source, position, batch)).await?;
+        self.uplink.fetch_schemas(source, batch).await
     }
 
     async fn dead_letter(self: Rc<Self>, lane: SourceKey, topic: String, batch: Bytes) {
@@ -309,6 +325,7 @@ impl DownlinkRunner {
         task::spawn(async move {
             if runner.has_room() {
                 runner.fill_until_deposed(&source, topic).await;
+                runner.commands.stop(source.key);
             }
             runner.sources.release(runner.shard(), source).await;
         });
@@ -317,10 +334,14 @@ impl DownlinkRunner {
     async fn fill_until_deposed(self: &Rc<Self>, source: &Source, topic: String) {
         let (key, partition, name) = (source.key, &source.partition, &self.config().name);
         Box::pin(self.uplink.resume_fetches(source)).await;
-        let claimed = Box::pin(self.uplink.claim_filled(source, topic)).await;
-        let Some(claimed) = claimed.filter(|_| self.has_room()) else {
+        let claimed = Box::pin(self.uplink.claim_filled(source, topic.clone())).await;
+        let Some(claimed) = claimed else { return };
+        let cursor = claimed.cursor.as_ref();
+        let has_cursor = cursor.is_some_and(|cursor| cursor.next_offset >= 0);
+        let started = Box::pin(self.commands.start_with_retries(source, &topic, has_cursor));
+        if !started.await || !self.has_room() {
             return;
-        };
+        }
         let log_start_offset = partition.first_offset();
         let epoch_end = claimed.cursor.as_ref().map(|cursor| {
             let end = source.end_of_epoch(cursor.leader_epoch.unsigned_abs());

@@ -9,6 +9,7 @@
 
 mod centre_loss;
 mod clock;
+pub mod commands;
 mod connection;
 pub mod control;
 mod downlink;
@@ -25,6 +26,7 @@ mod lookup;
 mod losses;
 pub(crate) mod metrics;
 mod naming;
+mod orders;
 mod pool;
 mod positions;
 pub mod replay;
@@ -64,7 +66,7 @@ use runtime::task;
 
 use self::connection::Host;
 use self::downlink::DownlinkRunner;
-pub use self::lifecycle::store_progress;
+pub use self::lifecycle::{reconnect_to_centre, store_progress};
 use self::runner::Runner;
 use self::state::MirrorState;
 
@@ -94,6 +96,7 @@ pub struct MirrorService {
     /// The catalog or the leaderships of this shard have changed.
     changed: Notify,
     state: MirrorState,
+    deciding: commands::held::Deciding,
     lifecycle: lifecycle::Lifecycle,
     letter_writers: letter_writers::LetterWriters,
     /// What the nodes last reported of their months.
@@ -104,6 +107,7 @@ impl Service for MirrorService {
     fn start(&self, shard: &Rc<Shard>) {
         state::serve(shard);
         control::serve(shard);
+        commands::serve(shard);
         replies::serve(shard);
         replay::serve(shard);
         verify::serve(shard);
@@ -157,6 +161,7 @@ impl Service for MirrorService {
 
     fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
         facts::report(self, shard, &mut facts.forwarding);
+        commands::report(self, shard, &mut facts.forwarding.commands);
     }
 
     fn report_metrics(&self, lags: &readers::Report, collector: &mut Collector) {
@@ -168,7 +173,10 @@ impl Service for MirrorService {
     }
 
     /// A downlink creates its topic again once it sees that the partitions are gone.
-    fn handle_topic_deleted(&self, _shard: &Rc<Shard>, topic: &Topic) {
+    fn handle_topic_deleted(&self, shard: &Rc<Shard>, topic: &Topic) {
+        if shard.id() == 0 {
+            task::spawn(commands::remove_stale_entries(Rc::clone(shard)));
+        }
         for runner in self.runners.borrow().iter() {
             runner.registered.borrow_mut().remove(&Uuid(topic.topic_id));
         }

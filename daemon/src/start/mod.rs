@@ -48,6 +48,7 @@ use node::shard::{Message, Process, Protocol, ShardId};
 use node::shard_state::NotOpened;
 use runtime::io::disk::FileDriver;
 use runtime::limits::SAME_SIGNAL;
+use runtime::lock::lock;
 use runtime::mail::{MailReceiver, mailbox};
 use runtime::sys::memory as system_memory;
 use runtime::sys::process::{self, StopSignals};
@@ -105,6 +106,8 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
     let prepared = prepare(flags, &signals)?;
     let (process, receivers) = build_process(&prepared)?;
     effective::record(&prepared, &process);
+    let renewals = config::bundle::stored_renewals(prepared.data.root()).unwrap_or_default();
+    *lock(&process.site.renewal) = config::bundle::status(&process.config, &renewals);
     let driver = start_shards(&prepared, &process, receivers, started, &signals)?;
     let root = prepared.data.root();
     named_files::remember(root, prepared.texts.clone(), &[&prepared.loaded]);
@@ -130,6 +133,7 @@ fn start(flags: &Flags, started: Instant) -> Result<(), NotStarted> {
         check_next_start: Arc::new(move || next_start.problem()),
         files: Mutex::default(),
         orders: admin::OrderStatus::default(),
+        bundle_problems: admin::BundleProblems::default(),
         doctor: cli::command::tools::doctor_in_process,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -285,6 +289,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         identity: data.identity().clone(),
         doubt: data.doubt().map(str::to_owned),
         had_heads: data.had_heads(),
+        directory_id: runtime::data_directory::directory_id(data.root()),
         repaired_marker: data.repaired_marker().cloned(),
         endpoint: prepared.endpoint.clone(),
         mailboxes,
@@ -410,6 +415,7 @@ async fn serve(
         node::site::wait_until_current(&shard).await
     });
     current.await.map_err(no_answer)?;
+    tasks.spawn(admin::import_bundle_users(Arc::clone(&admin)));
     match process.config.is_witness {
         true => drop(kafka),
         false => accept(&control, kafka, listeners).await?,
@@ -422,12 +428,17 @@ async fn serve(
         admin::start(listener, Listener::keyed("admin.listen"), &admin)
             .map_err(failure("admin.listen"))?;
     }
-    site.start_orders(&mut tasks);
+    let reloader = Reloader {
+        site,
+        listeners: secured,
+    };
+    if process.config.takes_orders() {
+        tasks.spawn(admin::take_orders(
+            Arc::clone(&admin),
+            Arc::new(reloader.clone()),
+        ));
+    }
     if let Some(hang_up) = supervision.hang_up {
-        let reloader = Reloader {
-            site,
-            listeners: secured,
-        };
         supervise(&mut tasks, hang_up, reloader, supervision.serving)?;
     }
     tokio::spawn(read_only::watch(Arc::clone(process)));

@@ -118,12 +118,35 @@ fn harm_of_ignoring(condition: Condition, routes: &Routes) -> Option<String> {
             "would send what later releases hold back ({})",
             routes.first_held()?
         )),
+        Condition::Renewed => config::bundle::overlay::is_active().then(|| {
+            "would use the login, certificate and fleet keys that a renewal has replaced".to_owned()
+        }),
+        Condition::CommandOptions => Some(format!(
+            "would run without mirrors, bridges and MQTT rules, because the applied site settings \
+             have {}",
+            applied_command_option(routes.catalog())?
+        )),
         Condition::SiteKeys(keys) => Some(format!(
             "would run without mirrors, bridges and MQTT rules, because the applied site settings \
              have keys that it does not know ({})",
             applied_keys(routes.catalog(), keys)?.join(", ")
         )),
     }
+}
+
+fn applied_command_option(catalog: &CatalogSnapshot) -> Option<&'static str> {
+    let (revision, text) = History::of(catalog).ok()?.text(catalog).ok()??;
+    let applied = parse_stored(text, revision).ok()?;
+    if applied
+        .mqtt_publish_rules
+        .expiries()
+        .any(|expiry| expiry.is_some())
+    {
+        return Some("expiry= in a publish rule");
+    }
+    let mut bridges = applied.mqtt_bridges.iter();
+    let is_live = bridges.any(|bridge| !bridge.forward.selection.live_filters.is_empty());
+    is_live.then_some("qos=0 in the key forward of a bridge")
 }
 
 /// Where the stored text has these keys, if anywhere. Release 0.3.0 reads that text without the

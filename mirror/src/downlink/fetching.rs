@@ -105,7 +105,10 @@ impl Downlink {
             Some(_) => Question::Check(keys.clone()),
             None => Question::Records(keys.clone()),
         };
-        let wait = match checks.any(|inlet| inlet.is_check_due) {
+        // The first response shows which records were there before this start.
+        let mut inlets = keys.iter().filter_map(|key| self.inlets.get(key));
+        let is_first = inlets.any(|inlet| inlet.is_check_due && inlet.centre_end.is_none());
+        let wait = match is_first || checks.any(|inlet| inlet.is_check_due) {
             true => WAIT_MIN,
             false => wait,
         };

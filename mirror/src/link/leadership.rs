@@ -50,6 +50,7 @@ fn concerns(purpose: &Purpose, source: SourceKey) -> bool {
         | Purpose::Retention(_)
         | Purpose::LogStart(_)
         | Purpose::Verify(_)
+        | Purpose::Group
         | Purpose::CreateTopics => false,
     }
 }

@@ -76,6 +76,7 @@ impl Mirror {
                 });
                 handled?;
             }
+            Purpose::Group => self.handle_group_response(now, answer),
             Purpose::Verify(id) => self.handle_verify_response(now, *id, answer)?,
             Purpose::Versions(_)
             | Purpose::Handshake
@@ -93,7 +94,12 @@ impl Mirror {
             return;
         };
         let site = &self.options.site;
+        let bytes_before = tail.others_bytes;
         let found = tail.handle_fetched(site, &lane.key, &lane.progress, response);
+        if let Some(target) = &lane.progress.target {
+            let bytes = tail.others_bytes - bytes_before;
+            self.scan_budget.handle_fetched(target.fingerprint(), bytes);
+        }
         let receipt = tail.receipt;
         self.handle_found(now, lane, found);
         if let Some(receipt) = receipt.filter(|one| one.end_offset <= lane.progress.cursor) {
@@ -140,6 +146,17 @@ impl Mirror {
                 continue;
             };
             let result = result_for(lane, response);
+            if let Some(refused) =
+                stored.filter(|stored| stored.error_code == ErrorCode::InvalidTimestamp)
+                && lane
+                    .progress
+                    .in_flight
+                    .front()
+                    .is_some_and(|intent| intent.first_offset == *first_offset)
+            {
+                let named = refused.record_errors.iter().map(|error| error.batch_index);
+                lane.adaptations.refused_times.set_named(named.collect());
+            }
             let bytes = lane
                 .progress
                 .in_flight
@@ -155,6 +172,7 @@ impl Mirror {
                 self.counters.batches += 1;
                 self.futile_resets = 0;
                 self.idle_checks.handle_forwarded(bytes as u64);
+                self.scan_budget.handle_forwarded(bytes as u64);
                 self.counters.batch_bytes += u64::try_from(bytes).unwrap_or(0);
                 self.progressed_at = now.monotonic;
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::waking::is_resting;
 use super::{Mirror, SourceStart};
-use crate::batching::{self, BuildFault, Built, Timestamps};
+use crate::batching::{self, BuildFault, Built};
 use crate::dead_letter::dead_letter;
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
 use crate::limits::{KEY_LANES_MAX, READ_BYTES_MAX, READS_MAX};
@@ -25,8 +25,10 @@ impl Mirror {
         self.settle_usage(now);
         self.write_starts(now);
         self.prepare_status(now);
+        self.review_held(now);
         self.advance_idle_checks(now);
         self.queries.expire(now);
+        self.group.handle_time(now);
         self.refresh();
         let is_wanted = self.settle_wanted(now);
         let is_month_spent = self.schedule.is_month_spent(now);
@@ -55,6 +57,7 @@ impl Mirror {
             self.lanes.insert(key, lane);
             self.refresh();
         }
+        self.pump_group(now);
         self.pump_verification(now);
         self.end_idle_checks();
         self.pump_status(now);
@@ -256,10 +259,7 @@ impl Mirror {
             // copy of the one that it refuses now.
             Verdict::Untimely | Verdict::Narrow if lane.is_in_doubt() => lane.recut_after_check(),
             Verdict::Untimely => {
-                lane.handle_invalid_timestamp(&self.clocks.corrected(now));
-                if lane.timestamps(now) == Timestamps::Omit {
-                    self.clocks.untimed_topic = Some(lane.topic.clone());
-                }
+                self.handle_invalid_timestamp(now, lane, &format!("{} {sentence}", code.name()));
                 self.counters.retries += 1;
                 lane.recut(now);
             }
@@ -329,6 +329,10 @@ impl Mirror {
         if lane.reading.is_some() || must_wait || is_probing || lane.must_recut {
             return;
         }
+        if self.timing.held.contains(&lane.key) {
+            return;
+        }
+        lane.adaptations.refused_times.expire(now);
         let rebuild = lane.next_rebuild();
         if rebuild.is_none() && !lane.may_read_new(now) {
             return;
@@ -489,10 +493,10 @@ impl Mirror {
                 return lane.retry_later(now, &mut self.random);
             }
         };
+        let intent = intent_of(&built);
         let density = built.record_bytes.checked_div(built.batch.len());
         lane.density = density.unwrap_or(lane.density).max(1);
-        let intent = intent_of(&built);
-        if !lane.admits(&built, gap_start.is_some()) {
+        if self.holds(now, lane.key, &built) || !lane.admits(&built, gap_start.is_some()) {
             return;
         }
         self.count_loops(now, lane, built.loops);
@@ -501,7 +505,7 @@ impl Mirror {
         {
             batching::stamp(&mut built.batch, producer, &intent);
             let batch = std::mem::take(&mut built.batch);
-            lane.push(intent, batch.into());
+            lane.push(intent, batch.into(), built.marked);
         } else if let Some(start) = gap_start {
             lane.count_gap(start, first_offset);
         }
@@ -540,11 +544,18 @@ impl Mirror {
             // A range with lost offsets is cut anew, so that they are announced.
             built => built.ok().filter(|built| !built.ends_at_loss),
         };
+        if built
+            .as_ref()
+            .is_some_and(|built| self.holds(now, lane.key, built))
+        {
+            return;
+        }
         match built {
             Some(mut built) if built.records == intent.records => {
                 batching::stamp(&mut built.batch, producer, &intent);
                 if let Some(batch) = lane.batches.get_mut(place) {
                     batch.bytes = Some(built.batch.into());
+                    batch.marked = built.marked;
                 }
                 lane.handle_rebuilt(place, built.max_timestamp);
                 if let Some(intent) = lane.progress.in_flight.get_mut(place) {

@@ -34,6 +34,7 @@ impl Mirror {
     pub fn retry_now(&mut self, now: &Now) {
         self.link.end_backoff();
         self.link.metadata.end_rest();
+        self.group.end_pause();
         self.end_rests();
         self.wake_all();
         self.drive(now);

@@ -56,3 +56,35 @@ pub struct ReplayedPartition {
     /// An estimate of their stored size.
     pub bytes: u64,
 }
+
+/// What the owner decides about held commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Decision {
+    /// They are published now.
+    Deliver,
+    /// They are never published.
+    Discard,
+}
+
+/// The response to `commands`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HeldCommands {
+    /// The name of the mirror.
+    pub name: String,
+    /// The partitions that had held commands.
+    pub partitions: Vec<HeldPartition>,
+}
+
+/// The commands of one partition that an earlier gateway may have delivered.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HeldPartition {
+    /// The local topic.
+    pub topic: String,
+    /// The index of the partition.
+    pub partition: i32,
+    /// None of them is below this local offset.
+    pub first_offset: i64,
+    /// Their number.
+    pub commands: u64,
+}

@@ -4,6 +4,7 @@ use admin_api::site::ApplyRequest;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::in_force::SettingsReport;
 use crate::key::{PublicKey, SigningKey};
 use crate::limits::{ORDER_BYTES_MAX, RESULT_BODY_BYTES_MAX};
 use crate::rollout::Stage;
@@ -87,6 +88,9 @@ pub struct OrderResult {
     /// Whether the site will try the order again.
     #[serde(default)]
     pub retrying: bool,
+    /// For settings, since release 0.5.0: what the site has in force after this order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_force: Option<SettingsReport>,
 }
 
 impl Slot {
@@ -134,6 +138,22 @@ impl Rejection {
             Self::Forbidden => "forbidden",
         }
     }
+}
+
+/// The signature and the payload of a record's value.
+pub(crate) fn split_signature(value: &[u8]) -> Option<(&[u8], &[u8])> {
+    let signed = value.strip_prefix(&[FORMAT])?;
+    signed.split_at_checked(SIGNATURE_BYTES)
+}
+
+/// The payload of a record's value, and the one of `keys` that has signed it.
+pub(crate) fn verify_payload<'a>(
+    value: &'a [u8],
+    keys: &[PublicKey],
+) -> Result<(&'a [u8], PublicKey), Rejection> {
+    let (signature, payload) = split_signature(value).ok_or(Rejection::Malformed)?;
+    let signer = keys.iter().find(|key| key.verifies(payload, signature));
+    Ok((payload, *signer.ok_or(Rejection::Signature)?))
 }
 
 impl Order {
@@ -194,11 +214,7 @@ impl Order {
         if value.len() > ORDER_BYTES_MAX {
             return Err(Rejection::Oversized);
         }
-        let signed = value.strip_prefix(&[FORMAT]);
-        let parts = signed.and_then(|signed| signed.split_at_checked(SIGNATURE_BYTES));
-        let (signature, payload) = parts.ok_or(Rejection::Malformed)?;
-        let signer = keys.iter().find(|key| key.verifies(payload, signature));
-        let signer = *signer.ok_or(Rejection::Signature)?;
+        let (payload, signer) = verify_payload(value, keys)?;
         let order: Self = serde_json::from_slice(payload).map_err(|_| Rejection::Malformed)?;
         if order.serial == 0 {
             return Err(Rejection::Malformed);
@@ -225,17 +241,26 @@ impl Order {
         }
         // Without escapes, the router sees the same segments as this check.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-?=&".contains(&byte);
-        if self.slot == Slot::Settings || !self.path.bytes().all(is_plain) {
+        let (route, query) = self.path.split_once('?').unwrap_or((&self.path, ""));
+        if self.slot == Slot::Settings
+            || !route.bytes().all(is_plain)
+            || !query.bytes().all(|byte| is_plain(byte) || byte == b'%')
+        {
             return false;
         }
-        let route = self.path.split('?').next().unwrap_or_default();
         let segments = Vec::from_iter(route.split('/'));
         match segments.as_slice() {
-            ["", "site" | "status" | "losses" | "mirrors" | "readers"] => self.is_read(),
+            ["", "site" | "status" | "losses" | "mirrors" | "readers"]
+            | ["", "mqtt" | "cluster" | "transforms" | "tier" | "log"]
+            | ["", "site", "routes"]
+            | ["", "mirrors", _, "commands"]
+            | ["", "transforms", _, "logs"] => self.is_read(),
             ["", "mirrors", _, "pause" | "resume" | "retry"]
-            | ["", "mirrors", _, "retry" | "replay", _]
+            | ["", "mirrors", _, "retry" | "replay" | "commands", _]
             | ["", "mqtt", "bridges", _, "retry" | "replay"]
             | ["", "mqtt", "bridges", _, "retry" | "replay", _]
+            | ["", "site", "accept"]
+            | ["", "transforms", _, "resume"]
             | ["", "readers", _, _, "forget"] => self.method == "POST",
             _ => false,
         }
@@ -253,6 +278,7 @@ impl OrderResult {
             body: kept.to_owned(),
             truncated: kept.len() < body.len(),
             retrying: false,
+            in_force: None,
         }
     }
 

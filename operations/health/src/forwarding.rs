@@ -13,6 +13,8 @@ use crate::{Facts, Finding};
 /// What one shard knows of this.
 #[derive(Debug, Default)]
 pub struct Forwarding {
+    /// The commands of the downlinks.
+    pub commands: crate::commands::Commands,
     /// Mirrors that are configured and have not loaded their state.
     pub not_started: Vec<String>,
     /// One for each mirror; only on shard 0.
@@ -29,7 +31,7 @@ pub struct Forwarding {
     pub dead_letters: Vec<DeadLetters>,
     /// Mirrors without `schemas.url`, each with a subject whose ids only the local registry knows.
     pub untranslated: Vec<(String, String)>,
-    /// Mirrors, each with a topic whose records it sends without timestamps.
+    /// Mirrors, each with a topic of which the centre refuses timestamps.
     pub untimed: Vec<(String, String)>,
     /// Seconds for which a record has waited for each reader.
     pub waits: Vec<(Reader, u64)>,
@@ -124,13 +126,14 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     }
     if let Some((mirror, topic)) = shards(facts).flat_map(|one| &one.untimed).next() {
         let detail = format!(
-            "the centre refuses the timestamps of topic {topic}, so mirror {mirror} sends its \
-             records without any"
+            "the centre refuses the timestamps of topic {topic} that are outside its limits, so \
+             mirror {mirror} replaces them and marks those records"
         );
-        let advice = "check this machine's clock (`timedatectl`), and the topic's limits \
-                      message.timestamp.*.max.ms at the centre";
+        let advice = "check the clocks of this machine (`timedatectl`) and of the producers, and \
+                      the topic's limits message.timestamp.*.max.ms at the centre";
         findings.push(Finding::warning("clock", detail).advise(advice));
     }
+    findings.extend(crate::commands::examine(facts));
     findings.extend(dead_letters(facts));
     findings.extend(
         shards(facts)

@@ -85,6 +85,8 @@ const LIMITS: &[(&str, Kind)] = &[
     ("connections_max_idle_ms", Kind::Harmless),
     ("fetch_sessions", Kind::Harmless),
     ("mqtt_subscription_start", Kind::Harmless),
+    // The finding about held commands lasts until the owner has decided.
+    ("mqtt_command_restored", Kind::Harmless),
     // Only slower.
     ("mqtt_shard_filters", Kind::Harmless),
     ("quota", Kind::Harmless),

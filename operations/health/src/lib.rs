@@ -13,6 +13,7 @@
 pub mod bottleneck;
 pub mod certificates;
 pub mod cluster;
+pub mod commands;
 pub mod damage;
 pub mod disk;
 mod examine;

@@ -137,15 +137,7 @@ impl Exposure<'_> {
 
     /// How the owner allows it on purpose.
     fn permission(&self) -> String {
-        let (destination, topic) = (self.destination, &self.topic);
-        match destination {
-            Destination::Mirror(_) | Destination::Bridge(_) => {
-                format!("to allow it, add unredacted = [\"{topic}\"] to {destination}")
-            }
-            Destination::Bucket | Destination::RetainedBackup => {
-                format!("to allow it, set tier.unredacted = [\"{topic}\"] and restart")
-            }
-        }
+        self.destination.permission(&self.topic)
     }
 
     fn advice(&self) -> String {
@@ -181,6 +173,14 @@ impl Routes {
     pub fn with_site(&self, site: Site) -> Self {
         let baseline = self.baseline.clone();
         Self { site, baseline }
+    }
+
+    /// Whether a publish rule applies to a topic, or to one that transforms derive from it.
+    #[must_use]
+    pub fn is_published(&self, topic: &str) -> bool {
+        let rules = &self.site.settings.publish_rules;
+        let topics = self.site.with_derived(topic);
+        topics.iter().any(|topic| rules.rule(topic).is_some())
     }
 
     /// The catalog that these routes are based on.
@@ -252,6 +252,9 @@ impl Routes {
     /// # Errors
     /// Why the topic is held back.
     pub fn admit(&self, destination: &Destination, topic: &str) -> Result<(), String> {
+        if let Some(warning) = self.early_hold(destination, topic) {
+            return Err(warning.detail);
+        }
         let held = self.held(destination, topic);
         held.map_or(Ok(()), |exposure| Err(exposure.detail(&self.site)))
     }
@@ -517,7 +520,7 @@ impl Routes {
                     gap.topic
                 ),
             });
-        exposed.chain(gaps).collect()
+        exposed.chain(self.early_warnings()).chain(gaps).collect()
     }
 
     /// The baseline once the owner has accepted the gaps of a topic, or all gaps, and a sentence

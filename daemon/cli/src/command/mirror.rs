@@ -7,7 +7,9 @@ use serde_json::json;
 
 use super::admin_client::AdminOptions;
 use super::client::CommandError;
+use super::complain;
 use super::forget::ForgetArguments;
+use super::mirror_commands::CommandsArguments;
 use super::mirror_replay::ReplayArguments;
 use super::mirror_verify::VerifyArguments;
 use super::names::{mirror_name, topic_name};
@@ -40,6 +42,8 @@ pub enum MirrorCommand {
     Retry(RetryArguments),
     /// Send a topic again from a time or offset, after the remote cluster has lost records
     Replay(ReplayArguments),
+    /// List, deliver or discard the commands that a new or restored gateway holds
+    Commands(CommandsArguments),
 }
 
 /// Arguments of commands that print.
@@ -94,6 +98,7 @@ impl MirrorCommand {
             Self::Forget(arguments) => arguments.run("mirror"),
             Self::Verify(arguments) => arguments.run(),
             Self::Retry(arguments) => arguments.retry(),
+            Self::Commands(arguments) => arguments.run(),
             Self::Replay(arguments) => arguments.run(),
         }
     }
@@ -126,10 +131,14 @@ impl RetryArguments {
             None => format!("/mirrors/{}/retry", self.name),
         };
         let query = if self.force { "?force=true" } else { "" };
-        show_retried(
-            &self.admin.call("POST", &format!("{path}{query}"), &[])?,
-            self.output,
-        )
+        let retried: Retried = self.admin.call("POST", &format!("{path}{query}"), &[])?;
+        if retried.topics.is_empty() && matches!(self.output, Format::Text) {
+            complain(
+                "nothing was queued: a retry sends only what the centre has rejected; to send what \
+                 a transform has rejected, use `sluice mirror replay`",
+            );
+        }
+        show_retried(&retried, self.output)
     }
 }
 

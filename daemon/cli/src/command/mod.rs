@@ -24,6 +24,7 @@ mod list;
 mod login;
 mod losses;
 pub mod mirror;
+mod mirror_commands;
 mod mirror_replay;
 mod mirror_status;
 mod mirror_verify;

@@ -98,6 +98,8 @@ pub struct Process {
     pub site: crate::site::SiteState,
     /// Who this broker is.
     pub identity: Identity,
+    /// What a copy of the data directory does not share with it.
+    pub directory_id: [u64; 2],
     /// Why a member's data directory may hold less than the node has acknowledged.
     pub doubt: Option<String>,
     /// The member's last run kept journal heads.

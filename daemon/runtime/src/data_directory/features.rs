@@ -53,6 +53,10 @@ pub enum Condition {
     SiteKeys(&'static [&'static str]),
     /// The routes hold a topic back.
     HeldTopic,
+    /// The applied site settings have `expiry=` in a publish rule, or `qos=0` in `forward`.
+    CommandOptions,
+    /// A renewal takes the place of installed files.
+    Renewed,
 }
 
 impl Requirement {
@@ -360,7 +364,7 @@ pub static FEATURES: &[Feature] = &[
     },
     Feature {
         version: "1.35",
-        change: "The [timeline](clock.md#timeline) of the clock, and the clock tag of batches",
+        change: "The [timeline](clock.md#the-timeline-of-040) of the clock, and the clock tag of batches",
         compatibility: Compatibility::Ignorable,
         rollback: "0.3.0 ignores both, and forwards waiting records with their stored times",
         fixtures: &["clock-timeline.tar.xz"],
@@ -441,6 +445,86 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["required-features.tar.xz"],
     },
     Feature {
+        version: "1.46",
+        change: "The [timeline](clock.md#timeline) with confirmations",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.4.0 reads the corrections of the latest 96 periods, and drops the rest",
+        fixtures: &["clock-evidence.tar.xz"],
+    },
+    Feature {
+        version: "1.47",
+        change: "The entry of a cluster that was created with \
+            [live delivery](mqtt-sessions.md#live-delivery)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "Subscribers wait for the flush. No rollback to 0.1.0",
+        fixtures: &["mqtt-live.tar.xz"],
+    },
+    Feature {
+        version: "1.47",
+        change: "Applied site settings with `mqtt.live.delivery`",
+        compatibility: Compatibility::Required(Requirement {
+            name: "live-delivery-key",
+            release: [0, 5, 0],
+            condition: Condition::SiteKeys(&["mqtt.live.delivery"]),
+        }),
+        rollback: "0.4.0 would run without mirrors, bridges and MQTT rules, so it exits with 2",
+        fixtures: &["mqtt-live.tar.xz"],
+    },
+    Feature {
+        version: "1.48",
+        change: "[Commands](device-commands.md): catalog entries, headers, and the expiries in the \
+            history of the MQTT rules",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.4.0 ignores them. A subscriber that has not passed a held, repeated or \
+            expired command gets it",
+        fixtures: &["held-commands.tar.xz"],
+    },
+    Feature {
+        version: "1.48",
+        change: "Applied site settings with `expiry=` in a publish rule, or `qos=0` in `forward`",
+        compatibility: Compatibility::Required(Requirement {
+            name: "command-options",
+            release: [0, 5, 0],
+            condition: Condition::CommandOptions,
+        }),
+        rollback: "0.4.0 would run without mirrors, bridges and MQTT rules, so the guard stops it",
+        fixtures: &["held-commands.tar.xz"],
+    },
+    Feature {
+        version: "1.49",
+        change: "Applied site settings with a mirror's key `headers`; [text \
+            headers](mirror-state.md#headers-of-mirrored-records)",
+        compatibility: Compatibility::Required(Requirement {
+            name: "mirror-headers",
+            release: [0, 5, 0],
+            condition: Condition::SiteKeys(&["headers"]),
+        }),
+        rollback: "0.4.0 does not start until the key is \
+            [removed](../reference/mirror.md#text-headers-and-release-040)",
+        fixtures: &["text-headers.tar.xz"],
+    },
+    Feature {
+        version: "1.50",
+        change: "The [copy of the order in force](fleet-orders.md#the-order-in-force), and \
+            `early_records` in the [baseline of the routes](routes.md)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.4.0 ignores both, and sends what a new gateway has stored before its orders \
+            as it is",
+        fixtures: &["order-in-force.tar.xz"],
+    },
+    Feature {
+        version: "1.51",
+        change: "[`sluice.renewal`](site.md#renewals), and the catalog's space `bundle`",
+        compatibility: Compatibility::Required(Requirement {
+            name: "renewal",
+            release: [0, 5, 0],
+            condition: Condition::Renewed,
+        }),
+        rollback: "0.4.0 would use the replaced login and keys, so the guard stops it until the \
+            next `sluice site join`",
+        fixtures: &["renewal.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",
@@ -478,6 +562,13 @@ pub static FEATURES: &[Feature] = &[
         rollback: "A listener without its address or TLS files stops the start, as it does in \
             0.2.0",
         fixtures: &["served-listeners.tar.xz"],
+    },
+    Feature {
+        version: "2.6",
+        change: "[Reported leader epochs](checkpoint.md#reported-leader-epochs)",
+        compatibility: Compatibility::Ignorable,
+        rollback: "The epoch of a partition without a leader",
+        fixtures: &["cluster-epochs.tar.xz"],
     },
     Feature {
         version: "3.1",

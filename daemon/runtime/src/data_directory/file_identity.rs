@@ -6,8 +6,11 @@
 use std::fmt;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use rustix::fs::{AtFlags, StatxFlags, statx};
+
+use crate::io::mount::Mount;
 
 /// File systems that store inode numbers. FAT, FUSE and network file systems may invent them.
 const STABLE_INODES: [&str; 10] = [
@@ -53,6 +56,31 @@ impl FileIdentity {
         let by_birth = STABLE_BIRTH_TIMES.contains(&file_system) && self.birth_ns != other.birth_ns;
         by_inode || has_birth_times && by_birth
     }
+}
+
+/// The inode number and the birth time of an open data directory's lock file, which is never
+/// replaced. Each is 0 unless the file system keeps it stable.
+pub fn directory_id(root: &Path) -> [u64; 2] {
+    let lock = File::open(root.join(super::LOCK)).ok();
+    let Some((identity, mount)) = lock
+        .as_ref()
+        .and_then(FileIdentity::of)
+        .zip(Mount::of(root))
+    else {
+        return [0; 2];
+    };
+    let if_stable = |kinds: &[&str], value| {
+        if kinds.contains(&mount.kind.as_str()) {
+            value
+        } else {
+            0
+        }
+    };
+    let birth_ns = u64::try_from(identity.birth_ns).unwrap_or(0);
+    [
+        if_stable(&STABLE_INODES, identity.inode),
+        if_stable(&STABLE_BIRTH_TIMES, birth_ns),
+    ]
 }
 
 impl fmt::Display for FileIdentity {

@@ -1,0 +1,379 @@
+//! The partitions of a downlink whose records reach MQTT subscribers as commands.
+//!
+//! Before such a batch is appended, its repeats and inherited MQTT topics are marked with headers.
+//! Afterwards the position is committed at the centre. The rules are [`Repeats`] and
+//! [`mqtt::commands`].
+
+mod batch;
+pub mod held;
+mod readings;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mirror::downlink::repeats::{Position, REPEAT_HEADER, Repeat, Repeats};
+use mirror::mirror::ReadId;
+use mirror::{Mirror, SourceKey};
+use mqtt::commands::restore::{Entry, Lineage, SPACE, Start, entry_key, partition_of};
+use mqtt::session::PartitionName;
+use node::partition::Partition;
+use node::shard::Shard;
+use node::site::routes;
+use runtime::task;
+use storage::disk::Clock;
+use tracing::warn;
+
+use self::batch::Command;
+use crate::MirrorService;
+use crate::connection::Host;
+use crate::limits::MIRROR_STATE_RETRY;
+use crate::runner::Runner;
+use crate::sources::Source;
+
+/// How long fetched commands wait for the position at the centre, before they do without it.
+const POSITION_WAIT: Duration = Duration::from_secs(30);
+
+/// How long the first commands with an expiry wait for a confirmation of the clock.
+const CLOCK_WAIT: Duration = Duration::from_secs(5);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How far the clock of a producer may be ahead for its command to count as sent in this run.
+const PRODUCER_AHEAD_MS: i64 = 5000;
+
+/// One partition during one leadership.
+struct Guard {
+    /// The topic and the partition at the centre.
+    centre: (String, i32),
+    read: ReadId,
+    repeats: RefCell<Repeats>,
+}
+
+/// The partitions of one downlink on one shard.
+pub(super) struct Commands {
+    uplink: Rc<Runner>,
+    guards: RefCell<BTreeMap<SourceKey, Rc<Guard>>>,
+    /// When the centre first responded to a fetch of commands.
+    reached_at: Cell<Option<Duration>>,
+    /// The certain repeats since the start.
+    repeat_count: Cell<u64>,
+}
+
+/// Serves the calls of other nodes.
+pub(super) fn serve(shard: &Shard) {
+    held::serve(shard);
+    readings::serve(shard);
+}
+
+pub(super) fn report(
+    service: &MirrorService,
+    shard: &Shard,
+    facts: &mut health::commands::Commands,
+) {
+    for downlink in service.downlinks.borrow().iter() {
+        downlink.commands.report(facts);
+    }
+    if shard.id() == 0 {
+        for (mirror, _, held) in held::all(&shard.catalog()) {
+            facts.held.push((mirror, held.commands));
+        }
+    }
+}
+
+fn name_of(key: SourceKey) -> PartitionName {
+    PartitionName {
+        topic_id: key.topic_id.0,
+        partition: key.partition,
+    }
+}
+
+fn lineage(shard: &Shard, key: SourceKey) -> Lineage {
+    Lineage::decode(shard.catalog().entry(SPACE, &entry_key(name_of(key))))
+}
+
+fn start_of(shard: &Shard, partition: &Partition, has_cursor: bool) -> Start {
+    Start {
+        node_id: shard.node_id(),
+        directory: shard.process().directory_id,
+        is_clustered: shard.is_clustered(),
+        has_cursor,
+        end_offset: partition.high_watermark(),
+    }
+}
+
+async fn update_entry(
+    shard: &Rc<Shard>,
+    key: SourceKey,
+    change: impl Fn(&mut Entry) + Send + 'static,
+) -> Result<(), String> {
+    let update = move |value: Option<&[u8]>| Some(Entry::changed(value, &change));
+    let stored = node::entries::update(shard, SPACE, entry_key(name_of(key)), Box::new(update));
+    stored
+        .await
+        .map_err(|reason| format!("failed to store the state of its commands: {reason}"))
+}
+
+/// Removes the entries of deleted topics.
+pub(super) async fn remove_stale_entries(shard: Rc<Shard>) {
+    let catalog = shard.catalog();
+    for (key, _) in catalog.entries(SPACE) {
+        if partition_of(key).is_some_and(|name| catalog.topic_by_id(&name.topic_id).is_none()) {
+            let removed = node::entries::update(&shard, SPACE, key.to_owned(), Box::new(|_| None));
+            // After a failure, the next deletion of a topic tries again.
+            removed.await.ok();
+        }
+    }
+}
+
+impl Commands {
+    pub(super) fn new(uplink: &Rc<Runner>) -> Self {
+        Self {
+            uplink: Rc::clone(uplink),
+            guards: RefCell::default(),
+            reached_at: Cell::new(None),
+            repeat_count: Cell::new(0),
+        }
+    }
+
+    fn shard(&self) -> &Rc<Shard> {
+        self.uplink.shard()
+    }
+
+    /// Guards a partition from now on, if subscribers read its topic. `topic` is the centre's.
+    pub(super) async fn start(
+        &self,
+        source: &Source,
+        topic: &str,
+        has_cursor: bool,
+    ) -> Result<(), String> {
+        let shard = self.shard();
+        let settings = shard.settings();
+        let local = source.partition.topic();
+        let rule = settings.mqtt_publish_rules.rule(local);
+        let is_published =
+            routes::current(shard).is_published(local) || settings.mqtt_rules.may_make(local);
+        if !is_published || self.guards.borrow().contains_key(&source.key) {
+            return Ok(());
+        }
+        let start = start_of(shard, &source.partition, has_cursor);
+        let mirror = self.uplink.config().name.clone();
+        let change = move |entry: &mut Entry| {
+            entry.lineage.handle_start(&start);
+            entry.mirror.clone_from(&mirror);
+        };
+        update_entry(shard, source.key, change).await?;
+        if source.is_deposed() {
+            return Err("the leadership has ended".to_owned());
+        }
+        if rule.is_some_and(|rule| rule.expiry_seconds().is_some()) {
+            self.uplink.request_centre_time();
+        }
+        let mut read = ReadId::default();
+        self.uplink
+            .input(|mirror, now| read = mirror.read_positions(now));
+        let repeats = Repeats::new(lineage(shard, source.key).may_have_predecessor);
+        let guard = Guard {
+            centre: (topic.to_owned(), source.key.partition),
+            read,
+            repeats: RefCell::new(repeats),
+        };
+        self.guards.borrow_mut().insert(source.key, Rc::new(guard));
+        Ok(())
+    }
+
+    /// Repeats [`Commands::start`] until it succeeds; false if the leadership ends first.
+    pub(super) async fn start_with_retries(
+        &self,
+        source: &Source,
+        topic: &str,
+        has_cursor: bool,
+    ) -> bool {
+        while let Err(reason) = self.start(source, topic, has_cursor).await {
+            if source.is_deposed() {
+                return false;
+            }
+            let text = format!("downlink: topic {topic} waits: {reason}");
+            self.uplink.input(|mirror, now| mirror.warn(now, &text));
+            task::sleep(MIRROR_STATE_RETRY).await;
+        }
+        true
+    }
+
+    pub(super) fn stop(&self, key: SourceKey) {
+        let removed = self.guards.borrow_mut().remove(&key);
+        if let Some(guard) = removed {
+            self.uplink
+                .input(|mirror, _| mirror.forget_position(&guard.centre));
+        }
+    }
+
+    /// Commits the positions that have changed.
+    pub(super) fn follow(&self, position_of: impl Fn(SourceKey) -> Option<Position>) {
+        for (&key, guard) in self.guards.borrow().iter() {
+            let Some(position) = position_of(key) else {
+                continue;
+            };
+            if self.reached_at.get().is_none() {
+                self.reached_at.set(Some(self.shard().clock().now()));
+            }
+            let had_caught_up = guard.repeats.borrow().has_caught_up();
+            if !guard.repeats.borrow_mut().handle_position(position) {
+                continue;
+            }
+            self.uplink
+                .input(|mirror, now| mirror.commit_position(now, &guard.centre, position));
+            if !had_caught_up && lineage(self.shard(), key).may_have_predecessor {
+                self.uplink
+                    .spawn(store_caught_up(Rc::clone(self.shard()), key));
+            }
+        }
+    }
+
+    /// The batch as it is to be appended at `position`, or why it has to wait.
+    pub(super) async fn mark(
+        &self,
+        source: &Source,
+        position: Option<Position>,
+        batch: Bytes,
+    ) -> Result<Bytes, String> {
+        let guard = self.guards.borrow().get(&source.key).cloned();
+        let Some((guard, position)) = guard.zip(position) else {
+            return Ok(batch);
+        };
+        guard.repeats.borrow_mut().handle_position(position);
+        self.wait_for_position(source, &guard, position).await;
+        let settings = self.shard().settings();
+        let local = source.partition.topic();
+        let rule = settings.mqtt_publish_rules.rule(local);
+        let has_rule = routes::current(self.shard()).is_published(local);
+        let mut commands = batch::commands(&batch, has_rule)?;
+        if let Some(rule) = rule {
+            let topics = (guard.centre.0.as_str(), &**local);
+            readings::mark_inherited(&self.uplink, rule, topics, &mut commands).await;
+            if rule.expiry_seconds().is_some() {
+                self.wait_for_clock().await;
+            }
+        }
+        self.mark_repeats(source, &guard, &mut commands).await?;
+        batch::with_headers(batch, &commands)
+    }
+
+    async fn wait_for_position(&self, source: &Source, guard: &Guard, position: Position) {
+        if !guard.repeats.borrow().awaits_evidence() {
+            return;
+        }
+        let uplink = &self.uplink;
+        let is_reading = || uplink.inspect(|mirror, _| mirror.is_reading_positions(guard.read));
+        if is_reading() {
+            uplink.input(Mirror::hasten_positions);
+        }
+        let deadline = self.shard().clock().now() + POSITION_WAIT;
+        while is_reading() && !source.is_deposed() && self.shard().clock().now() < deadline {
+            task::sleep(POLL_INTERVAL).await;
+        }
+        let stored =
+            uplink.inspect(|mirror, _| mirror.stored_position(&guard.centre, position.topic_id));
+        guard.repeats.borrow_mut().handle_stored(stored.as_ref());
+    }
+
+    /// After a boot, the link often brings the commands just before it brings the time.
+    async fn wait_for_clock(&self) {
+        self.uplink.request_centre_time();
+        let shard = self.shard();
+        let deadline = self.reached_at.get().unwrap_or_default() + CLOCK_WAIT;
+        while shard.clock().now() < deadline && shard.expiry_clock().confirmed_now_ms().is_none() {
+            task::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn mark_repeats(
+        &self,
+        source: &Source,
+        guard: &Guard,
+        commands: &mut [Command],
+    ) -> Result<(), String> {
+        if source.is_deposed() {
+            return Err("the leadership has ended".to_owned());
+        }
+        let run_ms = self.run_ms();
+        let mut held = Vec::new();
+        for command in commands {
+            let repeats = guard.repeats.borrow();
+            let Some(repeat) = repeats.judge(command.centre_offset, command.timestamp_ms, &run_ms)
+            else {
+                continue;
+            };
+            command
+                .added_headers
+                .push((REPEAT_HEADER, repeat.header_value()));
+            match repeat {
+                Repeat::Certain => self.count_repeat(guard),
+                Repeat::Possible => held.push(command.centre_offset),
+            }
+        }
+        if held.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "holding commands of topic {} that an earlier gateway may have delivered; see `sluice \
+             mirror commands {}`",
+            guard.centre.0,
+            self.uplink.config().name
+        );
+        self.uplink.input(|mirror, now| mirror.warn(now, &text));
+        let local_end = source.partition.high_watermark();
+        let change = move |entry: &mut Entry| entry.hold_fetched(local_end, &held);
+        update_entry(self.shard(), source.key, change).await
+    }
+
+    fn count_repeat(&self, guard: &Guard) {
+        if self.repeat_count.replace(self.repeat_count.get() + 1) == 0 {
+            warn!(
+                mirror = %self.uplink.config().name,
+                topic = guard.centre.0,
+                "this site has had these commands before; storing them without publishing them"
+            );
+        }
+    }
+
+    /// The times since this process started, in ms since 1970.
+    fn run_ms(&self) -> Range<i64> {
+        let shard = self.shard();
+        let confirmed_ms = shard.expiry_clock().confirmed_now_ms();
+        let now_ms = confirmed_ms.unwrap_or_else(|| shard.wall_clock_ms());
+        let started_at = shard.service::<MirrorService>().lifecycle.started_at.get();
+        let uptime = shard
+            .clock()
+            .now()
+            .saturating_sub(started_at.unwrap_or_default());
+        let uptime_ms = i64::try_from(uptime.as_millis()).unwrap_or(i64::MAX);
+        now_ms.saturating_sub(uptime_ms)..now_ms.saturating_add(PRODUCER_AHEAD_MS)
+    }
+
+    fn report(&self, facts: &mut health::commands::Commands) {
+        let mirror = &self.uplink.config().name;
+        if self.repeat_count.get() > 0 {
+            facts
+                .repeats
+                .push((mirror.clone(), self.repeat_count.get()));
+        }
+        if let Some(code) = self.uplink.inspect(|mirror, _| mirror.group_fault()) {
+            facts.refused_groups.push(health::commands::RefusedGroup {
+                mirror: mirror.clone(),
+                group: self.uplink.inspect(|mirror, _| mirror.group_id()),
+                error: code.name(),
+            });
+        }
+    }
+}
+
+async fn store_caught_up(shard: Rc<Shard>, key: SourceKey) {
+    let change = |entry: &mut Entry| entry.lineage.may_have_predecessor = false;
+    while update_entry(&shard, key, change).await.is_err() {
+        task::sleep(MIRROR_STATE_RETRY).await;
+    }
+}
