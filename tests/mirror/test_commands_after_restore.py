@@ -1,0 +1,204 @@
+"""A restored or replaced gateway does not publish the commands that its site has had."""
+
+import shutil
+import time
+
+import pytest
+
+from support import Broker, wait_until
+from support.device_commands import (
+    GROUP,
+    RULE,
+    TOPIC,
+    back_up,
+    commands_until,
+    held_count,
+    mirror_table,
+    restore,
+    send,
+    wait_for_position,
+    wait_until_copied,
+)
+from support.mirror import KafkaCentre, create_topic
+from support.relay import Relay
+from support.rules import findings, session
+from support.secure import PASSWORD, Site, secret_file
+from support.transforms import deploy_builtin
+
+SETTINGS = {"mqtt.publish.rules": RULE}
+
+
+@pytest.fixture
+def centre(request, tmp_path):
+    is_kafka = getattr(request, "param", None) == "kafka"
+    broker = KafkaCentre(tmp_path) if is_kafka else Broker(tmp_path / "centre")
+    broker.start()
+    try:
+        create_topic(broker, TOPIC, {}, 1)
+        yield broker
+    finally:
+        broker.kill()
+
+
+@pytest.fixture
+def restricted(tmp_path):
+    """A centre and a gateway that has no right to any group there."""
+    with Site(tmp_path / "centre") as centre:
+        centre.cli("topic", "create", TOPIC)
+        centre.add_user("plant")
+        centre.allow("plant", "read", "--topic", TOPIC)
+        login = {
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": centre.authority,
+            "sasl.mechanism": "SCRAM-SHA-256",
+            "sasl.username": "plant",
+            "sasl.password.file": secret_file(tmp_path / "password", PASSWORD),
+        }
+        tables = mirror_table(centre.address("sasl"), topics=[], **login)
+        with Broker(tmp_path / "gateway", SETTINGS, tables) as gateway:
+            yield centre, gateway
+
+
+def run_past_a_backup(centre, gateway):
+    """The valve gets one command before a backup, and two that were sent during it."""
+    valve = session(gateway, "valve", "cmd/valve")
+    send(centre, "test")
+    commands_until(valve, "test")
+    gateway.stop()
+    backup = back_up(gateway)
+    send(centre, "open", "purge")
+    gateway.start()
+    assert commands_until(session(gateway, "valve"), "purge") == ["open", "purge"]
+    return backup
+
+
+@pytest.mark.parametrize(
+    ("centre", "is_image"),
+    [pytest.param("sluice", True, marks=pytest.mark.default), ("sluice", False), ("kafka", True)],
+    indirect=["centre"],
+)
+def test_a_restored_gateway_publishes_only_what_the_old_one_never_had(tmp_path, centre, is_image):
+    with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
+        backup = run_past_a_backup(centre, gateway)
+        wait_for_position(centre, 3)
+        gateway.kill()
+        send(centre, "close")
+        restore(gateway, backup, is_image)
+        gateway.start()
+        assert commands_until(session(gateway, "valve"), "close") == ["close"]
+        wait_until_copied(gateway, 4)
+        assert held_count(gateway) == 0
+        gateway.kill()
+        gateway.start()
+        send(centre, "last")
+        assert "open" not in commands_until(session(gateway, "valve"), "last")
+
+
+def test_the_output_of_a_transform_repeats_no_command(tmp_path, centre):
+    settings = {"mqtt.publish.rules": "short -> cmd/{key}"}
+    with Broker(tmp_path / "gateway", settings, mirror_table(centre.bootstrap)) as gateway:
+        wait_until(lambda: TOPIC in gateway.cli("topic", "list").stdout, "the local topic")
+        deploy_builtin(gateway, "shorten", "keep", f"-i {TOPIC} -o short --var FIELDS=id")
+        session(gateway, "valve", "cmd/valve").disconnect()
+        gateway.stop()
+        backup = back_up(gateway)
+        gateway.start()
+        send(centre, '{"id":1}')
+        wait_for_position(centre, 1)
+        gateway.kill()
+        restore(gateway, backup)
+        gateway.start()
+        send(centre, '{"id":2}')
+        assert commands_until(session(gateway, "valve"), '{"id":2}') == ['{"id":2}']
+
+
+def test_a_replacement_continues_after_its_predecessor(tmp_path, centre):
+    relay = Relay(centre.bootstrap)
+    settings = SETTINGS | {"shards": 2}
+    with Broker(tmp_path / "gateway", settings, mirror_table(relay.bootstrap)) as gateway:
+        send(centre, "open", "purge")
+        wait_for_position(centre, 2)
+        gateway.kill()
+        shutil.rmtree(gateway.data_dir)
+        send(centre, "close")
+        relay.cut()
+        gateway.start()
+        valve = session(gateway, "valve", "cmd/valve")
+        relay.mend()
+        assert commands_until(valve, "close") == ["close"]
+    relay.close()
+
+
+@pytest.mark.parametrize(
+    ("decision", "released"), [("--deliver", ["open", "purge"]), ("--discard", [])]
+)
+def test_without_a_position_at_the_centre_the_owner_decides(restricted, decision, released):
+    centre, gateway = restricted
+    backup = run_past_a_backup(centre, gateway)
+    assert not findings(gateway, "commands hq")
+    assert GROUP in findings(gateway, "position hq")[0]
+    gateway.stop()
+    restore(gateway, backup)
+    gateway.start()
+    send(centre, "new")
+    assert commands_until(session(gateway, "valve"), "new") == ["new"]
+    gateway.stop()
+    gateway.start()
+    assert "holds 2 commands" in findings(gateway, "commands hq")[0]
+    assert f"sluice mirror commands hq {decision}" in gateway.status_text()
+    assert [held_count(gateway, decision) for _ in range(2)] == [2, 0]
+    gateway.kill()
+    send(centre, "last")
+    gateway.start()
+    assert commands_until(session(gateway, "valve"), "last") == [*released, "last"]
+    assert not findings(gateway, "commands hq")
+
+
+def test_a_command_that_waited_in_the_backup_is_held(tmp_path, centre):
+    with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
+        session(gateway, "valve", "cmd/valve").disconnect()
+        send(centre, "open")
+        wait_until_copied(gateway, 1)
+        gateway.stop()
+        restore(gateway, back_up(gateway))
+        gateway.start()
+        valve = session(gateway, "valve")
+        send(centre, "new")
+        assert commands_until(valve, "new") == ["new"]
+        wait_until(lambda: held_count(gateway) == 1, "the held command")
+        held_count(gateway, "--deliver")
+        assert commands_until(valve, "open") == ["open"]
+
+
+def test_a_cluster_decides_through_any_node_and_a_failover_holds_nothing(make_cluster, centre):
+    send(centre, "old")
+    cluster = make_cluster(settings=SETTINGS)
+    for node in cluster.nodes:
+        node.stop()
+        node.tables = mirror_table(centre.bootstrap)
+    cluster.start()
+    wait_for_position(centre, 1)
+    leader = cluster.leader(TOPIC)
+    other = cluster.others(leader)[0]
+    valve = session(other, "valve", "cmd/valve")
+    assert held_count(other, "--deliver") == 1
+    assert commands_until(valve, "old") == ["old"]
+    leader.kill()
+    send(centre, "new")
+    wait_for_position(centre, 2)
+    assert "mqtt.repeat" not in dict(cluster.read(TOPIC)[-1].headers)
+    assert held_count(other) == 0
+
+
+def test_crashes_make_no_command_a_repeat(tmp_path, centre, seeded):
+    with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
+        session(gateway, "valve", "cmd/valve").disconnect()
+        wait_for_position(centre, 0)
+        commands = [str(number) for number in range(100)]
+        for command in commands:
+            send(centre, command)
+            time.sleep(seeded.random() * 0.03)
+            if seeded.random() < 0.15:
+                gateway.kill()
+                gateway.start()
+        assert commands_until(session(gateway, "valve"), commands[-1]) == commands
