@@ -13,8 +13,8 @@
 use std::io::{self, Read, Write};
 
 use thiserror::Error;
-use zstd::zstd_safe::CParameter;
 
+use super::encoders::{ZSTD_LEVEL, compress_gzip, compress_zstd};
 use crate::limits;
 
 /// Codec of the records of a batch.
@@ -180,13 +180,7 @@ pub fn decompress(
 /// # Errors
 /// An I/O error of the codec; writing to memory, none is known.
 pub fn compress(codec: Compression, input: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
-    match codec {
-        // Streamed without a content size, as Kafka's clients write it.
-        Compression::Zstd => zstd::stream::copy_encode(input, output, ZSTD_LEVEL),
-        Compression::None | Compression::Gzip | Compression::Snappy | Compression::Lz4 => {
-            compress_with_level(codec, codec.default_level(), input, output)
-        }
-    }
+    compress_with_level(codec, codec.default_level(), input, output)
 }
 
 /// Compresses `input` at `level`, which has the meaning of Kafka's `compression.<codec>.level`.
@@ -198,13 +192,7 @@ pub(super) fn compress_with_level(
 ) -> io::Result<()> {
     match codec {
         Compression::None => output.write_all(input),
-        Compression::Gzip => {
-            let level = u32::try_from(level)
-                .map_or_else(|_| flate2::Compression::default(), flate2::Compression::new);
-            let mut encoder = flate2::write::GzEncoder::new(output, level);
-            encoder.write_all(input)?;
-            encoder.finish().map(drop)
-        }
+        Compression::Gzip => compress_gzip(level, input, output),
         Compression::Snappy => compress_snappy(input, output),
         Compression::Lz4 if level == LZ4_LEVEL => {
             let info = lz4_flex::frame::FrameInfo::new()
@@ -232,19 +220,6 @@ fn compress_lz4_hc(level: i32, input: &[u8], output: &mut dyn Write) -> io::Resu
     encoder.finish().1
 }
 
-fn compress_zstd(level: i32, input: &[u8], output: &mut dyn Write) -> io::Result<()> {
-    let mut encoder = zstd::stream::write::Encoder::new(output, level)?;
-    // With the size known, zstd shrinks its tables to fit a small batch.
-    encoder.set_pledged_src_size(u64::try_from(input.len()).ok())?;
-    if level > ZSTD_LEVEL {
-        encoder.set_parameter(CParameter::WindowLog(ZSTD_WINDOW_LOG_MAX))?;
-        encoder.set_parameter(CParameter::HashLog(ZSTD_TABLE_LOG_MAX))?;
-        encoder.set_parameter(CParameter::ChainLog(ZSTD_TABLE_LOG_MAX))?;
-    }
-    encoder.write_all(input)?;
-    encoder.finish().map(drop)
-}
-
 /// RFC 1952 §2.3.1.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const LZ4_FRAME_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
@@ -257,15 +232,10 @@ const XERIAL_HEADER_BYTES: usize = 16;
 const XERIAL_BLOCK_BYTES: usize = 32 << 10;
 /// A snappy copy element yields at most 64 bytes from at least 2: no honest preamble claims more.
 const SNAPPY_EXPANSION_MAX: usize = 32;
-const ZSTD_LEVEL: i32 = 3;
 /// Kafka's default level, which selects the fast compressor; every other level selects LZ4 HC.
 const LZ4_LEVEL: i32 = 9;
 /// The levels that liblz4 compresses with LZ4 HC.
 const LZ4_HC_LEVELS: (u32, u32) = (2, 12);
-/// Above the default level zstd's window is capped at 2 MiB and each match table at 1 MiB. Level 22
-/// would otherwise take 16 bytes or more for each byte of input.
-const ZSTD_WINDOW_LOG_MAX: u32 = 21;
-const ZSTD_TABLE_LOG_MAX: u32 = 18;
 /// Bytes by which outputs grow when nothing better is known.
 const OUTPUT_STEP_BYTES: usize = 16 << 10;
 

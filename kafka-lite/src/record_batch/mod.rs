@@ -15,6 +15,7 @@ mod builder;
 mod check;
 mod compression;
 mod control;
+mod encoders;
 pub mod field;
 mod header;
 mod patch;
