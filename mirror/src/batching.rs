@@ -5,29 +5,29 @@
 //! What it is not    a choice of when: the lane says which range.
 //! Invariants        1. with a fixed end the result depends on the source and the [`Batching`]
 //!                   alone: a resend has the same records. 2. a timestamp changes only as
-//!                   [`Corrections`] or [`Timestamps`] says, and the original one is kept in a
-//!                   header.
+//!                   [`Corrections`], [`Timestamps`] or [`RefusedTimes`] says, and the original one
+//!                   is kept in a header.
 
 use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError,
     Compression, DecompressLimits, Record, RecordHeader,
 };
-use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
+use kafka_lite::wall_clock::{CLOCK_SET_MS, Correction, Corrections};
 use thiserror::Error;
 
 use crate::limits::{CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
-use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER, UNVERIFIED_HEADER};
+use crate::origin::{
+    GAP_HEADER, ORIGIN_HEADER, OriginWriter, Site, TIMESTAMP_HEADER, UNVERIFIED_HEADER,
+};
 use crate::output::SourceKey;
 use crate::progress::{Intent, Producer};
+use crate::refused_times::RefusedTimes;
 use crate::schemas::{Translation, Unknown, with_id};
 use crate::selection::{Selected, SourceKind, select};
 use crate::slow_clock::SlowPeriod;
 
 /// Stands for the wall clock in the intent of a batch without timestamps.
 const OMITTED_MS: i64 = -2;
-
-/// Room for the headers of one record when sizes are compared with the limit, in bytes.
-const RECORD_OVERHEAD_BYTES: usize = 80;
 
 /// How a batch is built.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +36,8 @@ pub struct Batching<'a> {
     pub site: &'a Site,
     /// Cluster id of the centre: what went through it is not sent to it.
     pub centre: &'a str,
+    /// Name of the source topic.
+    pub topic: &'a str,
     /// The source partition.
     pub source: SourceKey,
     /// Who writes it.
@@ -59,6 +61,10 @@ pub struct Batching<'a> {
     pub corrections: &'a Corrections,
     /// What becomes of the timestamps that have no known error.
     pub timestamps: Timestamps,
+    /// The timestamps that the centre does not take.
+    pub refused_times: &'a RefusedTimes,
+    /// The batch ends before a record that would make it wait for evidence.
+    pub ends_before_pending: bool,
     /// What is added to timestamps of before the clock was set, ms; 0 sets them to `built_ms`.
     pub shift_ms: i64,
     /// First offset of a gap that ends at `first_offset`.
@@ -82,7 +88,7 @@ pub enum Timestamps {
     /// Only from release 0.3.0: those in this period are shifted. For the others it is `KeepAhead`
     /// at the shifted end.
     Shift(SlowPeriod),
-    /// They are left out, Kafka's -1: the centre refuses what this clock says.
+    /// Only from releases up to 0.4.0: they are all left out, Kafka's -1.
     Omit,
 }
 
@@ -108,6 +114,23 @@ impl Timestamps {
             Self::KeepAhead(built_ms) => built_ms.saturating_neg(),
             Self::Shift(period) => period.encode(),
             Self::Omit => OMITTED_MS,
+        }
+    }
+
+    /// The rule for a batch that is built at this corrected time.
+    pub(crate) const fn at(now: &crate::Now) -> Self {
+        if now.is_synchronised {
+            Self::KeepAhead(now.wall_ms)
+        } else {
+            Self::Keep
+        }
+    }
+
+    /// The time of the building, if the rule has one.
+    pub(crate) const fn present_ms(self) -> Option<i64> {
+        match self {
+            Self::Clamp(built_ms) | Self::KeepAhead(built_ms) => Some(built_ms),
+            Self::Keep | Self::Shift(_) | Self::Omit => None,
         }
     }
 
@@ -138,6 +161,10 @@ pub struct Built {
     pub holes: i64,
     /// Largest timestamp, ms; -1 for none.
     pub max_timestamp: i64,
+    /// Records in it that are marked as unverified.
+    pub marked: u32,
+    /// The time of the first record whose evidence may still arrive, ms.
+    pub pending_ms: Option<i64>,
     /// Bytes of records before compression.
     pub record_bytes: usize,
     /// The limit ended it: there is more to read.
@@ -199,7 +226,7 @@ struct Building<'a> {
     bytes: usize,
     /// Records of the range that were taken or skipped.
     visited: i64,
-    origin: Vec<u8>,
+    origin: OriginWriter,
     /// The key and the value with the centre's schema ids.
     translated: [Vec<u8>; 2],
 }
@@ -219,7 +246,7 @@ impl<'a> Building<'a> {
             },
             bytes: 0,
             visited: 0,
-            origin: Vec::new(),
+            origin: batching.site.origin_writer(batching.topic, batching.source),
             translated: Default::default(),
         }
     }
@@ -276,13 +303,20 @@ impl<'a> Building<'a> {
             self.built.end_offset = record.offset.saturating_add(1);
             return Ok(true);
         };
-        let size = record_bytes(record);
+        let size = record_bytes(record) + self.origin.record_overhead_bytes();
         let count = usize::try_from(self.built.records).unwrap_or(usize::MAX);
         let is_over = self
             .batching
             .bytes_max
             .is_some_and(|most| self.bytes.saturating_add(size) > most);
-        if count >= self.batching.records_max || (is_over && count > 0) {
+        let correction = self
+            .batching
+            .corrections
+            .find(batch.clock_tag(), record.timestamp);
+        let would_wait = self.batching.ends_before_pending
+            && self.built.pending_ms.is_none()
+            && matches!(correction, Correction::Pending(_));
+        if count >= self.batching.records_max || ((is_over || would_wait) && count > 0) {
             self.built.is_full = true;
             return Ok(false);
         }
@@ -300,7 +334,7 @@ impl<'a> Building<'a> {
             }
             Err(unknown) => return Err(BuildFault::Schema(unknown)),
         };
-        self.append(record, batch.clock_tag(), headers, ids)?;
+        self.append(record, correction, headers, ids)?;
         self.bytes = self.bytes.saturating_add(size);
         self.built.end_offset = record.offset.saturating_add(1);
         Ok(true)
@@ -309,32 +343,29 @@ impl<'a> Building<'a> {
     fn append(
         &mut self,
         record: &Record<'_>,
-        tag: ClockTag,
+        correction: Correction,
         headers: Vec<RecordHeader<'_>>,
         [key_id, value_id]: [Option<i32>; 2],
     ) -> Result<(), BuildFault> {
-        let correction = self.batching.corrections.find(tag, record.timestamp);
-        let is_omitted = self.batching.timestamps == Timestamps::Omit;
-        let timestamp = match matches!(correction, Correction::Shift(_)) && !is_omitted {
-            true => correction.apply(record.timestamp),
-            false => self.timestamp(record.timestamp),
-        };
-        let original = record.timestamp.to_be_bytes();
+        let (timestamp, is_marked) = self.outgoing_time(record.timestamp, correction);
+        let format = self.batching.site.header_format();
         let gap = self.gap();
-        self.batching
-            .site
-            .encode_origin(&self.batching.source, record.offset, &mut self.origin);
         let mut headers: Vec<RecordHeader<'_>> = headers;
+        let converted = format.convert(&headers);
+        converted.apply(&mut headers);
+        let original;
         if timestamp != record.timestamp {
+            original = format.timestamp(record.timestamp);
             headers.push(header(TIMESTAMP_HEADER, &original));
         }
-        if correction == Correction::Unverified {
+        if is_marked {
+            self.built.marked += 1;
             headers.push(header(UNVERIFIED_HEADER.0, UNVERIFIED_HEADER.1));
         }
         if let Some(gap) = &gap {
             headers.push(header(GAP_HEADER, gap));
         }
-        headers.push(header(ORIGIN_HEADER, &self.origin));
+        headers.push(header(ORIGIN_HEADER, self.origin.value(record.offset)));
         let [key, value] = &mut self.translated;
         let (key, value) = (
             with_id(record.key, key_id, key),
@@ -346,17 +377,39 @@ impl<'a> Building<'a> {
         Ok(())
     }
 
+    /// The timestamp for the centre, and whether it is marked.
+    fn outgoing_time(&mut self, stored_ms: i64, correction: Correction) -> (i64, bool) {
+        let rule = self.batching.timestamps;
+        let corrected_ms = correction.apply(stored_ms);
+        if matches!(correction, Correction::Pending(_)) {
+            self.built.pending_ms.get_or_insert(corrected_ms);
+        }
+        let is_corrected = corrected_ms != stored_ms && rule != Timestamps::Omit;
+        let wanted_ms = if is_corrected {
+            corrected_ms
+        } else {
+            self.timestamp(stored_ms)
+        };
+        if let Some(replacement_ms) = self
+            .batching
+            .refused_times
+            .replacement(wanted_ms, rule.present_ms())
+        {
+            return (replacement_ms, true);
+        }
+        let is_time_of_forwarding =
+            wanted_ms != corrected_ms && rule.present_ms() == Some(wanted_ms);
+        (wanted_ms, correction.is_marked() || is_time_of_forwarding)
+    }
+
     /// The gap marker, for the first record.
-    fn gap(&self) -> Option<[u8; 16]> {
+    fn gap(&self) -> Option<Vec<u8>> {
         let start = self
             .batching
             .gap_start
             .filter(|_| self.built.records == 0)?;
-        let mut value = [0; 16];
-        let (first, end) = value.split_at_mut(8);
-        first.copy_from_slice(&start.to_be_bytes());
-        end.copy_from_slice(&self.batching.first_offset.to_be_bytes());
-        Some(value)
+        let format = self.batching.site.header_format();
+        Some(format.gap(start, self.batching.first_offset))
     }
 
     fn timestamp(&self, timestamp: i64) -> i64 {
@@ -420,5 +473,5 @@ fn record_bytes(record: &Record<'_>) -> usize {
         .headers
         .map(|header| header.key.len() + length(header.value))
         .sum();
-    RECORD_OVERHEAD_BYTES + length(record.key) + length(record.value) + headers
+    length(record.key) + length(record.value) + headers
 }

@@ -32,7 +32,7 @@ pub mod batching;
 mod dead_letter;
 pub mod downlink;
 mod expiry;
-mod fetched;
+pub mod fetched;
 mod indexed;
 mod lane;
 mod link;
@@ -47,6 +47,7 @@ mod output;
 pub mod planted;
 pub mod progress;
 mod receipt_check;
+mod refused_times;
 mod schedule;
 pub mod schema_aliases;
 pub mod schema_checks;
@@ -71,7 +72,7 @@ pub use mirror::{CLOCK_HEADER, Expired, Mirror, STATUS_TOPIC, SourceStart, Statu
 pub use mirror_policy::{handover, limits, nat, pace, private_topics, rate, refusal, time};
 pub use naming::{SiteSpelling, near_miss};
 pub use options::{Login, Options, PartitionMapping, TargetName};
-pub use origin::{Origin, Site, incarnation_of};
+pub use origin::{HeaderFormat, Origin, Site, incarnation_of};
 pub use outcomes::{Outcome, Outcomes};
 pub use output::{Address, CloseCause, ConnectionId, Output, SourceKey, WriteId};
 pub use progress::{
@@ -79,6 +80,7 @@ pub use progress::{
     ProgressError, ProgressTable, Receipt, Receipts, Registration, Replay, Sender, StateKeeper,
     StateKey, StateRecord, StateRequest, StateResponse, Target, WriterId,
 };
+pub use refused_times::RefusedTimes;
 pub use schedule::{Share, Usage};
 pub use selection::SourceKind;
 pub use slow_clock::SlowPeriod;

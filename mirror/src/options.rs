@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kafka_lite::partitioner::murmur2;
 use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Credentials;
 
@@ -78,7 +79,7 @@ impl Options {
             mapping: PartitionMapping::Sticky,
             create_topics: true,
             schemas: None,
-            compression: Compression::Zstd,
+            compression: Compression::Gzip,
             batch_bytes: limits::BATCH_BYTES_DEFAULT,
             linger: Duration::from_millis(500),
             rate_bytes_per_second: None,
@@ -122,6 +123,23 @@ pub enum PartitionMapping {
     Preserve,
     /// By the key of the record, as Kafka's own clients choose.
     Key,
+}
+
+/// The target partition of a source partition under [`PartitionMapping::Sticky`].
+///
+/// Sites with few partitions spread over a larger target. All topics of a site have the same
+/// rotation, so that they can be joined by partition at the centre.
+#[must_use]
+pub fn sticky_partition(site: &str, source: i32, source_count: i32, target_count: i32) -> i32 {
+    let rotation = if source_count < target_count {
+        i64::from(murmur2(site.as_bytes()))
+    } else {
+        0
+    };
+    let partition = (rotation + i64::from(source)).checked_rem(i64::from(target_count));
+    partition
+        .and_then(|partition| i32::try_from(partition).ok())
+        .unwrap_or(0)
 }
 
 /// A pattern for the name of target topics: text with `{topic}` and `{site}` in it.
@@ -184,6 +202,12 @@ impl TargetName {
     #[must_use]
     pub fn pattern(&self) -> &str {
         &self.pattern
+    }
+
+    /// Whether each site has targets of its own.
+    #[must_use]
+    pub fn has_site(&self) -> bool {
+        self.pattern.contains("{site}")
     }
 
     /// Whether a target topic tells its source topic.

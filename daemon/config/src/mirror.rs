@@ -11,7 +11,7 @@ use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
 use kafka_lite::record_batch::Compression;
 use kafka_lite::sasl::Mechanism;
 use mirror::downlink::{DownlinkTopics, ORDER_TOPIC, matches};
-use mirror::{Address, PartitionMapping, TargetName};
+use mirror::{Address, HeaderFormat, PartitionMapping, TargetName};
 
 use super::downlink::{self, DownlinkConfig};
 use super::keys::uplink::{proxy_keys, tls_keys};
@@ -68,8 +68,14 @@ const KEYS: &[Key] = &[
     Key::new("create.topics", "true", "true|false",
         "Create a missing target topic for its first record",
         |mirror, text| set(&mut mirror.create_topics, boolean(text))),
-    Key::new("compression", "zstd", "none|gzip|snappy|lz4|zstd",
-        "Codec on the link",
+    Key::new("headers", "binary", "text|binary",
+        "Form of the headers that the mirror and its downlink add; some consumers read only text",
+        |mirror, text| {
+            let formats = [("text", HeaderFormat::Text), ("binary", HeaderFormat::Binary)];
+            set(&mut mirror.headers, one_of(text, &formats))
+        }),
+    Key::new("compression", "gzip", "none|gzip|snappy|lz4|zstd",
+        "Codec on the link and in the target; some consumers read only gzip and none",
         |mirror, text| {
             let codecs = Compression::ALL.map(|codec| (codec.name(), codec));
             let text = if value::is_word(text, "uncompressed") { "off" } else { text };
@@ -223,6 +229,8 @@ pub struct MirrorConfig {
     pub unredacted: Vec<String>,
     /// `create.topics`
     pub create_topics: bool,
+    /// `headers`
+    pub headers: HeaderFormat,
     /// `compression`
     pub compression: Compression,
     /// `batch.bytes`
@@ -320,7 +328,8 @@ impl Default for MirrorConfig {
             mapping: PartitionMapping::Sticky,
             unredacted: Vec::new(),
             create_topics: true,
-            compression: Compression::Zstd,
+            headers: HeaderFormat::Binary,
+            compression: Compression::Gzip,
             batch_bytes: mirror::limits::BATCH_BYTES_DEFAULT,
             linger: Duration::from_millis(500),
             rate_bytes_per_second: None,

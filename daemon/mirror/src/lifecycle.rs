@@ -82,6 +82,18 @@ pub async fn store_progress(shard: Rc<Shard>) {
     shard.service::<MirrorService>().settle(&shard, &[]).await;
 }
 
+/// Lets the mirror of `fleet.mirror` and its downlink log in again, after a renewal.
+pub async fn reconnect_to_centre(shard: Rc<Shard>) {
+    let service = shard.service::<MirrorService>();
+    let name = shard.config().fleet.mirror.as_deref();
+    if let Some(runner) = name.and_then(|name| service.runner(name)) {
+        runner.links().interrupt();
+        if let Some(downlink) = service.downlink(&runner) {
+            downlink.links().interrupt();
+        }
+    }
+}
+
 /// Stops the mirrors that `next` changes or removes.
 pub(super) async fn stop_changed(shard: Rc<Shard>, next: Arc<Config>) {
     let service = shard.service::<MirrorService>();
@@ -291,7 +303,7 @@ impl MirrorService {
             cursor_delay: node::cadence::position_delay(shard, mirror::limits::CURSOR_DELAY),
             ..Options::new(
                 &config.name,
-                Site::new(&config.site_name(), incarnation)?,
+                Site::new(&config.site_name(), incarnation)?.with_header_format(config.headers),
                 config.bootstrap.clone(),
             )
         };
@@ -316,6 +328,7 @@ impl MirrorService {
             return;
         };
         let options = Site::new(&config.site_name(), [0; 8]).and_then(|site| {
+            let site = site.with_header_format(config.headers);
             Ok(DownlinkOptions {
                 login: pending_login(config)?,
                 cluster_id: shard.process().identity.cluster_id.clone(),

@@ -264,7 +264,9 @@ impl Downlink {
             true => &self.options.name,
             false => &identity.cluster_id,
         };
-        Site::new(name, [0; 8]).map_err(|reason| format!("cluster id of the centre: {reason}"))
+        Site::new(name, [0; 8])
+            .map(|centre| centre.with_header_format(self.options.site.header_format()))
+            .map_err(|reason| format!("cluster id of the centre: {reason}"))
     }
 
     /// Asks where the partition begins or ends at the centre.
@@ -370,6 +372,7 @@ impl Downlink {
         let taking = Taking {
             own: &self.options.site,
             centre: &centre,
+            topic: &inlet.topic,
             source: source_of(inlet),
             first_offset: inlet.cursor.next_offset,
             gap: inlet.cursor.gap,

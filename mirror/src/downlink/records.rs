@@ -18,12 +18,9 @@ use kafka_lite::record_batch::{
 };
 
 use crate::batching::BuildFault;
-use crate::origin::{GAP_HEADER, ORIGIN_HEADER, Site, TIMESTAMP_HEADER};
+use crate::origin::{GAP_HEADER, ORIGIN_HEADER, OriginWriter, Site, TIMESTAMP_HEADER};
 use crate::output::SourceKey;
 use crate::progress::Anchor;
-
-/// Room for the headers of one record when sizes are compared with the limit, in bytes.
-const RECORD_OVERHEAD_BYTES: usize = 80;
 
 /// Type of a control record that ends an aborted transaction; big-endian, behind a version.
 const ABORT_MARKER: [u8; 2] = [0, 0];
@@ -48,6 +45,8 @@ pub(super) struct Taking<'a> {
     pub(super) own: &'a Site,
     /// The centre, as the origin headers say it.
     pub(super) centre: &'a Site,
+    /// The name of the topic there.
+    pub(super) topic: &'a str,
     /// The partition there.
     pub(super) source: SourceKey,
     /// First offset wanted, inclusive.
@@ -192,7 +191,7 @@ struct Building<'a> {
     taken: Taken,
     bytes: usize,
     has_room: bool,
-    origin: Vec<u8>,
+    origin: OriginWriter,
 }
 
 impl<'a> Building<'a> {
@@ -206,7 +205,7 @@ impl<'a> Building<'a> {
             },
             bytes: 0,
             has_room: true,
-            origin: Vec::new(),
+            origin: taking.centre.origin_writer(taking.topic, taking.source),
         }
     }
 
@@ -253,7 +252,7 @@ impl<'a> Building<'a> {
         header: &BatchHeader,
     ) -> Result<bool, BuildFault> {
         let size = [record.key, record.value].into_iter().flatten();
-        let size = size.map(<[u8]>::len).sum::<usize>() + RECORD_OVERHEAD_BYTES;
+        let size = size.map(<[u8]>::len).sum::<usize>() + self.origin.record_overhead_bytes();
         let headers = record.headers;
         let of_header = |one: RecordHeader<'_>| one.key.len() + one.value.map_or(0, <[u8]>::len);
         let size = size + headers.map(of_header).sum::<usize>();
@@ -283,21 +282,21 @@ impl<'a> Building<'a> {
         record: &Record<'_>,
     ) -> Result<(), BuildFault> {
         let taking = self.taking;
-        let original = record.timestamp.to_be_bytes();
+        let format = taking.centre.header_format();
         let gap = taking.gap.filter(|_| self.taken.records == 0);
-        let gap = gap.map(|(start, end)| [start.to_be_bytes(), end.to_be_bytes()].concat());
-        let source = &taking.source;
-        taking
-            .centre
-            .encode_origin(source, record.offset, &mut self.origin);
+        let gap = gap.map(|(start, end)| format.gap(start, end));
         let mut headers: Vec<RecordHeader<'_>> = record.headers.collect();
+        let converted = format.convert(&headers);
+        converted.apply(&mut headers);
+        let original;
         if taking.omits_timestamps {
+            original = format.timestamp(record.timestamp);
             headers.push(header(TIMESTAMP_HEADER, &original));
         }
         if let Some(gap) = &gap {
             headers.push(header(GAP_HEADER, gap));
         }
-        headers.push(header(ORIGIN_HEADER, &self.origin));
+        headers.push(header(ORIGIN_HEADER, self.origin.value(record.offset)));
         let timestamp = match taking.omits_timestamps {
             true => -1,
             false => record.timestamp,

@@ -13,7 +13,7 @@ use kafka_lite::order::StableSort;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use serde::{Deserialize, Serialize};
 
-use crate::origin::{Site, is_mirror_header, is_mirrored, stable_hash};
+use crate::origin::{Site, is_mirror_header, is_mirrored, read_text_delivery, stable_hash};
 use crate::output::SourceKey;
 use crate::schemas::{Ids, ids_of, with_id};
 
@@ -82,11 +82,15 @@ pub fn fingerprints(pieces: &[impl AsRef<[u8]>], ids: &Ids) -> BTreeMap<i64, u64
 pub(super) fn fingerprint(record: &Record<'_>) -> u64 {
     let hash = |bytes: Option<&[u8]>| bytes.map_or(0, stable_hash);
     let headers = record.headers.filter(|header| !is_mirror_header(header));
-    let fields = headers.flat_map(|header| [Some(header.key), header.value]);
-    let fields = [record.key, record.value].into_iter().chain(fields);
-    fields.fold(0, |all, field| {
-        stable_hash(&(all ^ hash(field)).to_be_bytes())
-    })
+    let fields = headers.flat_map(|header| match read_text_delivery(&header) {
+        Some(original) => [stable_hash(header.key), stable_hash(&original)],
+        None => [stable_hash(header.key), hash(header.value)],
+    });
+    let fields = [record.key, record.value]
+        .map(hash)
+        .into_iter()
+        .chain(fields);
+    fields.fold(0, |all, field| stable_hash(&(all ^ field).to_be_bytes()))
 }
 
 /// Visits the records up to the first batch that cannot be read; whoever takes them reports that.

@@ -1,8 +1,8 @@
 //! Which source records go into a batch, and how.
 //!
 //! Invariants        1. a batch that has an intent is built as the intent says, whatever is
-//!                   configured or known now. Only its codec and the corrections of the
-//!                   timestamps that the broker has set may change.
+//!                   configured or known now. Only its codec, the corrections of the timestamps
+//!                   that the broker has set, and timestamps that the centre refuses may change.
 
 use super::Mirror;
 use crate::batching::{Batching, Timestamps};
@@ -23,7 +23,7 @@ impl Mirror {
     /// How a range of this lane is read and built.
     pub(super) fn batching<'a>(
         &'a self,
-        lane: &Lane,
+        lane: &'a Lane,
         intent: Option<&Intent>,
         now: &Now,
     ) -> Batching<'a> {
@@ -36,6 +36,7 @@ impl Mirror {
         let base = Batching {
             site: &self.options.site,
             centre: self.link.metadata.cluster_id(),
+            topic: &lane.topic,
             source: lane.key.source,
             kind: lane.kind,
             mirror: &self.options.name,
@@ -48,7 +49,9 @@ impl Mirror {
             bytes_max: Some(self.batch_bytes(lane)),
             records_max: lane.adaptations.records_max().unwrap_or(usize::MAX),
             lane: own,
-            timestamps: lane.timestamps(&self.clocks.corrected(now)),
+            timestamps: Timestamps::at(&self.clocks.corrected(now)),
+            refused_times: &lane.adaptations.refused_times,
+            ends_before_pending: intent.is_none() && !self.timing.wait.is_over(),
             corrections,
             shift_ms: if is_own {
                 corrections.unset_shift_ms

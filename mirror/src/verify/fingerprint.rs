@@ -10,7 +10,7 @@ use kafka_lite::record_batch::{BatchHeader, Record, TimestampType};
 use serde::{Deserialize, Serialize};
 
 use super::{Origins, SourceId};
-use crate::origin::{TIMESTAMP_HEADER, stable_hash};
+use crate::origin::{TIMESTAMP_HEADER, read_timestamp, stable_hash};
 
 /// Bytes of the prefix with a schema id, which the mirror may have translated.
 const SCHEMA_PREFIX_BYTES: usize = 5;
@@ -47,8 +47,10 @@ impl Fingerprint {
         });
         let mut headers = record.headers;
         let replaced = headers.find(|header| header.key == TIMESTAMP_HEADER);
-        let timestamp = (replaced.and_then(|header| header.value).map(stable_hash))
-            .or_else(|| timestamp.map(|ms| stable_hash(&ms.to_be_bytes())));
+        let original = replaced.and_then(|header| read_timestamp(header.value?));
+        let timestamp = original
+            .or(timestamp)
+            .map(|ms| stable_hash(&ms.to_be_bytes()));
         Self(
             shorten(key.rotate_left(1) ^ value),
             timestamp.map_or(0, |hash| shorten(hash).max(1)),

@@ -403,7 +403,13 @@ impl World {
 }
 
 fn downlink(start: Start, seed: u64) -> Downlink {
+    // A restart may change the form, and must find its cursor in the other one.
+    let format = match seed % 2 {
+        0 => mirror::HeaderFormat::Binary,
+        _ => mirror::HeaderFormat::Text,
+    };
     let site = Site::new(SITE, [0; 8]).expect("a site");
+    let site = site.with_header_format(format);
     let address = Address {
         host: "centre".to_owned(),
         port: 9092,

@@ -94,6 +94,20 @@ fn a_renamed_site_recognises_its_batches() {
     }
 }
 
+#[test]
+fn batches_are_recognised_across_changes_of_the_codec_and_the_headers() {
+    use kafka_lite::record_batch::Compression::{Gzip, Zstd};
+    use mirror::HeaderFormat::{Binary, Text};
+    for seed in seeds(0..12) {
+        let world = storm(seed, |options, turn| {
+            let (format, codec) = [(Binary, Zstd), (Text, Gzip)][turn % 2];
+            options.site = options.site.clone().with_header_format(format);
+            options.compression = codec;
+        });
+        world.judge_once();
+    }
+}
+
 fn with_ten_records() -> World {
     let mut world = World::new(1, 1, Weather::CALM, |_| {});
     world.append(0, 10);

@@ -45,7 +45,9 @@ fn a_refused_codec_falls_back_to_gzip_and_then_to_none() {
             &[Compression::Zstd][..],
             &[Compression::Zstd, Compression::Gzip],
         ] {
-            let mut world = World::new(2, 1, Weather::CALM, |_| {});
+            let mut world = World::new(2, 1, Weather::CALM, |options| {
+                options.compression = Compression::Zstd;
+            });
             world.centre.refused_codecs = refused.iter().map(|codec| (*codec, code)).collect();
             world.start_appends(20);
             world.finish(10_000);

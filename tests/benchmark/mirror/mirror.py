@@ -99,7 +99,7 @@ def resident(pid, field="VmHWM"):
 
 
 class MirrorMaker:
-    """MirrorMaker 2 from the gateway to the centre, beside the gateway, with zstd on the link."""
+    """MirrorMaker 2 from the gateway to the centre, beside the gateway, with gzip on the link."""
 
     def __init__(self, directory, gateway, centre, **settings):
         self.config = directory / "mirror-maker.properties"
@@ -119,8 +119,8 @@ class MirrorMaker:
             "status.storage.replication.factor": 1, "tasks.max": 1,
             "refresh.topics.interval.seconds": 5,
             "gateway->centre.consumer.auto.offset.reset": "earliest",
-            "centre.producer.compression.type": "zstd",
-            "gateway->centre.producer.override.compression.type": "zstd",
+            "centre.producer.compression.type": "gzip",
+            "gateway->centre.producer.override.compression.type": "gzip",
             "centre.producer.linger.ms": 500, "centre.producer.batch.size": 1_000_000,
             "offset.flush.interval.ms": 10_000, **settings,
         }
@@ -193,8 +193,8 @@ def table(title, rows):
     sys.stdout.flush()
 
 
-def wan_sluice(rate, count, linger_ms):
-    with routed(**{"linger.ms": linger_ms}) as made:
+def wan_sluice(rate, count, linger_ms, codec="gzip"):
+    with routed(headers="text", compression=codec, **{"linger.ms": linger_ms}) as made:
         create_topic(made.gateway, TOPIC, {})
         warm = produce(made.gateway.bootstrap, 400, None, Sensors(seed=2).next)
         wait_for(lambda: caught_up(made.gateway))
@@ -233,6 +233,8 @@ def wan(options):
         rows += [("payload bytes", size),
                  ("Sluice: wire bytes out and back per payload byte",
                   f"{out / size:.3f} + {back / size:.3f} = {(out + back) / size:.3f}")]
+        size, out, back = wan_sluice(rate, count, linger_ms, "zstd")
+        rows.append(("Sluice with zstd: the same", f"{(out + back) / size:.3f}"))
         if "mirror-maker" in options.systems:
             size, out, back, memory = wan_mirror_maker(rate, count, linger_ms)
             rows += [("MirrorMaker 2: the same",
@@ -273,7 +275,7 @@ def idle(options):
 
 
 def drain(options):
-    """A backlog that does not compress, so that bytes and not zstd are measured."""
+    """A backlog that does not compress, so that bytes and not the codec are measured."""
     source = random.Random(3)
     count = options.megabytes * 1_000_000 // 10_000
     rows = []

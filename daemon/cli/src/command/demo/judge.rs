@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_lite::record_batch::RecordHeaders;
 use mirror::SourceKey;
-use mirror::origin::{GAP_HEADER, origins};
+use mirror::origin::{GAP_HEADER, origins, read_gap};
 
 /// What was found so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,12 +108,6 @@ impl Seen {
     }
 }
 
-fn read_gap(value: &[u8]) -> Option<(i64, i64)> {
-    let (start, end) = value.split_first_chunk::<8>()?;
-    let end = end.first_chunk::<8>()?;
-    Some((i64::from_be_bytes(*start), i64::from_be_bytes(*end)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Findings, Judge};
@@ -141,6 +135,7 @@ mod tests {
                 mirror: "centre",
                 is_by_key: false,
                 site: &site,
+                topic: "readings",
                 source: SourceKey {
                     topic_id: kafka_lite::primitive::Uuid([7; 16]),
                     partition: 0,
@@ -151,6 +146,8 @@ mod tests {
                 records_max: 1,
                 lane: None,
                 timestamps: mirror::Timestamps::Keep,
+                refused_times: &mirror::RefusedTimes::default(),
+                ends_before_pending: false,
                 shift_ms: 0,
                 gap_start: *gap_start,
                 compression: kafka_lite::record_batch::Compression::None,

@@ -8,12 +8,12 @@ use config::security::{client_tls, read_password};
 use config::text_file;
 use config::tls_files::TlsFiles;
 use config::value::broker_addresses;
-use serde_json::json;
-
-use super::bundle::{
+use fleet::bundle::{
     Bundle, CENTRE_AUTHORITY, CENTRE_CERTIFICATE, CENTRE_KEY, CENTRE_PASSWORD, FILE_BYTES_MAX,
     MIRROR, installed,
 };
+use serde_json::json;
+
 use crate::command::{complain, path_parser, secret};
 
 /// The files of a bundle that these flags decide.
@@ -105,6 +105,7 @@ name = "{NAME}"
 bootstrap = []
 site = {}
 target = "{{site}}.{{topic}}"
+headers = "text"
 status.interval = "5m"
 security.protocol = "SSL"
 "#,
