@@ -11,7 +11,8 @@
 //!                   DescribeProducers also shows batches that no follower has yet. 5. only records
 //!                   under the lane's producer id and epoch prove it: a copy of this directory may
 //!                   have other records at the same source offsets. For a centre that returns no
-//!                   producer ids, see `anonymous`. 6. an empty fetch proves nothing.
+//!                   producer ids, see `anonymous`. 6. an empty fetch proves nothing. 7. `budget`
+//!                   bounds what is read of other producers.
 //! Source            KIP-664 (DescribeProducers); Fetch 4–17; ListOffsets 1–10.
 
 use std::collections::BTreeSet;
@@ -27,13 +28,16 @@ use crate::batching::lane_of;
 use crate::fetched::{is_withheld, withheld_pause};
 use crate::limits::{
     BACKLOG_SEARCH_BYTES, DECISIVE_EMPTY_FETCHES_MAX, EMPTY_FETCHES_MAX, FETCH_WAIT,
-    TAIL_FETCH_BYTES,
+    TAIL_FETCH_BYTES, TAIL_FIRST_FETCH_BYTES,
 };
 use crate::origin::Site;
 use crate::progress::{Intent, LaneKey, Progress, Receipt};
 use crate::sequence;
 
 mod anonymous;
+mod budget;
+
+pub(crate) use budget::ScanBudget;
 
 /// What was found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +53,7 @@ pub(crate) enum Landed {
         /// Offset after what was scanned, at the target.
         end_offset: i64,
     },
-    /// The centre does not let us look.
+    /// The centre does not let us look, or that would cost too much.
     Unknown,
 }
 
@@ -95,6 +99,10 @@ pub(crate) struct Tail {
     has_replacement: bool,
     /// In a search for another copy of a backlog: bytes that may still be read.
     search_bytes: Option<i32>,
+    /// Bytes of records that the scan has downloaded.
+    fetched_bytes: i32,
+    /// Those that other producers have written.
+    pub(crate) others_bytes: u64,
     /// What the leader has appended cannot be confirmed by sending it again.
     must_scan: bool,
     /// Last sequence of the producer that the scan saw.
@@ -126,6 +134,8 @@ impl Tail {
             has_seen_copy: false,
             has_replacement,
             search_bytes: None,
+            fetched_bytes: 0,
+            others_bytes: 0,
             must_scan,
             scanned_sequence: None,
             end_offset: None,
@@ -165,9 +175,27 @@ impl Tail {
         self.foreign_sequence.is_some()
     }
 
-    /// Bytes to ask for in the next fetch.
-    pub(crate) fn fetch_bytes(&self) -> i32 {
-        self.search_bytes.unwrap_or(TAIL_FETCH_BYTES)
+    /// Bytes to ask for in the next fetch. Batches in flight are mostly near the start of the scan,
+    /// so its fetches begin small. Without them, the scan only looks for another copy's records.
+    pub(crate) fn fetch_bytes(&self, has_batches: bool) -> i32 {
+        let bytes_min = if has_batches {
+            TAIL_FIRST_FETCH_BYTES
+        } else {
+            BACKLOG_SEARCH_BYTES
+        };
+        let doubled = self.fetched_bytes.clamp(bytes_min, TAIL_FETCH_BYTES);
+        self.search_bytes.unwrap_or(doubled)
+    }
+
+    /// Counts a response of `bytes`, which ends with an incomplete batch of `cut_bytes`. That one
+    /// counts as another producer's if some whole batch does.
+    fn count_fetched(&mut self, bytes: usize, own_bytes: usize, cut_bytes: usize) {
+        if own_bytes + cut_bytes < bytes {
+            self.others_bytes += (bytes - own_bytes) as u64;
+        }
+        let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
+        self.fetched_bytes = self.fetched_bytes.saturating_add(bytes);
+        self.search_bytes = self.search_bytes.map(|left| left.saturating_sub(bytes));
     }
 
     /// How long the centre may hold the next fetch. The first one does not wait: at the end of the
@@ -379,71 +407,84 @@ impl Tail {
         };
         let bytes = records.contiguous();
         let mut rest = bytes.as_ref();
-        let size = i32::try_from(rest.len()).unwrap_or(i32::MAX);
-        self.search_bytes = self.search_bytes.map(|left| left.saturating_sub(size));
+        let mut own_bytes = 0;
         let mut next = offset;
         let mut scratch = Vec::new();
         // The last batch of a fetch may be cut; it comes again.
         while let Ok(Some((view, after))) = BatchView::split_first(rest) {
+            if self.take_batch((site, lane), progress, &view, &mut scratch)? {
+                own_bytes += rest.len() - after.len();
+            }
             rest = after;
             next = view.header().next_offset();
-            if view.header().is_control() {
-                continue;
-            }
-            let writers = view.header().producer().zip(progress.producer);
-            let is_own = writers.is_some_and(|(writer, own)| {
-                writer.id == own.id && (writer.epoch == own.epoch || planted!(TrustsOtherEpochs))
-            });
-            let is_anonymous = view.header().producer().is_none();
-            if is_own {
-                self.scanned_sequence = Some(view.header().last_sequence());
-            } else if lane.source.is_retry() && !is_anonymous {
-                // The key does not say which lane of a retry a record belongs to.
-                continue;
-            }
-            for record in view
-                .records(&DecompressLimits::default(), &mut scratch)
-                .ok()?
-            {
-                let record = record.ok()?;
-                if is_anonymous
-                    && (self.take_anonymous((site, lane), progress, &record)
-                        || lane.source.is_retry())
-                {
-                    continue;
-                }
-                // Another lane of the source may write into the same partition. Under our own
-                // producer id the key is not asked, since its schema id may have been translated.
-                let lanes = progress.lanes;
-                let is_by_key = lanes > 1 && !is_own;
-                if is_by_key && lane_of(record.key, &lane.source, lanes) != lane.lane {
-                    continue;
-                }
-                // A batch in flight may have left under an earlier name of the site.
-                let in_flight = || {
-                    let origin = crate::origin::origins(record.headers).last()?;
-                    let is_sent =
-                        is_own && !self.is_foreign() && origin.offset < progress.next_offset();
-                    (is_sent && site.has_written(&origin) && origin.source == lane.source)
-                        .then_some(origin.offset)
-                };
-                if let Some(offset) = site
-                    .own_offset(&lane.source, record.headers)
-                    .or_else(in_flight)
-                {
-                    if is_own && offset < progress.next_offset() {
-                        self.receipt = Some(Receipt::new(offset + 1, record.offset));
-                    }
-                    self.take_record(progress, is_own.then_some(view.header()), offset);
-                }
-            }
         }
+        self.count_fetched(bytes.len(), own_bytes, rest.len());
         if next == offset {
             // Nothing whole came: at the end, or a batch larger than what was asked for.
             let is_at_end = offset >= partition.high_watermark;
             return is_at_end.then_some(offset);
         }
         Some(next)
+    }
+
+    /// Returns whether the batch is of this lane's producer, or `None` if it cannot be read.
+    fn take_batch(
+        &mut self,
+        (site, lane): (&Site, &LaneKey),
+        progress: &Progress,
+        view: &BatchView<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> Option<bool> {
+        if view.header().is_control() {
+            return Some(false);
+        }
+        let writers = view.header().producer().zip(progress.producer);
+        let is_own = writers.is_some_and(|(writer, own)| {
+            writer.id == own.id && (writer.epoch == own.epoch || planted!(TrustsOtherEpochs))
+        });
+        let is_anonymous = view.header().producer().is_none();
+        if is_own {
+            self.scanned_sequence = Some(view.header().last_sequence());
+        } else if lane.source.is_retry() && !is_anonymous {
+            // The key does not say which lane of a retry a record belongs to.
+            return Some(false);
+        }
+        let mut has_anonymous = false;
+        for record in view.records(&DecompressLimits::default(), scratch).ok()? {
+            let record = record.ok()?;
+            if is_anonymous && self.take_anonymous((site, lane), progress, &record) {
+                has_anonymous = true;
+                continue;
+            }
+            if is_anonymous && lane.source.is_retry() {
+                continue;
+            }
+            // Another lane of the source may write into the same partition. Under our own
+            // producer id the key is not asked, since its schema id may have been translated.
+            let lanes = progress.lanes;
+            let is_by_key = lanes > 1 && !is_own;
+            if is_by_key && lane_of(record.key, &lane.source, lanes) != lane.lane {
+                continue;
+            }
+            // A batch in flight may have left under an earlier name of the site.
+            let in_flight = || {
+                let origin = crate::origin::origins(record.headers).last()?;
+                let is_sent =
+                    is_own && !self.is_foreign() && origin.offset < progress.next_offset();
+                (is_sent && site.has_written(&origin) && origin.source == lane.source)
+                    .then_some(origin.offset)
+            };
+            if let Some(offset) = site
+                .own_offset(&lane.source, record.headers)
+                .or_else(in_flight)
+            {
+                if is_own && offset < progress.next_offset() {
+                    self.receipt = Some(Receipt::new(offset + 1, record.offset));
+                }
+                self.take_record(progress, is_own.then_some(view.header()), offset);
+            }
+        }
+        Some(is_own || has_anonymous)
     }
 
     /// Takes a record without a producer id. Returns whether an intent covers its origin.

@@ -65,6 +65,16 @@ pub const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Bytes of records that one fetch of the tail check asks for.
 pub const TAIL_FETCH_BYTES: i32 = 256 << 10;
 
+/// The same for the first fetch of a search for batches in flight. The next ones double.
+pub const TAIL_FIRST_FETCH_BYTES: i32 = 16 << 10;
+
+/// Bytes of other producers that the tail checks of a shard download before it has to forward as
+/// many itself. At the bound: a batch in doubt is sent again, and counted as a possible duplicate.
+pub const SCAN_BUDGET_BYTES: u64 = 4 << 20;
+
+/// That budget is at most one in this many bytes of a monthly cap.
+pub const SCAN_BUDGET_SHARE: u64 = 32;
+
 /// Bytes of a target that are searched for another copy of a backlog from before a restart. At the
 /// bound the backlog is sent, and duplicates are not counted: others may have written gigabytes.
 pub const BACKLOG_SEARCH_BYTES: i32 = 64 << 10;
@@ -292,17 +302,28 @@ pub const PRODUCER_SAFE_MS: i64 = 12 * 3600 * 1000;
 /// below Kafka's 24 hours.
 pub const PROVEN_TIME: Duration = Duration::from_secs(3600);
 
-/// Timestamps further than this in the future, ms, are set to the present once the centre has
-/// refused some. Kafka 4 refuses one hour.
+/// A timestamp within this distance, ms, counts as the present. Kafka 4 refuses one hour ahead.
 pub const FUTURE_MAX_MS: i64 = 5 * 60 * 1000;
 
 /// How slow a clock that is set may be, ms. Timestamps further ahead of it are always set to the
 /// present, because they would block the retention of a centre that accepts them.
 pub const CLOCK_SLOW_MAX_MS: i64 = 5 * 365 * 24 * 3600 * 1000;
 
-/// Time in which timestamps are clamped or omitted after the centre has refused some: each attempt
-/// costs a batch on the link, and a wrong clock stays wrong for a while.
-pub const TIMESTAMPS_OMITTED_TIME: Duration = Duration::from_secs(60);
+/// How long a lane remembers the limits that refused timestamps have shown. Each refusal costs a
+/// batch on the link, and a wrong clock stays wrong for a while.
+pub const REFUSED_TIMES_MEMORY: Duration = Duration::from_secs(60);
+
+/// Refused timestamps in a row that are found by halving, because the centre names no record. After
+/// that, all timestamps of a refused batch are replaced, or the partition would never catch up.
+pub const UNNAMED_REFUSALS_MAX: u32 = 100;
+
+/// How often a mirror whose records wait for evidence checks the clock. Nothing announces a time
+/// service, and another shard may read the centre's clock.
+pub const EVIDENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long records wait for a status record to show the centre's clock, before the mirror asks for
+/// it. The centre may deny that request and log the denial.
+pub const STATUS_TIME_WAIT: Duration = Duration::from_secs(5);
 
 /// Bytes of a site's name; longer ones are refused.
 pub const SITE_BYTES_MAX: usize = 100;

@@ -6,17 +6,17 @@ use kafka_lite::api::describe_producers::{DescribeProducersRequest, TopicRequest
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use kafka_lite::api::init_producer_id::InitProducerIdRequest;
 use kafka_lite::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use kafka_lite::partitioner::murmur2;
 
 use super::{Mirror, lanes_of};
 use crate::lane::{Lane, Phase};
 use crate::link::metadata::TopicInfo;
 use crate::link::{Purpose, SendFault};
-use crate::options::PartitionMapping;
+use crate::options::{PartitionMapping, sticky_partition};
 use crate::output::{ConnectionId, SourceKey};
 use crate::progress::Target;
 use crate::tail::{Landed, Question};
 use crate::time::Now;
+use crate::warnings::Kind;
 
 /// ListOffsets' timestamps for the end and the start of the log.
 pub(super) const LATEST: i64 = -1;
@@ -139,16 +139,13 @@ impl Mirror {
             }
             // One lane has all keys of its partition.
             PartitionMapping::Sticky | PartitionMapping::Key => {
-                // Sites with few partitions spread over a larger target. All topics of a site have
-                // the same rotation, so that they can be joined by partition at the centre.
-                let start = match lane.source_partitions < count {
-                    true => i64::from(murmur2(self.options.site.name().as_bytes())),
-                    false => 0,
-                };
-                let place = (start + i64::from(source)).checked_rem(i64::from(count));
-                Ok(place
-                    .and_then(|place| i32::try_from(place).ok())
-                    .unwrap_or(0))
+                let site = self.options.site.name();
+                Ok(sticky_partition(
+                    site,
+                    source,
+                    lane.source_partitions,
+                    count,
+                ))
             }
             PartitionMapping::Preserve if source < count => Ok(source),
             PartitionMapping::Preserve => Err(format!(
@@ -265,6 +262,13 @@ impl Mirror {
         if tail.is_asked {
             return;
         }
+        let has_batches = !lane.has_landed();
+        let budget = &self.scan_budget;
+        if matches!(tail.question, Question::Fetch(_))
+            && !budget.allows(target.fingerprint(), tail.others_bytes, has_batches)
+        {
+            return self.abandon_scan(now, lane);
+        }
         let (to, key) = ((id, target), lane.key);
         let sent = match tail.question {
             Question::Describe => self.ask_describe(now, to, Purpose::Describe(key)),
@@ -272,7 +276,7 @@ impl Mirror {
             Question::Fetch(offset) => self.ask_fetch(
                 now,
                 to,
-                (offset, tail.fetch_bytes()),
+                (offset, tail.fetch_bytes(has_batches)),
                 tail.fetch_wait(),
                 Purpose::TailFetch(key),
             ),
@@ -296,6 +300,21 @@ impl Mirror {
                 self.due.insert(lane.key);
             }
         }
+    }
+
+    /// Ends a tail check without a result, because the rest of its scan would cost too much.
+    fn abandon_scan(&mut self, now: &Now, lane: &mut Lane) {
+        if lane.is_in_doubt() {
+            let text = format!(
+                "others have written too much to {} to search it for a batch whose \
+                 acknowledgement was lost; the batch is sent again and counted as a possible \
+                 duplicate",
+                lane.target_topic
+            );
+            self.link.warnings.warn(now, Kind::Partition, &text);
+        }
+        self.handle_found(now, lane, Ok(Some(Landed::Unknown)));
+        self.due.insert(lane.key);
     }
 
     pub(super) fn ask_describe(

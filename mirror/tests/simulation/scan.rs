@@ -46,3 +46,57 @@ fn a_long_scan_ends_whatever_the_watchdog_and_the_link_do() {
     }
     assert!((1..40 * seeds.count()).contains(&landed), "{landed}");
 }
+
+/// Each partition has a batch at the centre whose acknowledgement is lost. Others have written so
+/// many batches of 100 kB before it, and 10 MB after it. Returns when the mirror has caught up.
+fn after_an_outage(partitions: i32, batches_before: u64, month_bytes_max: Option<u64>) -> World {
+    let mut world = World::new(1, partitions, Weather::CALM, |options| {
+        options.month_bytes_max = month_bytes_max;
+    });
+    for partition in 0..partitions {
+        world.append(partition, 1);
+    }
+    world.finish(10_000);
+    let arrived = world.centre.seen(TOPIC).len();
+    for partition in 0..partitions {
+        world
+            .centre
+            .append_foreign(TOPIC, partition, batches_before, 100_000);
+        world.append(partition, 1);
+    }
+    while world.centre.seen(TOPIC).len() == arrived {
+        world.step();
+    }
+    world.cut_once(60_000);
+    world.run_until(world.now_ms + 5_000);
+    world.centre.forget_producers();
+    for partition in 0..partitions {
+        world.centre.append_foreign(TOPIC, partition, 100, 100_000);
+    }
+    world.finish(600_000);
+    world
+}
+
+#[test]
+fn a_batch_near_the_start_of_a_long_tail_is_found() {
+    let world = after_an_outage(1, 10, None);
+    assert_eq!(world.judge(&BTreeSet::new()), 2);
+    let status = world.mirror.status();
+    assert_eq!(status.lanes[0].possible_duplicates, 0);
+    assert!((1_000_000..1_400_000).contains(&status.counters.received_bytes));
+}
+
+#[test]
+fn a_search_ends_at_its_budget_and_counts_a_possible_duplicate() {
+    for (partitions, cap, bytes_max) in [
+        (1, None, 2_500_000),
+        (4, None, 5_500_000),
+        (1, Some(8_000_000), 400_000),
+    ] {
+        let world = after_an_outage(partitions, 60, cap);
+        world.judge_at_least_once();
+        let status = world.mirror.status();
+        assert!(status.counters.received_bytes < bytes_max, "{status:#?}");
+        assert_eq!(status.lanes[0].possible_duplicates, 1);
+    }
+}
