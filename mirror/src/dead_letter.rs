@@ -21,34 +21,53 @@ const TARGET_HEADER: &[u8] = b"_mirror";
 /// Header of a transform's dead letter.
 const TRANSFORM_HEADER: &[u8] = b"_transform";
 
+/// The header that follows it.
+const SOURCE_HEADER: &[u8] = b"_source";
+
 /// Header of a bridge's dead letter: `BRIDGE/PARTITION/OFFSET` of its record, or only `BRIDGE` for
 /// a message of the other broker.
 pub const BRIDGE_HEADER: &[u8] = b"_bridge";
 
-/// The uplink that has written a dead letter.
+/// Who has written a record of a dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LetterWriter {
-    /// The mirror of this name.
+    /// This gateway's mirror of that name.
     Mirror(String),
-    /// Any bridge.
-    Bridge,
+    /// A mirror of this gateway that has not left its name, as under release 0.1.0.
+    AnyMirror,
+    /// Any downlink.
+    Downlink,
+    /// A bridge, a transform, a client or another gateway.
+    Other,
 }
 
 impl LetterWriter {
-    /// `None` if the letter does not say, as those of a downlink. Only the header before the last
-    /// counts, because a client may have chosen the earlier ones.
+    /// `incarnation` is that of this gateway. The last headers decide, because a client may have
+    /// chosen the earlier ones.
     #[must_use]
-    pub fn of(headers: RecordHeaders<'_>) -> Option<Self> {
-        let headers = Vec::from_iter(headers);
-        let [.., writer, _] = headers.as_slice() else {
-            return None;
+    pub fn of(headers: RecordHeaders<'_>, incarnation: [u8; 8]) -> Self {
+        let Some(letter) = Letter::of(headers) else {
+            return Self::Other;
         };
-        let (name, _) = match writer.key {
-            BRIDGE_HEADER => return Some(Self::Bridge),
-            TARGET_HEADER => str::from_utf8(writer.value?).ok()?.split_once('/')?,
-            _ => return None,
-        };
-        Some(Self::Mirror(name.to_owned()))
+        let keys = Vec::from_iter(headers.map(|header| header.key));
+        let is_own = letter.origin.incarnation == incarnation;
+        match (keys.as_slice(), letter.target) {
+            ([.., BRIDGE_HEADER | SOURCE_HEADER, _], _) => Self::Other,
+            (_, Some((name, _))) if is_own => Self::Mirror(name.to_owned()),
+            (_, None) if is_own => Self::AnyMirror,
+            _ if letter.origin.incarnation == [0; 8] => Self::Downlink,
+            _ => Self::Other,
+        }
+    }
+
+    /// Whether a retry of this mirror sends the record.
+    #[must_use]
+    pub fn is_retried_by(&self, mirror: &str) -> bool {
+        match self {
+            Self::Mirror(name) => name == mirror,
+            Self::AnyMirror => true,
+            Self::Downlink | Self::Other => false,
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 use kafka_lite::record_batch::{BatchHeader, Record, RecordHeader};
 
 use crate::batching::{Batching, lane_of};
-use crate::dead_letter::{self, Letter};
+use crate::dead_letter::{self, Letter, LetterWriter};
 use crate::origin::{is_mirror_header, is_mirrored, origins};
 
 /// Who writes a source partition, as far as it decides what is forwarded.
@@ -65,12 +65,8 @@ pub(crate) fn select<'a>(
 
 /// A retry forwards this mirror's dead letters, each to the partition that refused it.
 fn select_letter<'a>(batching: &Batching<'_>, record: &Record<'a>) -> Selected<'a> {
-    let letter = Letter::of(record.headers).filter(|letter| {
-        let is_of_mirror = letter
-            .target
-            .is_none_or(|(name, _)| name == batching.mirror);
-        is_of_mirror && batching.site.has_written(&letter.origin)
-    });
+    let writer = LetterWriter::of(record.headers, batching.site.incarnation());
+    let letter = Letter::of(record.headers).filter(|_| writer.is_retried_by(batching.mirror));
     let Some(letter) = letter else {
         return Selected::Skip;
     };

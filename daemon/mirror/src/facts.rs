@@ -65,7 +65,9 @@ fn add_downlink(
             |name: &str| topics.centre_of(name).is_some() && catalog.topic(name).is_some();
         if partition.is_ready() && source.is_some_and(is_copied) {
             let (count, end) = (
-                service.letter_writers.count(&partition, 0, None),
+                service
+                    .letter_writers
+                    .count(&partition, 0, |writer| *writer == LetterWriter::Downlink),
                 partition.high_watermark(),
             );
             facts.rejected.push(Rejected {
@@ -128,13 +130,10 @@ fn add_dead_letters(service: &MirrorService, partition: &Partition, facts: &mut 
         let Some(retries) = runner.retries.borrow().get(&partition.topic_id()).cloned() else {
             return facts.not_started.push(name);
         };
-        let (first, writer) = (
-            retries.end.get().unwrap_or(0),
-            LetterWriter::Mirror(name.clone()),
-        );
+        let first = retries.end.get().unwrap_or(0);
         let count = service
             .letter_writers
-            .count(partition, first, Some(&writer));
+            .count(partition, first, |writer| writer.is_retried_by(&name));
         mirrors.extend((count > 0).then_some(name));
         records += count.unsigned_abs();
     }

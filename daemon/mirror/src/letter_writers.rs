@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
-use mirror::{DEAD_LETTER_SUFFIX, LetterWriter};
+use mirror::{DEAD_LETTER_SUFFIX, LetterWriter, incarnation_of};
 use node::partition::{Partition, ReadSignal};
 use node::shard::Shard;
 use runtime::task;
@@ -24,7 +24,7 @@ pub(super) struct LetterWriters(RefCell<BTreeMap<Uuid, Rc<Letters>>>);
 struct Letters {
     /// The first offset that was not examined.
     end_offset: Cell<i64>,
-    /// The consecutive letters of each known writer, ascending.
+    /// The consecutive letters of each writer, ascending.
     runs: RefCell<VecDeque<(Range<i64>, LetterWriter)>>,
 }
 
@@ -42,9 +42,10 @@ impl LetterWriters {
         let letters = Rc::clone(all.entry(topic_id).or_default());
         drop(all);
         let (shard, partition) = (Rc::clone(shard), Rc::clone(partition));
+        let incarnation = incarnation_of(&shard.process().identity.cluster_id);
         task::spawn(async move {
             task::select! {
-                () = letters.examine(&partition) => {}
+                () = letters.examine(&partition, incarnation) => {}
                 () = partition.wait_until_deposed(leadership) => {}
             }
             let service = shard.service::<MirrorService>();
@@ -52,13 +53,21 @@ impl LetterWriters {
         });
     }
 
-    /// Counts the letters from `first_offset` on that `writer` may have written; `None` is a
-    /// downlink. Those that are not examined yet count too.
+    /// Whether the writers of all committed letters are known.
+    pub(super) fn has_examined(&self, partition: &Partition) -> bool {
+        let all = self.0.borrow();
+        let letters = all.get(&partition.topic_id());
+        let end = letters.map_or(0, |letters| letters.end_offset.get());
+        end.max(partition.first_offset()) >= partition.last_stable_offset()
+    }
+
+    /// Counts the letters from `first_offset` on whose writer `is_wanted`. Those that are not
+    /// examined yet count too.
     pub(super) fn count(
         &self,
         partition: &Partition,
         first_offset: i64,
-        writer: Option<&LetterWriter>,
+        is_wanted: impl Fn(&LetterWriter) -> bool,
     ) -> i64 {
         let offsets = first_offset.max(partition.first_offset())..partition.high_watermark();
         let mut count = (offsets.end - offsets.start).max(0);
@@ -67,7 +76,7 @@ impl LetterWriters {
                 .runs
                 .borrow()
                 .iter()
-                .filter(|(_, other)| Some(other) != writer)
+                .filter(|(_, writer)| !is_wanted(writer))
             {
                 count -= (run.end.min(offsets.end) - run.start.max(offsets.start)).max(0);
             }
@@ -77,7 +86,7 @@ impl LetterWriters {
 }
 
 impl Letters {
-    async fn examine(&self, partition: &Partition) {
+    async fn examine(&self, partition: &Partition, incarnation: [u8; 8]) {
         loop {
             let signal = ReadSignal::new();
             partition.watch(&signal);
@@ -92,7 +101,7 @@ impl Letters {
             }
             let read = partition.read_stable(offsets.clone(), MIRROR_STATE_READ_BYTES);
             for piece in read.await.unwrap_or_default() {
-                self.add(&piece);
+                self.add(&piece, incarnation);
             }
             if self.end_offset.get() <= offsets.start {
                 task::sleep(MIRROR_STATE_RETRY).await;
@@ -100,27 +109,33 @@ impl Letters {
         }
     }
 
-    /// Each batch has one writer, so its first record decides.
-    fn add(&self, piece: &[u8]) {
+    fn add(&self, piece: &[u8], incarnation: [u8; 8]) {
         let (mut rest, mut scratch) = (piece, Vec::new());
-        let mut runs = self.runs.borrow_mut();
         while let Ok(Some((view, after))) = BatchView::split_first(rest) {
-            let header = view.header();
-            let offsets = header.base_offset.max(self.end_offset.get())..header.next_offset();
-            self.end_offset.set(offsets.end.max(offsets.start));
             rest = after;
             let records = view.records(&DecompressLimits::default(), &mut scratch);
-            let first = records.ok().and_then(|mut records| records.next()?.ok());
-            let Some(writer) = first.and_then(|record| LetterWriter::of(record.headers)) else {
-                continue;
-            };
-            let has_space = runs.len() < LETTER_RUNS_MAX;
-            match runs.back_mut() {
-                Some((run, last)) if run.end == offsets.start && *last == writer => {
-                    run.end = run.end.max(offsets.end)
-                }
-                Some(_) | None => runs.extend(has_space.then_some((offsets, writer))),
+            for record in records.into_iter().flatten().map_while(Result::ok) {
+                // An offset without a record is nobody's letter.
+                self.extend(record.offset, LetterWriter::Other);
+                let writer = LetterWriter::of(record.headers, incarnation);
+                self.extend(record.offset.saturating_add(1), writer);
             }
+            self.extend(view.header().next_offset(), LetterWriter::Other);
+        }
+    }
+
+    /// Notes the writer of the offsets below `end` that were not examined yet.
+    fn extend(&self, end: i64, writer: LetterWriter) {
+        let offsets = self.end_offset.get()..end;
+        if offsets.is_empty() {
+            return;
+        }
+        self.end_offset.set(end);
+        let mut runs = self.runs.borrow_mut();
+        let has_space = runs.len() < LETTER_RUNS_MAX;
+        match runs.back_mut() {
+            Some((run, last)) if run.end == offsets.start && *last == writer => run.end = end,
+            Some(_) | None => runs.extend(has_space.then_some((offsets, writer))),
         }
     }
 }

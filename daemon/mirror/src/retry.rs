@@ -5,12 +5,13 @@
 //!                   guarantees, and a record that is refused again waits for the next request.
 //! Invariants        1. the end offset is durable before the request is answered.
 //!                   2. retention keeps the letters of a request until they are sent.
+//!                   3. a request counts only the letters that the mirror sends.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use config::mirror::MirrorConfig;
-use mirror::{DEAD_LETTER_SUFFIX, LetterWriter, SourceKey, SourceStart, StateKey};
+use mirror::{DEAD_LETTER_SUFFIX, SourceKey, SourceStart, StateKey};
 use node::partition::Partition;
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -70,17 +71,21 @@ impl MirrorService {
                 continue;
             }
             let topic_id = partition.topic_id();
-            let retries =
-                wait_for_loading(|| runner.retries.borrow().get(&topic_id).cloned()).await;
+            let retries = wait_for_loading(|| {
+                let retries = runner.retries.borrow().get(&topic_id).cloned();
+                retries.filter(|_| self.letter_writers.has_examined(&partition))
+            })
+            .await;
             let retries =
                 retries.ok_or_else(|| format!("{letters} is not loaded yet; try again"))?;
             let end = partition.high_watermark();
             let before = retries.end.get().unwrap_or(0);
             let retry_key = SourceKey::retry_of(topic_id);
             let lost = runner.inspect(|mirror, _| mirror.first_lost(retry_key));
-            let writer = LetterWriter::Mirror(retry.mirror.clone());
-            let count = self.letter_writers.count(&partition, before, Some(&writer));
-            let count = lost.map_or(count, |first| end - first);
+            let first = lost.unwrap_or(before);
+            let count = self.letter_writers.count(&partition, first, |writer| {
+                writer.is_retried_by(&retry.mirror)
+            });
             if count <= 0 {
                 continue;
             }
