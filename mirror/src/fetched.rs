@@ -5,6 +5,7 @@ use std::time::Duration;
 use kafka_lite::api::fetch::FetchResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 
 use crate::limits::{RETRY_PAUSE, THROTTLE_MAX};
@@ -13,23 +14,9 @@ use crate::limits::{RETRY_PAUSE, THROTTLE_MAX};
 pub(crate) const WITHHELD: &str =
     "the centre returns no records for a fetch; it may be throttling, or reading tiered storage";
 
-/// Whether a response has no error, no records, and no proof that the log ends at `offset`.
-///
-/// Such a response says nothing about the records. A throttled fetch is empty (KIP-219), and so is
-/// one that an object store has not served in time (KIP-405). Compaction is no explanation, because
-/// it keeps the last batch that it has cleaned.
+/// Whether a response says nothing about the records at `offset`.
 pub(crate) fn is_withheld(response: &FetchResponse<'_>, offset: i64) -> bool {
-    let mut partitions = response
-        .responses
-        .iter()
-        .flat_map(|topic| &topic.partitions);
-    response.error_code.is_none()
-        && partitions.next().is_none_or(|partition| {
-            let records = partition.records.as_ref();
-            let is_empty = records.is_none_or(|records| records.contiguous().is_empty());
-            let is_at_end = partition.high_watermark == offset && response.throttle_time_ms <= 0;
-            partition.error_code.is_none() && is_empty && !is_at_end
-        })
+    FetchOutcome::of_single(response, offset) == FetchOutcome::Withheld
 }
 
 /// The pause that a response asks for (KIP-219).
@@ -47,22 +34,20 @@ pub(crate) fn withheld_pause(response: &FetchResponse<'_>, count: u32) -> Durati
 /// Calls `visit` with each record from `offset` on, markers included, until it returns false.
 /// Returns where the next fetch starts.
 ///
-/// Errors: the centre's, `OffsetNotAvailable` if there are no records, or `CorruptMessage` for a
+/// # Errors
+/// The centre's, `OffsetNotAvailable` if there are no records, or `CorruptMessage` for a
 /// batch that cannot be read.
-pub(crate) fn visit_records(
+pub fn visit_records(
     response: &FetchResponse<'_>,
     offset: i64,
     mut visit: impl FnMut(&BatchHeader, &Record<'_>) -> bool,
 ) -> Result<i64, ErrorCode> {
-    succeeded(response.error_code)?;
-    let mut partitions = response.responses.iter().flat_map(|one| &one.partitions);
-    let partition = partitions.next().ok_or(ErrorCode::UnknownServerError)?;
-    succeeded(partition.error_code)?;
-    let bytes = partition.records.as_ref().map(|one| one.contiguous());
-    let mut rest: &[u8] = bytes.as_ref().map_or(&[], AsRef::as_ref);
-    if rest.is_empty() {
-        return Err(ErrorCode::OffsetNotAvailable);
-    }
+    let bytes = match FetchOutcome::of_single(response, offset) {
+        FetchOutcome::Records(bytes) => bytes,
+        FetchOutcome::End | FetchOutcome::Withheld => return Err(ErrorCode::OffsetNotAvailable),
+        FetchOutcome::Refused(code) => return Err(code),
+    };
+    let mut rest: &[u8] = &bytes;
     let (mut next, mut scratch) = (offset, Vec::new());
     // The last batch may be incomplete.
     while let Ok(Some((view, after))) = BatchView::split_first(rest) {
@@ -91,14 +76,16 @@ pub(crate) fn is_lost(response: &FetchResponse<'_>, offset: i64) -> bool {
 }
 
 fn first_header(response: &FetchResponse<'_>) -> Option<BatchHeader> {
-    let mut partitions = response.responses.iter().flat_map(|one| &one.partitions);
-    let bytes = partitions.next()?.records.as_ref()?.contiguous();
+    let bytes = response.first_partition()?.records.as_ref()?.contiguous();
     let (view, _) = BatchView::split_first(bytes.as_ref()).ok()??;
     Some(*view.header())
 }
 
 /// The offset in a response about one partition.
-pub(crate) fn listed_offset(response: &ListOffsetsResponse<'_>) -> Result<i64, ErrorCode> {
+///
+/// # Errors
+/// The centre's.
+pub fn listed_offset(response: &ListOffsetsResponse<'_>) -> Result<i64, ErrorCode> {
     let mut partitions = response.topics.iter().flat_map(|one| &one.partitions);
     let partition = partitions.next().ok_or(ErrorCode::UnknownServerError)?;
     succeeded(partition.error_code)?;

@@ -24,6 +24,7 @@ static SITE_REVISION: Mutex<Option<u64>> = Mutex::new(None);
 static IGNORED_EDITS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// `--config`, as an absolute path.
 static FILE: OnceLock<Option<String>> = OnceLock::new();
+static CLUSTER_ID: OnceLock<String> = OnceLock::new();
 static STARTED: OnceLock<Instant> = OnceLock::new();
 static DRIVER: OnceLock<&str> = OnceLock::new();
 static LAYOUT: Mutex<Option<Layout>> = Mutex::new(None);
@@ -49,6 +50,11 @@ pub struct Layout {
 /// Records the layout that the start has chosen.
 pub fn set_layout(layout: Layout) {
     *lock(&LAYOUT) = Some(layout);
+}
+
+/// Records the cluster of this node.
+pub(crate) fn set_cluster_id(cluster_id: &str) {
+    CLUSTER_ID.get_or_init(|| cluster_id.to_owned());
 }
 
 /// Records the I/O driver of the shards.
@@ -148,6 +154,7 @@ pub(crate) fn description() -> Description {
     api::Process {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         host: config::machine_name(),
+        cluster_id: CLUSTER_ID.get().cloned(),
         uptime_seconds: uptime().as_secs(),
         config_file: FILE.get().cloned().flatten(),
         working_directory: Some(directory.display().to_string()),

@@ -9,6 +9,8 @@ pub struct Process<B> {
     pub version: String,
     /// The name of its machine.
     pub host: String,
+    /// The id of its cluster, once the shards run.
+    pub cluster_id: Option<String>,
     /// The time since the process started.
     pub uptime_seconds: u64,
     /// `--config`, as an absolute path.

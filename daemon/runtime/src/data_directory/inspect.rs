@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::{
-    DataDirectoryError, LOGS, Owner, Progress, accept_marker, member, read_marker, refuse_foreign,
-    refuse_other_kinds, require_known_features,
+    DataDirectoryError, Identity, LOGS, Owner, Progress, accept_marker, member, read_marker,
+    refuse_foreign, refuse_other_kinds, require_known_features,
 };
 
 /// Whether the directory already holds a broker's data. A missing or empty one does not.
@@ -24,6 +24,12 @@ pub fn inspect(path: &Path, owner: Owner) -> Result<bool, DataDirectoryError> {
     let identity = identity.transpose()?;
     member::check(path, path, identity.as_ref(), &Progress::read(path))?;
     Ok(identity.is_some())
+}
+
+/// The cluster that the directory belongs to, if its marker can be read.
+pub fn stored_cluster_id(path: &Path) -> Option<String> {
+    let marker = read_marker(path).ok()??;
+    Some(Identity::decode(&marker).ok()?.cluster_id)
 }
 
 /// The topics that have a log in the directory, once per partition.

@@ -1,33 +1,41 @@
-//! Finds the topics whose partitions have numbers at the centre that break a join by key.
+//! Finds the topics whose partitions at the centre break a join by key, or stay unused.
 //!
-//! Kafka Streams joins partition N of one topic only with partition N of another. Releases up to
-//! 0.3.0 rotated the numbers of each topic differently, and a forwarded partition never moves.
+//! Kafka Streams joins partition N of one topic only with partition N of another. A forwarded
+//! partition never moves, so the numbers no longer fit once the source or the target has grown.
+//! Releases up to 0.3.0 also rotated the numbers of each topic differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::mirror_status::{Lane, Mirror};
 use config::mirror::MirrorConfig;
 use health::Finding;
+use mirror::PartitionMapping;
+use mirror::limits::KEY_LANES_MAX;
+use mirror::options::sticky_partition;
 
-/// Topics that the warning names; it counts the others.
+/// Topics that a warning names; it counts the others.
 const NAMED_TOPICS_MAX: usize = 10;
 
 /// Where the partitions of one topic go.
 #[derive(Default)]
-struct Placement {
-    source_count: u64,
-    target_count: u64,
+struct Placement<'a> {
+    target_topic: &'a str,
+    source_count: i32,
+    target_count: i32,
     /// The target partition of each source partition that has one.
-    targets: BTreeMap<u64, u64>,
-    /// With `partitions = "key"`, the key decides.
-    is_by_key: bool,
+    targets: BTreeMap<i32, i32>,
+    /// Over how many target partitions the keys of each source partition are spread.
+    lane_counts: BTreeMap<i32, i32>,
 }
 
-impl Placement {
+/// By source topic.
+type Placements<'a> = BTreeMap<&'a str, Placement<'a>>;
+
+impl Placement<'_> {
     /// Whether a partition has lost its number although the target is no larger than the source.
     fn is_rotated(&self) -> bool {
         let is_moved =
-            |(source, target): (&u64, &u64)| source.checked_rem(self.target_count) != Some(*target);
+            |(source, target): (&i32, &i32)| source.checked_rem(self.target_count) != Some(*target);
         self.source_count >= self.target_count && self.targets.iter().any(is_moved)
     }
 
@@ -42,6 +50,29 @@ impl Placement {
         (self.source_count, self.target_count) == (other.source_count, other.target_count)
             && self.targets.iter().any(differs)
     }
+
+    /// Whether it has begun with `partitions = "key"` and a target of several partitions.
+    fn is_by_key(&self) -> bool {
+        self.lane_counts.values().any(|count| *count > 1)
+    }
+
+    /// Whether its keys are spread over fewer partitions than a new mirror would use.
+    fn has_too_few_lanes(&self) -> bool {
+        let wanted = self.target_count.min(KEY_LANES_MAX);
+        self.lane_counts.values().any(|count| *count < wanted)
+    }
+
+    /// Whether a partition is where a smaller target would have it, and the present one would not.
+    fn is_outgrown(&self, site: &str) -> bool {
+        let is_placed_for = |count: i32| {
+            self.targets.iter().all(|(source, target)| {
+                *target == sticky_partition(site, *source, self.source_count, count)
+            })
+        };
+        self.source_count < self.target_count
+            && !is_placed_for(self.target_count)
+            && (1..self.target_count).any(is_placed_for)
+    }
 }
 
 /// `status` is the mirror's object in `GET /mirrors`, and `target_counts` has the partition counts
@@ -49,53 +80,124 @@ impl Placement {
 pub(super) fn examine(
     mirror: &MirrorConfig,
     status: Option<&Mirror>,
-    target_counts: &BTreeMap<String, u64>,
-) -> Option<Finding> {
-    let topics = unjoinable(&status?.lanes, target_counts);
+    target_counts: &BTreeMap<String, i32>,
+) -> Vec<Finding> {
+    let Some(status) = status else {
+        return Vec::new();
+    };
+    let placements = placements(&status.lanes, target_counts);
+    let findings = [
+        broken_joins(mirror, &placements),
+        grown_targets(mirror, &placements),
+    ];
+    findings.into_iter().flatten().collect()
+}
+
+fn broken_joins(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Finding> {
     // A target without {topic} merges the topics, so there is nothing to join.
-    if topics.is_empty() || !mirror.target.is_reversible() {
+    if !mirror.target.is_reversible() {
         return None;
     }
-    let mut names = Vec::from_iter(topics.iter().copied().take(NAMED_TOPICS_MAX)).join(", ");
-    if let others @ 1.. = topics.len().saturating_sub(NAMED_TOPICS_MAX) {
-        names = format!("{names} and {others} more");
+    let mut topics = BTreeMap::new();
+    for topic in unjoinable(placements) {
+        topics.insert(topic, topic.to_owned());
+    }
+    for (topic, placement) in placements {
+        let here = placement.source_count;
+        let there = placement.target_count;
+        // With `preserve` the added partitions wait, and with `key` the counts may differ.
+        if here > there && mirror.mapping == PartitionMapping::Sticky && !placement.is_by_key() {
+            topics.insert(
+                *topic,
+                format!("{topic} ({here} partitions here, {there} there)"),
+            );
+        }
     }
     let detail = format!(
-        "a join by key at the centre misses records of {names}: their partitions have other \
-         numbers there"
+        "a join by key at the centre misses records of {}: their partitions have other numbers \
+         there",
+        list(topics.into_values().collect())?
     );
     let target = mirror.target.pattern();
-    let advice = format!(
+    let mut advice = format!(
         "if you join them, set the mirror's target = \"{target}.v2\"; it then sends all stored \
          records to new topics with matching partitions"
     );
+    if !mirror.create_topics {
+        advice.push_str(", which you must create with the partition counts that they have here");
+    }
     Some(Finding::warning(&format!("joins {}", mirror.name), detail).advise(advice))
 }
 
-fn unjoinable<'a>(lanes: &'a [Lane], target_counts: &BTreeMap<String, u64>) -> BTreeSet<&'a str> {
-    let mut placements: BTreeMap<&str, Placement> = BTreeMap::new();
-    for lane in lanes {
+fn grown_targets(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Finding> {
+    let site = mirror.site_name();
+    let has_grown = |placement: &&Placement<'_>| match mirror.mapping {
+        PartitionMapping::Key => placement.has_too_few_lanes(),
+        PartitionMapping::Sticky => {
+            !mirror.target.has_site() && !placement.is_by_key() && placement.is_outgrown(&site)
+        }
+        PartitionMapping::Preserve => false,
+    };
+    let mut targets = BTreeSet::new();
+    for placement in placements.values().filter(has_grown) {
+        let topic = placement.target_topic;
+        targets.insert(format!("{topic} ({} partitions)", placement.target_count));
+    }
+    let detail = format!(
+        "the records stay in the first partitions of {}: sites do not move to partitions that are \
+         added to a target",
+        list(targets.into_iter().collect())?
+    );
+    let name = &mirror.name;
+    let target = mirror.target.pattern();
+    let mut advice = format!(
+        "create each such topic again, with .v2 after its name and with the same partitions and \
+         rights; then, at each site, set the mirror's target = \"{target}.v2\""
+    );
+    // The number of lanes is stored under the mirror's name.
+    if mirror.mapping == PartitionMapping::Key {
+        advice += &format!(" and name = \"{name}.v2\", and run `sluice mirror forget {name}`");
+    }
+    advice.push_str("; all stored records are sent again");
+    Some(Finding::warning(&format!("partitions {name}"), detail).advise(advice))
+}
+
+/// `None` without names.
+fn list(mut names: Vec<String>) -> Option<String> {
+    let others = names.len().saturating_sub(NAMED_TOPICS_MAX);
+    names.truncate(NAMED_TOPICS_MAX);
+    let text = names.join(", ");
+    if others > 0 {
+        return Some(format!("{text} and {others} more"));
+    }
+    (!names.is_empty()).then_some(text)
+}
+
+fn placements<'a>(lanes: &'a [Lane], target_counts: &BTreeMap<String, i32>) -> Placements<'a> {
+    let mut placements = Placements::new();
+    // The lanes that retry dead letters have the partition -1.
+    for lane in lanes.iter().filter(|lane| lane.partition >= 0) {
         let Some(target_count) = target_counts.get(&lane.target_topic) else {
             continue;
         };
-        // The lanes that retry dead letters have the partition -1.
-        let Ok(source) = u64::try_from(lane.partition) else {
-            continue;
-        };
         let placement = placements.entry(&lane.topic).or_default();
-        placement.source_count = placement.source_count.max(source.saturating_add(1));
+        placement.target_topic = &lane.target_topic;
+        placement.source_count = placement.source_count.max(lane.partition.saturating_add(1));
         placement.target_count = *target_count;
-        placement.is_by_key |= lane.lane > 0;
-        let target = lane
-            .target_partition
-            .and_then(|index| u64::try_from(index).ok());
-        placement
-            .targets
-            .extend(target.map(|target| (source, target)));
+        let lane_count = placement.lane_counts.entry(lane.partition).or_default();
+        *lane_count = lane.lane.saturating_add(1).max(*lane_count);
+        if let Some(target) = lane.target_partition {
+            placement.targets.insert(lane.partition, target);
+        }
     }
-    placements.retain(|_, placement| !placement.is_by_key);
-    let (rotated, others): (Vec<_>, Vec<_>) =
-        (placements.iter()).partition(|(_, placement)| placement.is_rotated());
+    placements
+}
+
+fn unjoinable<'a>(placements: &Placements<'a>) -> BTreeSet<&'a str> {
+    let (rotated, others): (Vec<_>, Vec<_>) = placements
+        .iter()
+        .filter(|(_, placement)| !placement.is_by_key())
+        .partition(|(_, placement)| placement.is_rotated());
     let disagreeing = others
         .iter()
         .filter(|(_, placement)| (others.iter()).any(|(_, other)| placement.disagrees_with(other)));
@@ -110,11 +212,11 @@ mod tests {
 
     use serde_json::json;
 
-    use super::unjoinable;
+    use super::{placements, unjoinable};
 
     #[test]
     fn rotated_topics_are_named_and_those_that_agree_are_not() {
-        let topics: [(&str, u64, &[u64]); 8] = [
+        let topics: [(&str, i32, &[i32]); 8] = [
             ("kept", 3, &[0, 1, 2]),
             ("rotated", 3, &[1, 2, 0]),
             ("folded", 2, &[0, 1, 0, 1]),
@@ -137,7 +239,7 @@ mod tests {
                 serde_json::from_value::<super::Lane>(lane).unwrap()
             }));
         }
-        let found = Vec::from_iter(unjoinable(&lanes, &counts));
+        let found = Vec::from_iter(unjoinable(&placements(&lanes, &counts)));
         assert_eq!(found, ["apart-a", "apart-b", "rotated"]);
     }
 }

@@ -8,11 +8,14 @@ mod flushes;
 mod joins;
 mod layout;
 mod listeners;
+mod live_delivery;
 mod machine;
 mod path_mtu;
 mod ports;
 mod remote;
 mod rights;
+mod sample;
+mod shared_keys;
 mod tier;
 
 use std::fs::File;
@@ -206,6 +209,7 @@ pub(super) fn examine(
     if let Ok(broker) = broker {
         checks.extend(verdict(broker));
         checks.extend(layout::bottleneck(broker));
+        checks.extend(live_delivery::examine(broker));
     }
     let broker = broker.as_ref().ok().filter(|broker| broker.is_local());
     checks.extend(machine::examine(config, broker));

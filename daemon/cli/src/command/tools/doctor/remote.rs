@@ -2,7 +2,7 @@
 //!
 //! Nothing is produced and nothing is created. Metadata reports the operations that the mirror's
 //! user may perform on each target topic (KIP-430), CreateTopics is sent with `validate_only`, and
-//! each leader is contacted at the address that it advertises.
+//! each leader is contacted at the address that it advertises, and asked for its cluster id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,13 +19,16 @@ use kafka_lite::api::metadata::{
 use kafka_lite::catalog::METADATA_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
-use mirror::SiteSpelling;
+use kafka_lite::record_batch::Compression;
+use mirror::{HeaderFormat, SiteSpelling};
 use outbound::Meter;
 use outbound::kafka::{Connection, Problem};
-use runtime::data_directory::stored_topics;
+use runtime::data_directory::{stored_cluster_id, stored_topics};
 
 use super::super::broker::Snapshot;
 use super::rights::{self, Subject};
+use super::sample::Sampler;
+use super::shared_keys::{self, Leaders};
 use super::{AS_ROOT, is_denied, joins};
 
 /// Target topics that are checked for each mirror; bounds the traffic on a metered link.
@@ -43,7 +46,8 @@ struct Targets {
     missing: Vec<String>,
     leaders: BTreeSet<i32>,
     /// The partition counts of those that exist.
-    partition_counts: BTreeMap<String, u64>,
+    partition_counts: BTreeMap<String, i32>,
+    leader_addresses: Leaders,
 }
 
 pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding> {
@@ -61,24 +65,45 @@ pub(super) fn examine(config: &Config, broker: Option<&Snapshot>) -> Vec<Finding
             Err(reason) => findings.push(Finding::unknown("the mirrors", &reason)),
         }
     }
+    let reported_cluster = broker.and_then(|broker| broker.process.as_ref()?.cluster_id.clone());
+    let own_cluster = stored_cluster_id(&config.data_dir).or(reported_cluster);
     for mirror in &config.mirrors {
         let status = statuses.iter().find(|status| status.name == mirror.name);
         let spelling = spelling_of(mirror, status);
-        findings.extend(examine_mirror(&Subject {
+        let subject = Subject {
             mirror,
             status,
             spelling,
             targets: &target_topics(mirror, status, spelling, &stored),
-        }));
+        };
+        findings.extend(examine_mirror(&subject, own_cluster.as_deref()));
+        findings.extend(consumer_notes(mirror));
     }
     findings
+}
+
+/// The settings that some consumers cannot read. Those at this centre may, so nothing is wrong.
+fn consumer_notes(mirror: &MirrorConfig) -> Vec<Finding> {
+    let mut notes = Vec::new();
+    if mirror.headers == HeaderFormat::Binary {
+        let detail = "binary; consumers such as FastStream need the mirror's headers = \"text\"";
+        notes.push(Finding::ok(&format!("headers {}", mirror.name), detail));
+    }
+    if !matches!(mirror.compression, Compression::None | Compression::Gzip) {
+        let detail = format!(
+            "{}; kafkajs, kafka-python and aiokafka need an extra package to read it",
+            mirror.compression.name()
+        );
+        notes.push(Finding::ok(&format!("codec {}", mirror.name), detail));
+    }
+    notes
 }
 
 /// A mirror that began under release 0.1.0 spells a site that is not ASCII without a hash.
 fn spelling_of(mirror: &MirrorConfig, status: Option<&Mirror>) -> SiteSpelling {
     let is_plain =
         |lane: &Lane| mirror.target.of(&mirror.site_name(), &lane.topic) == lane.target_topic;
-    let has_site = mirror.target.of("a", "") != mirror.target.of("b", "");
+    let has_site = mirror.target.has_site();
     match has_site && status.is_some_and(|status| status.lanes.iter().any(is_plain)) {
         true => SiteSpelling::Plain,
         false => SiteSpelling::Hashed,
@@ -110,7 +135,7 @@ fn target_topics(
     targets.into_iter().take(TOPICS_MAX).collect()
 }
 
-fn examine_mirror(subject: &Subject<'_>) -> Vec<Finding> {
+fn examine_mirror(subject: &Subject<'_>, own_cluster: Option<&str>) -> Vec<Finding> {
     let mirror = subject.mirror;
     let name = format!("mirror {}", mirror.name);
     let security = match Security::load(mirror) {
@@ -125,13 +150,20 @@ fn examine_mirror(subject: &Subject<'_>) -> Vec<Finding> {
         }
     };
     let (meter, mut findings) = (Meter::default(), Vec::new());
-    let mut finding = match probe(mirror, &security, &meter, subject.targets) {
+    let mut finding = match probe(mirror, &security, &meter, subject.targets, own_cluster) {
         Ok((address, targets, mut controller)) => {
             findings = rights::examine(subject, &mut controller);
             findings.extend(joins::examine(
                 mirror,
                 subject.status,
                 &targets.partition_counts,
+            ));
+            let open = |address: &HostPort| Connection::open(address, &security, &meter);
+            findings.extend(shared_keys::examine(
+                subject,
+                &targets.leader_addresses,
+                &mut controller,
+                &mut Sampler::new(&open),
             ));
             judge(&name, &address, &targets)
         }
@@ -172,18 +204,23 @@ fn probe(
     security: &Security,
     meter: &Meter,
     topics: &[String],
+    own_cluster: Option<&str>,
 ) -> Result<(HostPort, Targets, Connection), Problem> {
-    let open = |address: &HostPort| Connection::open(address, security, meter);
+    let open = |address: &HostPort, centre: Option<&str>| {
+        let mut connection = Connection::open(address, security, meter)?;
+        check_cluster(&mut connection, address, own_cluster, centre)?;
+        Ok::<_, Problem>(connection)
+    };
     let mut opened = Err(Problem::new("no bootstrap address", "set bootstrap"));
     for one in &mirror.bootstrap {
         let (host, port) = (one.host.clone(), one.port);
         let address = HostPort { host, port };
-        opened = opened.or_else(|_| open(&address).map(|connection| (address, connection)));
+        opened = opened.or_else(|_| open(&address, None).map(|connection| (address, connection)));
     }
     let (bootstrap, mut connection) = opened?;
     let frame = connection.call(&metadata_request(topics))?;
     let metadata: MetadataResponse<'_> = frame.decode()?;
-    let targets = classify(&metadata.topics, mirror.create_topics)?;
+    let mut targets = classify(&metadata.topics, mirror.create_topics)?;
     let brokers: BTreeMap<i32, HostPort> = metadata
         .brokers
         .iter()
@@ -201,7 +238,7 @@ fn probe(
         if !targets.leaders.contains(id) && controller != Some(*id) {
             continue;
         }
-        let opened = open(address).map_err(|problem| {
+        let opened = open(address, metadata.cluster_id.as_deref()).map_err(|problem| {
             let detail = format!("{bootstrap} advertises broker {id}: {}", problem.detail);
             Problem::new(detail, "correct advertised.listeners of the remote cluster")
         })?;
@@ -212,7 +249,45 @@ fn probe(
     if !targets.missing.is_empty() {
         validate_creation(&mut connection, &targets.missing)?;
     }
+    targets.leader_addresses = leader_addresses(&metadata.topics, &brokers);
     Ok((bootstrap, targets, connection))
+}
+
+/// Refuses what the mirror refuses: a broker of this site, or of another cluster than `centre`.
+fn check_cluster(
+    connection: &mut Connection,
+    address: &HostPort,
+    own_cluster: Option<&str>,
+    centre: Option<&str>,
+) -> Result<(), Problem> {
+    let frame = connection.call(&metadata_request(&[]))?;
+    let metadata: MetadataResponse<'_> = frame.decode()?;
+    let found = metadata.cluster_id.as_deref().unwrap_or_default();
+    let detail = if own_cluster == Some(found) {
+        format!("{address} is this gateway itself (cluster id {found})")
+    } else if let Some(centre) = centre.filter(|centre| *centre != found) {
+        format!("{address} belongs to cluster {found}, not to the centre's {centre}")
+    } else {
+        return Ok(());
+    };
+    Err(Problem::new(detail, "correct the mirror's bootstrap"))
+}
+
+fn leader_addresses(
+    topics: &[MetadataResponseTopic<'_>],
+    brokers: &BTreeMap<i32, HostPort>,
+) -> Leaders {
+    let mut leaders = Leaders::new();
+    for topic in topics {
+        let name = topic.name.as_deref().unwrap_or_default();
+        for partition in &topic.partitions {
+            if let Some(address) = partition.leader_id.and_then(|id| brokers.get(&id)) {
+                let of_topic = leaders.entry(name.to_owned()).or_default();
+                of_topic.insert(partition.partition_index, address.clone());
+            }
+        }
+    }
+    leaders
 }
 
 pub(super) fn metadata_request(topics: &[String]) -> MetadataRequest<'_> {
@@ -260,7 +335,8 @@ fn classify(topics: &[MetadataResponseTopic<'_>], may_create: bool) -> Result<Ta
             };
             targets.leaders.insert(leader);
         }
-        (targets.partition_counts).insert(name.to_owned(), topic.partitions.len() as u64);
+        let partition_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+        (targets.partition_counts).insert(name.to_owned(), partition_count);
         targets.writable += u64::from(is_reported);
         targets.unverified += u64::from(!is_reported);
     }

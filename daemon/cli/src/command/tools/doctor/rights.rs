@@ -22,7 +22,7 @@ use mirror::SiteSpelling;
 use outbound::kafka::{Connection, Problem};
 
 /// The last version of Produce and of Fetch that names topics. A missing topic has no id.
-const NAMED_TOPICS_VERSION: i16 = 12;
+pub(super) const NAMED_TOPICS_VERSION: i16 = 12;
 
 const ABSENT_PARTITION: i32 = i32::MAX;
 
