@@ -1,12 +1,22 @@
 """The guides for the centre work with Apache Kafka, and the rights that they grant suffice."""
 
+import re
 import shutil
+import time
+from datetime import datetime
 from pathlib import Path
 
 import pytest
 
 from support.guide import ROOT
-from support.guide_site import arrives, change_by_orders, publish, replay_and_retire_the_key
+from support.guide_site import (
+    arrives,
+    change_by_orders,
+    give_analyst_tools,
+    publish,
+    replay_and_retire_the_key,
+)
+from support.installed import TESTS, require
 
 LISTENERS = "PLAINTEXT://127.0.0.1:9092,SASL_SSL://kafka.example.com:9093"
 LOGIN = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
@@ -60,3 +70,65 @@ def test_readings_commands_and_status_pass_through_apache_kafka(site, centre):
 def test_orders_pass_through_apache_kafka(site, centre):
     change_by_orders(site, centre)
     replay_and_retire_the_key(site, centre)
+
+
+def test_python_and_sql_make_the_same_table(site, centre):
+    guide = "read-at-the-centre"
+    give_analyst_tools(centre)
+    publish(site, """'{"celsius": 22}'""")
+    arrives(centre, "21.5", '{"celsius": 22}')
+    site.run("sluice site export | grep -v ^headers | sluice site apply -")
+    publish(site, "23")
+    arrives(centre, "21.5", '{"celsius": 22}', "23")
+    centre.follow(guide, "Make a login and a table")
+    tables = []
+    for way in ("With Python", "With SQL"):
+        centre.follow(guide, way)
+        centre.follow(guide, "Query the table")
+        rows = centre.run("sqlite3 readings.db 'SELECT * FROM readings; DELETE FROM readings'")
+        tables.append([row.split("|") for row in rows.splitlines()])
+    assert tables[0] == tables[1]
+    _, sites, sensors, times, values = zip(*tables[0], strict=True)
+    assert sites == ("plant-7", "plant-7", "")
+    assert set(sensors) == {"plant/boiler/temperature"}
+    assert abs(datetime.fromisoformat(times[0]).timestamp() - time.time()) < 3600
+    assert values == ("21.5", '{"celsius": 22}', "23")
+    centre.follow(guide, "Undo it")
+
+
+def consumer_commands(count):
+    """Each prints a line for a record, which ends with its header `_o` and its value."""
+    require("python-plain", "python-old", "kafkajs", "go-consumers")
+    address, topic = "127.0.0.1:9092", "plant-7.mqtt"
+    cache, script = TESTS / ".cache", TESTS / "clients/python/consume.py"
+    programs = [f"{shutil.which('node')} {TESTS}/clients/javascript/consume.mjs"]
+    for client in ("confluent", "kafka_python", "aiokafka", "faststream"):
+        programs.append(f"{cache}/venv-plain/bin/python {script} {client}")
+    for client in ("confluent", "kafka_python"):
+        programs.append(f"{cache}/venv-old/bin/python {script} {client}")
+    for client in ("franz-go", "kafka-go", "sarama"):
+        programs.append(f"{cache}/go/consume {client}")
+    return [
+        *(f"{program} {address} {topic} {count}" for program in programs),
+        rf"kcat -C -b {address} -t {topic} -c {count} -f '%h %s\n'",
+        f"java -cp '{cache}/kafka/libs/*' org.apache.kafka.tools.consumer.ConsoleConsumer"
+        f" --bootstrap-server {address} --topic {topic} --from-beginning --max-messages {count}"
+        " --formatter-property print.headers=true",
+    ]
+
+
+def test_every_client_reads_a_new_site_without_extra_packages(site, centre):
+    # With QoS 2 in a persistent session, records have a binary header on the gateway.
+    site.run("""
+        mosquitto_pub -h gw1 -p 8883 --cafile /etc/sluice/site/ca.pem -u boiler -P PASSWORD \
+          -c -i boiler -q 2 -t plant/boiler/temperature -m 22 --repeat 49
+    """)
+    values = ["21.5", *["22"] * 49]
+    arrives(centre, *values)
+    expected = [(str(offset), value) for offset, value in enumerate(values)]
+    failures = {}
+    for command in consumer_commands(len(values)):
+        result = centre.attempt(f"timeout 100 {command}")
+        if re.findall(r"plant-7/mqtt/[\w-]{32}/0/(\d+)\s(.*)", result.stdout) != expected:
+            failures[command] = result.stdout[-300:] + result.stderr[-1000:]
+    assert not failures

@@ -5,7 +5,14 @@ import shutil
 
 from support.guide import ROOT, blocks
 from support.guide_mosquitto import start_mosquitto
-from support.guide_site import change_by_orders, give_bridge_files, move_to_a_card, publish
+from support.guide_site import (
+    change_by_orders,
+    give_analyst_tools,
+    give_bridge_files,
+    move_to_a_card,
+    publish,
+    renew_by_orders,
+)
 from support.machine import Machine
 
 # This guide is another way to install a gateway, and tests/containers follows it.
@@ -45,6 +52,8 @@ def connect_things(site, centre):
 
 def operate(site, centre):
     centre.follow("watch-a-fleet")
+    give_analyst_tools(centre)
+    centre.follow("read-at-the-centre")
     site.follow("quiet-sensors")
     site.follow("export-csv")
     for heading in (
@@ -56,6 +65,7 @@ def operate(site, centre):
     ):
         site.follow("data-does-not-arrive", heading, replace={"-10m": "-2h"})
     change_by_orders(site, centre)
+    renew_by_orders(site, centre, "Sensors and the gateways' certificates")
 
 
 def maintain(site):

@@ -4,6 +4,7 @@ import re
 import shutil
 
 from .guide import blocks
+from .installed import TESTS, require
 from .machine import Machine
 
 
@@ -31,6 +32,13 @@ def give_bridge_files(gateway: Machine, centre: Machine) -> None:
     centre.run("sluice acl create --user plant-7 --allow write --mqtt 'site-7/plant/#'")
     shutil.copy(centre.path("/etc/sluice/tls/ca.pem"), gateway.home / "cloud-ca.pem")
     gateway.run("echo PASSWORD > cloud.password")
+
+
+def give_analyst_tools(centre: Machine) -> None:
+    """Provides what the guide to reading at the centre needs."""
+    require("python-plain", "sqlite3")
+    centre.provide("python3", f'exec {TESTS}/.cache/venv-plain/bin/python "$@"')
+    centre.run("echo PASSWORD > analyst.password")
 
 
 def move_to_a_card(gateway: Machine) -> None:
@@ -77,3 +85,11 @@ def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
         "sluice fleet get site plant-7 --key fleet.key --profile centre.toml --timeout 0"
     )
     site.wait_for("sluice status", "retired")
+
+
+def renew_by_orders(site: Machine, centre: Machine, *headings: str) -> None:
+    """Follows parts of the guide to renewal, on a single gateway that takes orders."""
+    (centre.home / "plant-7").symlink_to(site.home / "plant-7")
+    centre.run("echo RENEWED > new.password")
+    for heading in headings:
+        centre.follow("renew-a-site", heading, replace={" --remove gw3": ""})
