@@ -140,6 +140,14 @@ pub const SEND_WINDOW_MAX: usize = 2048;
 /// The part of that window which each subscriber has. The rest is shared by those of a shard.
 pub const SEND_WINDOW_OWN: usize = 32;
 
+/// Incomplete QoS 2 deliveries to an MQTT 3 client, which cannot state its limit. While Mosquitto
+/// has 20, it acknowledges and discards any further message with QoS 1 or 2.
+pub const SEND_WINDOW_QOS2_MQTT3: usize = 20;
+
+/// Replaced retained messages that are kept for new subscriptions which have not got them yet.
+/// Beyond it those subscriptions get the current values instead.
+pub const RETAINED_REPLACED_BYTES_MAX: usize = 1024 * 1024;
+
 /// Time in ms for which a message waits for a connected subscriber, whose backlog does not shrink,
 /// before that is a warning.
 pub const SUBSCRIBER_LAG_WARNING_MS: u64 = 30_000;
@@ -188,3 +196,19 @@ pub const PASSWORD_ITERATIONS_MAX: u32 = 1_000_000;
 
 const _: () = assert!(PASSWORD_ITERATIONS_DEFAULT <= PASSWORD_ITERATIONS_MAX);
 const _: () = assert!(WAITING_PUBLISHES_MAX <= RECEIVED_IDS_MAX);
+
+/// Time for which a message that needs its commit holds back its publisher's other topics. It is
+/// above the flushes of a slow card. After it, only the message's own topic waits.
+pub const LIVE_ORDER_WAIT_MS: u64 = 2_000;
+
+/// Time that a live message may wait for its client. Then the subscriber changes to the log.
+pub const LIVE_LAG_MS_MAX: u64 = 5_000;
+
+/// Live messages that are selected for a subscriber at once.
+pub const LIVE_RUN_MAX: usize = 256;
+
+/// Places that the empty lists of a live subscriber keep.
+pub const LIVE_IDLE_CAPACITY: usize = 4;
+
+/// Batches with an unknown outcome that a subscriber remembers. It may get others twice.
+pub const LIVE_UNKNOWN_BATCHES_MAX: usize = 256;

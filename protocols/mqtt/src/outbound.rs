@@ -12,14 +12,45 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kafka_lite::order::CollectByInsert;
 
-use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN};
+use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
 use crate::message::Qos;
 use crate::session::{Cursor, ExactDeliveries, InFlight, PartitionName, SendWindow, Session};
+
+/// How many messages a client takes before it has completed any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReceiveLimits {
+    total: u16,
+    qos2: usize,
+}
+
+impl ReceiveLimits {
+    /// Those of an MQTT 3 client.
+    pub const UNSTATED: Self = Self {
+        total: u16::MAX,
+        qos2: SEND_WINDOW_QOS2_MQTT3,
+    };
+
+    /// Those of an MQTT 5 client.
+    #[must_use]
+    pub fn stated(receive_maximum: u16) -> Self {
+        Self {
+            total: receive_maximum,
+            qos2: receive_maximum.into(),
+        }
+    }
+
+    /// Up to two places are left for messages that go ahead of the resends after a reconnect.
+    fn qos2_window(self) -> usize {
+        self.qos2 - self.qos2.div_euclid(10).min(2)
+    }
+}
 
 /// The window of one subscriber.
 #[derive(Clone, Debug, Default)]
 pub struct Outbound {
     window: usize,
+    /// With so many incomplete QoS 2 deliveries the window is full, also for QoS 1.
+    qos2_window: Option<usize>,
     in_flight: VecDeque<InFlight>,
     /// Messages of an earlier connection that are to be sent again.
     again: BTreeMap<(PartitionName, i64), u16>,
@@ -51,7 +82,7 @@ impl Outbound {
 
     /// The window of a session that is resumed. PUBREL is due for [`Outbound::awaiting_pubcomp`].
     #[must_use]
-    pub fn resume(receive_maximum: u16, session: &Session) -> Self {
+    pub fn resume(limits: ReceiveLimits, session: &Session) -> Self {
         let is_passed = |sent: &Cursor| {
             let mut cursors = session.cursors.iter();
             cursors.any(|cursor| cursor.name == sent.name && cursor.offset >= sent.offset)
@@ -68,7 +99,8 @@ impl Outbound {
             sent: sent
                 .map(|sent| (sent.name, sent.offset))
                 .collect_by_insert(),
-            ..Self::new(receive_maximum, session.in_flight.iter().copied())
+            qos2_window: Some(limits.qos2_window()),
+            ..Self::new(limits.total, session.in_flight.iter().copied())
         }
     }
 
@@ -149,7 +181,16 @@ impl Outbound {
     /// Whether another message may be sent.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.in_flight.len() + self.awaiting_pubcomp.len() < self.window
+        self.in_flight.len() + self.awaiting_pubcomp.len() < self.window && !self.is_qos2_full()
+    }
+
+    /// The client may also hold the messages of an earlier connection. If these alone fill the
+    /// window, one message at a time passes, or they could never be sent again.
+    fn is_qos2_full(&self) -> bool {
+        let held_count = self.awaiting_pubrec.len() + self.awaiting_pubcomp.len();
+        let is_qos2 = |sent: &InFlight| self.awaiting_pubrec.contains(&sent.packet_id);
+        self.qos2_window.is_some_and(|limit| held_count >= limit)
+            && (!self.awaiting_pubcomp.is_empty() || self.in_flight.iter().rev().any(is_qos2))
     }
 
     /// As [`Outbound::has_room`], while the shared window has `shared_free` unused places. A
@@ -182,6 +223,15 @@ impl Outbound {
             offset,
         });
         (packet_id, earlier.is_some())
+    }
+
+    /// The record of a live message was read. If it is unacknowledged, it now holds the cursor.
+    pub fn handle_located(&mut self, id: i64, (name, offset): (PartitionName, i64)) {
+        let mut all = self.in_flight.iter_mut();
+        if let Some(sent) = all.find(|sent| sent.offset == id && sent.name == PartitionName::LIVE) {
+            sent.name = name;
+            sent.offset = offset;
+        }
     }
 
     fn free_id(&mut self) -> u16 {
@@ -263,9 +313,10 @@ impl Outbound {
 
 #[cfg(test)]
 mod tests {
-    use super::Outbound;
-    use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN};
-    use crate::session::{InFlight, PartitionName};
+    use super::{Outbound, ReceiveLimits};
+    use crate::limits::{SEND_WINDOW_MAX, SEND_WINDOW_OWN, SEND_WINDOW_QOS2_MQTT3};
+    use crate::message::Qos;
+    use crate::session::{InFlight, PartitionName, Session};
 
     const NAME: PartitionName = PartitionName {
         topic_id: [1; 16],
@@ -297,6 +348,53 @@ mod tests {
             }
             outbound.handle_delivery(NAME, offset);
         }
+    }
+
+    /// Sends messages from an offset on until the window is full, and returns their identifiers.
+    fn fill(
+        outbound: &mut Outbound,
+        (name, mut offset): (PartitionName, i64),
+        qos: Qos,
+    ) -> Vec<u16> {
+        let mut packet_ids = Vec::new();
+        while outbound.has_room() {
+            packet_ids.push(outbound.handle_send(name, offset, qos).1);
+            offset += 1;
+        }
+        packet_ids
+    }
+
+    #[test]
+    fn only_qos_2_in_mqtt_3_has_a_small_window() {
+        for (limits, qos, count) in [
+            (ReceiveLimits::UNSTATED, Qos::AtLeastOnce, SEND_WINDOW_MAX),
+            (
+                ReceiveLimits::UNSTATED,
+                Qos::ExactlyOnce,
+                SEND_WINDOW_QOS2_MQTT3 - 2,
+            ),
+            (ReceiveLimits::stated(500), Qos::ExactlyOnce, 498),
+        ] {
+            let mut outbound = Outbound::resume(limits, &Session::default());
+            assert_eq!(fill(&mut outbound, (NAME, 0), qos).len(), count);
+        }
+    }
+
+    #[test]
+    fn qos_2_messages_of_an_earlier_connection_count_and_can_be_sent_again() {
+        let mut session = Session::default();
+        let mut earlier = Outbound::resume(ReceiveLimits::UNSTATED, &session);
+        let held = fill(&mut earlier, (NAME, 0), Qos::ExactlyOnce);
+        session.set_window(earlier.window());
+        let mut outbound = Outbound::resume(ReceiveLimits::UNSTATED, &session);
+        for name in [OTHER, NAME] {
+            let sent = fill(&mut outbound, (name, 0), Qos::ExactlyOnce);
+            assert_eq!(sent.len(), 1);
+            assert!(outbound.handle_pubrec(sent[0]) && !outbound.has_room());
+            outbound.handle_pubcomp(sent[0]);
+        }
+        let rest = fill(&mut outbound, (NAME, 1), Qos::ExactlyOnce);
+        assert!(rest.starts_with(&held[1..]) && rest.len() == held.len());
     }
 
     #[test]

@@ -161,6 +161,8 @@ impl PartitionName {
     pub const RETAINED: Self = Self::none(-1);
     /// Stands for messages of shared subscriptions in flight. Another member gets them.
     pub const SHARED: Self = Self::none(-2);
+    /// Stands for live messages in flight, until their records are read.
+    pub const LIVE: Self = Self::none(-3);
 
     const fn none(partition: i32) -> Self {
         let topic_id = [0; 16];

@@ -102,7 +102,14 @@ impl<M: Copy + Ord> ShareGroup<M> {
 
     /// Gives a message to the member whose turn it is.
     pub fn give(&mut self, name: PartitionName, offset: i64) -> Option<M> {
-        let progress = self.partitions.get_mut(&name)?;
+        self.partitions.get(&name)?;
+        let member = self.next_member()?;
+        self.handle_held(member, name, offset);
+        Some(member)
+    }
+
+    /// Takes the member whose turn it is.
+    pub fn next_member(&mut self) -> Option<M> {
         if self.round_count == 0 {
             self.round_count = self.ready.len();
             if !self.ready.iter().is_sorted_by_key(self.shard_of) {
@@ -112,10 +119,16 @@ impl<M: Copy + Ord> ShareGroup<M> {
         let member = self.ready.pop_front()?;
         self.round_count -= 1;
         self.is_ready.remove(&member);
-        progress.returned.remove(&offset);
-        progress.held.insert(offset, member);
-        progress.next = progress.next.max(offset + 1);
         Some(member)
+    }
+
+    /// A member has the message at an offset, and has not acknowledged it.
+    pub fn handle_held(&mut self, member: M, name: PartitionName, offset: i64) {
+        if let Some(progress) = self.partitions.get_mut(&name) {
+            progress.returned.remove(&offset);
+            progress.held.insert(offset, member);
+            progress.next = progress.next.max(offset + 1);
+        }
     }
 
     /// The member has the message; false when it is not with that member.

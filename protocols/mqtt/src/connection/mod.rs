@@ -33,6 +33,7 @@ use crate::framing::{
 use crate::inbound::{Inbound, PublishToken};
 use crate::limits::{CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, WAITING_PUBLISHES_MAX};
 use crate::message::{Message, Qos};
+use crate::outbound::ReceiveLimits;
 use crate::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
 use crate::reason::ReasonCode;
 use crate::view::PublishView;
@@ -375,6 +376,12 @@ impl Connection {
         }
     }
 
+    /// Whether the client's Maximum Packet Size allows this many bytes.
+    #[must_use]
+    pub fn takes_packet(&self, bytes: usize) -> bool {
+        u32::try_from(bytes).is_ok_and(|bytes| bytes <= self.client_packet_bytes_max)
+    }
+
     /// Whether a frame that begins with this byte may be given now. A publish with QoS 1 or 2 waits
     /// while [`WAITING_PUBLISHES_MAX`] others are not acknowledged. Those that wait for the
     /// client's PUBREL do not count.
@@ -425,8 +432,11 @@ impl Connection {
 
     /// How many messages the client takes without acknowledging.
     #[must_use]
-    pub fn client_receive_maximum(&self) -> u16 {
-        self.client_receive_maximum
+    pub fn receive_limits(&self) -> ReceiveLimits {
+        match self.version {
+            Version::V31 | Version::V311 => ReceiveLimits::UNSTATED,
+            Version::V5 => ReceiveLimits::stated(self.client_receive_maximum),
+        }
     }
 
     /// Version of the protocol; meaningful after CONNECT.

@@ -49,6 +49,13 @@ impl Interests {
         }
         true
     }
+
+    /// Visits the shards that may have a filter for a topic, some of them repeatedly.
+    pub fn visit(&self, topic: &str, visit: &mut dyn FnMut(u16)) {
+        let mut visit_all = |shards: &[u16]| shards.iter().copied().for_each(&mut *visit);
+        self.index.visit(topic, &mut visit_all);
+        self.unindexed.keys().copied().for_each(visit);
+    }
 }
 
 /// What a read at the end of a partition has shown beside its messages.
@@ -102,17 +109,14 @@ impl<L> Followers<L> {
     ) -> BTreeMap<u16, Vec<(i64, M)>> {
         let mut selected = BTreeMap::<u16, Vec<(i64, M)>>::new();
         for message in messages {
-            let mut add = |shard: &u16| {
-                if self.links.contains_key(shard) {
-                    let own = selected.entry(*shard).or_default();
+            interests.visit(topic(&message.1), &mut |shard| {
+                if self.links.contains_key(&shard) {
+                    let own = selected.entry(shard).or_default();
                     if own.last().is_none_or(|last| last.0 != message.0) {
                         own.push(message.clone());
                     }
                 }
-            };
-            let mut add_all = |shards: &[u16]| shards.iter().for_each(&mut add);
-            interests.index.visit(topic(&message.1), &mut add_all);
-            interests.unindexed.keys().for_each(add);
+            });
         }
         let mut others = self.take_late();
         if read.high_watermark - read.span.end > ROUTING_LAG_RECORDS_MAX {

@@ -351,6 +351,11 @@ impl Router {
         notified
     }
 
+    /// Visits the subscribers of each filter that matches a topic.
+    pub fn visit_subscribers(&self, topic: &str, mut visit: &mut dyn FnMut(&[SubscriberId])) {
+        self.index.visit(topic, &mut visit);
+    }
+
     /// Lookups in the index and subscribers touched by [`Router::route`], in total.
     #[must_use]
     pub fn steps(&self) -> u64 {

@@ -1,0 +1,454 @@
+//! A simulator of the change between live delivery and the log.
+//!
+//! Each step is one event of a publisher's shard, a partition or the subscriber, chosen by a seed.
+//! Time stands still, so no timeout can hide that the two paths wait for each other.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, OnceLock};
+
+use super::{
+    Announcement, Fingerprint, Interest, LiveQueue, Loans, Mode, Outcome, Ticket, Verdict,
+};
+use crate::limits::LIVE_ORDER_WAIT_MS;
+use crate::simulation::{Random, offset, partition};
+
+const PARTITIONS: usize = 3;
+const PUBLISHERS: usize = 4;
+const SEEDS: u64 = 50;
+
+/// A mistake of the caller that the simulator has to find.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bug {
+    ReadsBeforeAnnouncements,
+    IgnoresWait,
+    GoesLiveWithBatchesInFlight,
+    GoesLiveWithBacklog,
+    TakesEarlierBatches,
+    SkipsUnsent,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Scenario {
+    shards: usize,
+    /// Some messages come only from the log, or get their content later.
+    has_slow_messages: bool,
+    has_faults: bool,
+    falls_back: bool,
+    bug: Option<Bug>,
+}
+
+/// The content of a message is its number in `World::published`.
+type Message = Arc<Announcement<usize>>;
+
+struct Batch {
+    ticket: Arc<Ticket>,
+    numbers: Vec<usize>,
+}
+
+/// From one shard to one partition, and back.
+#[derive(Default)]
+struct Link {
+    appends: VecDeque<Batch>,
+    results: VecDeque<(Batch, Outcome)>,
+    known_end: i64,
+}
+
+#[derive(Default)]
+struct World {
+    scenario: Scenario,
+    published: Vec<Message>,
+    tickets: Vec<Arc<Ticket>>,
+    links: BTreeMap<(usize, usize), Link>,
+    logs: [Vec<usize>; PARTITIONS],
+    /// The messages that the subscriber must get if they follow its subscription.
+    required: BTreeSet<usize>,
+    inbox: Vec<Message>,
+    queue: LiveQueue<usize>,
+    cursors: [usize; PARTITIONS],
+    /// What a catch-up waits for: first batches, then offsets.
+    awaited: Vec<Arc<Ticket>>,
+    ends: Option<[usize; PARTITIONS]>,
+    window: usize,
+    received: Vec<usize>,
+    live_count: usize,
+}
+
+fn fingerprint(number: usize) -> Fingerprint {
+    Fingerprint {
+        timestamp_ms: offset(number),
+        checksum: 0,
+    }
+}
+
+fn announcement(ticket: &Arc<Ticket>, index: usize, publisher: usize) -> Announcement<usize> {
+    Announcement {
+        ticket: Arc::clone(ticket),
+        index: index.try_into().unwrap(),
+        topic: ticket.name.partition.to_string().into(),
+        publisher: publisher.to_string().into(),
+        is_retained: false,
+        is_retried: false,
+        size_bytes: 100,
+        content: OnceLock::new(),
+    }
+}
+
+impl World {
+    fn has(&self, bug: Bug) -> bool {
+        self.scenario.bug == Some(bug)
+    }
+
+    /// One round of a shard's tasks.
+    fn publish(&mut self, random: &mut Random) {
+        let shard = random.below(self.scenario.shards);
+        let mut batches = BTreeMap::new();
+        for _ in 0..=random.below(5) {
+            let target = random.below(PARTITIONS);
+            let known_end = self.links.entry((shard, target)).or_default().known_end;
+            let number = self.published.len();
+            let batch = batches.entry(target).or_insert_with(|| Batch {
+                ticket: Arc::new(Ticket::new(offset(number), partition(target), known_end)),
+                numbers: Vec::new(),
+            });
+            let publisher = shard * PUBLISHERS + random.below(PUBLISHERS);
+            let message = Arc::new(Announcement {
+                is_retained: random.one_in(4),
+                is_retried: random.one_in(2),
+                ..announcement(&batch.ticket, batch.numbers.len(), publisher)
+            });
+            if !(self.scenario.has_slow_messages && random.one_in(3)) {
+                message.content.set(number).unwrap();
+                if !message.is_retried && !self.scenario.falls_back && self.keeps_all_order() {
+                    self.required.insert(number);
+                }
+            }
+            batch.numbers.push(number);
+            self.inbox.push(Arc::clone(&message));
+            self.published.push(message);
+        }
+        for (target, batch) in batches {
+            self.tickets.push(Arc::clone(&batch.ticket));
+            let link = self.links.entry((shard, target)).or_default();
+            link.appends.push_back(batch);
+        }
+    }
+
+    /// A Kafka producer writes a record, which nobody announces.
+    fn produce(&mut self, target: usize) {
+        let number = self.published.len();
+        let ticket = Arc::new(Ticket::new(offset(number), partition(target), 0));
+        self.published
+            .push(Arc::new(announcement(&ticket, 0, 100 + target)));
+        self.logs[target].push(number);
+        self.required.insert(number);
+    }
+
+    fn commit(&mut self, random: &mut Random, key: (usize, usize)) {
+        let link = self.links.entry(key).or_default();
+        let Some(batch) = link.appends.pop_front() else {
+            return;
+        };
+        let mut stored = Vec::new();
+        let mut withdrawn = Vec::new();
+        for (index, &number) in (0..).zip(&batch.numbers) {
+            if self.scenario.has_faults && random.one_in(6) {
+                withdrawn.push(index);
+                continue;
+            }
+            if random.one_in(3) {
+                // It has passed a transform.
+                self.published[number].content.get_or_init(|| number);
+            }
+            stored.push(number);
+        }
+        let log = &mut self.logs[key.1];
+        let offsets = offset(log.len())..offset(log.len() + stored.len());
+        log.extend(&stored);
+        let outcome = if self.scenario.has_faults && random.one_in(10) {
+            let contents = batch
+                .numbers
+                .iter()
+                .filter_map(|it| self.published[*it].content.get());
+            Outcome::Unknown(contents.copied().map(fingerprint).collect())
+        } else if stored.is_empty() {
+            Outcome::Absent
+        } else {
+            self.required.extend(stored);
+            Outcome::Stored { offsets, withdrawn }
+        };
+        link.results.push_back((batch, outcome));
+    }
+
+    fn resolve(&mut self, key: (usize, usize)) {
+        let link = self.links.entry(key).or_default();
+        if let Some((batch, outcome)) = link.results.pop_front() {
+            if let Outcome::Stored { offsets, .. } = &outcome {
+                link.known_end = offsets.end;
+            }
+            batch.ticket.resolve(outcome);
+        }
+    }
+
+    fn in_flight(&self) -> Vec<Arc<Ticket>> {
+        let open = self.tickets.iter().filter(|it| it.outcome().is_none());
+        open.cloned().collect()
+    }
+
+    fn subscribe(&mut self) {
+        self.inbox.clear();
+        self.queue.set_mode(Mode::Live);
+        if !self.has(Bug::TakesEarlierBatches) {
+            for ticket in self.in_flight() {
+                self.queue.handle_earlier_batch(&ticket);
+            }
+        }
+        self.cursors = self.logs.each_ref().map(Vec::len);
+    }
+
+    fn receive(&mut self) {
+        for message in self.inbox.drain(..) {
+            self.queue.handle_announced(0, &message, Interest::Live);
+        }
+    }
+
+    fn send_queued(&mut self) {
+        let cursors = self.cursors;
+        let sendable = self.queue.poll_sendable(0, |name| {
+            Some(offset(cursors[usize::try_from(name.partition).unwrap()]))
+        });
+        for message in sendable.iter().take(self.window) {
+            self.window -= 1;
+            self.live_count += 1;
+            self.received.push(*message.content.get().unwrap());
+            self.queue.handle_sent(message.id());
+        }
+    }
+
+    fn read(&mut self, source: usize) {
+        if !self.has(Bug::ReadsBeforeAnnouncements) {
+            self.receive();
+        }
+        while let Some(&number) = self.logs[source].get(self.cursors[source]) {
+            let place = (partition(source), offset(self.cursors[source]));
+            match self.queue.verdict(0, place, || fingerprint(number)) {
+                Verdict::Wait if self.has(Bug::IgnoresWait) => self.received.push(number),
+                Verdict::Wait => break,
+                Verdict::Skip(_) => {}
+                Verdict::Send(Some(_)) if self.has(Bug::SkipsUnsent) => {}
+                Verdict::Send(_) if self.window == 0 => break,
+                Verdict::Send(id) => {
+                    self.window -= 1;
+                    self.received.push(number);
+                    if let Some(id) = id {
+                        assert_eq!(id, self.published[number].id());
+                        self.queue.handle_sent(id);
+                    }
+                }
+            }
+            self.cursors[source] += 1;
+        }
+        self.queue
+            .handle_passed(partition(source), offset(self.cursors[source]));
+    }
+
+    fn catch_up(&mut self) {
+        match (self.queue.mode(), self.ends) {
+            (Mode::Live, _) => {}
+            (Mode::Log, _) => {
+                self.receive();
+                self.queue.set_mode(Mode::CatchingUp);
+                self.awaited = self.in_flight();
+                self.ends = None;
+            }
+            (Mode::CatchingUp, None) => {
+                let have_ended = self.awaited.iter().all(|it| it.outcome().is_some());
+                if have_ended || self.has(Bug::GoesLiveWithBatchesInFlight) {
+                    self.ends = Some(self.logs.each_ref().map(Vec::len));
+                }
+            }
+            (Mode::CatchingUp, Some(ends)) => {
+                let is_current = (0..PARTITIONS).all(|it| self.cursors[it] >= ends[it]);
+                if is_current || self.has(Bug::GoesLiveWithBacklog) {
+                    self.queue.set_mode(Mode::Live);
+                }
+            }
+        }
+    }
+
+    fn step(&mut self, random: &mut Random, is_ending: bool) {
+        let key = (random.below(self.scenario.shards), random.below(PARTITIONS));
+        match random.below(24) {
+            0 if !is_ending => self.publish(random),
+            1 if !is_ending && random.one_in(3) => self.produce(key.1),
+            2 if !is_ending && self.scenario.falls_back && random.one_in(6) => {
+                self.queue.set_mode(Mode::Log);
+            }
+            3..=6 => self.commit(random, key),
+            7..=11 => self.resolve(key),
+            12..=15 => self.read(key.1),
+            16 => self.receive(),
+            17..=19 => self.send_queued(),
+            20 | 21 => self.catch_up(),
+            _ => self.window = random.below(6),
+        }
+    }
+
+    /// Whether the log never has to go first.
+    fn keeps_all_order(&self) -> bool {
+        self.scenario.shards == 1 || !self.scenario.has_slow_messages
+    }
+
+    fn check(&self, first: usize) -> Result<(), &'static str> {
+        let is_always_live = !self.scenario.falls_back && self.keeps_all_order();
+        let mut seen = BTreeSet::new();
+        let mut last = BTreeMap::new();
+        for &number in &self.received {
+            let message = &self.published[number];
+            if !seen.insert(number) {
+                return Err("duplicate");
+            }
+            // Its publisher is disconnected without an acknowledgement.
+            if matches!(message.ticket.outcome(), Some(Outcome::Unknown(_))) {
+                continue;
+            }
+            if number < first {
+                return Err("older than the subscription");
+            }
+            let topic = (!is_always_live).then_some(&message.topic);
+            if last.insert((&message.publisher, topic), number) > Some(number) {
+                return Err("reordered");
+            }
+        }
+        if !self.required.range(first..).all(|it| seen.contains(it)) {
+            return Err("gap");
+        }
+        if self.queue.mode() != Mode::Live || self.queue.size_bytes() > 0 {
+            return Err("not settled");
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of messages that were sent from the queue.
+fn run(scenario: Scenario, seed: u64) -> Result<usize, &'static str> {
+    let random = &mut Random(seed);
+    let mut world = World {
+        scenario,
+        ..World::default()
+    };
+    world.publish(random);
+    let first = world.published.len();
+    world.subscribe();
+    for step in 0..3000 {
+        world.step(random, step > 1000);
+    }
+    assert!(world.queue.is_settled(|_, _| true));
+    for source in 0..PARTITIONS {
+        world.read(source);
+    }
+    world.check(first).map(|()| world.live_count)
+}
+
+#[test]
+fn no_gap_no_reordering_and_no_duplicate() {
+    for bits in 0..16 {
+        let scenario = Scenario {
+            shards: if bits & 1 == 0 { 1 } else { 3 },
+            has_slow_messages: bits & 2 != 0,
+            has_faults: bits & 4 != 0,
+            falls_back: bits & 8 != 0,
+            bug: None,
+        };
+        let mut live_count = 0;
+        for seed in 0..SEEDS {
+            let result = run(scenario, seed);
+            live_count += result.unwrap_or_else(|it| panic!("{it}: seed {seed}, {scenario:?}"));
+        }
+        assert!(live_count > 300, "{live_count}: {scenario:?}");
+    }
+}
+
+#[test]
+fn the_simulator_finds_each_planted_bug() {
+    for (bug, symptom) in [
+        (Bug::ReadsBeforeAnnouncements, "duplicate"),
+        (Bug::IgnoresWait, "duplicate"),
+        (Bug::GoesLiveWithBatchesInFlight, "reordered"),
+        (Bug::GoesLiveWithBacklog, "reordered"),
+        (Bug::TakesEarlierBatches, "older than the subscription"),
+        (Bug::SkipsUnsent, "gap"),
+    ] {
+        let scenario = Scenario {
+            shards: 2,
+            falls_back: true,
+            bug: Some(bug),
+            ..Scenario::default()
+        };
+        assert!(
+            (0..SEEDS).any(|seed| run(scenario, seed) == Err(symptom)),
+            "{bug:?}"
+        );
+    }
+}
+
+/// A live queue with one message for each publisher and partition. The first has no content.
+fn stalled_queue(messages: &[(usize, usize)]) -> LiveQueue<usize> {
+    let mut queue = LiveQueue::default();
+    queue.set_mode(Mode::Live);
+    for (number, &(publisher, target)) in messages.iter().enumerate() {
+        let ticket = Arc::new(Ticket::new(offset(number), partition(target), 0));
+        let message = announcement(&ticket, 0, publisher);
+        if number > 0 {
+            message.content.set(number).unwrap();
+        }
+        queue.handle_announced(0, &Arc::new(message), Interest::Live);
+    }
+    queue
+}
+
+fn sendable(queue: &mut LiveQueue<usize>, now_ms: u64) -> Vec<usize> {
+    let messages = queue.poll_sendable(now_ms, |_| None);
+    messages
+        .iter()
+        .map(|it| *it.content.get().unwrap())
+        .collect()
+}
+
+#[test]
+fn a_stalled_message_holds_its_publisher_briefly_and_its_topic_for_good() {
+    let mut queue = stalled_queue(&[(0, 0), (0, 0), (0, 1), (1, 0)]);
+    assert_eq!(sendable(&mut queue, LIVE_ORDER_WAIT_MS - 1), [3]);
+    assert_eq!(sendable(&mut queue, LIVE_ORDER_WAIT_MS), [2, 3]);
+}
+
+#[test]
+fn a_message_that_is_not_stored_outlasts_a_catch_up() {
+    let mut queue = stalled_queue(&[(0, 0), (1, 0)]);
+    queue.poll_sendable(0, |_| None)[0]
+        .ticket
+        .resolve(Outcome::Absent);
+    queue.set_mode(Mode::CatchingUp);
+    assert!(sendable(&mut queue, 0).is_empty());
+    queue.set_mode(Mode::Live);
+    assert_eq!(sendable(&mut queue, 0), [1]);
+}
+
+#[test]
+fn what_a_lost_member_had_is_given_away_first_unless_the_log_has_it() {
+    let mut queue = stalled_queue(&[(0, 0), (1, 0), (1, 1), (1, 0), (1, 1)]);
+    let mut loans = Loans::default();
+    let given = queue.poll_sendable(0, |_| None);
+    for message in &given[..3] {
+        loans.handle_given('a', message);
+        queue.handle_sent(message.id());
+    }
+    assert_eq!(
+        loans.handle_located(given[0].id(), (partition(0), 7)),
+        Some('a')
+    );
+    assert_eq!(loans.take_located('b', given[0].id()), None);
+    for message in loans.handle_lost('a') {
+        queue.handle_returned(0, &message);
+    }
+    assert_eq!(sendable(&mut queue, 0), [2, 3, 4]);
+}
