@@ -100,8 +100,11 @@ impl Incoming {
 
     /// Appends the batch without a check against schemas.
     pub fn append_validated(self) {
-        self.observer
-            .handle_accepted(self.number, &self.request.batch);
+        // A replica that does not lead has checked nothing.
+        if self.partition.is_ready() {
+            self.observer
+                .handle_accepted(self.number, &self.request.batch);
+        }
         (self.partition).append(self.request, self.observer, self.number);
     }
 
@@ -136,7 +139,7 @@ impl Incoming {
     pub fn refuse_as_follower(mut self) {
         // No leadership has term 0.
         self.request.term = Some(0);
-        self.append_validated();
+        (self.partition).append(self.request, self.observer, self.number);
     }
 
     /// Counts and describes a rule that the batch breaks, as the partition would.

@@ -4,6 +4,7 @@
 //! its process has seen. A partition refuses batches below the fence in its log. So once the
 //! current fence is committed there, no earlier batch with an unknown outcome can still arrive.
 
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -21,6 +22,9 @@ pub enum Order {
     Shared(Box<dyn Fn(&mut Bytes) -> bool>),
 }
 
+/// Gets a batch as it will be stored, before its commit. It may never be called.
+pub type OnAccepted = Rc<dyn Fn(&Bytes)>;
+
 /// Whose batch it is.
 pub struct FencedWriter {
     /// The term of the leadership that makes this node the writer.
@@ -29,6 +33,8 @@ pub struct FencedWriter {
     pub author: Author,
     /// The batches that it must not overtake.
     pub order: Order,
+    /// For a writer that waits for a transform or a schema.
+    pub on_accepted: Option<OnAccepted>,
 }
 
 /// The fence that the batches of `term` carry from now on.

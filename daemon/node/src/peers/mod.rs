@@ -53,7 +53,7 @@ use self::claimants::FirstClaims;
 pub(crate) use self::claimants::{judge_self, judge_visitor, linked_peers, stop_rejected};
 pub use self::endpoint::Endpoint;
 pub use self::epochs::report_leaders;
-pub use self::fence::{FencedWriter, Order, Sequence, current_fence};
+pub use self::fence::{FencedWriter, OnAccepted, Order, Sequence, current_fence};
 use self::forward::Forwards;
 pub(crate) use self::forward::send_deferred;
 pub use self::forward::{append_fenced, append_to_leader};

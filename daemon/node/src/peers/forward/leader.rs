@@ -10,6 +10,7 @@ use runtime::promise::Promise;
 use serde::{Deserialize, Serialize};
 use storage::{LogKey, Urgency};
 
+use super::accepted::{self, WANTS_REPORTS, key_of};
 use super::not_leader;
 use crate::append::{Appends, Location, own_request, verdict};
 use crate::partition::{
@@ -68,6 +69,7 @@ pub(super) enum Outcome {
 
 /// Serves the forwarded appends of other nodes.
 pub(in crate::peers) fn register(shard: &Shard) {
+    accepted::register(shard);
     serve(shard, |shard, _from, request: ForwardedAppend, payload| {
         respond(request.append(&shard, None, payload, Urgency::Prompt))
     });
@@ -99,7 +101,9 @@ impl ForwardedAppend {
         let batches = self.batches.into_iter();
         let batches =
             batches.map(|(origin, size)| (origin, payload.split_to(size.min(payload.len()))));
-        append_all(shard, self.key, chain, batches.collect(), urgency)
+        let batches = batches.collect();
+        let wants_reports = payload.starts_with(WANTS_REPORTS);
+        append_all(shard, self.key, chain, batches, urgency, wants_reports)
     }
 }
 
@@ -110,6 +114,7 @@ pub(super) fn append_all(
     chain: Option<(Sender, ChainPosition)>,
     batches: Vec<(Origin, Bytes)>,
     urgency: Urgency,
+    wants_reports: bool,
 ) -> Promise<Vec<AppendResult>> {
     let location = shard.state().try_catalog().and_then(|catalog| {
         Location::find(shard, catalog.topic_by_id(&key.topic_id)?, key.partition)
@@ -130,6 +135,7 @@ pub(super) fn append_all(
             let collector = Rc::new(Collector {
                 shard: Rc::clone(owner),
                 sequence: sequence.clone(),
+                reported_call: chain.filter(|_| wants_reports),
                 missing: Cell::new(batches.len()),
                 results: RefCell::new(results),
                 answer: Cell::new(Some(answer)),
@@ -154,12 +160,19 @@ pub(super) fn append_all(
 struct Collector {
     shard: Rc<Shard>,
     sequence: Sequence,
+    reported_call: Option<(Sender, ChainPosition)>,
     missing: Cell<usize>,
     results: RefCell<Vec<AppendResult>>,
     answer: Cell<Option<CallAnswer<Vec<AppendResult>>>>,
 }
 
 impl AppendObserver for Collector {
+    fn handle_accepted(&self, number: usize, batch: &Bytes) {
+        if let Some((sender, position)) = self.reported_call {
+            accepted::report(&self.shard, sender, key_of(position, number), batch.clone());
+        }
+    }
+
     fn handle_append(&self, number: usize, result: AppendResult) {
         self.sequence.handle_verdict(verdict(&result));
         if let Some(slot) = self.results.borrow_mut().get_mut(number) {

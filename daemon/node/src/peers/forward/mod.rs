@@ -1,6 +1,7 @@
 //! Appends to a partition's leader, whichever node that is: the tasks and calls around
 //! [`cluster::forward`], which keeps their order.
 
+mod accepted;
 mod leader;
 
 use std::cell::{Cell, RefCell};
@@ -19,11 +20,12 @@ use runtime::task;
 use storage::disk::Clock;
 use storage::{LogKey, Urgency};
 
+use self::accepted::{BatchKey, WANTS_REPORTS, key_of};
 pub(super) use self::leader::register;
 use self::leader::{ChainedAppend, ForwardedAppend, Origin, Outcome, Sender, append_all};
 use super::CallError;
 use super::calls::exchange;
-use super::fence::{FencedWriter, Order, count_unknown_outcome, current_fence};
+use super::fence::{FencedWriter, OnAccepted, Order, count_unknown_outcome, current_fence};
 use super::limits::{
     FORWARD_TIMEOUT, FRAME_OVERHEAD_BYTES, IDLE_FORWARD_BATCHES_MAX, IDLE_FORWARD_QUEUES_MAX,
     LEADER_WAIT,
@@ -43,6 +45,8 @@ pub(super) struct Forwards {
     deferred: RefCell<Vec<Rc<Queue>>>,
     last_chain: Cell<Option<u64>>,
     chains: RefCell<Chains<(Sender, LogKey)>>,
+    /// The batches in flight whose writers want a report.
+    unaccepted: RefCell<BTreeMap<BatchKey, OnAccepted>>,
 }
 
 #[derive(Default)]
@@ -76,6 +80,32 @@ struct Waiting {
 }
 
 impl Forwards {
+    fn await_reports<'a>(&self, position: ChainPosition, call: impl Iterator<Item = &'a Waiting>) {
+        for (number, waiting) in call.enumerate() {
+            let handler = waiting
+                .writer
+                .as_ref()
+                .and_then(|it| it.on_accepted.clone());
+            let entry = handler.map(|handler| (key_of(position, number), handler));
+            self.unaccepted.borrow_mut().extend(entry);
+        }
+    }
+
+    fn awaits_reports(&self, position: Option<ChainPosition>) -> bool {
+        position.is_some_and(|position| {
+            let call = key_of(position, 0)..key_of(position, usize::MAX);
+            self.unaccepted.borrow().range(call).next().is_some()
+        })
+    }
+
+    fn forget_reports(&self, position: ChainPosition, count: usize) {
+        for number in 0..count {
+            self.unaccepted
+                .borrow_mut()
+                .remove(&key_of(position, number));
+        }
+    }
+
     fn new_chain(&self) -> u64 {
         let random = || uuid::Uuid::new_v4().as_u64_pair().1;
         let chain = self
@@ -262,6 +292,7 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
             Step::Withdraw(waiting) => waiting.finish(Err(not_leader())),
             Step::Send(position) => {
                 let pipeline = queue.pipeline.borrow();
+                forwards.await_reports(position, pipeline.last_call().iter());
                 let batches = pipeline.last_call().iter();
                 let batches = batches
                     .map(|one| (one.origin(), one.batch.clone()))
@@ -278,6 +309,10 @@ async fn forward_all(shard: Rc<Shard>, key: LogKey, queue: Rc<Queue>) {
                 task::spawn_unboxed(async move {
                     let chained = destination.checks_chains.then_some(position);
                     let results = attempt(&shard, (key, route), chained, batches).await;
+                    shard
+                        .peers()
+                        .forwards
+                        .forget_reports(position, results.len());
                     queue
                         .pipeline
                         .borrow_mut()
@@ -334,7 +369,8 @@ async fn attempt(
         Route::NoLeader => not_leader(),
         Route::Here(_) => {
             let chain = position.map(|position| ((shard.node_id(), shard.id()), position));
-            return append_all(shard, key, chain, batches, urgency).await;
+            let reports = shard.peers().forwards.awaits_reports(position);
+            return append_all(shard, key, chain, batches, urgency, reports).await;
         }
         Route::At(node) => match send(shard, (key, node), position, &batches, urgency).await {
             Ok(Some((outcomes, _))) if outcomes.len() == batches.len() => {
@@ -363,11 +399,14 @@ async fn send(
         key,
         batches: sizes.collect(),
     };
+    let wants_reports = shard.peers().forwards.awaits_reports(position);
     let payload = match batches {
-        [(_, only)] => only.clone(),
-        _ => Vec::from_iter(batches.iter().map(|(_, batch)| &batch[..]))
-            .concat()
-            .into(),
+        [(_, only)] if !wants_reports => only.clone(),
+        _ => {
+            let mut parts = Vec::from_iter(batches.iter().map(|(_, batch)| &batch[..]));
+            parts.extend(wants_reports.then_some(WANTS_REPORTS));
+            parts.concat().into()
+        }
     };
     let Some(position) = position else {
         return exchange(shard, node, append, payload, FORWARD_TIMEOUT).await;
