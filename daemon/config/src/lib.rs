@@ -8,6 +8,7 @@
 
 pub mod address;
 pub mod bridge_change;
+pub mod bundle;
 pub mod check;
 pub mod client_listeners;
 pub mod cluster;
@@ -33,6 +34,7 @@ pub mod passwords;
 pub mod plan;
 pub mod profile;
 pub mod proxy;
+pub mod redactor;
 pub mod registry;
 pub mod route;
 mod secret_mount;
@@ -139,6 +141,8 @@ pub struct Config {
     pub mqtt_anonymous: Option<bool>,
     /// `mqtt.rules`
     pub mqtt_rules: mqtt::mapping::Mapping,
+    /// `mqtt.live.delivery`; `None` is what the cluster was created with.
+    pub mqtt_live_delivery: Option<bool>,
     /// `mqtt.publish.rules`
     pub mqtt_publish_rules: mqtt::mapping::Outgoing,
     /// `mqtt.topics.max`

@@ -20,7 +20,9 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
             // Clients cannot create these. Their records are judged one by one.
             Some(Ok(Command::CreateTopic { name, .. })) => is_internal(&name),
             // Without topics it only repeats the configuration.
-            Some(Ok(Command::SetEntry { space, .. })) => space == mqtt::history::SPACE,
+            Some(Ok(Command::SetEntry { space, .. })) => {
+                [mqtt::history::SPACE, mqtt::live::SPACE].contains(&space.as_str())
+            }
             _ => false,
         },
         // A mirror that has had nothing to forward. A pause is a client's change.
@@ -33,6 +35,15 @@ fn is_own_record(topic: &str, record: &Record<'_>) -> bool {
 }
 
 impl Config {
+    /// The commands that give a new cluster the defaults which an upgrade must not switch on.
+    pub fn new_cluster_commands() -> Vec<Command> {
+        vec![Command::SetEntry {
+            space: mqtt::live::SPACE.to_owned(),
+            key: mqtt::live::DEFAULT_KEY.to_owned(),
+            value: Some(vec![1]),
+        }]
+    }
+
     /// What a start may discard with the data directory; `None` without seeds.
     pub fn disposable_data(&self) -> Option<OwnData> {
         self.cluster.as_ref().map(|_| OWN_DATA)

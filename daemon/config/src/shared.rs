@@ -92,7 +92,10 @@ impl Config {
             self.mqtt_will_grace_ms.is_some(),
             self.mqtt_uses_added_partitions,
         );
-        let (mqtt, storage) = (format!("{mqtt:?}"), format!("{storage:?}"));
+        // Nothing without it, so that the checksum stays that of earlier releases.
+        let live = self.mqtt_live_delivery.map(|is_on| is_on.to_string());
+        let mqtt = format!("{mqtt:?}{}", live.unwrap_or_default());
+        let storage = format!("{storage:?}");
         let parts = [sorted(mirrors), mqtt, transforms, defaults, storage];
         parts.map(|text| crc32c::crc32c(text.as_bytes()))
     }

@@ -128,11 +128,16 @@ fn of_rules(key: &str, old: &Config, new: &Config) -> Option<Change> {
         let differing = rules.iter().take(rules.len() - tail);
         differing.map(move |rule| format!("{sign} {rule}"))
     }));
-    let effect = "The rules apply to new messages. Stored ones stay in their topics, and sessions \
-                  and bridges still get them.";
+    let (kind, effect) = if crate::keys::find(key)?.is_list() {
+        let effect = "The rules apply to new messages. Stored ones stay in their topics, and \
+                      sessions and bridges still get them.";
+        ("rules", effect)
+    } else {
+        ("setting", "It also applies to connected clients.")
+    };
     (!lines.is_empty()).then(|| Change {
         action: "change".to_owned(),
-        kind: "rules".to_owned(),
+        kind: kind.to_owned(),
         name: key.to_owned(),
         lines,
         effects: vec![effect.to_owned()],

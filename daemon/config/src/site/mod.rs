@@ -66,6 +66,7 @@ impl Config {
             mqtt_bridges: source.mqtt_bridges.clone(),
             mqtt_rules: source.mqtt_rules.clone(),
             mqtt_publish_rules: source.mqtt_publish_rules.clone(),
+            mqtt_live_delivery: source.mqtt_live_delivery,
             transforms: source.transforms.clone(),
             site_text: source.site_text.clone(),
             ..self.clone()

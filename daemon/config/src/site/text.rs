@@ -67,7 +67,7 @@ impl SiteText {
         self.rules.push(Entry {
             key: key.to_owned(),
             values: value.split('\n').map(str::to_owned).collect(),
-            is_array: true,
+            is_array: keys::find(key).is_some_and(|key| key.is_list()),
             place: place.to_owned(),
         });
     }
@@ -131,7 +131,8 @@ impl SiteText {
 
     /// Where the tables set these keys, as in `unredacted of mirror hq`.
     pub fn uses_of_keys(&self, wanted: &[&str]) -> Vec<String> {
-        let mut found = Vec::new();
+        let outside_tables = self.rules.iter().map(|entry| entry.key.clone());
+        let mut found = Vec::from_iter(outside_tables.filter(|key| wanted.contains(&key.as_str())));
         for section in &self.sections {
             let keys = wanted.iter().filter(|key| section.entry(key).is_some());
             found.extend(keys.map(|key| format!("{key} of {} {}", section.noun(), section.name())));
@@ -160,7 +161,12 @@ impl SiteText {
             lines.push("\n[mqtt]\n".to_owned());
         }
         for entry in self.rules.iter().filter(|one| one.rules().next().is_some()) {
-            lines.push(format!("{} = [\n", entry.key.trim_start_matches("mqtt.")));
+            let key = entry.key.trim_start_matches("mqtt.");
+            if !entry.is_array {
+                lines.push(format!("{key} = {}\n", entry.value_text()));
+                continue;
+            }
+            lines.push(format!("{key} = [\n"));
             let rules = entry.rules();
             lines.extend(rules.map(|rule| format!("  {},\n", quoted(rule))));
             lines.push("]\n".to_owned());

@@ -197,5 +197,10 @@ fn register(catalog: &Catalog, registration: &NodeRegistration) -> Vec<Command> 
     if catalog.view().nodes().get(&registration.node_id) == Some(registration) {
         return Vec::new();
     }
-    vec![Command::RegisterNode(registration.clone())]
+    let mut commands = vec![Command::RegisterNode(registration.clone())];
+    // A catalog that was restored from a bucket has topics and no node.
+    if catalog.view().nodes().is_empty() && catalog.view().topics().next().is_none() {
+        commands.extend(config::Config::new_cluster_commands());
+    }
+    commands
 }

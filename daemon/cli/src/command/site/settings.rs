@@ -15,7 +15,8 @@ use crate::command::output::Format;
 use crate::command::terminal::stdout;
 
 const EXAMPLES: &str = "\
-The site settings are [[mirror]], [[mqtt.bridge]], mqtt.rules, mqtt.publish.rules and [[transform]].
+The site settings are [[mirror]], [[mqtt.bridge]], mqtt.rules, mqtt.publish.rules,
+mqtt.live.delivery and [[transform]].
 An applied file replaces all of them, on all nodes and without a restart.
 
 Examples:
