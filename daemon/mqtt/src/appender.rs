@@ -6,9 +6,10 @@ use std::rc::{Rc, Weak};
 
 use bytes::{Bytes, BytesMut};
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
-use node::append::{Appends, Location, append_remote};
+use node::append::{Appends, Location, append_remote, verdict};
 use node::partition::{AppendObserver, AppendRequest, AppendResult};
-use node::shard::Shard;
+use node::peers::Sequence;
+use node::shard::{Shard, ShardId};
 
 use crate::limits::MQTT_SHARED_BATCH_BYTES;
 
@@ -77,6 +78,53 @@ impl LocalRoute {
         appends.add(number, place, request);
         appends.send();
     }
+}
+
+/// On the partition's shard, for a writer on another one.
+struct RemoteObserver {
+    owner: Rc<Shard>,
+    writer: ShardId,
+    handler: Handler,
+    sequence: Option<Sequence>,
+}
+
+impl AppendObserver for RemoteObserver {
+    fn handle_accepted(&self, number: usize, batch: &Bytes) {
+        let accepted = self.handler.accepted;
+        let batch = batch.clone();
+        self.owner
+            .send(self.writer, move |back| accepted(back, number, &batch));
+    }
+
+    fn handle_append(&self, number: usize, result: AppendResult) {
+        if let Some(sequence) = &self.sequence {
+            sequence.handle_verdict(verdict(&result));
+        }
+        let handle = self.handler.result;
+        self.owner
+            .send(self.writer, move |back| handle(back, number, result));
+    }
+}
+
+/// Appends to a partition of another shard, at the cost of a message for [`Handler::accepted`].
+pub(super) fn append_observed(
+    shard: &Rc<Shard>,
+    place: Location,
+    request: AppendRequest,
+    (handler, number): (Handler, usize),
+) {
+    let writer = shard.id();
+    shard.send(place.shard, move |there| {
+        let observer = RemoteObserver {
+            owner: Rc::clone(there),
+            writer,
+            handler,
+            sequence: request.sequence.clone(),
+        };
+        let mut appends = Appends::new(there, Rc::new(observer));
+        appends.add(number, place, request);
+        appends.send();
+    });
 }
 
 impl<T> Appender<T> {

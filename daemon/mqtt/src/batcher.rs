@@ -25,18 +25,19 @@ use mqtt::record::RecordParts;
 use node::append::{Location, own_request, verdict};
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::peers::Order;
+use node::peers::{OnAccepted, Order};
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::task;
 use storage::Urgency;
 
-use crate::appender::{Handler, LocalRoute};
+use crate::appender::{Handler, LocalRoute, append_observed};
 use crate::connection::MqttConnection;
 use crate::exact::Worker;
 use crate::fetch::for_each_record;
 use crate::limits::{MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES, MQTT_SPARE_BYTES};
+use crate::live::publisher::{self as live, BatchId};
 use crate::publish::report;
 use crate::retained::{self, Retaining};
 use crate::rules::Appending;
@@ -80,6 +81,9 @@ struct Batch {
     members: Vec<Member>,
     /// Those that were taken out again.
     withdrawn: Vec<Member>,
+    /// The positions that these had in the whole batch, ascending.
+    withdrawn_indexes: Vec<u32>,
+    live_id: BatchId,
     appending: Appending,
 }
 
@@ -109,7 +113,7 @@ impl Member {
 }
 
 /// Empty buffers with their sizes, up to [`MQTT_SPARE_BYTES`] in all.
-struct Spares<T>(Vec<(T, usize)>, usize);
+pub(super) struct Spares<T>(Vec<(T, usize)>, usize);
 
 impl<T> Default for Spares<T> {
     fn default() -> Self {
@@ -118,13 +122,13 @@ impl<T> Default for Spares<T> {
 }
 
 impl<T> Spares<T> {
-    fn take(&mut self) -> Option<T> {
+    pub(super) fn take(&mut self) -> Option<T> {
         let (spare, bytes) = self.0.pop()?;
         self.1 -= bytes;
         Some(spare)
     }
 
-    fn keep(&mut self, spare: T, heap_bytes: usize) {
+    pub(super) fn keep(&mut self, spare: T, heap_bytes: usize) {
         let bytes = size_of::<T>() + heap_bytes;
         if self.1 + bytes <= MQTT_SPARE_BYTES {
             self.1 += bytes;
@@ -142,6 +146,11 @@ const fn key_of(place: Location) -> (TopicId, i32) {
 }
 
 impl Batcher {
+    /// Has [`flush`] run after this round of tasks.
+    pub(super) fn request_flush(&self) {
+        self.opened.notify();
+    }
+
     /// Gives a result to its chain, and reopens the batches that have waited for it.
     fn advance_chain(&self, place: Location, result: &AppendResult) {
         let mut state = self.state.borrow_mut();
@@ -171,10 +180,17 @@ impl Batcher {
         if let Some(open) = newest
             .as_ref()
             .and_then(|(_, index)| state.open.get_mut(*index))
+            && open.builder.clock_tag() == shard.clock_tag()
             && record.append_within(&mut open.builder, open.bytes_max)?
         {
             open.urgency = open.urgency.max(member.begin(shard));
             open.batch.members.push(member);
+            live::add(
+                shard,
+                open.batch.live_id,
+                record,
+                open.builder.uncompressed_bytes(),
+            );
             return Ok(());
         }
         let spare = state.spare_builders.take();
@@ -189,7 +205,10 @@ impl Batcher {
         let mut members = state.spare_members.take().unwrap_or_default();
         let urgency = member.begin(shard);
         members.push(member);
-        let bytes_max = match judges_records(shard, place.topic_id) {
+        let is_checked = judges_records(shard, place.topic_id);
+        let live_id = live::open(shard, place, is_checked);
+        live::add(shard, live_id, record, builder.uncompressed_bytes());
+        let bytes_max = match is_checked {
             true => 0,
             false => topics::batch_bytes_max(shard, place),
         };
@@ -197,6 +216,8 @@ impl Batcher {
             place,
             members,
             withdrawn: Vec::new(),
+            withdrawn_indexes: Vec::new(),
+            live_id,
             appending: Appending::new(shard),
         };
         state.open.push_back(OpenBatch {
@@ -254,12 +275,15 @@ pub(super) async fn run(shard: Rc<Shard>) {
     }
 }
 
-/// Appends all open batches now.
-fn flush(shard: &Rc<Shard>) {
+/// Announces and appends all open batches now.
+pub(super) fn flush(shard: &Rc<Shard>) {
     loop {
-        // An append that is refused at once lets its connections add messages.
+        // A live delivery, or an append that is refused at once, lets connections add messages.
+        state(shard).borrow_mut().newest.clear();
+        if live::release(shard) {
+            continue;
+        }
         let mut state = state(shard).borrow_mut();
-        state.newest.clear();
         let Some(open) = state.open.pop_front() else {
             state.newest.shrink_to(MQTT_SPARE_BATCHES);
             return state.open.shrink_to(MQTT_SPARE_BATCHES);
@@ -276,16 +300,21 @@ fn flush(shard: &Rc<Shard>) {
 fn forward(shard: &Rc<Shard>, open: OpenBatch) {
     let place = open.batch.place;
     let urgency = open.urgency;
+    let live_id = open.batch.live_id;
     let Some((number, bytes)) = prepare(shard, open) else {
         return;
     };
     let (own, back) = (Rc::clone(shard), Rc::clone(shard));
     let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
     let then = move |result| handle_result(&back, number, result);
+    let on_accepted = live::awaits_acceptance(shard, live_id).then(|| -> OnAccepted {
+        let shard = Rc::clone(shard);
+        Rc::new(move |bytes: &Bytes| live::handle_accepted(&shard, live_id, bytes))
+    });
     home::forward(
         shard,
         place,
-        (Author::MqttClient, order),
+        (Author::MqttClient, order, on_accepted),
         bytes,
         urgency,
         then,
@@ -295,6 +324,7 @@ fn forward(shard: &Rc<Shard>, open: OpenBatch) {
 fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
     let place = open.batch.place;
     let urgency = open.urgency;
+    let live_id = open.batch.live_id;
     let admitted = state(shard)
         .borrow_mut()
         .chains
@@ -310,6 +340,9 @@ fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
         sequence: Some(sequence),
         ..own_request(shard, Author::MqttClient, bytes)
     };
+    if place.shard != shard.id() && live::awaits_acceptance(shard, live_id) {
+        return append_observed(shard, place, request, (HANDLER, number));
+    }
     let route = &shard.service::<MqttService>().batcher.route;
     route.append(shard, place, request, (HANDLER, number));
 }
@@ -363,6 +396,11 @@ fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
                 .is_ok();
         }
     });
+    let mut members = batch.members.iter();
+    let indexes = (0..).take(batch.members.len() + batch.withdrawn.len());
+    batch.withdrawn_indexes = Vec::from_iter(indexes.filter(|index| {
+        batch.withdrawn_indexes.contains(index) || members.next().is_some_and(has_failed)
+    }));
     batch
         .withdrawn
         .extend(batch.members.extract_if(.., |one| has_failed(one)));
@@ -377,6 +415,9 @@ const HANDLER: Handler = Handler {
 };
 
 fn handle_accepted(shard: &Rc<Shard>, number: usize, bytes: &Bytes) {
+    if let Some(Some(batch)) = state(shard).borrow().sent.get(number) {
+        live::handle_accepted(shard, batch.live_id, bytes);
+    }
     if shard.process().is_on_flash
         && let Some(Some(batch)) = state(shard).borrow().sent.get(number)
         && let [member] = batch.members.as_slice()
@@ -391,6 +432,11 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         return;
     };
     drop(batch.appending);
+    live::close(shard, batch.live_id, &result, batch.withdrawn_indexes);
+    count_not_stored(shard, &batch.withdrawn);
+    if result.as_ref().is_err_and(AppendFault::is_temporary) {
+        count_not_stored(shard, &batch.members);
+    }
     if !shard.is_clustered() {
         let batcher = &shard.service::<MqttService>().batcher;
         batcher.advance_chain(batch.place, &result);
@@ -414,6 +460,15 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         .borrow_mut()
         .spare_members
         .keep(batch.members, heap_bytes);
+}
+
+/// Counts the messages with QoS 0, which nobody sends again.
+fn count_not_stored(shard: &Shard, members: &[Member]) {
+    for member in members {
+        if member.token.is_none() && member.worker.is_none() {
+            shard.service::<MqttService>().metrics.count_not_stored();
+        }
+    }
 }
 
 fn handle_committed(

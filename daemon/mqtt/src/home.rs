@@ -19,7 +19,7 @@ use mqtt::reason::ReasonCode;
 use node::append::{Location, append_request, own_request, verdict};
 use node::controller;
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author, Leadership, Partition};
-use node::peers::{FencedWriter, Order, Sequence, append_fenced};
+use node::peers::{FencedWriter, OnAccepted, Order, Sequence, append_fenced};
 use node::route::{Route, route};
 use node::shard::Shard;
 use node::state::{self, Acks};
@@ -30,7 +30,7 @@ use tracing::info;
 use super::host::ShardHost;
 use super::limits::{MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
 use super::rules::Appending;
-use super::{MqttService, refusals, retained, sessions, shares, wills};
+use super::{MqttService, live, refusals, retained, sessions, shares, wills};
 
 /// What one shard knows of this node's role.
 #[derive(Default)]
@@ -129,8 +129,14 @@ pub(super) fn append_as(
     then: impl FnOnce(AppendResult) + 'static,
 ) {
     let appending = Appending::new(shard);
+    let batch: Bytes = batch.into();
+    let live_id = live::publisher::announce_batch(shard, place, &batch);
+    let own = Rc::clone(shard);
     let then = move |result: AppendResult| {
         drop(appending);
+        if let Some(live_id) = live_id {
+            live::publisher::close(&own, live_id, &result, Vec::new());
+        }
         then(result);
     };
     if !shard.is_clustered() {
@@ -148,8 +154,8 @@ pub(super) fn append_as(
     forward(
         shard,
         place,
-        (author, Order::Sequence(sequence.clone())),
-        batch.into(),
+        (author, Order::Sequence(sequence.clone()), None),
+        batch,
         urgency,
         then,
     );
@@ -159,7 +165,7 @@ pub(super) fn append_as(
 pub(super) fn forward(
     shard: &Rc<Shard>,
     place: Location,
-    (author, order): (Author, Order),
+    (author, order, on_accepted): (Author, Order, Option<OnAccepted>),
     batch: Bytes,
     urgency: Urgency,
     then: impl FnOnce(AppendResult) + 'static,
@@ -175,6 +181,7 @@ pub(super) fn forward(
             term,
             author,
             order,
+            on_accepted,
         },
         batch,
         urgency,

@@ -129,6 +129,22 @@ pub(crate) const MQTT_RETAINED_LOAD_WAIT: Duration = Duration::from_secs(30);
 /// Retained messages that are sent to one subscriber before other tasks run.
 pub(crate) const MQTT_RETAINED_AT_ONCE: usize = 128;
 
+/// Bytes of topics and payloads at which such a page of messages ends early.
+pub(crate) const MQTT_RETAINED_PAGE_BYTES: usize = 32 * 1024;
+
+/// Pages that the subscribers of one shard hold at a time. Further subscribers wait in turn.
+pub(crate) const MQTT_RETAINED_PAGES_MAX: u64 = 16;
+
+/// Retained topics that are examined for a filter before its SUBACK. Most filters without a match
+/// need no more, and then no search.
+pub(crate) const MQTT_RETAINED_FIRST_STEP: usize = 16;
+
+/// How often retained messages check whether the subscriber's earlier messages are sent.
+pub(crate) const MQTT_EARLIER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Time without progress of those messages after which the retained ones go first.
+pub(crate) const MQTT_EARLIER_STALL_MAX: Duration = Duration::from_secs(3);
+
 /// Payloads of more bytes than this are not held for a subscriber. They are streamed from the
 /// shard's shared reads, and read from the log again if evicted meanwhile.
 pub(crate) const MQTT_STREAMED_PAYLOAD_BYTES: usize = 64 * 1024;
@@ -225,7 +241,7 @@ pub(crate) const MQTT_WATCH_BYTES_MAX: usize = 4096;
 /// Time for another node to respond to a read; above [`MQTT_WATCH_WAIT`].
 pub const MQTT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Retained topics that the page's list examines at once. The shard may serve clients in between.
+/// Retained topics that a search examines at once. The shard may serve clients in between.
 pub const MQTT_RETAINED_PER_STEP: usize = 512;
 
 /// Time for the home node to send its status; below the admin API's own timeout.
@@ -267,3 +283,36 @@ pub(crate) const MQTT_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(10
 /// Time for which the admission of a retained publish waits for another report to the index. A new
 /// subscription may wait twice as long for it.
 pub(crate) const MQTT_ADMISSION_DELAY: Duration = Duration::from_millis(10);
+
+/// Memory in bytes of an announcement and its place in a queue, beside the message.
+pub(crate) const MQTT_LIVE_MESSAGE_BYTES: usize = 192;
+
+/// Bytes of queued live messages and claims that each subscriber may have.
+pub(crate) const MQTT_LIVE_OWN_BYTES: usize = 2 * 1024;
+
+/// Beyond that, subscribers share this fraction of a shard's plan for MQTT. One that finds too
+/// little changes to the log.
+pub(crate) const MQTT_LIVE_PLAN_DIVISOR: u64 = 4;
+
+/// Bytes of announcements that wait for a shard. Beyond it, its subscribers change to the log.
+pub(crate) const MQTT_LIVE_INBOX_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Live deliveries that a shard makes without yielding. Beyond it, the subscribers with more than
+/// [`MQTT_LIVE_OWN_OFFERS`] new messages change to the log.
+pub(crate) const MQTT_LIVE_OFFERS_MAX: usize = 4 * MQTT_FEED_WORK_PER_TURN;
+
+/// See [`MQTT_LIVE_OFFERS_MAX`].
+pub(crate) const MQTT_LIVE_OWN_OFFERS: usize = 8;
+
+/// Time between two checks of a live queue that waits.
+pub(crate) const MQTT_LIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time between two attempts of a subscriber to become live again.
+pub(crate) const MQTT_LIVE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Matched records above which a subscriber makes no such attempt.
+pub(crate) const MQTT_LIVE_BACKLOG_MAX: i64 = 256;
+
+/// Longest time that a closed connection waits for the commit of the messages that it got live.
+/// After it, its session may get them again.
+pub(crate) const MQTT_LIVE_CLOSING_WAIT: Duration = Duration::from_secs(2);

@@ -84,7 +84,8 @@ impl Memberships {
 
     /// The partition and offset of a group's message that is in flight.
     pub(super) fn place_of(&self, packet_id: u16) -> Option<(PartitionName, i64)> {
-        Some(self.in_flight.borrow().get(&packet_id)?.place)
+        let place = self.in_flight.borrow().get(&packet_id)?.place;
+        place.0.is_partition().then_some(place)
     }
 
     fn number(&self) -> i64 {
@@ -269,6 +270,7 @@ async fn run(
         };
         let needs_window = subscription.quality() != Qos::AtMostOnce;
         let room = (&membership.room, needs_window);
+        deliveries.owed.sent().await;
         wait_for_room(connection, deliveries, room).await;
         if deliveries.has_ended() || membership.has_left.get() {
             return;
@@ -307,7 +309,7 @@ fn hand_on(
     }
     let qos = subscription.quality().min(stored.message.qos);
     let needs_window = qos != Qos::AtMostOnce;
-    if !deliveries.has_room(connection, needs_window) {
+    if deliveries.owed.is_pending() || !deliveries.has_room(connection, needs_window) {
         return give_back(shard, membership, place);
     }
     let mut delivery = Delivery {

@@ -121,17 +121,6 @@ async fn open(
     } else {
         Arc::clone(&connect.client_id)
     };
-    let deny = |cause| {
-        let user = connection.user();
-        connection
-            .session
-            .list_refusal(shard, user.as_deref(), cause);
-        Err(ReasonCode::NotAuthorized)
-    };
-    let will = connect.will.as_ref().map(|will| &will.message.topic);
-    if will.is_some_and(|topic| !connection.may_publish(shard, "CONNECT will", &client_id, topic)) {
-        return deny("no ACL allows the topic of its will");
-    }
     users::check_client(shard, connection, &client_id, connect).await?;
     if let Some(user) = connection.session.user().filter(|_| !is_assigned)
         && registry::is_foreign(shard, &client_id, user).await
@@ -140,7 +129,11 @@ async fn open(
         connection
             .session
             .report_denial(shard, "CONNECT", Operation::Read, resource);
-        return deny("its client id belongs to another user");
+        let cause = "its client id belongs to another user";
+        connection
+            .session
+            .list_refusal(shard, connection.user().as_deref(), cause);
+        return Err(ReasonCode::NotAuthorized);
     }
     connection
         .wait_for_quota(shard, &client_id, connect)
@@ -315,6 +308,7 @@ pub(super) async fn finish(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         return;
     }
     if let Some(deliveries) = connection.deliveries_if_any() {
+        crate::deliver::settle(shard, connection, &deliveries).await;
         deliveries.end();
     }
     closing::finish(Ended {

@@ -38,7 +38,7 @@ use super::exact;
 use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
 use super::unstorable::drop_message;
-use super::{refusals, rules};
+use super::{live, refusals, rules};
 use crate::MqttService;
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
 
@@ -190,6 +190,7 @@ impl<'a> Intake<'a> {
             // At most once: dropped under load, and counted.
             self.service.metrics.count_dropped();
             refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
+            self.deliver_unstored(message, place, target);
             return Ok(());
         };
         let now_ms = *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
@@ -253,6 +254,19 @@ impl<'a> Intake<'a> {
             warn!(%error, "failed to encode an MQTT message as a record");
             Obstacle::Refused(ReasonCode::ImplementationSpecific)
         })
+    }
+
+    /// A stalled disk holds all memory for appends, and must not stop live subscribers.
+    fn deliver_unstored(&self, message: MessageView<'_>, place: Location, target: &Target) {
+        let record = RecordParts {
+            message,
+            client_id: &self.client_id,
+            target: Some(target),
+            is_tombstone: false,
+            delivery: None,
+            timestamp_ms: self.shard.wall_clock_ms(),
+        };
+        live::publisher::add_unstored(self.shard, place, &record);
     }
 
     /// Reserves memory for a message; if there is none and it may wait, asks to be tried again.

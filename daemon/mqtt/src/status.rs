@@ -20,6 +20,8 @@ pub struct MqttStatus {
     pub sessions: usize,
     /// Retained messages, if this shard has them.
     pub retained_messages: usize,
+    /// Whether subscribers get messages before their commit.
+    pub has_live_delivery: bool,
     /// Counted since the start.
     pub totals: Totals,
     /// Each rule as it was written and the messages that it took, in their order; the catch-all is
@@ -66,6 +68,7 @@ impl MqttService {
             connections: all.len(),
             sessions: self.sessions.store.borrow().count(),
             retained_messages: self.retained.count(),
+            has_live_delivery: crate::live::is_enabled(shard),
             totals: self.metrics.totals(),
             rules: self.metrics.rule_counts(),
             share_count: self.shares.count(),

@@ -157,6 +157,12 @@ fn size_limit(shard: &Shard) -> Option<String> {
 
 /// The size up to which messages share a batch, so that the topic refuses none for the others.
 pub(super) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
+    // Half, which leaves space for the batch's header and for a codec that expands it.
+    MQTT_SHARED_BATCH_BYTES.min(accepted_bytes_max(shard, place) >> 1)
+}
+
+/// The size of the largest batch that a topic takes.
+pub(super) fn accepted_bytes_max(shard: &Shard, place: Location) -> usize {
     let mut known = shard.service::<MqttService>().batch_limits.borrow_mut();
     *known.entry(place.topic_id.0).or_insert_with(|| {
         let catalog = shard.catalog();
@@ -164,10 +170,7 @@ pub(super) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
             let config = catalog.topic_config(topic, shard.node_id(), shard.static_configs());
             usize::try_from(config.max_message_bytes.min(config.segment_bytes)).ok()
         });
-        // Half, which leaves space for the batch's header and for a codec that expands it.
-        limit.map_or(MQTT_SHARED_BATCH_BYTES, |one| {
-            MQTT_SHARED_BATCH_BYTES.min(one >> 1)
-        })
+        limit.unwrap_or(usize::MAX)
     })
 }
 

@@ -2,12 +2,14 @@
 //!
 //! What it is        the state of a subscriber: its subscriptions, its send window and the
 //!                   partitions for which it is in the [`super::router`]. A subscriber that is slow
-//!                   reads later; no message queues up for it.
+//!                   reads later. One that has caught up may get its messages [`live`].
 //! Invariants        1. a message of a partition is sent after all earlier ones. 2. messages
 //!                      that are not acknowledged fit the window of the client. 3. the cursor that
 //!                      is kept never passes a message that was not acknowledged.
 //! Reading order     [`super::subscribe`], [`sources`], [`pending`], [`super::owed`].
 
+mod earlier;
+mod live;
 mod outbox;
 mod pending;
 mod quota;
@@ -15,7 +17,9 @@ mod saving;
 mod sources;
 mod window;
 
-pub(super) use self::outbox::{release, send};
+pub(super) use self::earlier::EarlierEnds;
+pub(super) use self::live::settle;
+pub(super) use self::outbox::{coalesce, release, send};
 pub(super) use self::saving::{Unsaved, schedule_save};
 pub(super) use self::sources::{handle_rules_changed, handle_topic_created, open_sources};
 pub(super) use self::window::SharedWindow;
@@ -27,7 +31,7 @@ use std::sync::Arc;
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
-use mqtt::outbound::Outbound;
+use mqtt::outbound::{Outbound, ReceiveLimits};
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use mqtt::subscriptions::{Match, Subscriptions};
@@ -41,6 +45,7 @@ use self::outbox::Outbox;
 use self::window::Window;
 use super::clients::Backlog;
 use super::connection::MqttConnection;
+use super::live::LiveSubscriber;
 use super::member::Memberships;
 use super::owed::Owed;
 use super::refusals;
@@ -64,6 +69,9 @@ pub(super) struct Deliveries {
     /// That source waits here for the window.
     room: Notify,
     gate: Gate,
+    live: LiveSubscriber,
+    /// The connection is closed, and its partitions are still read: see [`settle`].
+    is_settling: Cell<bool>,
     /// Where the session goes on in partitions that are not read yet, or not any more.
     cursors: RefCell<Vec<Cursor>>,
     /// What was made behind this version of the catalog, while the client was away, has no cursor
@@ -85,15 +93,17 @@ struct Source {
     live_from: Option<i64>,
     /// A task reads its pending records from the log.
     is_reading: Cell<bool>,
+    /// It has reached a message that the closed connection did not get.
+    has_stopped: Cell<bool>,
     _memory: Reservation,
 }
 
 impl Deliveries {
-    pub(super) fn new(shard: &Shard, receive_maximum: u16, session: &Session) -> Rc<Self> {
+    pub(super) fn new(shard: &Shard, limits: ReceiveLimits, session: &Session) -> Rc<Self> {
         let is_new = session.subscriptions.is_empty();
         Rc::new(Self {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
-            outbound: Window::new(shard, Outbound::resume(receive_maximum, session)),
+            outbound: Window::new(shard, Outbound::resume(limits, session)),
             outbox: Outbox::default(),
             sys: OnceCell::new(),
             sources: RefCell::default(),
@@ -102,6 +112,8 @@ impl Deliveries {
             turn: MemoryBudget::new("turn", 1),
             room: Notify::default(),
             gate: Gate::default(),
+            live: LiveSubscriber::default(),
+            is_settling: Cell::new(false),
             cursors: RefCell::new(session.cursors.clone()),
             made_behind: Cell::new(if is_new {
                 u64::MAX
@@ -233,6 +245,7 @@ impl Deliveries {
     pub(super) fn give_room(&self) {
         self.owed.room.notify();
         self.room.notify();
+        self.live.changed.notify();
         self.memberships.give_room();
         if let Some(feed) = self.sys.get() {
             feed.room.notify();
@@ -242,6 +255,8 @@ impl Deliveries {
     /// The connection has ended: nothing more is sent.
     pub(super) fn end(&self) {
         self.ended.set(true);
+        self.live.end();
+        self.owed.end();
         self.cursors.replace(self.current_cursors());
         self.sources.take();
         self.gate.wake();

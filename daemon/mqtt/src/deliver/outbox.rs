@@ -80,7 +80,7 @@ pub(crate) fn send(
 }
 
 /// Joins the small messages that `send_many` sends into few writes.
-pub(super) fn coalesce<T>(
+pub(crate) fn coalesce<T>(
     shard: &Rc<Shard>,
     connection: &MqttConnection,
     deliveries: &Deliveries,

@@ -21,6 +21,7 @@ use super::{Deliveries, Source, pending, quota};
 use crate::connection::MqttConnection;
 use crate::fetch::{Unreadable, end_offset, start_offset};
 use crate::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
+use crate::live::joining;
 use crate::router::membership::{self, Found, Request};
 use crate::router::offline::{self, Known};
 use crate::router::remote::confirm_filters;
@@ -173,6 +174,17 @@ pub(crate) async fn open_sources(
         may_release: resumed.is_some(),
         ..request(connection, deliveries)
     };
+    if resumed.is_none() && !request.filters.is_empty() {
+        let is_first = deliveries.with_filters(|all| all.len() == request.filters.len());
+        let receiver = Rc::<Deliveries>::clone(deliveries);
+        Box::pin(joining::subscribe(
+            shard,
+            receiver,
+            &request.filters,
+            is_first,
+        ))
+        .await;
+    }
     let Some(openings) = Box::pin(registration.openings(shard, request)).await else {
         return give_up(shard, connection);
     };
@@ -213,6 +225,9 @@ pub(crate) async fn open_sources(
         deliveries.subscriptions.borrow_mut().activate();
         deliveries.made_behind.set(u64::MAX);
         deliveries.gate.wake();
+        if resumed.is_some() {
+            joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
+        }
     }
 }
 
@@ -240,7 +255,8 @@ fn add_source(
         return;
     }
     let bytes = source_bytes(shard, count, name);
-    let is_open = !connection.is_closed() && !deliveries.has_ended();
+    let is_read = !connection.is_closed() || deliveries.is_settling.get();
+    let is_open = is_read && !deliveries.has_ended();
     let memory = shard.budgets().mqtt_sources.try_reserve(bytes);
     let Some(memory) = memory.filter(|_| is_open) else {
         // A partition that is created before the session is saved needs a cursor.
@@ -262,6 +278,7 @@ fn add_source(
         place,
         live_from: live_from.or_else(|| registration.head(name)),
         is_reading: Cell::new(false),
+        has_stopped: Cell::new(false),
         _memory: memory,
     });
     let mut sources = deliveries.sources.borrow_mut();

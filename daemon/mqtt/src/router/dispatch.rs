@@ -33,7 +33,7 @@ use crate::sessions::name_of;
 #[derive(Default)]
 pub(super) struct Dispatchers {
     all: RefCell<BTreeMap<PartitionName, Rc<Dispatcher>>>,
-    interests: RefCell<Interests>,
+    pub(super) interests: RefCell<Interests>,
     /// Of the reads that other shards have not handled yet.
     in_flight_bytes: Arc<AtomicUsize>,
 }

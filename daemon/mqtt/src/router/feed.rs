@@ -196,6 +196,7 @@ pub(super) async fn route(
     from: i64,
     kind: ReadKind,
 ) {
+    crate::live::receive(shard);
     let (router, name) = (router(shard), name_of(feed.place));
     let (end, high_watermark) = (read.end, read.high_watermark);
     let records = read.range(from..end);

@@ -178,7 +178,7 @@ pub(crate) fn group_name(group: &str) -> Arc<str> {
     format!("{GROUP}{group}").into()
 }
 
-pub(super) fn locate(shard: &Shard, name: PartitionName) -> Option<Location> {
+pub(crate) fn locate(shard: &Shard, name: PartitionName) -> Option<Location> {
     let catalog = shard.catalog();
     home::locate(shard, catalog.topic_by_id(&name.topic_id)?, name.partition)
 }

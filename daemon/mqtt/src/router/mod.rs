@@ -25,7 +25,7 @@ use std::sync::Arc;
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName};
 use node::append::Location;
-use node::shard::Shard;
+use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
 use runtime::task;
 
@@ -129,6 +129,16 @@ impl Router {
         self.core.borrow().is_read(name)
     }
 
+    /// See [`mqtt::routing::Router::visit_subscribers`].
+    pub(super) fn visit_subscribers(&self, topic: &str, visit: &mut dyn FnMut(&[SubscriberId])) {
+        self.core.borrow().visit_subscribers(topic, visit);
+    }
+
+    /// See [`mqtt::routing::Interests::visit`].
+    pub(super) fn visit_other_shards(&self, topic: &str, visit: &mut dyn FnMut(ShardId)) {
+        self.dispatchers.interests.borrow().visit(topic, visit);
+    }
+
     /// Counts records routed or messages sent. True if it is time to yield.
     fn add_work(&self, count: usize) -> bool {
         self.work.update(|work| work + count);
@@ -187,11 +197,11 @@ impl Registration {
         self.membership.handle_unsubscribed(filter);
     }
 
-    fn filters(&self) -> Vec<Arc<str>> {
+    pub(super) fn filters(&self) -> Vec<Arc<str>> {
         self.router.core.borrow().filters(self.id).to_vec()
     }
 
-    fn partitions(&self) -> Vec<PartitionName> {
+    pub(super) fn partitions(&self) -> Vec<PartitionName> {
         self.router.core.borrow().partitions(self.id).to_vec()
     }
 

@@ -95,7 +95,7 @@ fn announce_changes(shard: &Rc<Shard>) {
 }
 
 /// Sends `target` the filters that it lacks, and from now on all changes.
-fn announce(shard: &Rc<Shard>, target: ShardId) {
+pub(crate) fn announce(shard: &Rc<Shard>, target: ShardId) {
     announce_changes(shard);
     let mut targets = router(shard).announcements.targets.borrow_mut();
     if targets.is_empty() {

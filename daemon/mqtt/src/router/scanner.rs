@@ -93,6 +93,13 @@ pub(super) async fn open_loaded(shard: &Rc<Shard>) {
     let _is_open: bool = shard.call_async(shard_of(shard), open).await;
 }
 
+/// Waits until the members know each partition that has a committed message for them. False if
+/// that takes too long.
+pub(crate) async fn has_found_all(shard: &Rc<Shard>) -> bool {
+    let wait = |there: Rc<Shard>| async move { current(&there).wait_for_present(&there).await };
+    shard.call_async(shard_of(shard), wait).await
+}
+
 /// Removes the members whose sessions have ended, and stores the positions.
 pub(crate) async fn save(shard: Rc<Shard>) {
     let scanner = current(&shard);
@@ -353,9 +360,10 @@ impl Scanner {
     }
 
     /// Waits until the scan has passed what is committed now, so that a new filter gets none of it.
-    async fn wait_for_present(&self, shard: &Rc<Shard>) {
+    /// False if that takes too long.
+    async fn wait_for_present(&self, shard: &Rc<Shard>) -> bool {
         let Some(registration) = self.registration() else {
-            return;
+            return true;
         };
         let ends = stable_ends(shard, registration.partitions()).await;
         let passed = async {
@@ -365,7 +373,7 @@ impl Scanner {
                 }
             }
         };
-        let _late: Result<(), _> = task::timeout(MQTT_LEADER_WAIT, passed).await;
+        task::timeout(MQTT_LEADER_WAIT, passed).await.is_ok()
     }
 
     /// Stores all changes, unless those of the named member are stored. False if that fails.

@@ -182,6 +182,7 @@ fn end(shard: &Rc<Shard>, group: &Rc<Group>) {
     }
     drop(groups);
     group.ended.set(true);
+    group.live.end();
     if let Some(registration) = group.registration.get() {
         registration.end();
     }

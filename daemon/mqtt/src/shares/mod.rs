@@ -13,6 +13,7 @@
 //! Reading order     [`join`], [`take`], [`reading`].
 
 mod kept;
+mod live;
 mod reading;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use kafka_lite::catalog::Topic;
 use mqtt::filter::split_shared;
 use mqtt::history::History;
+use mqtt::live::Loans;
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, Group as KeptGroup, PartitionName};
 use mqtt::share::ShareGroup;
@@ -37,6 +39,7 @@ use node::shard::{CallAnswer, Shard};
 use runtime::notify::Notify;
 
 use self::reading::Source;
+use super::live::LiveSubscriber;
 use super::messages::Deliverable;
 use super::registry::Holder;
 use super::router::Registration;
@@ -66,6 +69,8 @@ struct Group {
     sources: RefCell<BTreeMap<PartitionName, Rc<Source>>>,
     registration: OnceCell<Registration>,
     gate: Gate,
+    live: LiveSubscriber,
+    loans: RefCell<Loans<Arc<Deliverable>, Holder>>,
     /// What was made behind this version of the catalog, while the broker did not know the group,
     /// has no cursor and is read from its beginning; `u64::MAX` when that is done.
     made_behind: Cell<u64>,
@@ -194,6 +199,8 @@ impl Group {
             sources: RefCell::default(),
             registration: OnceCell::new(),
             gate: Gate::default(),
+            live: LiveSubscriber::default(),
+            loans: RefCell::default(),
             made_behind: Cell::new(kept.catalog_version),
             ended: Cell::new(false),
             end: Notify::default(),
@@ -217,7 +224,7 @@ impl Group {
             filter: self.filter.to_string(),
             connected,
             away: members.len() - connected,
-            unacknowledged: rules.held_count(),
+            unacknowledged: rules.held_count() + self.loans.borrow().unlocated_count(),
             returned: rules.returned_count(),
         }
     }
@@ -230,6 +237,7 @@ impl Group {
     /// Somebody asks, or a message came back: whoever has one to give looks again.
     fn wake(&self) {
         self.returned_room.notify();
+        self.live.changed.notify();
         for source in self.sources.borrow().values() {
             source.room.notify();
         }
@@ -335,9 +343,12 @@ pub(super) fn acknowledge(
     shard: &Rc<Shard>,
     group: &str,
     holder: Holder,
-    (name, offset): (PartitionName, i64),
+    place: (PartitionName, i64),
 ) {
     let Some(group) = shard.service::<MqttService>().shares.group(group) else {
+        return;
+    };
+    let Ok((name, offset)) = group.end_loan(holder, place) else {
         return;
     };
     let is_news = group
@@ -354,10 +365,14 @@ pub(super) fn give_back(
     shard: &Rc<Shard>,
     group: &str,
     holder: Holder,
-    (name, offset): (PartitionName, i64),
+    place: (PartitionName, i64),
 ) {
     let Some(group) = shard.service::<MqttService>().shares.group(group) else {
         return;
+    };
+    let (name, offset) = match group.end_loan(holder, place) {
+        Ok(place) => place,
+        Err(message) => return group.live.handle_returned(shard, &[message]),
     };
     group
         .rules
@@ -375,6 +390,8 @@ pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
     group.turn_away(shard, leaving.holder);
     if is_lost {
         group.rules.borrow_mut().handle_lost(leaving.holder);
+        let lost = group.loans.borrow_mut().handle_lost(leaving.holder);
+        group.live.handle_returned(shard, &lost);
     } else {
         group.rules.borrow_mut().handle_left(leaving.holder);
     }
@@ -391,6 +408,9 @@ pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
             // It left before, or another connection has its place.
             Some(_) | None => {}
         }
+    }
+    if !group.has_connections() {
+        group.live.end();
     }
     reading::give_returned(shard, &group);
     kept::settle(shard, &group).await;

@@ -1,0 +1,107 @@
+//! A connection as a live subscriber.
+
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use mqtt::live::Interest;
+use mqtt::session::PartitionName;
+use node::shard::Shard;
+use runtime::task;
+
+use super::{Deliveries, outbox, pending};
+use crate::connection::MqttConnection;
+use crate::home;
+use crate::limits::MQTT_LIVE_CLOSING_WAIT;
+use crate::live::{Announcement, LiveSubscriber, Receiver};
+use crate::router::Registration;
+
+impl Receiver for Deliveries {
+    fn live(&self) -> &LiveSubscriber {
+        &self.live
+    }
+
+    fn registration(&self) -> Option<&Registration> {
+        self.registration.get().filter(|_| !self.has_ended())
+    }
+
+    fn interest(&self, message: &Announcement) -> Interest {
+        let Some(connection) = self.connection.get().and_then(Weak::upgrade) else {
+            return Interest::None;
+        };
+        let is_own = message.publisher == connection.client_id();
+        if self
+            .matching(&message.topic, is_own, (PartitionName::LIVE, 0))
+            .is_none()
+        {
+            return Interest::None;
+        }
+        // If a session cannot receive a message, the loss list needs its offset.
+        let bytes = message
+            .content
+            .get()
+            .map_or(message.size_bytes, |it| it.stored.size_bytes());
+        if connection.expiry_seconds.get() > 0 && !connection.core.borrow().takes_packet(bytes) {
+            return Interest::Committed;
+        }
+        Interest::Live
+    }
+
+    fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {
+        let connection = self.connection.get().and_then(Weak::upgrade);
+        let Some(connection) = connection.filter(|_| !self.owed.is_pending()) else {
+            return 0;
+        };
+        outbox::coalesce(shard, &connection, &self, || {
+            for (count, message) in messages.iter().enumerate() {
+                if !send_message(shard, &connection, &self, message) {
+                    return count;
+                }
+            }
+            messages.len()
+        })
+    }
+}
+
+/// Sends a message or skips it. False if the client cannot take it now.
+fn send_message(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    message: &Announcement,
+) -> bool {
+    let Some(content) = message.content.get() else {
+        return false;
+    };
+    let place = (PartitionName::LIVE, message.id());
+    let is_own = message.publisher == connection.client_id();
+    let found = deliveries.matching(&message.topic, is_own, place);
+    let expiry = content.stored.expiry_left(shard.expiry_clock());
+    let (Some(found), Ok(expiry_seconds)) = (found, expiry) else {
+        return true;
+    };
+    let options = (found, expiry_seconds);
+    pending::send_matched(shard, connection, deliveries, (place, content), options).is_ok()
+}
+
+/// Waits until the cursors of a closed connection have passed the messages that it got live. Its
+/// session would otherwise get them again.
+pub(crate) async fn settle(shard: &Shard, connection: &MqttConnection, deliveries: &Deliveries) {
+    let live = &deliveries.live;
+    live.end();
+    let Some(registration) = deliveries.registration() else {
+        return;
+    };
+    let is_passed = |name, end| {
+        let sources = deliveries.sources.borrow();
+        registration.cursor(name) >= Some(end)
+            || sources
+                .get(&name)
+                .is_some_and(|source| source.has_stopped.get())
+    };
+    let is_unsettled = || home::is_loaded(shard) && !live.is_settled(is_passed);
+    if connection.expiry_seconds.get() > 0 && !deliveries.owed.is_pending() && is_unsettled() {
+        deliveries.is_settling.set(true);
+        let settled = live.wait_while(shard, is_unsettled);
+        let _late: Result<(), _> = Box::pin(task::timeout(MQTT_LIVE_CLOSING_WAIT, settled)).await;
+    }
+}

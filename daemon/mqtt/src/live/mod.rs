@@ -1,0 +1,220 @@
+//! Delivery before the commit: the tasks and the messages between shards around [`mqtt::live`].
+//!
+//! The [`publisher`] of each shard puts announcements into the [`Inbox`] of the shards that want
+//! them. There they are offered to each [`subscriber`] that they match.
+//!
+//! Invariant: a shard calls [`receive`] before it routes a read of the log.
+//!
+//! Source: docs/internals/decisions/live-delivery.md.
+
+pub(crate) mod joining;
+pub(crate) mod publisher;
+mod subscriber;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use mqtt::live::{DEFAULT_KEY, Fingerprint, Mode, SPACE};
+use mqtt::record::StoredMessage;
+use mqtt::routing::SubscriberId;
+use node::shard::Shard;
+use runtime::lock::lock;
+use runtime::notify::Notify;
+
+use self::publisher::Publisher;
+pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
+use crate::limits::{MQTT_LIVE_INBOX_BYTES_MAX, MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS};
+use crate::messages::Deliverable;
+use crate::{MqttService, now_ms};
+
+/// A message before its commit.
+pub(crate) type Announcement = mqtt::live::Announcement<Arc<Deliverable>>;
+
+/// Live delivery on one shard.
+#[derive(Default)]
+pub(crate) struct LiveState {
+    publisher: RefCell<Publisher>,
+    inbox: Arc<Inbox>,
+    /// All connected subscribers, in any mode.
+    receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
+    /// Of their queues and claims.
+    used_bytes: Cell<usize>,
+    /// A ticket has its outcome, or an announcement its content.
+    resolved: Notify,
+    /// The catalog or the site settings have changed.
+    pub(crate) settings_changed: Notify,
+}
+
+/// What a shard with subscribers shares with all publishers.
+#[derive(Default)]
+struct Inbox {
+    unread: Mutex<Unread>,
+    /// The subscribers that take announcements, or are about to.
+    listening_count: AtomicUsize,
+    /// The tasks that wait for [`LiveState::resolved`].
+    waiting_count: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Unread {
+    messages: Vec<Arc<Announcement>>,
+    size_bytes: usize,
+    /// Later messages were left out.
+    has_overflowed: bool,
+}
+
+impl Inbox {
+    /// Takes the messages of whole batches. Returns whether its shard has to be woken.
+    fn push(&self, messages: Vec<Arc<Announcement>>) -> bool {
+        let size_bytes: usize = messages.iter().map(|message| message.size_bytes).sum();
+        let mut unread = lock(&self.unread);
+        let was_empty = unread.messages.is_empty();
+        if unread.size_bytes > MQTT_LIVE_INBOX_BYTES_MAX {
+            unread.has_overflowed = true;
+        } else {
+            unread.size_bytes += size_bytes;
+            unread.messages.extend(messages);
+        }
+        was_empty
+    }
+
+    fn has_listeners(&self) -> bool {
+        self.listening_count.load(Ordering::Relaxed) > 0
+    }
+}
+
+fn state(shard: &Shard) -> &LiveState {
+    &shard.service::<MqttService>().live
+}
+
+/// Whether subscribers get messages before their commit.
+pub(crate) fn is_enabled(shard: &Shard) -> bool {
+    let by_default = || shard.catalog().entry(SPACE, DEFAULT_KEY).is_some();
+    shard
+        .settings()
+        .mqtt_live_delivery
+        .unwrap_or_else(by_default)
+}
+
+/// Applies changes of the setting to the connected subscribers, for ever.
+pub(crate) async fn follow_setting(shard: Rc<Shard>) {
+    let mut was_enabled = false;
+    loop {
+        if is_enabled(&shard) != was_enabled {
+            was_enabled = !was_enabled;
+            fall_back_all(&shard);
+        }
+        state(&shard).settings_changed.wait().await;
+    }
+}
+
+fn fall_back_all(shard: &Rc<Shard>) {
+    let receivers = Vec::from_iter(state(shard).receivers.borrow().values().cloned());
+    for receiver in receivers {
+        receiver.live().fall_back(shard);
+    }
+}
+
+fn fingerprint(stored: &StoredMessage) -> Fingerprint {
+    let client_id = stored.client_id.as_deref().unwrap_or_default();
+    let parts = [
+        client_id.as_bytes(),
+        stored.message.topic.as_bytes(),
+        &stored.message.payload,
+    ];
+    Fingerprint {
+        timestamp_ms: stored.timestamp_ms,
+        checksum: parts.into_iter().fold(0, crc32c::crc32c_append),
+    }
+}
+
+/// Whether a subscriber of this shard takes announcements of a topic.
+fn is_wanted(shard: &Shard, topic: &str) -> bool {
+    let receivers = state(shard).receivers.borrow();
+    let is_listening = |id| {
+        receivers
+            .get(&id)
+            .is_some_and(|it| it.live().is_listening())
+    };
+    let mut is_wanted = false;
+    let router = &shard.service::<MqttService>().router;
+    router.visit_subscribers(topic, &mut |ids| {
+        is_wanted = is_wanted || ids.iter().copied().any(is_listening);
+    });
+    is_wanted
+}
+
+/// Offers the announcements in this shard's inbox to its subscribers, and sends what they can take.
+pub(crate) fn receive(shard: &Rc<Shard>) {
+    let unread = std::mem::take(&mut *lock(&state(shard).inbox.unread));
+    if unread.has_overflowed {
+        return fall_back_all(shard);
+    }
+    if unread.messages.is_empty() {
+        return;
+    }
+    let offers = match_subscribers(shard, &unread.messages);
+    let now_ms = now_ms(shard);
+    for Offer { receiver, messages } in offers.values() {
+        let mut queue = receiver.live().queue.borrow_mut();
+        for message in messages {
+            queue.handle_announced(now_ms, message, receiver.interest(message));
+        }
+    }
+    for offer in offers.into_values() {
+        subscriber::serve(shard, &offer.receiver);
+    }
+}
+
+/// The new messages of one subscriber.
+struct Offer<'a> {
+    receiver: Rc<dyn Receiver>,
+    messages: Vec<&'a Arc<Announcement>>,
+}
+
+/// Subscribers for which there is more than one turn's work change to the log, whose reads yield
+/// and pause the publishers.
+fn match_subscribers<'a>(
+    shard: &Rc<Shard>,
+    messages: &'a [Arc<Announcement>],
+) -> BTreeMap<SubscriberId, Offer<'a>> {
+    let router = &shard.service::<MqttService>().router;
+    let receivers = state(shard).receivers.borrow();
+    let mut offers = BTreeMap::new();
+    let mut total_count = 0;
+    let mut add = |id: SubscriberId, message: &'a Arc<Announcement>| {
+        let receiver = receivers.get(&id);
+        let Some(receiver) = receiver.filter(|it| it.live().mode() != Mode::Log) else {
+            return;
+        };
+        let offer = offers.entry(id).or_insert_with(|| Offer {
+            receiver: Rc::clone(receiver),
+            messages: Vec::new(),
+        });
+        if total_count >= MQTT_LIVE_OFFERS_MAX && offer.messages.len() >= MQTT_LIVE_OWN_OFFERS {
+            offer.messages = Vec::new();
+            receiver.live().fall_back(shard);
+        } else if !offer
+            .messages
+            .last()
+            .is_some_and(|last| Arc::ptr_eq(last, message))
+        {
+            offer.messages.push(message);
+            total_count += 1;
+        }
+    };
+    for message in messages {
+        if !state(shard).inbox.has_listeners() {
+            break;
+        }
+        router.visit_subscribers(&message.topic, &mut |ids| {
+            for &id in ids {
+                add(id, message);
+            }
+        });
+    }
+    offers
+}

@@ -1,0 +1,91 @@
+//! A shared subscription as a live subscriber.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mqtt::live::{Interest, Verdict};
+use mqtt::record::StoredMessage;
+use mqtt::session::PartitionName;
+use node::shard::Shard;
+
+use super::{Given, Group};
+use crate::live::{Announcement, LiveSubscriber, Receiver};
+use crate::registry::Holder;
+use crate::router::Registration;
+
+impl Receiver for Group {
+    fn live(&self) -> &LiveSubscriber {
+        &self.live
+    }
+
+    fn registration(&self) -> Option<&Registration> {
+        self.registration.get().filter(|_| !self.ended.get())
+    }
+
+    fn interest(&self, _message: &Announcement) -> Interest {
+        Interest::Live
+    }
+
+    fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {
+        for (count, message) in messages.iter().enumerate() {
+            if !self.can_give(false) || self.give_live(shard, message).is_none() {
+                return count;
+            }
+        }
+        messages.len()
+    }
+}
+
+impl Group {
+    /// Gives a message to the member whose turn it is, or skips it. `None` if no member waits.
+    fn give_live(&self, shard: &Rc<Shard>, message: &Arc<Announcement>) -> Option<()> {
+        let content = message.content.get()?;
+        if content.stored.expiry_left(shard.expiry_clock()).is_err() {
+            return Some(());
+        }
+        let member = self.rules.borrow_mut().next_member()?;
+        let question = self.questions.borrow_mut().remove(&member)?;
+        self.loans.borrow_mut().handle_given(member, message);
+        let given = Given {
+            name: PartitionName::LIVE,
+            offset: message.id(),
+            message: Arc::clone(content),
+        };
+        question.send(shard, Some(given));
+        Some(())
+    }
+
+    /// Judges the next record. If a member has it already, the cursor waits for that member.
+    pub(super) fn verdict(
+        &self,
+        shard: &Shard,
+        place: (PartitionName, i64),
+        stored: &StoredMessage,
+    ) -> Verdict {
+        let verdict = self.live.verdict(shard, place, stored);
+        if let Verdict::Skip(Some(id)) = verdict
+            && let Some(member) = self.loans.borrow_mut().handle_located(id, place)
+        {
+            self.rules
+                .borrow_mut()
+                .handle_held(member, place.0, place.1);
+        }
+        verdict
+    }
+
+    /// A member is done with a message. Returns its place in the log, or else the live message.
+    pub(super) fn end_loan(
+        &self,
+        member: Holder,
+        place: (PartitionName, i64),
+    ) -> Result<(PartitionName, i64), Arc<Announcement>> {
+        let (PartitionName::LIVE, id) = place else {
+            return Ok(place);
+        };
+        let mut loans = self.loans.borrow_mut();
+        match loans.take_unlocated(member, id) {
+            Some(message) => Err(message),
+            None => Ok(loans.take_located(member, id).unwrap_or(place)),
+        }
+    }
+}

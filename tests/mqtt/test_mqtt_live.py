@@ -1,0 +1,340 @@
+"""Live delivery: subscribers get messages before the flush, once and in their publisher's order."""
+
+import contextlib
+import itertools
+import json
+import struct
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from support import Broker, cluster_mqtt, full_disk, registry, site_settings, wait_until
+from support import fault_disk as faulty
+from support.cluster import Cluster
+from support.kafka import Connection
+from support.mqtt5_client import Client5
+from support.mqtt_client import PUBACK, PUBREC, Client, publish_packet
+
+RULES = {"mqtt.rules": "plant/+/# -> plant.{1} header.area={1}"}
+SHARDS = {"shards": 3, "memory": "400M"}
+# Messages wait long for their flush.
+SLOW = {"storage.flash": "on", "storage.commit.interval.ms": 200}
+REDACTION = """
+[[transform]]
+name = "private"
+builtin = "redact"
+on = "ingest"
+input.topic = "plant.private"
+var.FIELDS = "operator"
+"""
+
+
+def subscriber(broker, topic_filter, qos=0, client_id="", **options):
+    client = Client5(broker.mqtt_port, client_id, **options)
+    assert client.subscribe(1, (topic_filter, qos)) == [qos]
+    return client
+
+
+def publisher(broker, *topics):
+    """A client that has stored a message in each topic."""
+    client = cluster_mqtt.connect(broker)
+    for topic in topics:
+        store(client, topic, "{}")
+    return client
+
+
+def store(client, topic, payload):
+    client.publish(topic, payload, 1, 1)
+    client.expect(PUBACK, 1)
+
+
+def payloads(client, count):
+    return [client.message().payload.decode() for _ in range(count)]
+
+
+def not_stored(broker):
+    return broker.admin_json("/mqtt")["publishes_not_stored"]
+
+
+@pytest.fixture
+def on_faulty_disk(tmp_path):
+    """Gives a broker a disk that `stalled` can stop."""
+    if reason := faulty.why_not():
+        pytest.skip(reason)
+    with contextlib.ExitStack() as stack:
+
+        def move(broker):
+            broker.disk = faulty.FaultDisk(broker.config_file.parent)
+            stack.callback(broker.disk.detach)
+            broker.settings["data.dir"] = str(broker.disk.mount / "data")
+            # On FUSE, io_uring itself would wait for a stuck write.
+            broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
+            return broker
+
+        yield move
+
+
+@contextlib.contextmanager
+def stalled(*brokers):
+    """No write of a journal returns. Each shard may commit and prepare a file at the same time."""
+    for broker in brokers * 20:
+        broker.disk.tell("hold write once journal/")
+    try:
+        yield
+    finally:
+        for broker in brokers:
+            broker.disk.tell("heal")
+            broker.disk.tell("release")
+
+
+@pytest.mark.default
+def test_only_subscribers_get_a_message_before_its_flush(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker, Connection(broker.bootstrap) as consumer:
+        switch = publisher(broker, "first")
+        lamps = [
+            subscriber(broker, "lamp"),
+            subscriber(broker, "#", 1),
+            subscriber(broker, "lamp", 1, "persistent", session_expiry=60),
+            subscriber(broker, "$share/lamps/lamp", 1),
+        ]
+        with stalled(broker):
+            switch.publish("lamp", "on")
+            switch.publish("lamp", "off", 1, 1)
+            switch.publish("lamp", "exact", 2, 2)
+            for lamp in lamps:
+                assert payloads(lamp, 2) == ["on", "off"]
+            assert switch.is_quiet() and lamps[0].is_quiet(0.01)
+            assert len(consumer.read("mqtt")) == 1
+        switch.expect(PUBACK, 1)
+        switch.expect(PUBREC, 2)
+        for lamp in lamps:
+            assert payloads(lamp, 1) == ["exact"]
+
+
+def check_order(broker, seeded, qualities, areas):
+    topics = ["other", *(f"plant/{area}/value" for area in range(areas))]
+    hub = publisher(broker)
+    clients = [subscriber(broker, "#"), subscriber(broker, "#", 1, receive_maximum=2)]
+    for start in range(1, 200, 20):
+        sent = {number: seeded.choice(qualities) for number in range(start, start + 20)}
+        for number, qos in sent.items():
+            hub.publish(seeded.choice(topics), str(number), qos, number)
+        for client in clients:
+            assert payloads(client, 20) == list(map(str, sent))
+        for _ in filter(None, sent.values()):
+            hub.receive()
+
+
+@pytest.mark.parametrize(
+    ("settings", "qualities", "areas"),
+    [
+        pytest.param(SHARDS, (0, 1), 3, marks=pytest.mark.default),
+        (SHARDS, (0, 1, 2), 3),
+        (SHARDS, (0, 1, 2), 20),
+        ({"storage.flash": "on"}, (0, 1, 2), 20),
+    ],
+)
+def test_the_order_of_one_client_holds_across_topics(tmp_path, seeded, settings, qualities, areas):
+    with Broker(tmp_path, RULES | settings) as broker:
+        check_order(broker, seeded, qualities, areas)
+
+
+def test_the_order_holds_in_a_cluster(make_cluster, seeded):
+    check_order(make_cluster(settings=RULES).nodes[0], seeded, (0, 1, 2), 5)
+
+
+@pytest.mark.parametrize("topic_filter", ["plant/#", "$share/group/plant/#"])
+def test_a_subscriber_that_lags_and_catches_up_gets_each_message_once(tmp_path, topic_filter):
+    """Each burst exceeds the memory of a live queue, and the rest of a round is sent in step."""
+    with Broker(tmp_path, RULES | SHARDS | {"storage.flash": "on"}) as broker:
+        sensors = [publisher(broker, "plant/0/x", "plant/1/x") for _ in range(3)]
+        client = subscriber(broker, topic_filter, 1, receive_maximum=5)
+        counts = [itertools.count() for _ in sensors]
+        expected = [itertools.count() for _ in sensors]
+
+        def send(index, count):
+            for number in itertools.islice(counts[index], count):
+                payload = struct.pack("II", index, number) + bytes(16_000)
+                sensors[index].publish(f"plant/{index % 2}/{index}", payload, 1, number + 1)
+            for _ in range(count):
+                sensors[index].receive()
+
+        with ThreadPoolExecutor() as pool:
+            for count in [150, *[2] * 30] * 3:
+                sending = pool.map(send, range(3), [count] * 3)
+                if count > 2:
+                    list(sending)
+                for _ in range(3 * count):
+                    index, number = struct.unpack_from("II", client.message().payload)
+                    assert number == next(expected[index])
+                list(sending)
+        assert client.is_quiet()
+
+
+@pytest.mark.parametrize("areas", [1, 12])
+def test_a_session_gets_again_only_what_it_has_not_acknowledged(tmp_path, areas):
+    with Broker(tmp_path, RULES | SLOW) as broker:
+        switch = publisher(broker, *(f"plant/{area}/set" for area in range(areas)))
+        session = {"clean": False, "session_expiry": 60}
+        lamp = subscriber(broker, "plant/#", 1, "lamp", **session)
+        switch.publish("plant/0/set", "acknowledged", 1, 1)
+        switch.publish("plant/0/set", "open", 1, 2)
+        lamp.message()
+        unacknowledged = lamp.message(acknowledge=False)
+        lamp.disconnect()
+        lamp = Client5(broker.mqtt_port, "lamp", **session)
+        assert lamp.message() == unacknowledged._replace(dup=True)
+        assert lamp.is_quiet()
+
+
+def test_a_new_subscription_gets_no_message_that_is_still_in_flight(tmp_path):
+    with Broker(tmp_path, SLOW | SHARDS) as broker:
+        switch = publisher(broker, "first")
+        for number in range(20):
+            lamp = subscriber(broker, "lamp")
+            switch.publish("lamp", str(number))
+            assert payloads(lamp, 1) == [str(number)]
+            assert number % 5 or lamp.is_quiet()
+            lamp.disconnect()
+
+
+def test_the_unacknowledged_messages_of_a_lost_member_go_to_another(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker:
+        source = publisher(broker, "first")
+        workers = [subscriber(broker, "$share/pool/jobs", 1) for _ in range(3)]
+        with stalled(broker):
+            for number in (1, 2, 3):
+                source.publish("jobs", str(number), 1, number)
+            jobs = [worker.message(acknowledge=False).payload.decode() for worker in workers]
+            workers[1].unsubscribe(2, "$share/pool/jobs")
+            workers[0].close()
+            assert payloads(workers[2], 1) == jobs[:1]
+        for number in (1, 2, 3):
+            source.expect(PUBACK, number)
+        assert workers[2].is_quiet()
+        workers[1].close()
+        assert payloads(workers[2], 1) == jobs[1:2]
+
+
+def check_redacted_while_stalled(broker, stalled_brokers):
+    """The clients are on all shards, and their messages in all partitions."""
+    sensors = [publisher(broker, "plant/private/x") for _ in range(3)]
+    client = subscriber(broker, "plant/#")
+    with stalled(*stalled_brokers):
+        for number, sensor in enumerate(sensors * 4):
+            sensor.publish(f"plant/private/{number}", json.dumps({"n": number, "operator": "Ann"}))
+            payload = client.message().payload
+            assert json.loads(payload)["n"] == number and b"Ann" not in payload
+    store(sensors[0], "plant/private/x", "{}")
+    assert payloads(client, 1) == ["{}"] and client.is_quiet()
+
+
+def test_a_transform_comes_before_live_delivery(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path, RULES | SHARDS, REDACTION)) as broker:
+        check_redacted_while_stalled(broker, [broker])
+
+
+def test_a_cluster_delivers_before_any_node_has_flushed(tmp_path, on_faulty_disk):
+    cluster = Cluster(tmp_path, settings=RULES | {"num.partitions": 3})
+    for node in cluster.nodes:
+        on_faulty_disk(node).tables = REDACTION
+    with cluster:
+        cluster.create_topic("plant.private", 3)
+        check_redacted_while_stalled(cluster.nodes[0], cluster.nodes)
+
+
+def test_a_message_that_its_topic_refuses_is_not_delivered(tmp_path, on_faulty_disk):
+    broker = on_faulty_disk(Broker(tmp_path, RULES))
+    schemas = registry.listen(broker)
+    with broker:
+        schemas.register("level", {"schemaType": "JSON", "schema": '{"type": "object"}'})
+        broker.cli("topic", "create", "plant.typed", "-c", "sluice.value.schema.subject=level")
+        broker.cli("topic", "create", "plant.small", "-c", "max.message.bytes=1000")
+        sensor = publisher(broker, "plant/typed/x", "plant/small/x")
+        client = subscriber(broker, "plant/#")
+        with stalled(broker):
+            sensor.publish("plant/typed/x", "7")
+            sensor.publish("plant/small/x", bytes(2000))
+            sensor.publish("plant/typed/x", "{}")
+            assert payloads(client, 1) == ["{}"]
+
+
+def test_qos_0_outlasts_the_memory_that_a_stalled_disk_holds(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker:
+        switch = publisher(broker, "first")
+        lamp = subscriber(broker, "#")
+        sent_count = 0
+        with stalled(broker):
+            while not_stored(broker) < 500:
+                sent = [f"{sent_count + number:1000}" for number in range(100)]
+                switch.send(b"".join(publish_packet("lamp", payload) for payload in sent))
+                assert payloads(lamp, 100) == sent
+                sent_count += 100
+            late = subscriber(broker, "lamp")
+            switch.publish("lamp", "late")
+            assert payloads(lamp, 1) == payloads(late, 1) == ["late"]
+        store(switch, "lamp", "last")
+        assert payloads(lamp, 1) == payloads(late, 1) == ["last"]
+        with Connection(broker.bootstrap) as consumer:
+            assert len(consumer.read("mqtt")) + not_stored(broker) == sent_count + 3
+        assert lamp.is_quiet() and late.is_quiet()
+
+
+def test_a_full_disk_delivers_qos_0_and_does_not_repeat_qos_1(tmp_path, loop_disk):
+    disk = loop_disk(megabytes=300)
+    with Broker(tmp_path, {"data.dir": str(disk.mount / "data")}) as broker:
+        switch = publisher(broker, "first")
+        lamp = subscriber(broker, "lamp", 1)
+        full_disk.fill(disk.mount / "ballast", 0)
+
+        def is_refused():
+            switch.publish("lamp", "on")
+            assert payloads(lamp, 1) == ["on"]
+            return not_stored(broker)
+
+        wait_until(is_refused, "a message that is not stored")
+        for _ in range(3):
+            retrying = Client(broker.mqtt_port, "retrying")
+            retrying.publish("lamp", "toggle", 1, 1)
+            assert retrying.ends(60) == []
+        switch.publish("lamp", "off", retain=True)
+        assert payloads(lamp, 1) == ["off"]
+
+
+def test_a_failover_repeats_no_message(make_cluster):
+    cluster = make_cluster(settings=RULES)
+    publisher(cluster.nodes[0])
+    home = cluster_mqtt.home(cluster)
+    leader, other = cluster.others(home)
+    cluster.create_topic("plant.a", replicas=[leader.node_id, other.node_id, home.node_id])
+    wait_until(lambda: cluster.leader("plant.a") is leader, "the preferred leader")
+    switch = publisher(home, "plant/a/set")
+    lamp = subscriber(home, "plant/a/set")
+    for number in range(300):
+        switch.publish("plant/a/set", str(number))
+        assert payloads(lamp, 1) == [str(number)]
+    leader.kill()
+    cluster.leader("plant.a")
+    # QoS 2 comes from the log, after whatever that would repeat.
+    publisher(home).publish("plant/a/set", "last", 2, 1)
+    assert payloads(lamp, 1) == ["last"]
+
+
+def test_the_setting_applies_to_connected_subscribers(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker:
+        switch = publisher(broker, "first")
+        lamp = subscriber(broker, "lamp")
+
+        def is_live():
+            with stalled(broker), contextlib.suppress(TimeoutError):
+                switch.publish("lamp", "on")
+                return lamp.message(timeout=1)
+            assert payloads(lamp, 1) == ["on"]
+            return False
+
+        site_settings.apply(broker, "mqtt.live.delivery = false")
+        assert "live.delivery = false" in site_settings.export(broker)
+        assert not is_live()
+        site_settings.apply(broker, "mqtt.live.delivery = true")
+        wait_until(is_live, "live delivery")
+        assert lamp.is_quiet()
