@@ -12,10 +12,10 @@ import time
 
 import pytest
 
-from support import Broker, wait_until
+from support import Broker, run_sluice, wait_until
 from support.kafka import Connection
 from support.secure import Site, secret_file, table
-from support.secure_centre import SecureCentre
+from support.secure_centre import MECHANISMS, SecureCentre
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -188,3 +188,34 @@ def test_bearer_tokens_are_fetched_and_renewed_for_apache_kafka(tmp_path):
             wait_until(lambda: "invalid_token" in broker.admin("GET", "/mirrors")[1], "the refusal")
             secret_file(file, token(600))
             forward(broker, centre.bootstrap, "one")
+
+
+def test_the_fleet_commands_log_in_by_every_mechanism_of_a_mirror(tmp_path):
+    centre = SecureCentre(tmp_path)
+    module = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"
+    run_sluice("fleet", "key", tmp_path / "key")
+    # It waits for longer than a session lasts.
+    command = ["fleet", "get", "site", "absent", "--key", tmp_path / "key", "--timeout=8s"]
+    command += ["--brokers", centre.secure_bootstrap, "--tls-ca", centre.files / "authority.pem"]
+    command += ["--tls-certificate", centre.files / "gateway.pem"]
+    command += ["--tls-key", centre.files / "gateway.key"]
+    with contextlib.ExitStack() as stack:
+        stack.callback(centre.stop)
+        centre.start(
+            "sasl.enabled.mechanisms=OAUTHBEARER," + ",".join(MECHANISMS),
+            f"listener.name.sasl_ssl.oauthbearer.sasl.jaas.config={module} required "
+            'unsecuredLoginStringClaim_sub="kafka";',
+        )
+        server = stack.enter_context(serving())
+        client = ["--oauth-token-url", f"http://{server.address}/token"]
+        client += ["--oauth-client-id", "gateway", "--oauth-extensions", "pool=7"]
+        client += ["--oauth-client-secret-file", secret_file(tmp_path / "secret", "a+b")]
+        user = ["--username", "gateway", "--password-file", centre.password_file]
+        for login in (
+            ["--oauth-token-file", secret_file(tmp_path / "token", token(600))],
+            client,
+            *([*user, "--sasl-mechanism", mechanism] for mechanism in MECHANISMS),
+        ):
+            assert "absent: no result" in run_sluice(*command, *login, check=False).stderr
+        expired = ["--oauth-token-file", secret_file(tmp_path / "token", token(-60))]
+        assert "login with a token" in run_sluice(*command, *expired, check=False).stderr

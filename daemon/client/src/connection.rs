@@ -46,13 +46,18 @@ impl Connection {
     /// [`ClientError::Unreachable`] when no connection can be opened; others if the first call
     /// fails.
     pub fn open(address: &Address) -> Result<Self, ClientError> {
+        Self::open_as(address, Login::current())
+    }
+
+    pub(crate) fn open_as(address: &Address, login: &Login) -> Result<Self, ClientError> {
+        let credentials = login.fetch_credentials().map_err(ClientError::Other)?;
         let stream = dial(&address.host, address.port)
-            .and_then(|socket| secure(socket, Login::current().tls.clone(), &address.host))
+            .and_then(|socket| secure(socket, login.tls.clone(), &address.host))
             .map_err(|error| unreachable_at(address, &error))?;
         let mut client = Client::new(stream, CLIENT_ID, RESPONSE_BYTES_MAX);
         let negotiated = client.negotiate(API_VERSIONS_VERSION, Some(REQUEST_TIMEOUT));
         negotiated.map_err(|error| call_error(address, error))?;
-        if let Some(credentials) = &Login::current().credentials {
+        if let Some(credentials) = &credentials {
             let nonce = nonce(&random_bytes().map_err(ClientError::Other)?, 0);
             client
                 .authenticate(credentials, &nonce, Some(REQUEST_TIMEOUT + ANSWER_GRACE))
@@ -231,7 +236,10 @@ fn call_error(address: &Address, CallError(key, cause): CallError) -> ClientErro
 }
 
 fn login_error(address: &Address, username: &str, error: LoginError) -> ClientError {
-    let subject = format!("login of {username} at {address}");
+    let subject = match username {
+        "" => format!("login with a token at {address}"),
+        _ => format!("login of {username} at {address}"),
+    };
     match error {
         LoginError::Call(error) => call_error(address, error),
         LoginError::Handshake(code, offered) => {

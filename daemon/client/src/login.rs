@@ -6,6 +6,7 @@ use std::io;
 use std::net::TcpStream;
 use std::sync::{Arc, OnceLock};
 
+use config::oauth::TokenSource;
 use kafka_lite::sasl::Credentials;
 use outbound::blocking::BlockingStream;
 use runtime::stream::refusal::{ClientKeys, explain_to_client};
@@ -14,7 +15,7 @@ use rustls::ClientConfig;
 
 use super::limits::REQUEST_TIMEOUT;
 
-static LOGIN: OnceLock<Login> = OnceLock::new();
+static LOGIN: OnceLock<Arc<Login>> = OnceLock::new();
 
 /// TLS and credentials; the default has neither.
 #[derive(Default)]
@@ -25,19 +26,37 @@ pub struct Login {
     pub admin_tls: Option<Arc<ClientConfig>>,
     /// For Kafka listeners.
     pub credentials: Option<Credentials>,
-    /// The same as the value of an HTTP `Authorization` header.
+    /// For Kafka listeners with OAUTHBEARER, in place of `credentials`.
+    pub tokens: Option<TokenSource>,
+    /// The credentials as the value of an HTTP `Authorization` header.
     pub authorization: Option<String>,
 }
 
 impl Login {
     /// Makes this the login of all connections. Only the first call counts.
     pub fn install(self) {
-        LOGIN.get_or_init(|| self);
+        LOGIN.get_or_init(|| Arc::new(self));
     }
 
     /// The login of this command.
-    pub fn current() -> &'static Self {
-        LOGIN.get_or_init(Self::default)
+    pub fn current() -> &'static Arc<Self> {
+        LOGIN.get_or_init(Arc::default)
+    }
+
+    /// The credentials for a new connection. A bearer token is fetched anew, since it may have
+    /// expired during a long command.
+    pub(crate) fn fetch_credentials(&self) -> Result<Option<Credentials>, String> {
+        let Some(tokens) = &self.tokens else {
+            return Ok(self.credentials.clone());
+        };
+        let (credentials, _) = outbound::token::fetch(tokens, &outbound::Meter::default())?;
+        Ok(Some(credentials))
+    }
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Login").finish_non_exhaustive()
     }
 }
 

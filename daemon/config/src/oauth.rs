@@ -12,10 +12,11 @@ use kafka_lite::sasl::Credentials;
 use crate::HostPort;
 use crate::keys::{UNSET, set, set_some};
 use crate::limits::{TOKEN_REFRESH_MAX, TOKEN_REFRESH_MIN};
-use crate::mirror::Key;
+use crate::mirror::{Key, MirrorConfig};
 use crate::proxy::ProxyConfig;
 use crate::route::{Route, TlsKeys};
 use crate::security::required_password;
+use crate::tables::Table as _;
 use crate::tls_files::TlsFiles;
 use crate::value::{self, clean, list, path, printable};
 
@@ -198,6 +199,20 @@ fn is_token(text: &str) -> bool {
 }
 
 impl TokenSource {
+    /// The source of a command, from a mirror's keys `sasl.oauthbearer.*` without that prefix.
+    ///
+    /// # Errors
+    /// One line that names the key.
+    pub fn of_keys(values: &[(&str, &str)]) -> Result<Self, String> {
+        let mut mirror = MirrorConfig::default();
+        for (key, value) in values {
+            let applied = mirror.apply(&format!("{PREFIX}{key}"), &[(*value).to_owned()]);
+            applied.map_err(|reason| format!("{PREFIX}{key}: {}", reason.unwrap_or_default()))?;
+        }
+        mirror.oauth.check(true)?;
+        mirror.oauth.load(&mirror.proxy)
+    }
+
     /// Gets a token, and says after what time to get the next. `send` gets a token and its
     /// lifetime from the server, if there is one.
     ///

@@ -33,6 +33,8 @@ pub struct Client {
     next_correlation_id: i32,
     versions: Vec<ApiVersion>,
     has_failed: bool,
+    /// The middle of the session, after whose end the broker closes the connection (KIP-368).
+    replace_at: Option<Instant>,
 }
 
 /// A request that was sent.
@@ -113,6 +115,7 @@ impl Client {
             next_correlation_id: 0,
             versions: Vec::new(),
             has_failed: false,
+            replace_at: None,
         }
     }
 
@@ -169,6 +172,11 @@ impl Client {
                     message: response.error_message.as_deref().map(str::to_owned),
                     refusal: exchange.refusal().map(str::to_owned),
                 });
+            }
+            let lifetime_ms = u64::try_from(response.session_lifetime_ms).unwrap_or(0);
+            if lifetime_ms > 0 {
+                let half = Duration::from_millis(lifetime_ms) / 2;
+                self.replace_at = Instant::now().checked_add(half);
             }
             let responded = exchange.respond(&mut salted, &response.auth_bytes);
             next = responded.map_err(|error| LoginError::Exchange(error.to_string()))?;
@@ -273,7 +281,8 @@ impl Client {
 
     /// Whether a call has failed halfway, or the broker has closed or sent something unasked.
     pub fn is_broken(&self) -> bool {
-        self.has_failed || !self.is_silent_for(Duration::ZERO)
+        let is_due = self.replace_at.is_some_and(|time| Instant::now() >= time);
+        self.has_failed || is_due || !self.is_silent_for(Duration::ZERO)
     }
 }
 

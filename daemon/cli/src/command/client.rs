@@ -69,8 +69,12 @@ pub(super) enum CommandError {
 
 impl BrokerOptions {
     pub(super) fn connect(&self) -> Result<Cluster, ClientError> {
+        Cluster::connect(&self.addresses())
+    }
+
+    pub(super) fn addresses(&self) -> Vec<Address> {
         let lists = self.brokers.iter();
-        Cluster::connect(&lists.flat_map(|list| list.0.clone()).collect::<Vec<_>>())
+        lists.flat_map(|list| list.0.clone()).collect()
     }
 }
 

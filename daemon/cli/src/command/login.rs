@@ -4,10 +4,11 @@
 //!                   2. no flag takes a password: other users can see a command line.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgMatches, Args, FromArgMatches};
+use config::oauth::TokenSource;
 use config::security::{client_tls, read_password};
 use config::tls_files::TlsFiles;
 use config::value::{boolean, one_of, path};
@@ -15,6 +16,8 @@ use kafka_lite::sasl::{Credentials, Mechanism};
 use outbound::http::basic_authorization;
 
 use super::admin_client::is_https;
+use super::client::{BrokerOptions, CommandError};
+use crate::client::Cluster;
 use crate::client::login::Login;
 
 const PASSWORD_VARIABLE: &str = "SLUICE_PASSWORD";
@@ -38,7 +41,7 @@ const FLAGS: [(&str, &str, &str); 8] = [
     (
         "sasl-mechanism",
         "NAME",
-        "SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN [default: SCRAM-SHA-256]",
+        "SCRAM-SHA-256, SCRAM-SHA-512, PLAIN or OAUTHBEARER [default: SCRAM-SHA-256]",
     ),
     (
         "tls",
@@ -53,6 +56,25 @@ const FLAGS: [(&str, &str, &str); 8] = [
     ("tls-certificate", "FILE", "Client certificate"),
     ("tls-key", "FILE", "Private key of the client certificate"),
 ];
+
+/// Name, form, help and the mirror's key after `sasl.oauthbearer.`, of the flags for OAUTHBEARER.
+#[rustfmt::skip]
+const OAUTH_FLAGS: [(&str, &str, &str, &str); 9] = [
+    ("oauth-token-file", "FILE", "File with a token that another program renews", "token.file"),
+    ("oauth-token-url", "URL", "Token endpoint for client credentials", "token.endpoint.url"),
+    ("oauth-client-id", "TEXT", "The client's id at that endpoint", "client.id"),
+    ("oauth-client-secret-file", "FILE", "File with the client's secret", "client.secret.file"),
+    ("oauth-scope", "SCOPES", "Scope to request", "scope"),
+    ("oauth-extensions", "PAIRS", "NAME=VALUE pairs for the broker", "extensions"),
+    ("oauth-ca", "FILE", "The authority of the token endpoint", "ssl.ca.location"),
+    ("oauth-certificate", "FILE", "Client certificate for it", "ssl.certificate.location"),
+    ("oauth-key", "FILE", "Private key of that certificate", "ssl.key.location"),
+];
+
+fn all_flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    let of_oauth = OAUTH_FLAGS.map(|(name, form, help, _)| (name, form, help));
+    FLAGS.into_iter().chain(of_oauth)
+}
 
 /// The values of a profile, by flag.
 pub(super) type Profile = BTreeMap<String, String>;
@@ -69,7 +91,7 @@ pub(super) fn add_flags(command: clap::Command, profile: &Profile) -> clap::Comm
     if addresses.is_empty() {
         return command;
     }
-    for (name, value_name, help) in FLAGS {
+    for (name, value_name, help) in all_flags() {
         let variable = format!("SLUICE_{}", name.to_uppercase().replace('-', "_"));
         let mut flag = Arg::new(id(name))
             .long(name)
@@ -115,23 +137,51 @@ fn file(matches: &ArgMatches, flag: &str) -> Result<Option<PathBuf>, String> {
 
 /// The profile that the call names. Relative paths in it start at its directory.
 pub(super) fn profile(matches: &ArgMatches) -> Result<Option<Profile>, String> {
-    let Some(file) = file(matches, "profile")? else {
-        return Ok(None);
-    };
-    let flags = FLAGS.iter().skip(1).map(|(name, ..)| *name);
+    let file = file(matches, "profile")?;
+    file.as_deref().map(read_profile).transpose()
+}
+
+/// Connects to a second cluster, which only this profile describes: no flag or variable applies.
+pub(super) fn connect_by_profile(file: &Path) -> Result<Cluster, CommandError> {
+    let refused = |reason: String| CommandError::Usage(format!("{}: {reason}", file.display()));
+    let profile = read_profile(file).map_err(CommandError::Usage)?;
+    if !profile.contains_key("brokers") {
+        return Err(refused("the profile has no `brokers`".to_owned()));
+    }
+    let command = add_flags(
+        BrokerOptions::augment_args(clap::Command::new("")),
+        &profile,
+    );
+    let matches = command
+        .mut_args(|flag| flag.env(None))
+        .try_get_matches_from([""]);
+    let invalid = |_| refused("brokers: expected HOST:PORT".to_owned());
+    let matches = matches.map_err(invalid)?;
+    let brokers = BrokerOptions::from_arg_matches(&matches).map_err(invalid)?;
+    let login = load_with(&matches, None).map_err(refused)?;
+    Ok(Cluster::connect_as(&brokers.addresses(), Arc::new(login))?)
+}
+
+fn read_profile(file: &Path) -> Result<Profile, String> {
+    let flags = all_flags().skip(1).map(|(name, ..)| name);
     let names: Vec<&str> = ADDRESS_FLAGS.into_iter().chain(flags).collect();
-    let mut profile = config::profile::load(&file, &names)?;
-    for (name, ..) in FLAGS.iter().filter(|(_, form, _)| *form == "FILE") {
-        if let (Some(text), Some(directory)) = (profile.get_mut(*name), file.parent()) {
+    let mut profile = config::profile::load(file, &names)?;
+    for (name, ..) in all_flags().filter(|(_, form, _)| *form == "FILE") {
+        if let (Some(text), Some(directory)) = (profile.get_mut(name), file.parent()) {
             let named = path(text).map_err(|reason| format!("{name} of the profile: {reason}"))?;
             *text = directory.join(named).display().to_string();
         }
     }
-    Ok(Some(profile))
+    Ok(profile)
 }
 
 /// Reads the files that the call names.
 pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
+    let variable = std::env::var(PASSWORD_VARIABLE).ok();
+    load_with(matches, variable.filter(|text| !text.is_empty()))
+}
+
+fn load_with(matches: &ArgMatches, password_variable: Option<String>) -> Result<Login, String> {
     let files = TlsFiles {
         server_name: None,
         authorities: file(matches, "tls-ca")?,
@@ -151,35 +201,58 @@ pub(super) fn load(matches: &ArgMatches) -> Result<Login, String> {
         login.admin_tls = Some(Arc::new(client_tls(&files, names)?));
         login.tls = login.admin_tls.clone().filter(|_| has_tls);
     }
+    // As a mirror does with SASL_PLAINTEXT, but only on request.
+    let may_send_secret = has_tls || chosen == Some(false);
+    login.tokens = token_source(matches)?;
+    if login.tokens.is_some() && !may_send_secret {
+        return Err("the token would travel in clear text; add --tls or --tls=false".to_owned());
+    }
     let Some(username) = value(matches, "username") else {
         return match value(matches, "password-file") {
             Some(_) => Err("--password-file needs --username".to_owned()),
             None => Ok(login),
         };
     };
-    let known = [
-        Mechanism::ScramSha256,
-        Mechanism::ScramSha512,
-        Mechanism::Plain,
-    ];
     let mechanism = value(matches, "sasl-mechanism").unwrap_or("SCRAM-SHA-256");
-    let mechanism = one_of(mechanism, &known.map(|one| (one.name(), one)));
+    let mechanism = one_of(mechanism, &Mechanism::ALL.map(|one| (one.name(), one)));
     let mechanism = mechanism.map_err(|reason| format!("--sasl-mechanism: {reason}"))?;
     // The mechanism is for Kafka listeners only.
     let is_https_only = login.admin_tls.is_some() && raw_value(matches, "brokers").is_none();
-    if mechanism == Mechanism::Plain && !has_tls && !is_https_only {
-        return Err("PLAIN would send the password in clear text; add --tls".to_owned());
+    if mechanism == Mechanism::Plain && !may_send_secret && !is_https_only {
+        return Err(
+            "PLAIN would send the password in clear text; add --tls or --tls=false".to_owned(),
+        );
     }
-    let password = password(matches)?;
+    let password = password(matches, password_variable)?;
     login.credentials = Some(Credentials::new(mechanism, username, &password)?);
     login.authorization = Some(basic_authorization(username, &password));
     Ok(login)
 }
 
-fn password(matches: &ArgMatches) -> Result<String, String> {
-    let variable = std::env::var(PASSWORD_VARIABLE)
-        .ok()
-        .filter(|text| !text.is_empty());
+/// Where bearer tokens come from. An `--oauth` flag implies the mechanism.
+fn token_source(matches: &ArgMatches) -> Result<Option<TokenSource>, String> {
+    let given = OAUTH_FLAGS
+        .iter()
+        .filter_map(|(name, .., key)| Some((*key, value(matches, name)?)));
+    let given = Vec::from_iter(given);
+    let is_chosen = value(matches, "sasl-mechanism")
+        .map(|name| name.eq_ignore_ascii_case(Mechanism::OAuthBearer.name()));
+    if given.is_empty() && is_chosen != Some(true) {
+        return Ok(None);
+    }
+    if is_chosen == Some(false) || value(matches, "username").is_some() {
+        return Err("OAUTHBEARER takes neither --username nor another --sasl-mechanism".to_owned());
+    }
+    let with_flags = |reason: String| {
+        let reason = reason.replace("sasl.oauthbearer.", "");
+        (OAUTH_FLAGS.iter()).fold(reason, |text, (name, .., key)| {
+            text.replace(key, &format!("--{name}"))
+        })
+    };
+    TokenSource::of_keys(&given).map(Some).map_err(with_flags)
+}
+
+fn password(matches: &ArgMatches, variable: Option<String>) -> Result<String, String> {
     let mut leaf = matches;
     while let Some((_, inner)) = leaf.subcommand() {
         leaf = inner;
