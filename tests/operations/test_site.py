@@ -127,8 +127,8 @@ def test_join_sets_modes_whatever_the_umask_and_removes_what_a_later_bundle_lack
     modes = {path.name: path.stat().st_mode & 0o777 for path in (root / "etc/sluice").rglob("*")}
     assert modes == {
         **dict.fromkeys(["site", "conf.d"], 0o755),
-        **dict.fromkeys(["cluster.secret", "gateway.key"], 0o640),
-        **dict.fromkeys(["node.json", "ca.pem", "gateway.pem"], 0o644),
+        **dict.fromkeys(["cluster.secret", "order.secret", "gateway.key"], 0o640),
+        **dict.fromkeys(["node.json", "installation", "ca.pem", "gateway.pem"], 0o644),
         **dict.fromkeys(["10-site.toml", "10-site-mirror.toml"], 0o644),
     }
     (site / "mirror.toml").unlink()
@@ -204,7 +204,9 @@ def test_each_flag_of_the_centre_changes_only_its_own_key(site, tmp_path):
         before, after = (one.pop("conf.d/10-site-mirror.toml") for one in states)
         assert after.endswith(other)
         lines = set(before.splitlines()) ^ set(after.splitlines())
-        files = {name for name, _ in states[0].items() ^ states[1].items()} - {"site/checksum"}
+        files = {name for name, _ in states[0].items() ^ states[1].items()}
+        # Every bundle has a new serial.
+        files -= {"site/checksum", "site/node.json"}
         return {line.split(" = ")[0] for line in lines} | files
 
     assert changes("--centre-password-file", password) == {"site/centre.password"}

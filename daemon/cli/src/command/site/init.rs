@@ -1,6 +1,6 @@
 //! `sluice site init`: keeps a site's directory, and writes a bundle for each of its machines.
 //!
-//! Invariants        1. the secret and the authority are made once and never replaced.
+//! Invariants        1. the secrets and the authority are made once and never replaced.
 //!                   2. nothing is written before the configuration of every node has loaded.
 
 use std::fs::{self, DirBuilder};
@@ -9,14 +9,19 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use config::bundle::fit::sets_disk_limit;
 use config::fleet::public_keys;
 use config::load::check_contents;
 use config::security::random_bytes;
+use config::site::edits::login_fingerprint;
 use config::value::unless;
-
-use super::bundle::{
-    AUTHORITY, Bundle, CERTIFICATE, KEY, MANIFEST, MIRROR, Manifest, NODE, SECRET, SETTINGS,
+use fleet::bundle::{
+    ACLS, AUTHORITY, Bundle, CERTIFICATE, KEY, MANIFEST, MIRROR, Manifest, NODE, ORDER_SECRET,
+    PROXY_PASSWORD, SECRET, SETTINGS, USERS,
 };
+use fleet::renewal::Secret;
+use security::kafka::management::bundle::Import;
+
 use super::centre::{CENTRE_FILES, CentreArguments, read_text};
 use super::failed;
 use super::plan::{self, Node, Plan};
@@ -32,7 +37,7 @@ A node is NAME, or NAME=ADDRESS if the machines cannot resolve each other's name
 its certificate follow with +.
 
 Keep the directory, and keep it secret. A later run changes only what its flags name. Run it without
-flags to renew the certificates, or after a change of mirror.toml or settings.toml in it.
+flags to renew the certificates, or after a change of mirror.toml, settings.toml, users or acls.
 
 Examples:
   sluice site init plant-7 --nodes gw1,gw2,gw3 --centre kafka.example.com:9093
@@ -79,7 +84,10 @@ impl InitArguments {
         self.centre
             .apply(&plan.name, &mut shared)
             .map_err(CommandError::Usage)?;
-        let has_disk_limit = self.check(&plan, &shared).map_err(CommandError::Usage)?;
+        let has_disk_limit = self
+            .check(&mut plan, &shared)
+            .map_err(CommandError::Usage)?;
+        plan.serial = now_ms().unsigned_abs().max(plan.serial.saturating_add(1));
         self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
         show(self.summary(&plan, &shared, is_new));
         show(self.next_steps(&plan));
@@ -154,24 +162,39 @@ impl InitArguments {
     /// What all gateways get.
     fn shared_files(&self) -> Result<Bundle, String> {
         let mut shared = Bundle::default();
-        for name in CENTRE_FILES.into_iter().chain([SETTINGS]) {
+        for name in CENTRE_FILES
+            .into_iter()
+            .chain([SETTINGS, PROXY_PASSWORD, USERS, ACLS])
+        {
             if let Some(text) = read_if_present(&self.stored(name))? {
                 shared.0.insert(name, text);
             }
         }
+        let text = |name| shared.get(name).unwrap_or_default();
+        Import::parse(text(USERS), text(ACLS))
+            .map_err(|reason| format!("{}/{reason}", self.directory.display()))?;
         Ok(shared)
     }
 
-    /// Loads the configuration of each node; returns whether the shared files bound the disk.
-    fn check(&self, plan: &Plan, shared: &Bundle) -> Result<bool, String> {
+    /// Loads the configuration of each node, and adds its login at the centre to the plan. Returns
+    /// whether the shared files bound the disk.
+    fn check(&self, plan: &mut Plan, shared: &Bundle) -> Result<bool, String> {
+        let mut login = None;
         let mut has_disk_limit = false;
         let file = |name| Some((self.stored(name), shared.0.get(name)?.clone().into_bytes()));
         for node in plan.nodes() {
             let mut files: Vec<_> = [MIRROR, SETTINGS].into_iter().filter_map(file).collect();
             let own = self.bundle_file(&node.name).join(NODE);
             files.push((own, plan.configuration(node, true).into_bytes()));
-            check_contents(&files).map_err(|error| error.to_string())?;
-            has_disk_limit |= plan::sets_disk_limit(&files);
+            let config = check_contents(&files).map_err(|error| error.to_string())?;
+            has_disk_limit |= sets_disk_limit(&files);
+            let first_mirror = config.mirrors.first().map(|mirror| &mirror.name);
+            if let Some(mirror) = config.fleet.mirror.as_ref().or(first_mirror) {
+                login = login_fingerprint(&config.site_text, mirror);
+            }
+        }
+        if let Some(login) = login.filter(|login| !plan.logins.contains(login)) {
+            plan.logins.push(login);
         }
         Ok(has_disk_limit)
     }
@@ -181,16 +204,25 @@ impl InitArguments {
         let created = builder.recursive(true).mode(0o700).create(&self.directory);
         created.map_err(|error| format!("{}: {error}", self.directory.display()))?;
         self.store_centre(shared)?;
-        let secret = plan.is_cluster.then(|| self.secret()).transpose()?;
+        let secret = plan
+            .is_cluster
+            .then(|| kept_secret(&self.stored(SECRET)))
+            .transpose()?;
         let mut archives = Vec::new();
         for node in plan.nodes() {
             let mut bundle = match plan.is_witness(node) {
                 true => Bundle::default(),
                 false => self.with_certificate(node, shared.clone())?,
             };
+            if !plan.is_witness(node) {
+                bundle.0.insert(ORDER_SECRET, self.order_secret(node)?);
+            }
             let manifest = Manifest {
+                format: Manifest::FORMAT,
                 site: plan.name.clone(),
-                node: node.clone(),
+                node: node.to_string(),
+                serial: plan.serial,
+                logins: plan.logins.clone(),
             };
             bundle.0.insert(MANIFEST, manifest.encode());
             bundle
@@ -206,8 +238,11 @@ impl InitArguments {
         for (node, archive) in archives {
             tls::write(&self.bundle_file(&node.name), &archive, 0o600)?;
         }
-        let mut removed = self.remove.iter();
-        removed.try_for_each(|name| remove_if_present(&self.bundle_file(name)))
+        for name in &self.remove {
+            remove_if_present(&self.bundle_file(name))?;
+            remove_if_present(&self.order_secret_file(name))?;
+        }
+        Ok(())
     }
 
     fn with_certificate(&self, node: &Node, mut bundle: Bundle) -> Result<Bundle, String> {
@@ -232,7 +267,7 @@ impl InitArguments {
         let is_named = self.nodes.iter().any(|one| one.name == node.name);
         let (Bundle(mut files), manifest) =
             Bundle::decode(&fs::read(self.bundle_file(&node.name)).ok()?).ok()?;
-        let is_current = manifest.node == *node
+        let is_current = manifest.node == node.to_string()
             && files.remove(AUTHORITY) == read_text(&self.stored(AUTHORITY)).ok();
         let kept = files.remove(CERTIFICATE).zip(files.remove(KEY));
         kept.filter(|_| has_flags && !is_named && is_current)
@@ -257,19 +292,30 @@ impl InitArguments {
         Ok(())
     }
 
-    fn secret(&self) -> Result<String, String> {
-        let file = self.stored(SECRET);
-        if let Some(secret) = read_if_present(&file)? {
-            return Ok(secret);
+    fn order_secret_file(&self, node: &str) -> PathBuf {
+        self.directory.join(format!("{node}.order.secret"))
+    }
+
+    fn order_secret(&self, node: &Node) -> Result<String, String> {
+        let file = self.order_secret_file(&node.name);
+        let secret = kept_secret(&file)?;
+        if Secret::parse(&secret).is_none() {
+            return Err(format!(
+                "{}: expected 64 hexadecimal digits; restore it, or copy \
+                 /etc/sluice/{ORDER_SECRET} from that gateway",
+                file.display()
+            ));
         }
-        let secret = random_bytes()?.map(|byte| format!("{byte:02x}")).concat() + "\n";
-        tls::write(&file, &secret, 0o600).map(|()| secret)
+        Ok(secret)
     }
 
     fn next_steps(&self, plan: &Plan) -> String {
         let mut lines = vec!["\nCopy each bundle to its machine, and run there:".to_owned()];
         let join = |node: &Node| format!("  sudo sluice site join {}.tar", node.name);
         lines.extend(plan.nodes().map(join));
+        if !plan.fleet_keys.is_empty() {
+            lines.push("To renew installed gateways, use `sluice fleet join`.".to_owned());
+        }
         let authority = self.stored(AUTHORITY);
         lines.push(format!(
             "Clients need {}. All other files are secret.",
@@ -284,6 +330,26 @@ impl InitArguments {
         }
         lines.join("\n") + "\n"
     }
+}
+
+/// The files with the bundles of the gateways in a site's directory.
+pub(in crate::command) fn gateway_bundles(directory: &Path) -> Result<Vec<PathBuf>, String> {
+    let file = directory.join(PLAN);
+    let text = read_text(&file)
+        .map_err(|reason| format!("{reason}; expected a directory of `sluice site init`"))?;
+    let plan = Plan::decode(&text)
+        .ok_or_else(|| format!("{} is corrupt or of a newer release", file.display()))?;
+    let bundle_file = |node: &Node| directory.join(format!("{}.tar", node.name));
+    Ok(plan.gateways.iter().map(bundle_file).collect())
+}
+
+/// The text of a file, which gets 32 random bytes if it does not exist.
+fn kept_secret(file: &Path) -> Result<String, String> {
+    if let Some(secret) = read_if_present(file)? {
+        return Ok(secret);
+    }
+    let secret = random_bytes()?.map(|byte| format!("{byte:02x}")).concat() + "\n";
+    tls::write(file, &secret, 0o600).map(|()| secret)
 }
 
 fn read_if_present(file: &Path) -> Result<Option<String>, String> {

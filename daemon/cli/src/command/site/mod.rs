@@ -1,9 +1,8 @@
 //! `sluice site`: the files of a secured site, made once and installed on each of its machines.
 //!
-//! Reading order     `plan` (the nodes and their configuration), `centre`, `bundle`, `init`,
+//! Reading order     `plan` (the nodes and their configuration), `centre`, `init`,
 //!                   `join`, `service`.
 
-mod bundle;
 mod centre;
 mod init;
 mod join;
@@ -11,11 +10,14 @@ mod plan;
 mod routes;
 mod service;
 mod settings;
+mod used_image;
 
 use clap::Subcommand;
 
 use self::init::InitArguments;
+pub(super) use self::init::gateway_bundles;
 use self::join::JoinArguments;
+pub(super) use self::routes::{routes_path, show_accepted, show_routes};
 pub(super) use self::settings::describe_outcome;
 use super::client::CommandError;
 use crate::client::ClientError;

@@ -2,29 +2,18 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
 
 use config::HostPort;
-use config::load::check_contents;
+use config::bundle::fit::DISK_LIMIT;
 use config::value::RPC;
 use fleet::PublicKey;
+use fleet::bundle::{CERTIFICATE, KEY, SECRET, installed};
 use serde_json::{Value, json};
 
-use super::bundle::{CERTIFICATE, KEY, SECRET, installed};
 use crate::command::tls;
 
 /// Nodes that a cluster admits.
 const NODES_MAX: usize = 14;
-
-/// The line of a node's configuration that bounds its disk, unless the operator sets the key.
-pub(super) const DISK_LIMIT: &str = "storage.bytes.max = \"auto\"\n";
-
-/// Whether a file sets `storage.bytes.max` to a size or to `off`.
-pub(super) fn sets_disk_limit(files: &[(PathBuf, Vec<u8>)]) -> bool {
-    let default = [(PathBuf::from("default"), DISK_LIMIT.as_bytes().to_vec())];
-    check_contents(&[default.as_slice(), files].concat())
-        .is_ok_and(|config| !config.is_storage_bytes_max_auto)
-}
 
 const KAFKA_TLS_PORT: u16 = 9093;
 const MQTT_TLS_PORT: u16 = 8883;
@@ -119,6 +108,10 @@ pub(super) struct Plan {
     pub(super) limits_disk: bool,
     /// The public keys whose orders its gateways obey.
     pub(super) fleet_keys: Vec<PublicKey>,
+    /// The serial of its bundles.
+    pub(super) serial: u64,
+    /// A fingerprint of each address and login at the centre that its bundles have had.
+    pub(super) logins: Vec<u32>,
 }
 
 impl Plan {
@@ -132,6 +125,8 @@ impl Plan {
             "cluster": self.is_cluster,
             "limits_disk": self.limits_disk,
             "fleet_keys": self.fleet_key_texts(),
+            "serial": self.serial,
+            "logins": self.logins,
         });
         format!("{document:#}\n")
     }
@@ -146,7 +141,10 @@ impl Plan {
             .into_iter()
             .flatten()
             .map(|key| key.as_str()?.parse::<PublicKey>().ok());
+        let logins = document.get("logins").cloned().map(serde_json::from_value);
         let plan = Self {
+            serial: document.get("serial").and_then(Value::as_u64).unwrap_or(0),
+            logins: logins.transpose().ok()?.unwrap_or_default(),
             fleet_keys: keys.collect::<Option<_>>()?,
             name: document.get("name")?.as_str()?.to_owned(),
             gateways: gateways.collect::<Option<_>>()?,
@@ -262,15 +260,6 @@ impl Plan {
         }
         lines.join("\n") + "\n"
     }
-}
-
-/// A node's [`Plan::configuration`] without the listener of this name.
-pub(super) fn without_listener(configuration: &str, name: &str) -> String {
-    let (header, first_line) = ("\n[[listener]]\n", format!("name = \"{name}\"\n"));
-    let kept = configuration
-        .split(header)
-        .filter(|table| !table.starts_with(&first_line));
-    Vec::from_iter(kept).join(header)
 }
 
 fn listener(node: &Node, protocol: &str, port: u16) -> [String; 7] {

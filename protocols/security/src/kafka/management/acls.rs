@@ -128,7 +128,7 @@ fn guaranteed_denials(catalog: &CatalogSnapshot) -> usize {
 }
 
 /// `denials_left` is what remains of [`guaranteed_denials`], once a request has needed it.
-fn add(
+pub(super) fn add(
     acl: &Acl,
     edits: &mut Edits<'_, '_>,
     denials_left: &mut Option<usize>,

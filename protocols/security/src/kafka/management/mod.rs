@@ -6,6 +6,7 @@
 //!                   `ClientQuotaControlManager`.
 
 pub(super) mod acls;
+pub mod bundle;
 pub(super) mod quotas;
 mod users;
 

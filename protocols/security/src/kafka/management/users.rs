@@ -120,13 +120,7 @@ pub(super) fn alter(
     edits: &mut Edits<'_, '_>,
     node: Node<'_>,
 ) -> Response<'static> {
-    let (space, key) = DECOY_ENTRY;
-    let decoy_key = edits
-        .catalog
-        .entry(space, key)
-        .unwrap_or(node.random)
-        .to_vec();
-    if let Err((code, _)) = edits.set(space, key, Some(decoy_key)) {
+    if let Err((code, _)) = ensure_decoy_key(edits, node) {
         return refuse_changes(body, code);
     }
     let results = by_user(body).into_iter().map(|(name, changes)| {
@@ -140,7 +134,13 @@ pub(super) fn alter(
     respond(results.collect())
 }
 
-fn alter_user(
+pub(super) fn ensure_decoy_key(edits: &mut Edits<'_, '_>, node: Node<'_>) -> Result<(), Fault> {
+    let (space, key) = DECOY_ENTRY;
+    let decoy_key = edits.catalog.entry(space, key).unwrap_or(node.random);
+    edits.set(space, key, Some(decoy_key.to_vec()))
+}
+
+pub(super) fn alter_user(
     edits: &mut Edits<'_, '_>,
     node: Node<'_>,
     name: &str,
@@ -178,7 +178,7 @@ fn alter_user(
 }
 
 /// Ends the logins and sessions that the user has now.
-fn disconnect(edits: &mut Edits<'_, '_>, name: &str) -> Result<(), Fault> {
+pub(super) fn disconnect(edits: &mut Edits<'_, '_>, name: &str) -> Result<(), Fault> {
     let (catalog, space) = (edits.catalog, revocation::SPACE);
     // Removals come first: a later one could undo another disconnect of this request.
     let is_first = !edits.has_changed(space);
