@@ -7,9 +7,10 @@ use std::sync::OnceLock;
 
 use cli::command::terminal::{Escaping, one_line};
 use config::{Config, LogFormat};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
@@ -71,12 +72,31 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
+/// Keeps warnings and errors for `GET /log`.
+struct KeptWarnings;
+
+impl<S: Subscriber> Layer<S> for KeptWarnings {
+    fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
+        let level = *event.metadata().level();
+        if level > Level::WARN {
+            return;
+        }
+        let mut text = format!("{level} ");
+        if EscapedFields
+            .format_fields(Writer::new(&mut text), event)
+            .is_ok()
+        {
+            admin::keep_warning(&text);
+        }
+    }
+}
+
 /// Starts logging for the whole process; a second call changes nothing.
 pub(crate) fn start(config: &Config) {
     let filter = EnvFilter::try_new(with_moved_targets(&config.log_level)).unwrap_or_default();
     let (filter, handle) = reload::Layer::new(filter);
     FILTER.get_or_init(|| handle);
-    let registry = Registry::default().with(filter);
+    let registry = Registry::default().with(filter).with(KeptWarnings);
     // A line that cannot be written (the reader of the pipe is gone, the disk of the log is full)
     // is lost; complaining about it on the same standard error would end the process.
     let lines = fmt::layer().log_internal_errors(false);

@@ -41,3 +41,9 @@ pub(crate) const MQTT_TOPICS_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time in which a download must make a step, or it is closed. A thin link needs minutes to empty
 /// the buffers before the next one.
 pub(crate) const DOWNLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Warnings of the log that are kept for an operator without a shell. The oldest is dropped.
+pub(crate) const WARNINGS_MAX: usize = 200;
+
+/// Characters of each, so that all fit the result of an order. The rest is cut off.
+pub(crate) const WARNING_CHARACTERS_MAX: usize = 500;

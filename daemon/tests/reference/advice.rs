@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use config::keys;
+use fleet::advice;
 use kafka_lite::topic_config::{BROKER_CONFIGS, broker_config, read_only_advice, topic_config};
 
 use crate::{files, read};
@@ -98,4 +99,49 @@ fn messages_name_only_keys_that_exist() {
         }
     }
     assert!(unknown.is_empty(), "no such keys: {unknown:#?}");
+}
+
+/// The crates whose messages can reach a verdict.
+const GATEWAY_CRATES: &str = "daemon/access daemon/admin daemon/bridge daemon/config/src/site \
+    daemon/http daemon/kafka daemon/mirror daemon/mqtt daemon/node daemon/schema daemon/src \
+    daemon/tier daemon/transform mirror operations/fleet operations/health processing replication \
+    storage";
+
+#[test]
+fn every_advised_command_has_an_order_or_needs_a_visit() {
+    let mut advised = BTreeSet::new();
+    let paths = (GATEWAY_CRATES.split(' ')).flat_map(|name| files(name, ".rs"));
+    for path in paths.filter(|path| !path.contains("test") && !path.ends_with("advice.rs")) {
+        for text in literals(&path) {
+            let words = text.split_whitespace().filter(|word| *word != "\\");
+            for rest in Vec::from_iter(words).join(" ").split("`sluice ").skip(1) {
+                let line = rest.split('`').next().unwrap();
+                for reader in ["mirror", "mqtt", "transform"] {
+                    advised.insert(line.replace("{command}", reader));
+                }
+            }
+        }
+    }
+    assert!(advised.len() >= 40, "only {advised:?} were found");
+    advised.retain(|line| advice::find(line).is_none());
+    assert!(
+        advised.is_empty(),
+        "add these to operations/fleet/src/advice.rs: {advised:#?}"
+    );
+}
+
+#[test]
+fn every_order_in_the_advice_is_a_command() {
+    for (_, remote) in advice::COMMANDS {
+        let advice::Remote::Order(words) = remote else {
+            continue;
+        };
+        let is_valid = |arguments: &str| {
+            let line = format!("sluice fleet {words} {arguments} --key fleet.key");
+            let parsed = cli::command::tree().try_get_matches_from(line.split_whitespace());
+            parsed.is_ok()
+        };
+        let mut arguments = ["", "name", "name --from start"].into_iter();
+        assert!(arguments.any(is_valid), "{words}");
+    }
 }

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bridges;
+pub mod log;
 pub mod mirror_status;
 pub mod mirrors;
 pub mod moves;

@@ -253,8 +253,7 @@ impl Order {
             ["", "site" | "status" | "losses" | "mirrors" | "readers"]
             | ["", "mqtt" | "cluster" | "transforms" | "tier" | "log"]
             | ["", "site", "routes"]
-            | ["", "mirrors", _, "commands"]
-            | ["", "transforms", _, "logs"] => self.is_read(),
+            | ["", "mirrors", _, "commands"] => self.is_read(),
             ["", "mirrors", _, "pause" | "resume" | "retry"]
             | ["", "mirrors", _, "retry" | "replay" | "commands", _]
             | ["", "mqtt", "bridges", _, "retry" | "replay"]

@@ -16,6 +16,7 @@ mod questions;
 mod records;
 mod verdict;
 mod views;
+mod warnings;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -45,6 +46,8 @@ use self::questions::Asker;
 pub(super) use self::questions::serve;
 pub(super) use self::verdict::status;
 pub(super) use self::views::partition_ends;
+pub use self::warnings::keep_warning;
+pub(super) use self::warnings::log;
 use super::Admin;
 use super::access::Caller;
 

@@ -145,7 +145,7 @@ impl AdminArguments {
         Ok(Output::new(self.output).table(&table)?)
     }
 
-    fn show_health(&self, cluster: &Value) -> Result<(), CommandError> {
+    pub(super) fn show_health(cluster: &Value, output: Format) -> Result<(), CommandError> {
         let mut report = Report::default();
         for (title, pointer) in HEALTH_FIELDS {
             report = report.field(title, cluster.pointer(pointer).cloned());
@@ -154,10 +154,10 @@ impl AdminArguments {
         for problem in read_list(cluster, "/health/problems")? {
             problems.push(vec![problem.clone()]);
         }
-        if self.output == Format::Json || !problems.is_empty() {
+        if output == Format::Json || !problems.is_empty() {
             report = report.table("PROBLEMS", problems);
         }
-        Ok(Output::new(self.output).report(&report)?)
+        Ok(Output::new(output).report(&report)?)
     }
 }
 
@@ -167,7 +167,7 @@ impl HealthArguments {
             return self.wait_for_restart(seconds);
         }
         let cluster = self.common.admin.ask_json("/cluster")?;
-        self.common.show_health(&cluster)?;
+        AdminArguments::show_health(&cluster, self.common.output)?;
         match cluster.pointer("/health/healthy").and_then(Value::as_bool) {
             Some(true) => Ok(()),
             _ => Err(ClientError::Other("the cluster is not healthy".to_owned()).into()),
@@ -189,7 +189,9 @@ impl HealthArguments {
             };
             let is_ready = reason.is_empty();
             if is_ready && was_ready || !is_ready && Instant::now() >= deadline {
-                cluster.map_or(Ok(()), |one| self.common.show_health(&one))?;
+                cluster.map_or(Ok(()), |one| {
+                    AdminArguments::show_health(&one, self.common.output)
+                })?;
                 let line = format!("do not stop another node; after {seconds} s: {reason}");
                 return is_ready
                     .then_some(())

@@ -1,12 +1,9 @@
-//! `sluice fleet get`, `pause`, `resume`, `retry`, `replay` and `forget`: one order to one site.
-
-use std::io::Write;
+//! The commands of `sluice fleet` that send one site one order to do something.
 
 use admin_api::mirrors::Paused;
-use admin_api::readers::Readers;
-use admin_api::site::Export;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use config::fleet::site_name;
+use fleet::Order;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -14,49 +11,19 @@ use super::centre::OrderOptions;
 use crate::command::admin_client::parse;
 use crate::command::client::CommandError;
 use crate::command::forget::reader_name;
+use crate::command::mirror_commands::CommandsRequest;
 use crate::command::names::topic_name;
-use crate::command::output::{Format, Table};
-use crate::command::terminal::stdout;
-use crate::command::{forget, losses, mirror, mirror_replay, mirror_status, mqtt_resend, tools};
+use crate::command::output::Format;
+use crate::command::{forget, mirror, mirror_replay, mqtt_resend, site};
 
 const EXAMPLES: &str = "\
 A site keeps only its newest request. If it is offline, it runs that one when it returns.
 
 Examples:
-  sluice fleet get site plant-7 --key fleet.key > sites/plant-7.toml
-  sluice fleet get status plant-7 --key fleet.key
+  sluice fleet accept plant-7 debug --key fleet.key
   sluice fleet pause plant-7 headquarters --key fleet.key
   sluice fleet replay plant-7 headquarters --topic mqtt --from lost --key fleet.key
   sluice fleet forget plant-7 cloud --kind bridge --key fleet.key";
-
-/// What `get` asks for.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Subject {
-    /// The settings, as `sluice site export` prints them
-    Site,
-    /// The health checks of `sluice status`
-    Status,
-    /// The list of `sluice losses`
-    Losses,
-    /// The tables of `sluice mirror status`
-    Mirrors,
-    /// The backlog of each mirror, bridge, upload and transform
-    Readers,
-}
-
-/// Arguments of `sluice fleet get`.
-#[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
-pub struct GetArguments {
-    /// What to ask for
-    #[arg(value_enum)]
-    subject: Subject,
-    /// Name of the site
-    #[arg(value_parser = site_name)]
-    site: String,
-    #[command(flatten)]
-    options: OrderOptions,
-}
 
 /// Arguments of a command for one mirror, bridge or transform of a site.
 #[derive(Debug, Args)]
@@ -68,6 +35,41 @@ pub struct TargetArguments {
     /// Name of the mirror, or of what --kind says
     #[arg(value_parser = reader_name)]
     name: String,
+    #[command(flatten)]
+    options: OrderOptions,
+}
+
+/// Arguments of `sluice fleet resume`.
+#[derive(Debug, Args)]
+pub struct ResumeArguments {
+    #[command(flatten)]
+    target: TargetArguments,
+    /// What has the name
+    #[arg(long, default_value = "mirror", value_parser = ["mirror", "transform"])]
+    kind: String,
+}
+
+/// Arguments of `sluice fleet accept`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct AcceptArguments {
+    /// Name of the site
+    #[arg(value_parser = site_name)]
+    site: String,
+    /// The topic that its status names [default: all such topics]
+    topic: Option<String>,
+    #[command(flatten)]
+    options: OrderOptions,
+}
+
+/// Arguments of `sluice fleet commands`.
+#[derive(Debug, Args)]
+pub struct CommandsArguments {
+    /// Name of the site
+    #[arg(value_parser = site_name)]
+    site: String,
+    #[command(flatten)]
+    request: CommandsRequest,
     #[command(flatten)]
     options: OrderOptions,
 }
@@ -129,46 +131,31 @@ pub struct ForgetArguments {
     topic: Option<String>,
 }
 
-impl GetArguments {
+impl ResumeArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let (site, output) = (self.site.as_str(), self.options.table.output);
-        let get = |path: &str| self.options.ask(site, "GET", path);
-        match self.subject {
-            Subject::Site => {
-                let export: Export = parse(site, &get("/site")?)?;
-                match output {
-                    Format::Text => Ok(stdout().write_all(export.text.as_bytes())?),
-                    Format::Json => Ok(writeln!(stdout(), "{}", json!(export))?),
-                }
-            }
-            Subject::Status => tools::show_verdict(&parse(site, &get("/status")?)?, output),
-            Subject::Losses => losses::show(site, &get("/losses")?, output),
-            Subject::Mirrors => mirror_status::show(&parse(site, &get("/mirrors")?)?, output),
-            Subject::Readers => self.show_readers(&parse(site, &get("/readers")?)?),
+        if !self.kind.eq_ignore_ascii_case("transform") {
+            return self.target.set_paused("resume");
         }
+        let path = format!("/transforms/{}/resume", self.target.name);
+        self.target.post::<Value>(&path).map(drop)
     }
+}
 
-    fn show_readers(&self, response: &Readers) -> Result<(), CommandError> {
-        if self.options.is_json() {
-            return Ok(writeln!(stdout(), "{}", json!(response))?);
-        }
-        let mut table = Table::new(&[
-            "KIND",
-            "NAME",
-            "LAG-RECORDS",
-            "LAG-SECONDS",
-            "ORPHANED-TOPICS",
-        ]);
-        for reader in &response.readers {
-            table.push(vec![
-                json!(reader.kind),
-                json!(reader.name),
-                json!(reader.lag_records),
-                json!(reader.oldest_age_seconds),
-                Value::from(reader.orphaned_topics.clone()),
-            ]);
-        }
-        Ok(self.options.table.output().table(&table)?)
+impl CommandsArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let (method, path) = self.request.route();
+        let body = self
+            .options
+            .ask(Order::request(&self.site, method, &path))?;
+        CommandsRequest::show(&parse(&self.site, &body)?, self.options.table.output)
+    }
+}
+
+impl AcceptArguments {
+    pub(super) fn run(&self) -> Result<(), CommandError> {
+        let mut order = Order::request(&self.site, "POST", "/site/accept");
+        order.body = json!({ "topic": self.topic }).to_string();
+        site::show_accepted(&parse(&self.site, &self.options.ask(order)?)?)
     }
 }
 
@@ -179,7 +166,8 @@ impl TargetArguments {
     }
 
     fn post<T: DeserializeOwned>(&self, path: &str) -> Result<T, CommandError> {
-        parse(&self.site, &self.options.ask(&self.site, "POST", path)?)
+        let order = Order::request(&self.site, "POST", path);
+        parse(&self.site, &self.options.ask(order)?)
     }
 
     const fn output(&self) -> Format {

@@ -5,7 +5,6 @@ use std::io::Write;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::failed;
 use super::settings::texts;
 use crate::command::admin_client::AdminOptions;
 use crate::command::client::CommandError;
@@ -45,32 +44,47 @@ pub struct AcceptArguments {
 
 impl RoutesArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
-        let name = self.name.iter().flat_map(|name| name.bytes());
-        let encoded = String::from_iter(name.map(|byte| format!("%{byte:02X}")));
-        let response = self
-            .admin
-            .ask_json(&format!("/site/routes?name={encoded}"))?;
-        let text = match self.output {
-            Format::Json => response.to_string(),
-            Format::Text => texts(&response, "lines").join("\n"),
-        };
-        Ok(writeln!(stdout(), "{text}")?)
+        let response = self.admin.ask_json(&routes_path(self.name.as_deref()))?;
+        show_routes(&response, self.output)
     }
 }
 
 impl AcceptArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let request = json!({ "topic": self.topic }).to_string();
-        let response = self.admin.upload("/site/accept", request.as_bytes())?;
-        let response: Value = serde_json::from_str(&response)
-            .map_err(|error| failed(format!("invalid response, is this Sluice? {error}")))?;
-        let accepted = texts(&response, "accepted");
-        if accepted.is_empty() {
-            writeln!(stdout(), "No change has left readings behind.")?;
-        }
-        for sentence in accepted {
-            writeln!(stdout(), "Accepted: {sentence}.")?;
-        }
-        Ok(())
+        show_accepted(
+            &self
+                .admin
+                .call("POST", "/site/accept", request.as_bytes())?,
+        )
     }
+}
+
+/// The request for the routes of one name, or of all topics.
+pub(in crate::command) fn routes_path(name: Option<&str>) -> String {
+    let bytes = name.unwrap_or_default().bytes();
+    let encoded = String::from_iter(bytes.map(|byte| format!("%{byte:02X}")));
+    format!("/site/routes?name={encoded}")
+}
+
+pub(in crate::command) fn show_routes(
+    response: &Value,
+    output: Format,
+) -> Result<(), CommandError> {
+    let text = match output {
+        Format::Json => response.to_string(),
+        Format::Text => texts(response, "lines").join("\n"),
+    };
+    Ok(writeln!(stdout(), "{text}")?)
+}
+
+pub(in crate::command) fn show_accepted(response: &Value) -> Result<(), CommandError> {
+    let accepted = texts(response, "accepted");
+    if accepted.is_empty() {
+        writeln!(stdout(), "No change has left readings behind.")?;
+    }
+    for sentence in accepted {
+        writeln!(stdout(), "Accepted: {sentence}.")?;
+    }
+    Ok(())
 }

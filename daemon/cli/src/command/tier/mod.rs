@@ -132,12 +132,15 @@ impl TierCommand {
 
 impl BrokerArguments {
     fn status(&self) -> Result<(), CommandError> {
-        let status = self.admin.ask_json("/tier")?;
+        Self::show_status(&self.admin.ask_json("/tier")?, self.output)
+    }
+
+    pub(super) fn show_status(status: &Value, output: Format) -> Result<(), CommandError> {
         let mut table = Table::new(&PARTITION_TITLES).fitted(2);
-        for partition in read_list(&status, "/partitions")? {
+        for partition in read_list(status, "/partitions")? {
             table.push(cells(partition, &PARTITION_NAMES));
         }
-        if !read_field::<bool>(&status, "/is_configured")? && table.is_empty() {
+        if !read_field::<bool>(status, "/is_configured")? && table.is_empty() {
             return Err(failed("this broker has no [tier] configuration"));
         }
         let field = |name: &str| status.get(name).cloned();
@@ -151,7 +154,7 @@ impl BrokerArguments {
             .field("STATE-ERROR", field("state_error"))
             .field("LATE-SECONDS", status.pointer("/late/seconds").cloned())
             .table("PARTITIONS", table);
-        Ok(Output::new(self.output).report(&report)?)
+        Ok(Output::new(output).report(&report)?)
     }
 
     /// Starts a command of the broker, and waits for its result.

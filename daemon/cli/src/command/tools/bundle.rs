@@ -1,7 +1,7 @@
 //! `sluice support-bundle`: an archive of everything a bug report needs.
 //!
-//! It never opens a file of the data directory for its contents and never copies a configuration
-//! file. The text that it does not control, such as the log, passes through [`Redactor`].
+//! It never copies a file of the data directory or a configuration file.
+//! The text that it does not control, such as the log, passes through [`Redactor`].
 
 use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use clap::Args;
-use config::Config;
-use config::security::read_password;
+use config::redactor::Redactor;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
@@ -39,8 +38,6 @@ const SYSTEM_FILES: [&str; 7] = [
     "/proc/diskstats",
 ];
 
-const REDACTED: &str = "[redacted]";
-
 /// An error in a configuration file may quote the line, and the line may hold a misplaced secret.
 const CONFIGURATION_ERROR: &str = "the configuration is invalid; `sluice config check` says why";
 
@@ -62,12 +59,6 @@ pub struct BundleArguments {
     file: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
-}
-
-/// Removes secrets from text.
-#[derive(Debug, Default)]
-struct Redactor {
-    passwords: Vec<String>,
 }
 
 impl BundleArguments {
@@ -142,7 +133,7 @@ fn collect(target: &Target) -> Vec<(&'static str, String)> {
     }
     for (name, document) in documents {
         let mut document = document.unwrap_or_else(|error| json!({ "error": error }));
-        redactor.document(&mut document);
+        redact(&redactor, &mut document);
         entries.push((name, format!("{document:#}\n")));
     }
     entries
@@ -229,56 +220,14 @@ fn write_archive(file: fs::File, entries: &[(&str, String)], seconds: u64) -> io
     archive.into_inner()?.finish()?.sync_all()
 }
 
-impl Redactor {
-    /// `None` if a password file exists and cannot be read.
-    fn of(config: &Config) -> Option<Self> {
-        let mirrors = config.mirrors.iter().flat_map(|one| one.password_files());
-        let bridges = config
-            .mqtt_bridges
-            .iter()
-            .flat_map(|one| one.password_file.iter().chain(&one.proxy.password_file));
-        let files = mirrors.chain(bridges);
-        let mut passwords = Vec::new();
-        for file in files {
-            match file.try_exists() {
-                // The value may be the password itself, typed where its file belongs.
-                Ok(false) => passwords.push(file.display().to_string()),
-                Ok(true) | Err(_) => passwords.push(read_password(file).ok()?),
-            }
-        }
-        passwords.retain(|password| !password.is_empty());
-        Some(Self { passwords })
-    }
-
-    /// A remote broker may echo a password in an error message.
-    fn text(&self, text: &str) -> String {
-        let replace = |text: String, password: &String| text.replace(password, REDACTED);
-        self.passwords.iter().fold(text.to_owned(), replace)
-    }
-
-    fn document(&self, value: &mut Value) {
-        match value {
-            Value::String(text) => *text = self.text(text),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.document(item)),
-            Value::Object(fields) => fields.values_mut().for_each(|field| self.document(field)),
-            Value::Null | Value::Bool(_) | Value::Number(_) => {}
-        }
-    }
-
-    /// Also cuts every configuration error after its position, where it may quote a value.
-    fn log(&self, log: &str) -> String {
-        let cut = |line: &str| {
-            let Some((before, after)) = line.split_once(" line ") else {
-                return format!("{line}\n");
-            };
-            match after.split(|sign: char| !sign.is_ascii_digit()).next() {
-                Some(number) if !number.is_empty() => {
-                    format!("{before} line {number} {REDACTED}\n")
-                }
-                _ => format!("{line}\n"),
-            }
-        };
-        self.text(log).lines().map(cut).collect()
+fn redact(redactor: &Redactor, value: &mut Value) {
+    match value {
+        Value::String(text) => *text = redactor.text(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| redact(redactor, item)),
+        Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|field| redact(redactor, field)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
 

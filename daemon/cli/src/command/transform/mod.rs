@@ -215,9 +215,17 @@ impl ModuleOptions {
 impl ListArguments {
     fn run(&self) -> Result<(), CommandError> {
         let response = self.admin.ask_json("/transforms")?;
+        Self::show(&response, self.output, self.detailed)
+    }
+
+    pub(super) fn show(
+        response: &Value,
+        output: Format,
+        is_detailed: bool,
+    ) -> Result<(), CommandError> {
         let (mut transforms, mut partitions) =
             (Table::new(HEADINGS), Table::new(PARTITION_HEADINGS));
-        for transform in read_list(&response, "/transforms")? {
+        for transform in read_list(response, "/transforms")? {
             transforms.push(row(transform, HEADINGS));
             let name = transform.get("name").and_then(Value::as_str).unwrap_or("");
             for warning in items(transform, "warnings")
@@ -232,8 +240,8 @@ impl ListArguments {
                 partitions.push(row);
             }
         }
-        let output = Output::new(self.output);
-        if !self.detailed {
+        let output = Output::new(output);
+        if !is_detailed {
             return Ok(output.table(&transforms)?);
         }
         let report = Report::default().table("TRANSFORMS", transforms);
