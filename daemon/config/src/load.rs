@@ -16,6 +16,7 @@ use kafka_lite::order::StableSort;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::bundle::overlay;
 use super::check::check_together;
 use super::downlink::settle_directions;
 use super::environment::key_of;
@@ -148,12 +149,34 @@ pub(crate) fn load_contents(
     contents: impl Iterator<Item = (Result<Vec<u8>, ConfigError>, PathBuf)>,
     variables: Vec<(String, String)>,
 ) -> Result<(Config, Vec<Setting>), ConfigError> {
-    let mut values = Values::default();
-    for (bytes, file) in contents {
-        values.add_text(&file, &text_of(&file, &bytes?)?)?;
+    let files = contents.map(|(bytes, file)| Ok((file, bytes?)));
+    let mut files = files.collect::<Result<Vec<_>, ConfigError>>()?;
+    // The files say where the data directory is, which has their renewed texts.
+    let installed = parse_contents(flags, &files, &variables)?;
+    overlay::restore(&installed.0);
+    if !overlay::is_active() {
+        return Ok(installed);
     }
-    let test_timeout_divisor = test_timeouts::divisor(&variables)?;
-    values.add_environment(variables.into_iter());
+    for (file, bytes) in &mut files {
+        if let Some(text) = overlay::text_of(file) {
+            *bytes = text.into_bytes();
+        }
+    }
+    parse_contents(flags, &files, &variables)
+}
+
+/// As [`load_contents`], without any renewal.
+pub(crate) fn parse_contents(
+    flags: &Flags,
+    files: &[(PathBuf, Vec<u8>)],
+    variables: &[(String, String)],
+) -> Result<(Config, Vec<Setting>), ConfigError> {
+    let mut values = Values::default();
+    for (file, bytes) in files {
+        values.add_text(file, &text_of(file, bytes)?)?;
+    }
+    let test_timeout_divisor = test_timeouts::divisor(variables)?;
+    values.add_environment(variables.iter().cloned());
     for (name, value) in &flags.values {
         if let Some(key) = find(name) {
             values.add(key, value.clone(), format!("flag --{}", key.flag()));

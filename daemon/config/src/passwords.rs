@@ -10,6 +10,7 @@ use std::path::Path;
 
 use mqtt::password::Passwords;
 
+use crate::bundle::overlay;
 use crate::limits::PASSWORD_FILE_BYTES_MAX;
 use crate::text_file;
 
@@ -27,6 +28,10 @@ impl Stamp {
 
 /// The state of the file now; `None` when it cannot be looked at.
 pub fn stamp(path: &Path) -> Option<Stamp> {
+    if let Some(text) = overlay::text_of(path) {
+        let checksum = crc32c::crc32c(text.as_bytes());
+        return Some(Stamp(0, 0, text.len() as u64, checksum.into()));
+    }
     fs::metadata(path).ok().map(|metadata| Stamp::of(&metadata))
 }
 

@@ -110,6 +110,18 @@ impl Links {
         }
     }
 
+    /// Ends the open connections as their brokers might, so that the host connects again.
+    pub(super) fn interrupt(&self) {
+        for descriptor in self
+            .0
+            .borrow()
+            .values()
+            .filter_map(|link| link.descriptor.get())
+        {
+            socket::shut_down(descriptor);
+        }
+    }
+
     /// Ends all connections.
     pub(super) fn close_all(&self) {
         for link in self.0.take().into_values() {

@@ -4,11 +4,12 @@
 //! the status line say why. Only connections whose credentials have ended are closed.
 
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use access::Listener;
-use admin::process_info;
+use admin::{OwnFiles, process_info};
 use bridge_service::Bridges;
 use config::load::{self, Flags, Setting};
 use config::mirror::MirrorConfig;
@@ -79,6 +80,7 @@ impl ConfigFiles {
 }
 
 /// What a reload reads and updates.
+#[derive(Clone)]
 pub(super) struct Reloader {
     pub(super) site: Arc<SiteSettings>,
     pub(super) listeners: Vec<Arc<Listener>>,
@@ -101,11 +103,14 @@ impl Reloader {
     }
 
     async fn reload(&self) -> Vec<String> {
+        let mut errors = Vec::from_iter(self.reload_files().await.err());
+        errors.extend(self.reload_named_files().await);
+        errors
+    }
+
+    async fn reload_named_files(&self) -> Vec<String> {
         let admin = &self.site.admin;
-        let mut results = vec![
-            self.reload_files().await,
-            self.reload_mqtt_passwords().await,
-        ];
+        let mut results = vec![self.reload_mqtt_passwords().await];
         for uplink in Uplink::all(&admin.process.settings()) {
             // A token may be missing until its program has run.
             if !matches!(uplink, Uplink::Token(_)) {
@@ -126,7 +131,13 @@ impl Reloader {
         let mut fixed = Box::new(config.with_site_of(at_start));
         let level = std::mem::replace(&mut fixed.log_level, at_start.log_level.clone());
         fixed.files.clone_from(&at_start.files);
+        // Only turning orders on or off needs a restart.
+        let reloads_keys = fixed.fleet.is_enabled() && at_start.fleet.is_enabled();
         self.site.reload(Arc::new(config)).await?;
+        if reloads_keys && let Some(keys) = settings.iter().find(|new| new.key == "fleet.keys") {
+            fixed.fleet.keys.clone_from(&at_start.fleet.keys);
+            process_info::replace_setting(keys.clone());
+        }
         let site = Arc::clone(&self.site);
         let remember = move || {
             site.files.remember(&site.admin.process.settings());
@@ -154,6 +165,30 @@ impl Reloader {
         drop(passwords::read(file).map_err(|reason| format!("mqtt.password.file: {reason}"))?);
         let reload = |shard: &Rc<Shard>| shard.service::<MqttService>().reload_passwords();
         on_all_shards(&self.site.admin.control, reload).await
+    }
+}
+
+impl OwnFiles for Reloader {
+    fn loaded(&self) -> Pin<Box<dyn Future<Output = Arc<Config>> + Send + '_>> {
+        Box::pin(self.site.own())
+    }
+
+    fn reload_renewed(&self) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+        Box::pin(async move {
+            let before = self.site.own().await;
+            let reloaded = self.reload_files().await;
+            // An error may also be about an unrelated edit that applied settings override.
+            if Arc::ptr_eq(&before, &self.site.own().await) {
+                return reloaded;
+            }
+            // The watch of the files reports and retries each that fails.
+            drop(self.reload_named_files().await);
+            Ok(())
+        })
+    }
+
+    fn root(&self) -> PathBuf {
+        self.site.files.root.clone()
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use admin::Admin;
 use config::check::check_memory;
 use config::site::changes::changed_uplinks;
-use config::site::confine;
+use config::site::{confine, edits};
 use config::transform::check_modules;
 use config::uplink::Uplink;
 use config::warnings::warnings;
@@ -35,6 +35,10 @@ pub(super) fn read_file(
 ) -> Result<Config, String> {
     let mut proposed = load::parse_site(name, text.as_bytes())?;
     proposed.reveal_variables(current)?;
+    let fleet_mirror = own.fleet.mirror.as_deref();
+    if edits::use_current_login(&mut proposed.site_text, &own.site_text, fleet_mirror) {
+        proposed = load::parse_site(name, proposed.site_text.to_stored().as_bytes())?;
+    }
     let trusted = [&current.site_text, &own.site_text];
     confine::check(&proposed.site_text, &trusted, &current.site_files_dir)?;
     // Every node will read this form.

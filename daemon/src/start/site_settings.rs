@@ -101,17 +101,9 @@ impl SiteSettings {
         tasks
     }
 
-    /// Takes orders from the centre until `tasks` is dropped, if the node has keys for them.
-    pub(super) fn start_orders(self: &Arc<Self>, tasks: &mut JoinSet<()>) {
-        if !self.admin.process.config.takes_orders() {
-            return;
-        }
-        let site = Arc::clone(self);
-        let own_files = move || {
-            let site = Arc::clone(&site);
-            async move { Arc::clone(&site.state.lock().await.own) }
-        };
-        tasks.spawn(admin::take_orders(Arc::clone(&self.admin), own_files));
+    /// The node's own settings, as they were last accepted.
+    pub(super) async fn own(&self) -> Arc<Config> {
+        Arc::clone(&self.state.lock().await.own)
     }
 
     /// Starts the bridges of the settings in force, between two changes.

@@ -43,16 +43,21 @@ impl FromStr for PublicKey {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const EXPECTED: &str =
             "expected a public key of 64 hexadecimal digits, as `sluice fleet key` prints it";
-        let byte = |pair: &[u8]| {
-            let digits = std::str::from_utf8(pair).ok()?;
-            u8::from_str_radix(digits, 16).ok()
-        };
-        if text.len() != 64 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return Err(EXPECTED);
-        }
-        let bytes: Vec<u8> = text.as_bytes().chunks(2).filter_map(byte).collect();
-        bytes.try_into().map(Self).map_err(|_| EXPECTED)
+        parse_hexadecimal(text).map(Self).ok_or(EXPECTED)
     }
+}
+
+/// Reads 64 hexadecimal digits.
+pub(crate) fn parse_hexadecimal(text: &str) -> Option<[u8; 32]> {
+    let byte = |pair: &[u8]| {
+        let digits = std::str::from_utf8(pair).ok()?;
+        u8::from_str_radix(digits, 16).ok()
+    };
+    if text.len() != 64 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+    let bytes: Vec<u8> = text.as_bytes().chunks(2).filter_map(byte).collect();
+    bytes.try_into().ok()
 }
 
 impl SigningKey {

@@ -61,18 +61,23 @@ impl Ledger {
             Slot::Settings => self.settings,
             Slot::Request => self.request,
         };
-        let newest_key =
-            position(keys, self.settings.signer).max(position(keys, self.request.signer));
         let is_same_key = accepted.signer == claim.signer;
         if is_same_key && accepted.serial == claim.serial {
             Standing::AcceptedBy(accepted.node)
-        } else if position(keys, claim.signer) < newest_key {
+        } else if self.has_retired(keys, claim.signer) {
             Standing::Retired
         } else if is_same_key && accepted.serial > claim.serial {
             Standing::Old
         } else {
             Standing::New
         }
+    }
+
+    /// Whether an order of a key that follows `signer` in `keys` was accepted.
+    pub fn has_retired(&self, keys: &[PublicKey], signer: PublicKey) -> bool {
+        let newest_key =
+            position(keys, self.settings.signer).max(position(keys, self.request.signer));
+        position(keys, signer) < newest_key
     }
 
     /// The ledger with this order accepted; `None` unless the order is [`Standing::New`].

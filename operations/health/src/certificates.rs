@@ -110,6 +110,6 @@ pub fn judge(mut expiries: Vec<Expiry>, now_ms: i64) -> Option<Finding> {
         false => Status::Warning,
     };
     let advice = "replace the file, as with `sluice tls init --renew`; no restart is needed. With \
-                  bundles, run `sluice site init` and join them again";
+                  bundles, run `sluice site init` and `sluice fleet join`, or join them at the site";
     Some(Finding::new(verdict, NAME, detail).advise(advice))
 }

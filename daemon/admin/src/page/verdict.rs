@@ -152,6 +152,7 @@ fn describe_process(admin: &Admin) -> Process {
                 .parse()
                 .is_ok_and(|one| node::peers::is_absent(&one))
     });
+    let is_awaiting_orders = admin.process.site.is_awaiting_orders();
     Process {
         absent_listeners: absent.map(|(key, _)| key.clone()).collect(),
         host: config::machine_name(),
@@ -160,7 +161,9 @@ fn describe_process(admin: &Admin) -> Process {
         is_clock_unset: now_ms < WALL_CLOCK_PLAUSIBLE_MS,
         settings,
         settings_problem: admin.process.settings_problem(),
-        orders: admin.orders.finding(),
+        orders: admin.orders.finding().filter(|_| !is_awaiting_orders),
+        first_orders: admin.orders.finding().filter(|_| is_awaiting_orders),
+        bundle_problems: admin.bundle_problems.findings(),
         discards_records: admin.discards_records,
         driver: admin.driver.name(),
         card: crate::flash::card(&admin.process),

@@ -37,10 +37,14 @@ pub fn check(proposed: &SiteText, trusted: &[&SiteText], directory: &Path) -> Re
 }
 
 fn names_file(entry: &Entry) -> bool {
-    !entry.is_variable() && matches!(entry.key.rsplit('.').next(), Some("file" | "location"))
+    !entry.is_variable() && is_file_key(&entry.key)
 }
 
-fn is_inside(text: &str, directory: &Path) -> bool {
+pub(crate) fn is_file_key(key: &str) -> bool {
+    matches!(key.rsplit('.').next(), Some("file" | "location"))
+}
+
+pub(crate) fn is_inside(text: &str, directory: &Path) -> bool {
     let (path, Ok(directory)) = (Path::new(text), std::path::absolute(directory)) else {
         return false;
     };

@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use super::addresses::ADDRESSES;
 use super::first_orders::AWAITING_ORDERS;
 use super::read_only::READ_ONLY;
+use super::renewal::{RENEWAL, RENEWAL_COPY};
 use super::rollback::NO_ROLLBACK;
 use super::set_aside::ignore_missing;
 use super::settings::SETTINGS;
@@ -103,6 +104,13 @@ pub static STATE_FILES: &[StateFile] = &[
         own_pages: OwnPages::WhenWritten,
         may_precede_marker: true,
         ..StateFile::plain(SETTINGS)
+    },
+    StateFile {
+        copy: Some(RENEWAL_COPY),
+        temporary: Some("sluice.renewal.new"),
+        own_pages: OwnPages::WhenWritten,
+        may_precede_marker: true,
+        ..StateFile::plain(RENEWAL)
     },
     StateFile {
         temporary: Some("sluice.addresses.new"),

@@ -15,6 +15,7 @@ use storage::disk_budget::DeviceSpace;
 use super::identity::corruption;
 use super::member::is_first_start;
 use super::progress::ProgressFault;
+use super::renewal::{RENEWAL, RENEWAL_COPY};
 use super::{
     CORRUPT, DataDirectoryError, Identity, JOINING, JOURNALS, LOCK, LOGS, MARKER, OUTDATED, Origin,
     PROGRESS, Progress, failed, is_present, is_unreadable, read_marker, read_small_file,
@@ -157,7 +158,15 @@ impl CorruptDirectory {
         }
         for entry in fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()? {
             let name = entry.file_name();
-            let stays = [LOCK, CORRUPT, MARKER_CORRUPT, "lost+found"];
+            // No other node has this node's renewed login.
+            let stays = [
+                LOCK,
+                CORRUPT,
+                MARKER_CORRUPT,
+                RENEWAL,
+                RENEWAL_COPY,
+                "lost+found",
+            ];
             if !stays.iter().any(|one| name == **one) {
                 fs::rename(entry.path(), target.join(name))?;
             }

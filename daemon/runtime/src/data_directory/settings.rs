@@ -30,21 +30,26 @@ pub type SettingsEntries = BTreeMap<String, Vec<u8>>;
 /// The entries; `None` if the file is missing, corrupt, unreadable or another user's. Root also
 /// accepts a file of the directory's owner, for whom it writes that file.
 pub fn read_settings(root: &Path) -> Option<SettingsEntries> {
-    let own = read_own_settings(root);
+    read_entries(root, SETTINGS)
+}
+
+/// As [`read_settings`], for any file of this layout.
+pub(super) fn read_entries(root: &Path, name: &str) -> Option<SettingsEntries> {
+    let own = read_if_owned_by(root, name, geteuid().as_raw());
     if own.is_some() || !geteuid().is_root() {
         return own;
     }
-    read_if_owned_by(root, fs::metadata(root).ok()?.uid())
+    read_if_owned_by(root, name, fs::metadata(root).ok()?.uid())
 }
 
 /// As [`read_settings`], for a directory that anybody may have prepared: its owner is not trusted,
 /// because the entries may become the configuration.
 pub fn read_own_settings(root: &Path) -> Option<SettingsEntries> {
-    read_if_owned_by(root, geteuid().as_raw())
+    read_if_owned_by(root, SETTINGS, geteuid().as_raw())
 }
 
-fn read_if_owned_by(root: &Path, user: u32) -> Option<SettingsEntries> {
-    let (path, mut bytes) = (root.join(SETTINGS), Vec::new());
+fn read_if_owned_by(root: &Path, name: &str, user: u32) -> Option<SettingsEntries> {
+    let (path, mut bytes) = (root.join(name), Vec::new());
     let metadata = fs::metadata(&path).ok()?;
     if !metadata.is_file() || metadata.uid() != user {
         return None;
@@ -77,7 +82,7 @@ fn without_stamps(entries: &SettingsEntries) -> impl Iterator<Item = (&String, &
     (entries.iter()).filter(|(name, _)| !name.starts_with(SETTINGS_STAMP))
 }
 
-fn encode(entries: &SettingsEntries) -> Vec<u8> {
+pub(super) fn encode(entries: &SettingsEntries) -> Vec<u8> {
     let mut body = Vec::new();
     for (name, value) in entries {
         for field in [name.as_bytes(), value.as_slice()] {

@@ -3,12 +3,17 @@
 mod apply;
 mod centre;
 mod gateway;
+mod get;
+mod join;
 mod key;
 mod metrics;
 mod page;
 mod reader;
+mod renewals;
 mod requests;
+mod rollout;
 mod serve;
+mod site_bundles;
 
 use clap::{Args, Subcommand};
 use config::HostPort;
@@ -17,6 +22,7 @@ use serde_json::{Value, json};
 
 use self::gateway::{Gateway, State};
 use self::reader::Fleet;
+use self::renewals::SentBundles;
 use super::client::{CommandError, TableOptions, topic_name};
 use super::complain;
 use super::output::{Format, Table};
@@ -50,6 +56,8 @@ const TEXT_COLUMNS: &[&str] = &[
     "WRITTEN/DAY",
     "FLASH-LIFE",
     "SETTINGS",
+    "RENEWAL",
+    "EXPIRY",
     "PROBLEM",
 ];
 
@@ -76,6 +84,9 @@ const JSON_COLUMNS: &[&str] = &[
     "settings_revision",
     "order_serial",
     "changed_locally",
+    "renewal",
+    "bundle_serial",
+    "expiry",
 ];
 
 /// The commands on a fleet.
@@ -85,14 +96,20 @@ pub enum FleetCommand {
     Status(StatusArguments),
     /// Make a key that signs orders, and print its public key
     Key(key::KeyArguments),
-    /// Ask a site for its settings, health, losses, mirrors or readers
-    Get(requests::GetArguments),
+    /// Ask sites for their settings, health, log or another report
+    Get(get::GetArguments),
     /// Change the settings of sites, optionally at a few of them first
     Apply(apply::ApplyArguments),
+    /// Send gateways their bundles, to renew logins, certificates, keys and users
+    Join(join::JoinArguments),
+    /// Accept that a change keeps readings of a site from a destination
+    Accept(requests::AcceptArguments),
+    /// Show, deliver or discard the commands that a restored site holds back
+    Commands(requests::CommandsArguments),
     /// Pause a mirror of a site
     Pause(requests::TargetArguments),
-    /// Resume a paused mirror of a site
-    Resume(requests::TargetArguments),
+    /// Resume a paused mirror or transform of a site
+    Resume(requests::ResumeArguments),
     /// Let a mirror or bridge of a site send its dead letters again
     Retry(requests::RetryArguments),
     /// Let a mirror or bridge of a site send records again from a time or offset
@@ -130,7 +147,10 @@ impl FleetCommand {
             Self::Get(arguments) => arguments.run(),
             Self::Apply(arguments) => arguments.run(),
             Self::Pause(arguments) => arguments.set_paused("pause"),
-            Self::Resume(arguments) => arguments.set_paused("resume"),
+            Self::Resume(arguments) => arguments.run(),
+            Self::Join(arguments) => arguments.run(),
+            Self::Accept(arguments) => arguments.run(),
+            Self::Commands(arguments) => arguments.run(),
             Self::Retry(arguments) => arguments.run(),
             Self::Replay(arguments) => arguments.run(),
             Self::Forget(arguments) => arguments.run(),
@@ -146,7 +166,8 @@ fn failed(line: String) -> CommandError {
 impl StatusArguments {
     fn list(&self) -> Result<(), CommandError> {
         let (mut fleet, topic) = (Fleet::default(), &self.topic);
-        if !fleet.read(&mut self.options.connect()?, topic)? {
+        let mut cluster = self.options.connect()?;
+        if !fleet.read(&mut cluster, topic)? {
             complain(format_args!(
                 "topic {topic} does not exist; set status.interval in the [[mirror]] of a gateway"
             ));
@@ -160,10 +181,11 @@ impl StatusArguments {
         let (now_ms, is_text) = (now_ms(), self.options.output == Format::Text);
         let mut table = Table::new(if is_text { TEXT_COLUMNS } else { JSON_COLUMNS });
         let gateways = fleet.worst_first(now_ms);
+        let sent = SentBundles::read(&mut cluster, &gateways, now_ms);
         for gateway in &gateways {
             table.push(match is_text {
-                true => text_row(gateway, now_ms),
-                false => json_row(gateway, now_ms),
+                true => text_row(gateway, &sent, now_ms),
+                false => json_row(gateway, &sent, now_ms),
             });
         }
         self.options.output().table(&table)?;
@@ -178,7 +200,7 @@ impl StatusArguments {
     }
 }
 
-fn text_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
+fn text_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
     let rounded = |bytes: u64| format!("{} MB", bytes.div_ceil(1_000_000));
     vec![
         json!(gateway.site),
@@ -193,11 +215,17 @@ fn text_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.written_bytes_per_day().map(rounded)),
         json!(gateway.flash_life_seconds().map(health::wear::life_text)),
         json!(gateway.settings()),
+        json!(sent.describe(gateway)),
+        json!(
+            expiry(gateway)
+                .as_deref()
+                .and_then(|time| time.split('T').next())
+        ),
         json!(gateway.problem()),
     ]
 }
 
-fn json_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
+fn json_row(gateway: &Gateway, sent: &SentBundles, now_ms: i64) -> Vec<Value> {
     vec![
         json!(gateway.site),
         json!(gateway.node),
@@ -221,7 +249,15 @@ fn json_row(gateway: &Gateway, now_ms: i64) -> Vec<Value> {
         json!(gateway.revision),
         json!(gateway.serial),
         json!(gateway.is_changed_locally),
+        json!(sent.describe(gateway)),
+        json!(gateway.renewal.as_ref().and_then(|status| status.bundle)),
+        json!(expiry(gateway)),
     ]
+}
+
+fn expiry(gateway: &Gateway) -> Option<String> {
+    let seconds = i64::try_from(gateway.expiry_seconds?).ok()?;
+    Some(rfc3339(seconds.saturating_mul(1000)))
 }
 
 /// A time in the largest unit of which it has two.
