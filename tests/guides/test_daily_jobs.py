@@ -11,6 +11,7 @@ from support.guide_site import (
     change_by_orders,
     give_bridge_files,
     publish,
+    renew_by_orders,
     replay_and_retire_the_key,
 )
 
@@ -149,6 +150,18 @@ def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
     assert "plant-7" not in centre.attempt("sluice fleet status --profile centre.toml").stdout
     centre.follow("watch-a-fleet", "Undo it")
     centre.wait_for("curl -sS 127.0.0.1:9645/metrics", "Failed to connect")
+
+
+def test_a_site_is_renewed_from_the_centre(site, centre):
+    change_by_orders(site, centre)
+    parts = ("The password at the centre", "Sensors and the gateways' certificates")
+    renew_by_orders(site, centre, *parts, "If a gateway is stolen")
+    site.run("""
+        systemctl restart sluice
+        mosquitto_pub -h gw1 -p 8883 --cafile /etc/sluice/site/ca.pem \
+          -u valve -P PASSWORD -q 1 -t plant/valve/state -m open
+    """)
+    arrives(centre, "21.5", "open")
 
 
 def test_a_site_is_changed_from_the_centre(site, centre):

@@ -14,6 +14,7 @@
     reason = "a target panics at the first broken rule: that is its report"
 )]
 
+pub mod bundles;
 pub mod host_calls;
 pub mod http_bodies;
 mod image;
@@ -42,7 +43,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     Target {
         name: "requests",
         check: requests::check,
@@ -108,6 +109,12 @@ pub const TARGETS: [Target; 11] = [
         check: orders::check,
         corpus: orders::corpus,
         input_bytes_max: 1024,
+    },
+    Target {
+        name: "bundles",
+        check: bundles::check,
+        corpus: bundles::corpus,
+        input_bytes_max: 16 << 10,
     },
 ];
 

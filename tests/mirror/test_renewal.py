@@ -1,0 +1,280 @@
+"""`sluice fleet join`, with another Sluice as the centre. See also test_renewal_kafka.py."""
+
+import gzip
+import json
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from support import free_port, run_sluice, wait_until
+from support.bundled_site import BundledSite, admit, password_flags, set_password
+from support.command import binary
+from support.old_releases import old_binary
+from support.orders import Operator, make_key, rejected
+from support.secure import MOSQUITTO_HASHES, Site
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
+
+SITE = "plant-7"
+FIRST = "first-password"
+SECOND = "second-password"
+
+
+@pytest.fixture
+def operator(tmp_path):
+    with Site(tmp_path / "centre") as centre:
+        yield Operator(tmp_path, centre)
+
+
+def centre_flags(centre):
+    return "--centre", centre.address("sasl"), "--centre-ca", centre.authority
+
+
+def new_site(operator, name=SITE, count=1):
+    admit(operator.centre, name, FIRST, name)
+    login = ("--centre-username", name, *password_flags(operator, FIRST))
+    return BundledSite(operator, name, *centre_flags(operator.centre), *login, count=count)
+
+
+@pytest.fixture
+def site(operator):
+    with new_site(operator) as site:
+        yield site
+
+
+def restart(gateway):
+    gateway.kill()
+    gateway.start()
+
+
+def change_password(site):
+    assert site.renew(*password_flags(site.operator, SECOND)) == {"stored"}
+    set_password(site.operator.centre, SITE, SECOND)
+    wait_until(lambda: site.send()[0] == {"proven"}, "the proof")
+
+
+@pytest.mark.default
+def test_a_password_replaces_the_old_one_only_after_it_has_worked(site, operator):
+    [gateway] = site.gateways
+    assert site.renew(*password_flags(operator, "mistyped")) == {"stored"}
+    restart(gateway)
+    site.forwards()
+    change_password(site)
+    restart(gateway)
+    site.forwards()
+    assert FIRST in (gateway.etc / "site/centre.password").read_text()
+
+
+def test_no_secret_leaves_the_gateway(site, operator, tmp_path):
+    [gateway] = site.gateways
+    change_password(site)
+    site.forwards()
+    for subject in ("status", "log", "site", "mirrors"):
+        operator.run("get", subject, SITE)
+    archive = tmp_path / "support.tar.gz"
+    subprocess.run([*gateway.prefix, binary(), "support-bundle", archive], check=True)
+    support = gzip.decompress(archive.read_bytes())
+    assert b"may write to" in support, "the doctor logs in with the renewed password"
+    seen = b"".join(record.value for record in operator.records(SITE))
+    seen += support + gateway.log().encode()
+    order_secret = (gateway.etc / "site/order.secret").read_text().strip()
+    for secret in (FIRST, SECOND, order_secret, "PRIVATE KEY"):
+        assert secret.encode() not in seen
+
+
+def test_a_wrong_authority_or_address_is_corrected(site, operator, tmp_path):
+    with Site(tmp_path / "stranger") as stranger:
+        admit(stranger, SITE, FIRST, SITE)
+        for flags, cause in [
+            (("--centre-ca", stranger.authority), "TLS"),
+            (("--centre", f"127.0.0.1:{free_port()}"), "cannot connect"),
+            (centre_flags(stranger), "lacks this order"),
+        ]:
+            site.init(*flags)
+            states, details = site.send()
+            assert states == {"stored"} and cause in details
+            site.forwards()
+    assert site.renew(*centre_flags(operator.centre)) == {"proven"}
+
+
+def test_any_other_difference_is_refused_by_name(site):
+    for file, line, name in [
+        ("settings.toml", 'storage.bytes.max = "9G"', "storage.bytes.max"),
+        ("settings.toml", 'mqtt.rules = ["a/# -> b"]', "mqtt.rules"),
+        ("mirror.toml", 'topics = ["other"]', "mirror[headquarters].topics"),
+    ]:
+        before = (site.directory / file).read_text()
+        site.edit(file, before, f"{before}{line}\n")
+        states, details = site.send()
+        assert states == {"refused"} and name in details
+        site.edit(file, f"{line}\n", "")
+    site.edit("mirror.toml", "site/centre.password", "site/order.secret")
+    assert "outside the bundle" in site.send()[1]
+    site.wait_until_listed("refused")
+    (site.directory / "gw1.order.secret").unlink()
+    site.edit("mirror.toml", "site/order.secret", "site/centre.password")
+    assert "another site/order.secret" in site.send()[1]
+    site.forwards()
+
+
+def test_the_certificate_and_the_fleet_keys_change_without_a_restart(site, operator, tmp_path):
+    [gateway] = site.gateways
+    before = gateway.certificate()
+    assert site.renew() == {"proven"}
+    renewed = gateway.certificate()
+    assert renewed != before
+    third = tmp_path / "third.key"
+    site.init("--fleet-key", operator.public_keys[1], "--fleet-key", make_key(third))
+    assert "must list the key" in operator.run("join", site.directory, check=False).stderr
+    assert site.send(key=operator.spare)[0] == {"proven"}
+    assert "rejected" not in gateway.status_text()
+    for _ in range(2):
+        operator.run("get", "site", SITE, key=third)
+        count = rejected(gateway).get("signature", 0)
+        operator.run("get", "status", SITE, "--timeout=0", check=False)
+        wait_until(lambda old=count: rejected(gateway).get("signature", 0) > old, "the rejection")
+        restart(gateway)
+    assert gateway.certificate() == renewed
+    assert "need a restart" not in gateway.log()
+
+
+def write_sensors(site, *names):
+    hashed = MOSQUITTO_HASHES["pbkdf2"]
+    (site.directory / "users").write_text("".join(f"{name}:{hashed}\n" for name in names))
+    rules = (f"user {name}\ntopic write plant/{name}/#\n" for name in names)
+    (site.directory / "acls").write_text("".join(rules))
+    site.init()
+
+
+def users_of(gateway, command):
+    return {row["user"] for row in json.loads(gateway.cli(command, "list", "--output=json").stdout)}
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_bundle_brings_its_sensors_and_removes_only_its_own(operator, count):
+    site = new_site(operator, count=count)
+    write_sensors(site, "boiler", "pump")
+    with site:
+        gateway = site.gateways[-1]
+        wait_until(lambda: users_of(gateway, "user") == {"boiler", "pump"}, "the import")
+        wait_until(lambda: gateway.admits("pump", "secret"), "the login")
+        for name in ("local", "boiler"):
+            gateway.cli("user", "create", name, stdin="changed\n")
+        gateway.cli("acl", "create", "--user", "local", "--allow", "read", "--mqtt", "#")
+        many = {f"sensor-{number}" for number in range(3000)}
+        write_sensors(site, "boiler", *many)
+        assert site.send()[0] == {"proven"}
+        assert users_of(gateway, "user") == users_of(gateway, "acl") == {"local", "boiler", *many}
+        assert gateway.admits("boiler", "changed") and not gateway.admits("pump", "secret")
+        for name in ("users", "acls"):
+            (site.directory / name).unlink()
+        assert site.renew() == {"proven"}
+        restart(gateway)
+        assert users_of(gateway, "user") == users_of(gateway, "acl") == {"local"}
+
+
+def test_a_moved_site_keeps_its_ordered_settings_also_on_a_new_card(site, operator, tmp_path):
+    [gateway] = site.gateways
+    earlier = operator.run("get", "site", SITE).stdout
+    assert operator.apply(SITE, earlier + "batch.bytes = 5000\n")[0] == "applied"
+    with Site(tmp_path / "new") as new_centre:
+        admit(new_centre, "moved", SECOND, SITE)
+        profile = operator.write("new-centre", f'brokers = "{new_centre.bootstrap}"')
+        login = ("--centre-username", "moved", *password_flags(operator, SECOND))
+        site.init(*centre_flags(new_centre), *login)
+        assert site.send("--new-centre", profile) == ({"proven"}, "")
+        operator.centre.kill()
+        operator.centre = new_centre
+        site.forwards()
+        wait_until(lambda: site.listed("changed_locally") == [False], "the status record")
+        # The file still names the old centre.
+        assert operator.apply(SITE, earlier + "batch.bytes = 6000\n")[0] == "applied"
+        site.forwards()
+        gateway.kill()
+        shutil.rmtree(gateway.data_dir)
+        gateway.join(site.bundle(gateway))
+        gateway.start()
+        site.forwards()
+        assert "6000" in gateway.cli("site", "export").stdout
+
+
+def test_either_copy_may_be_damaged_and_a_local_join_supersedes_both(site, operator, tmp_path):
+    [gateway] = site.gateways
+    original = shutil.copy(site.bundle(gateway), tmp_path)
+    change_password(site)
+    for name in ("sluice.renewal", "sluice.renewal.copy"):
+        gateway.kill()
+        file = gateway.data_dir / name
+        file.write_bytes(file.read_bytes().replace(b"second", b"secone"))
+        gateway.start()
+        site.forwards()
+        wait_until(lambda file=file: SECOND.encode() in file.read_bytes(), "the repair")
+    (gateway.etc / "site/centre.password").write_text("by hand\n")
+    wait_until(lambda: "a renewal takes its place" in gateway.status_text(), "the warning")
+    gateway.stop()
+    set_password(operator.centre, SITE, FIRST)
+    gateway.join(original)
+    gateway.start()
+    site.forwards()
+    wait_until(lambda: b"older bundle" in operator.records(SITE)[-1].value, "the result")
+    assert site.send()[0] == {"stored"}
+
+
+def test_a_rollout_stops_at_a_refusal_and_an_offline_site_is_listed(site, operator):
+    with new_site(operator, "plant-8") as second:
+        command = ("join", site.directory, second.directory, "--first=1", "--watch=1s")
+        for each in (site, second):
+            each.edit("settings.toml", '"1s"', '"2s"')
+        assert "1 not sent, 1 refused" in operator.run(*command, check=False).stdout
+        second.gateways[0].kill()
+        wait_until(lambda: second.listed("state") == ["silent"], "the silence")
+        for each in (site, second):
+            each.edit("settings.toml", '"2s"', '"1s"')
+        assert "1 proven, 1 offline" in operator.run(*command).stdout
+        assert second.listed() == ["waiting"]
+        second.gateways[0].start()
+        second.wait_until_listed("proven")
+
+
+def test_the_last_release_goes_on_and_is_listed(operator):
+    site = new_site(operator)
+    site.edit("mirror.toml", 'headers = "text"\n', "")
+    [gateway] = site.gateways
+    gateway.program = old_binary()
+    gateway.write_config()
+    join = [gateway.program, "site", "join", site.bundle(gateway), "--root", gateway.root]
+    subprocess.run(join, check=True)
+    with gateway:
+        site.wait_until_listed("cannot: old release")
+        assert site.renew() == {"cannot be renewed"}
+        assert "rejected" not in operator.run("get", "status", SITE).stdout
+        gateway.program = None
+        restart(gateway)
+        site.wait_until_listed("cannot: no order.secret")
+        gateway.join(site.bundle(gateway))
+        restart(gateway)
+        site.wait_until_listed("proven")
+        change_password(site)
+        gateway.stop()
+        gateway.program = old_binary()
+        assert gateway.try_start() == 2
+        gateway.program = None
+        gateway.join(site.bundle(gateway))
+        gateway.start()
+        gateway.stop()
+        gateway.program = old_binary()
+        gateway.start()
+        site.forwards()
+
+
+def test_init_keeps_each_secret_and_refuses_a_bad_user(operator):
+    site = new_site(operator, count=2)
+    files = sorted(site.directory.glob("*.order.secret"))
+    before = [file.read_text() for file in files]
+    site.init("--nodes", "gw1")
+    assert [file.read_text() for file in files] == before and len(set(before)) == 2
+    (site.directory / "users").write_text("boiler:clear-text\n")
+    result = run_sluice("site", "init", site.directory, check=False)
+    assert result.returncode == 2 and f"{site.directory}/users: line 1" in result.stderr
