@@ -13,6 +13,7 @@ pub mod backoff;
 pub mod catalog;
 pub mod error;
 pub mod error_code;
+pub mod fetch_outcome;
 pub mod fetch_session;
 pub mod frame;
 pub mod header;

@@ -27,6 +27,8 @@ class HostedCentre:
         self.hides_producers = False
         # So many further Produce requests are stored, but get no response.
         self.lost_acknowledgements = 0
+        # The broker refuses a topic with this config, because it gets another name.
+        self.unknown_config = b""
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
 
@@ -54,13 +56,14 @@ class HostedCentre:
         ):
             while True:
                 request = read_frame(requests)
+                request = request.replace(self.unknown_config, self.unknown_config[::-1])
                 broker.sendall(framed(request))
                 api, response = int.from_bytes(request[:2], "big"), read_frame(responses)
                 if api == PRODUCE and self.lost_acknowledgements:
                     self.lost_acknowledgements -= 1
                     return
                 if api == API_VERSIONS:
-                    response = offered_versions(response)
+                    response = offered_versions(response, is_flexible=request[3] >= 3)
                 elif api == FETCH:
                     response = self._fetched(request, response)
                 client.sendall(framed(response))
@@ -82,15 +85,18 @@ class HostedCentre:
         return head + framed(without_producers(records) if self.hides_producers else records)
 
 
-def offered_versions(response: bytes) -> bytes:
-    """A flexible ApiVersions response without DescribeProducers and the newer fetches."""
-    end = 7 + 7 * (response[6] - 1)
+def offered_versions(response: bytes, is_flexible: bool) -> bytes:
+    """An ApiVersions response without DescribeProducers and the newer fetches."""
+    entry = struct.Struct(">hhhx" if is_flexible else ">hhh")
+    start = 7 if is_flexible else 10
+    end = start + entry.size * (response[start - 1] - is_flexible)
     offered = [
-        struct.pack(">hhhb", api, first, FETCH_VERSION if api == FETCH else last, tags)
-        for api, first, last, tags in struct.iter_unpack(">hhhb", response[7:end])
+        entry.pack(api, first, FETCH_VERSION if api == FETCH else last)
+        for api, first, last in entry.iter_unpack(response[start:end])
         if api != DESCRIBE_PRODUCERS
     ]
-    return response[:6] + bytes([len(offered) + 1]) + b"".join(offered) + response[end:]
+    count = bytes([len(offered) + is_flexible])
+    return response[: start - 1] + count + b"".join(offered) + response[end:]
 
 
 def without_producers(batches: bytes) -> bytes:

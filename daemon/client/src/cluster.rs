@@ -6,22 +6,24 @@
 //! Source            KIP-699 (FindCoordinator 4 with many keys) is not used: version 3 is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Instant;
 
 use config::address::Address;
 use kafka_lite::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
-use kafka_lite::api::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
-};
+use kafka_lite::api::metadata::MetadataResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::StableSort;
 use kafka_lite::primitive::Uuid;
+use outbound::metadata::{self, topic_of};
+pub use outbound::metadata::{Partition, Topic};
 
 use super::connection::Connection;
 use super::error::{ClientError, check};
 use super::limits::{
     CREATION_TIMEOUT, FAILOVER_TIMEOUT, REQUEST_TIMEOUT, SEARCH_PAUSE, SEARCH_TIMEOUT,
 };
+use super::login::Login;
 
 /// Last version of FindCoordinator that asks for one key.
 const FIND_COORDINATOR_VERSION: i16 = 3;
@@ -43,38 +45,11 @@ pub struct Broker {
     pub rack: Option<String>,
 }
 
-/// A topic as metadata tells it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Topic {
-    /// Name.
-    pub name: String,
-    /// Made by the broker for itself.
-    pub is_internal: bool,
-    /// By rising number; empty if the topic has an error.
-    pub partitions: Vec<Partition>,
-    /// Why the topic cannot be used.
-    pub error: ErrorCode,
-}
-
-/// A partition as metadata tells it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Partition {
-    /// Number.
-    pub id: i32,
-    /// Node id of the leader.
-    pub leader: Option<i32>,
-    /// Epoch of the leader.
-    pub leader_epoch: Option<i32>,
-    /// Node ids.
-    pub replicas: Vec<i32>,
-    /// Node ids of replicas in sync.
-    pub in_sync_replicas: Vec<i32>,
-}
-
 /// The cluster behind some addresses.
 #[derive(Debug)]
 pub struct Cluster {
     seeds: Vec<Address>,
+    login: Arc<Login>,
     first: Connection,
     connections: BTreeMap<i32, Connection>,
     brokers: Vec<Broker>,
@@ -92,9 +67,18 @@ impl Cluster {
     /// # Errors
     /// The error of the last address.
     pub fn connect(seeds: &[Address]) -> Result<Self, ClientError> {
+        Self::connect_as(seeds, Arc::clone(Login::current()))
+    }
+
+    /// As [`Self::connect`], with another login than the command's.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub fn connect_as(seeds: &[Address], login: Arc<Login>) -> Result<Self, ClientError> {
         Ok(Self {
             seeds: seeds.to_vec(),
-            first: dial_any(seeds)?,
+            first: dial_any(seeds, &login)?,
+            login,
             connections: BTreeMap::new(),
             brokers: Vec::new(),
             controller: None,
@@ -124,11 +108,7 @@ impl Cluster {
         names: Option<&[String]>,
         may_create: bool,
     ) -> Result<Vec<Topic>, ClientError> {
-        let request = MetadataRequest {
-            topics: names.map(|names| names.iter().map(|name| by_name(name)).collect()),
-            allow_auto_topic_creation: may_create,
-            ..MetadataRequest::default()
-        };
+        let request = metadata::request(names, may_create);
         let first = self.any()?;
         let answer = first.call_up_to(METADATA_VERSION, REQUEST_TIMEOUT, &request)?;
         let response: MetadataResponse<'_> = answer.read()?;
@@ -247,7 +227,7 @@ impl Cluster {
             // The one that failed comes last: if it is silent, it costs a timeout.
             let mut addresses: Vec<&Address> = self.seeds.iter().chain(told).collect();
             addresses.stable_sort_by_key(|address| *address == self.first.address());
-            self.first = dial_any(addresses)?;
+            self.first = dial_any(addresses, &self.login)?;
         }
         Ok(&mut self.first)
     }
@@ -270,7 +250,8 @@ impl Cluster {
         let is_good = |one: &Connection| !one.is_broken() && *one.address() == broker.address;
         let connection = match kept.filter(is_good) {
             Some(connection) => connection,
-            None => Connection::open(&broker.address).map_err(ClientError::of_advertised)?,
+            None => Connection::open_as(&broker.address, &self.login)
+                .map_err(ClientError::of_advertised)?,
         };
         Ok(self.connections.entry(id).or_insert(connection))
     }
@@ -398,55 +379,11 @@ impl Cluster {
     }
 }
 
-impl Topic {
-    /// The partition of a number.
-    #[must_use]
-    pub fn partition(&self, id: i32) -> Option<&Partition> {
-        let has_id = |partition: &&Partition| partition.id == id;
-        let usual = self
-            .partitions
-            .get(usize::try_from(id).ok()?)
-            .filter(has_id);
-        usual.or_else(|| self.partitions.iter().find(has_id))
-    }
-
-    /// How many partitions there are.
-    #[must_use]
-    pub fn partition_count(&self) -> i32 {
-        i32::try_from(self.partitions.len()).unwrap_or(i32::MAX)
-    }
-}
-
 /// The error of a topic that no broker has.
 #[must_use]
 pub fn missing_topic(name: &str) -> ClientError {
     let subject = format!("topic {name}");
     ClientError::refused(subject, ErrorCode::UnknownTopicOrPartition, None)
-}
-
-fn by_name(name: &str) -> MetadataRequestTopic<'_> {
-    MetadataRequestTopic {
-        name: Some(name.into()),
-        ..MetadataRequestTopic::default()
-    }
-}
-
-fn topic_of(topic: &MetadataResponseTopic<'_>) -> Topic {
-    let partition_of = |one: &kafka_lite::api::metadata::MetadataResponsePartition| Partition {
-        id: one.partition_index,
-        leader: one.leader_id,
-        leader_epoch: one.leader_epoch,
-        replicas: one.replica_nodes.clone(),
-        in_sync_replicas: one.isr_nodes.clone(),
-    };
-    let mut partitions: Vec<Partition> = topic.partitions.iter().map(partition_of).collect();
-    partitions.stable_sort_by_key(|partition| partition.id);
-    Topic {
-        name: topic.name.as_deref().unwrap_or_default().to_owned(),
-        is_internal: topic.is_internal,
-        partitions,
-        error: topic.error_code,
-    }
 }
 
 fn address_of(host: &str, port: i32) -> Result<Address, ClientError> {
@@ -459,10 +396,11 @@ fn address_of(host: &str, port: i32) -> Result<Address, ClientError> {
 
 fn dial_any<'a>(
     addresses: impl IntoIterator<Item = &'a Address>,
+    login: &Login,
 ) -> Result<Connection, ClientError> {
     let mut last = ClientError::Other("no broker address was given".to_owned());
     for address in addresses {
-        match Connection::open(address) {
+        match Connection::open_as(address, login) {
             Ok(connection) => return Ok(connection),
             Err(error) => last = error,
         }

@@ -9,6 +9,7 @@
 //!                   topic ids only one that has fewer records than were read is known as such.
 //! Source            Fetch 4 to 13, with topic ids where the broker knows them; KIP-74, KIP-516.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ use kafka_lite::api::fetch::{
     FetchableTopicResponse, PartitionData,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchError, BatchView, DecompressLimits, Record};
 
@@ -25,7 +27,7 @@ use super::error::{ClientError, check, is_stale_metadata};
 use super::isolation::{AbortedBatches, Isolation};
 use super::limits::{
     DECOMPRESSED_BATCH_BYTES_MAX, FETCH_BYTES_MAX, FETCH_WAIT, FETCH_WAIT_OF_MANY, SEARCH_PAUSE,
-    SEARCH_TIMEOUT,
+    SEARCH_TIMEOUT, WITHHELD_TIMEOUT, WITHHELD_WAIT_MAX,
 };
 use super::offsets::{TopicPartition, Wanted, by_leader, by_topic, list_same};
 
@@ -88,6 +90,8 @@ pub struct Fetcher {
     consumed: BTreeMap<TopicPartition, i64>,
     turn: usize,
     failing_since: Option<Instant>,
+    /// Since when each leader has withheld all records.
+    withheld_since: BTreeMap<i32, Instant>,
     notices: Vec<String>,
     scratch: Vec<u8>,
 }
@@ -223,6 +227,11 @@ impl Fetcher {
         wait: Duration,
         deliver: &mut impl FnMut(&mut Cluster, &Delivery<'_>) -> Result<Verdict, E>,
     ) -> Result<Verdict, E> {
+        // An object store may need longer than the usual wait.
+        let withheld_for = self.withheld_since.get(&leader).map(Instant::elapsed);
+        let wait = withheld_for
+            .unwrap_or_default()
+            .clamp(wait, WITHHELD_WAIT_MAX);
         let request = self.request(partitions, wait);
         let has_ids = request.topics.iter().all(|topic| !topic.topic_id.is_zero());
         let version = match has_ids {
@@ -239,27 +248,59 @@ impl Fetcher {
             }
         };
         let response: FetchResponse<'_> = answer.read()?;
+        self.handle_response(cluster, leader, &response, deliver)
+    }
+
+    fn handle_response<E: From<ClientError>>(
+        &mut self,
+        cluster: &mut Cluster,
+        leader: i32,
+        response: &FetchResponse<'_>,
+        deliver: &mut impl FnMut(&mut Cluster, &Delivery<'_>) -> Result<Verdict, E>,
+    ) -> Result<Verdict, E> {
         check(response.error_code, None, || "fetch".to_owned())?;
         let mut failure = None;
+        let mut has_records = false;
+        let mut is_withheld = response.first_partition().is_none();
+        let is_committed = self.isolation == Isolation::Committed;
         for topic in &response.responses {
             let name = self.name_of(topic).to_owned();
             for partition in &topic.partitions {
                 let source = TopicPartition::new(&name, partition.partition_index);
-                let code = partition.error_code;
-                if code == ErrorCode::OffsetOutOfRange {
-                    self.handle_out_of_range(cluster, &source)?;
-                    continue;
-                }
-                if !code.is_none() {
-                    failure = Some(ClientError::refused(source.to_string(), code, None));
-                    continue;
-                }
+                let offset = self
+                    .positions
+                    .get(&source)
+                    .map_or(0, |position| position.next);
+                let bytes = match FetchOutcome::of(response, Some(partition), offset, is_committed)
+                {
+                    FetchOutcome::Records(bytes) => bytes,
+                    FetchOutcome::End => Cow::default(),
+                    FetchOutcome::Withheld => {
+                        is_withheld = true;
+                        continue;
+                    }
+                    FetchOutcome::Refused(ErrorCode::OffsetOutOfRange) => {
+                        self.handle_out_of_range(cluster, &source)?;
+                        continue;
+                    }
+                    FetchOutcome::Refused(code) => {
+                        failure = Some(ClientError::refused(source.to_string(), code, None));
+                        continue;
+                    }
+                };
+                has_records |= !bytes.is_empty();
                 self.failing_since = None;
                 let mut deliver = |delivery: &Delivery<'_>| deliver(cluster, delivery);
-                if self.handle_partition(&source, partition, &mut deliver)? == Verdict::Enough {
-                    return Ok(Verdict::Enough);
+                let verdict = self.handle_partition(&source, partition, &bytes, &mut deliver)?;
+                if verdict == Verdict::Enough {
+                    return Ok(verdict);
                 }
             }
+        }
+        if is_withheld && !has_records {
+            self.handle_withheld(leader, response.throttle_time_ms)?;
+        } else {
+            self.withheld_since.remove(&leader);
         }
         // One pause for all partitions: they tend to move together.
         match failure {
@@ -271,6 +312,23 @@ impl Fetcher {
             None => {}
         }
         Ok(Verdict::More)
+    }
+
+    /// Pauses. A reader that is to end gives up after a while, and never takes that for the end.
+    fn handle_withheld(&mut self, leader: i32, throttle_time_ms: i32) -> Result<(), ClientError> {
+        let since = self
+            .withheld_since
+            .entry(leader)
+            .or_insert_with(Instant::now);
+        if self.ends_at_high_watermark && since.elapsed() > WITHHELD_TIMEOUT {
+            return Err(ClientError::Other(format!(
+                "node {leader} returns no records for a fetch; it may be throttling, or reading \
+                 tiered storage"
+            )));
+        }
+        let throttle = Duration::from_millis(u64::try_from(throttle_time_ms).unwrap_or(0));
+        std::thread::sleep(throttle.clamp(FETCH_WAIT_OF_MANY, WITHHELD_WAIT_MAX));
+        Ok(())
     }
 
     /// The name of a topic that may be answered by its id alone.
@@ -315,12 +373,12 @@ impl Fetcher {
         &mut self,
         source: &TopicPartition,
         partition: &PartitionData<'_>,
+        bytes: &[u8],
         deliver: &mut impl FnMut(&Delivery<'_>) -> Result<Verdict, E>,
     ) -> Result<Verdict, E> {
         let Some(mut position) = self.positions.get(source).copied() else {
             return Ok(Verdict::More);
         };
-        let bytes = partition.records.as_ref().map(|data| data.contiguous());
         let reader = Reader {
             source,
             log_start_offset: partition.log_start_offset,
@@ -330,18 +388,12 @@ impl Fetcher {
                 .as_deref()
                 .unwrap_or_default(),
         };
-        let bytes = bytes.as_deref().unwrap_or_default();
         let before = position.next;
         let verdict = reader.read(bytes, &mut position, &mut self.scratch, deliver)?;
         if position.next > before {
             self.consumed.insert(source.clone(), position.next);
         }
-        let end = match self.isolation {
-            Isolation::Committed if partition.last_stable_offset >= 0 => {
-                partition.last_stable_offset
-            }
-            Isolation::Committed | Isolation::Uncommitted => partition.high_watermark,
-        };
+        let end = partition.readable_end(self.isolation == Isolation::Committed);
         if self.ends_at_high_watermark && position.next >= end || position.is_done() {
             if (end..partition.high_watermark).contains(&position.next) {
                 self.notices.push(format!(

@@ -38,6 +38,12 @@ pub const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// As [`FETCH_WAIT`], when the partitions have several leaders and are asked in turn.
 pub const FETCH_WAIT_OF_MANY: Duration = Duration::from_millis(100);
 
+/// The longest wait of a fetch, and the longest pause before it, while a broker withholds records.
+pub const WITHHELD_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Time for which a broker may withhold all records from a reader that is to end. Then it fails.
+pub const WITHHELD_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// Time after which a reader looks whether its topics have got more partitions. Kafka's clients
 /// look every five minutes; a person who watches does not wait that long.
 pub const METADATA_INTERVAL: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ pub mod http;
 pub mod kafka;
 pub mod kafka_client;
 mod limits;
+pub mod metadata;
 mod meter;
 mod order;
 pub mod order_topic;

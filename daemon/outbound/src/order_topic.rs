@@ -3,22 +3,26 @@
 //! While nothing happens, each read costs one small Fetch request on a kept connection, also if
 //! the topic does not exist yet.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use config::HostPort;
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use fleet::limits::ORDER_BYTES_MAX;
-use fleet::{Inbox, Rejection};
+use fleet::{Inbox, Rejection, Slot};
+use kafka_lite::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
+};
 use kafka_lite::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use kafka_lite::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
-use kafka_lite::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use kafka_lite::api::metadata::MetadataResponse;
 use kafka_lite::api::produce::{
     PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{
     BatchBuilder, BatchOptions, BatchReadError, BatchView, Compression, DecompressError,
@@ -26,7 +30,8 @@ use kafka_lite::record_batch::{
 };
 
 use crate::Meter;
-use crate::kafka::{Connection, Problem};
+use crate::kafka::{Connection, Frame, Problem};
+use crate::metadata::{self, topic_of};
 
 const CLIENT_ID: &str = "sluice-orders";
 
@@ -46,6 +51,76 @@ const COMPRESS_BYTES_MIN: usize = 4 << 10;
 /// It is below the timeout of the socket.
 const PRODUCE_TIMEOUT_MS: i32 = 8000;
 
+/// Fetches in a row whose records may be withheld before a read fails.
+const WITHHELD_FETCHES_MAX: u32 = 3;
+
+/// How long such a fetch may wait, or be delayed. It is below the timeout of the socket.
+const WITHHELD_WAIT_MS: i32 = 8000;
+
+/// Attempts to read a topic that was just created, and the pause before each.
+const CREATION_READS_MAX: u32 = 5;
+const CREATION_PAUSE: Duration = Duration::from_millis(500);
+
+/// Short segments let compaction shorten what a gateway reads after a restart. The centre's time
+/// lets a gateway with a wrong clock write its results. The most important is first.
+const TOPIC_CONFIGS: [(&str, &str); 3] = [
+    ("cleanup.policy", "compact"),
+    ("message.timestamp.type", "LogAppendTime"),
+    ("segment.ms", "86400000"),
+];
+
+/// Creates a topic of orders. `send` sends a request, and returns the topic's error code.
+///
+/// Hosted services refuse some configs, so each further attempt leaves one out. Compaction always
+/// stays, because retention would delete the order in force.
+///
+/// # Errors
+/// Those of `send`.
+pub fn create<E>(
+    name: &str,
+    timeout_ms: i32,
+    mut send: impl FnMut(&CreateTopicsRequest<'_>) -> Result<ErrorCode, E>,
+) -> Result<ErrorCode, E> {
+    let refusals = [
+        ErrorCode::InvalidConfig,
+        ErrorCode::PolicyViolation,
+        ErrorCode::InvalidRequest,
+    ];
+    let mut config_count = TOPIC_CONFIGS.len();
+    loop {
+        let code = send(&creation_request(name, timeout_ms, config_count))?;
+        if code == ErrorCode::TopicAlreadyExists {
+            return Ok(ErrorCode::None);
+        }
+        if config_count == 1 || !refusals.contains(&code) {
+            return Ok(code);
+        }
+        config_count -= 1;
+    }
+}
+
+fn creation_request(name: &str, timeout_ms: i32, config_count: usize) -> CreateTopicsRequest<'_> {
+    let config = |(name, value): (&'static str, &'static str)| CreatableTopicConfig {
+        name: name.into(),
+        value: Some(value.into()),
+    };
+    CreateTopicsRequest {
+        topics: vec![CreatableTopic {
+            name: name.into(),
+            num_partitions: Some(1),
+            replication_factor: None,
+            configs: TOPIC_CONFIGS
+                .into_iter()
+                .take(config_count)
+                .map(config)
+                .collect(),
+            ..CreatableTopic::default()
+        }],
+        timeout_ms,
+        validate_only: false,
+    }
+}
+
 /// A position in the topic, and the connection to its leader.
 pub struct OrderTopic {
     name: String,
@@ -54,7 +129,11 @@ pub struct OrderTopic {
     connection: Option<Connection>,
     /// `None` while the topic does not exist. It is zero if the centre has no topic ids.
     topic_id: Option<Uuid>,
+    /// The cluster that the position belongs to.
+    cluster_id: Option<String>,
     next_offset: i64,
+    /// The offset of the last result for settings, which says what is in force.
+    result_offset: Option<i64>,
 }
 
 impl OrderTopic {
@@ -66,15 +145,32 @@ impl OrderTopic {
             meter,
             connection: None,
             topic_id: None,
+            cluster_id: None,
             next_offset: 0,
+            result_offset: None,
         }
     }
 
     /// Uses other settings for the connection from now on.
     pub fn set_mirror(&mut self, mirror: &MirrorConfig) {
+        if self.mirror.bootstrap != mirror.bootstrap {
+            // It may be another centre, even if neither has ids.
+            self.topic_id = None;
+        }
         if self.mirror != *mirror {
             (self.mirror, self.connection) = (mirror.clone(), None);
         }
+    }
+
+    /// Makes the next read log in again.
+    pub fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
+    /// Makes the next read begin at the start of the topic.
+    pub fn rewind(&mut self) {
+        self.topic_id = None;
+        self.disconnect();
     }
 
     /// Gives the inbox all records up to the present end of the topic.
@@ -90,6 +186,31 @@ impl OrderTopic {
         }
         let connection = self.connect(inbox)?;
         self.read_to_end(connection, inbox)
+    }
+
+    /// Creates and reads the topic, if the last [`Self::read`] has not found it.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn create_if_missing(&mut self, inbox: &mut Inbox) -> Result<(), Problem> {
+        if self.topic_id.is_some() {
+            return Ok(());
+        }
+        let mut connection = self.connection.take().ok_or_else(|| self.incomplete())?;
+        let code = create::<Problem>(&self.name, PRODUCE_TIMEOUT_MS, |request| {
+            let frame = connection.call(request)?;
+            let response: CreateTopicsResponse<'_> = frame.decode()?;
+            let topic = response.topics.first().ok_or_else(|| self.incomplete())?;
+            Ok(topic.error_code)
+        })?;
+        self.check(code)?;
+        for _ in 0..CREATION_READS_MAX {
+            std::thread::sleep(CREATION_PAUSE);
+            if self.read(inbox).is_ok() && self.topic_id.is_some() {
+                return Ok(());
+            }
+        }
+        Err(self.problem("it was created, but cannot be read yet"))
     }
 
     /// Writes a record, after a successful [`Self::read`].
@@ -146,7 +267,7 @@ impl OrderTopic {
         Ok(partition.ok_or_else(|| self.incomplete())?.error_code)
     }
 
-    /// Connects to the leader, or to any broker while the topic does not exist.
+    /// Connects to the leader, or to the controller while the topic does not exist.
     fn connect(&mut self, inbox: &mut Inbox) -> Result<Connection, Problem> {
         let security = Security::load(&self.mirror);
         let security = security.map_err(|line| Problem::new(line, "correct the file"))?;
@@ -162,45 +283,53 @@ impl OrderTopic {
             }
         }
         let (address, mut connection) = opened?;
-        let found = self.find_leader(&mut connection)?;
-        let topic_id = found.as_ref().map(|(topic_id, _)| *topic_id);
-        if topic_id != self.topic_id {
-            (self.topic_id, self.next_offset) = (topic_id, 0);
-            inbox.handle_topic_reset();
+        let frame = connection.call(&metadata::request(
+            Some(std::slice::from_ref(&self.name)),
+            false,
+        ))?;
+        let response: MetadataResponse<'_> = frame.decode()?;
+        let (topic_id, node) = self.find_leader(&response)?;
+        let cluster_id = response.cluster_id.as_deref().map(str::to_owned);
+        if topic_id.is_none() || topic_id != self.topic_id || cluster_id != self.cluster_id {
+            self.topic_id = topic_id;
+            self.cluster_id = cluster_id;
+            self.restart_at(0, inbox);
         }
-        match found {
-            Some((_, leader)) if leader != address => open(&leader),
+        let broker = (response.brokers.iter()).find(|broker| Some(broker.node_id) == node);
+        let wanted = broker.map(|broker| HostPort {
+            host: broker.host.to_string(),
+            port: u16::try_from(broker.port).unwrap_or(0),
+        });
+        match wanted {
+            // Any broker can say that the topic is still missing.
+            Some(wanted) if wanted != address && topic_id.is_none() => {
+                Ok(open(&wanted).unwrap_or(connection))
+            }
+            Some(wanted) if wanted != address => open(&wanted),
+            None if topic_id.is_some() => Err(self.problem("it has no leader")),
             Some(_) | None => Ok(connection),
         }
     }
 
+    /// The id of the topic and its leader, or else the node that can create it.
     fn find_leader(
         &self,
-        connection: &mut Connection,
-    ) -> Result<Option<(Uuid, HostPort)>, Problem> {
-        let frame = connection.call(&MetadataRequest {
-            topics: Some(vec![MetadataRequestTopic {
-                name: Some(self.name.as_str().into()),
-                ..MetadataRequestTopic::default()
-            }]),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        })?;
-        let metadata: MetadataResponse<'_> = frame.decode()?;
-        let topic = metadata.topics.first().ok_or_else(|| self.incomplete())?;
-        if topic.error_code == ErrorCode::UnknownTopicOrPartition {
-            return Ok(None);
+        response: &MetadataResponse<'_>,
+    ) -> Result<(Option<Uuid>, Option<i32>), Problem> {
+        let listed = response.topics.first().ok_or_else(|| self.incomplete())?;
+        let topic = topic_of(listed);
+        if topic.error == ErrorCode::UnknownTopicOrPartition {
+            return Ok((None, response.controller_id));
         }
-        self.check(topic.error_code)?;
-        let partition = (topic.partitions.iter()).find(|partition| partition.partition_index == 0);
-        let leader_id = partition.and_then(|partition| partition.leader_id);
-        let leader = (metadata.brokers.iter()).find(|broker| Some(broker.node_id) == leader_id);
-        let leader = leader.ok_or_else(|| self.problem("it has no leader"))?;
-        let address = HostPort {
-            host: leader.host.to_string(),
-            port: u16::try_from(leader.port).unwrap_or(0),
-        };
-        Ok(Some((topic.topic_id, address)))
+        self.check(topic.error)?;
+        let leader = topic.partition(0).and_then(|partition| partition.leader);
+        Ok((Some(listed.topic_id), leader))
+    }
+
+    fn restart_at(&mut self, offset: i64, inbox: &mut Inbox) {
+        self.next_offset = offset;
+        self.result_offset = None;
+        inbox.handle_topic_reset();
     }
 
     /// Reads to the end, and keeps the connection if that succeeds.
@@ -209,51 +338,89 @@ impl OrderTopic {
         mut connection: Connection,
         inbox: &mut Inbox,
     ) -> Result<(), Problem> {
-        let (mut end, mut has_restarted) = (i64::MAX, false);
+        let mut end = i64::MAX;
+        let mut has_restarted = false;
         while self.next_offset < end {
             let offset = self.next_offset;
-            let version = match self.topic_id.is_some_and(|id| !id.is_zero()) {
-                true => FETCH_BY_ID_VERSION,
-                false => NAMED_VERSION,
-            };
-            let Some(frame) = connection.call_unless_too_large(version, &self.fetch_request())?
-            else {
-                self.next_offset += 1;
-                inbox.handle_rejected(Rejection::Oversized);
-                return Err(self.problem("skipped a record that is too large to fetch"));
-            };
+            let frame = self.fetch(&mut connection, inbox)?;
             let response: FetchResponse<'_> = frame.decode()?;
-            self.check(response.error_code)?;
-            let partition = (response.responses.first()).and_then(|topic| topic.partitions.first());
-            let partition = partition.ok_or_else(|| self.incomplete())?;
-            let code = partition.error_code;
-            if self.topic_id.is_none() {
-                if code == ErrorCode::UnknownTopicOrPartition {
-                    break;
-                }
-                self.check(code)?;
-                return Err(self.problem("it has just been created"));
-            }
-            if code == ErrorCode::OffsetOutOfRange && !has_restarted {
-                (self.next_offset, has_restarted) = (self.log_start(&mut connection)?, true);
-                inbox.handle_topic_reset();
+            let partition = response.first_partition();
+            // A topic that is not compacted loses the order in force, which is then written again.
+            let has_expired = partition
+                .zip(self.result_offset)
+                .is_some_and(|(partition, result)| partition.log_start_offset > result);
+            let outcome = FetchOutcome::of_single(&response, offset);
+            let is_out_of_range = outcome == FetchOutcome::Refused(ErrorCode::OffsetOutOfRange);
+            if (has_expired || is_out_of_range) && !has_restarted && self.topic_id.is_some() {
+                has_restarted = true;
+                self.restart_at(self.log_start(&mut connection)?, inbox);
                 continue;
             }
-            self.check(code)?;
-            // A writer that never stops does not keep the inbox from its orders.
-            end = end.min(partition.high_watermark);
-            let records = partition.records.as_ref().map(|data| data.contiguous());
-            self.take_batches(records.as_deref().unwrap_or_default(), inbox);
+            match outcome {
+                FetchOutcome::Refused(ErrorCode::UnknownTopicOrPartition)
+                    if self.topic_id.is_none() =>
+                {
+                    break;
+                }
+                FetchOutcome::Refused(code) => return self.check(code),
+                FetchOutcome::Withheld => {
+                    return Err(self.problem("the centre returns no records; it may be throttling"));
+                }
+                _ if self.topic_id.is_none() => {
+                    return Err(self.problem("it has just been created"));
+                }
+                FetchOutcome::End => break,
+                FetchOutcome::Records(batches) => self.take_batches(&batches, inbox),
+            }
             if self.next_offset == offset {
-                break;
+                return Err(self.problem("the centre returns no whole batch"));
+            }
+            // A writer that never stops does not keep the inbox from its orders.
+            if let Some(partition) = partition.filter(|partition| partition.high_watermark > offset)
+            {
+                end = end.min(partition.high_watermark);
             }
         }
         self.connection = Some(connection);
         Ok(())
     }
 
-    fn fetch_request(&self) -> FetchRequest<'_> {
+    /// Fetches at the position, and a few more times while the records are withheld.
+    fn fetch(&mut self, connection: &mut Connection, inbox: &mut Inbox) -> Result<Frame, Problem> {
+        let version = match self.topic_id.is_some_and(|id| !id.is_zero()) {
+            true => FETCH_BY_ID_VERSION,
+            false => NAMED_VERSION,
+        };
+        let mut max_wait_ms = 0;
+        let mut withheld_count = 0;
+        loop {
+            let request = self.fetch_request(max_wait_ms);
+            let Some(frame) = connection.call_unless_too_large(version, &request)? else {
+                self.next_offset += 1;
+                inbox.handle_rejected(Rejection::Oversized);
+                return Err(self.problem("skipped a record that is too large to fetch"));
+            };
+            let response: FetchResponse<'_> = frame.decode()?;
+            let is_withheld =
+                FetchOutcome::of_single(&response, self.next_offset) == FetchOutcome::Withheld;
+            let throttle_ms = response.throttle_time_ms.clamp(0, WITHHELD_WAIT_MS);
+            drop(response);
+            if !is_withheld || withheld_count == WITHHELD_FETCHES_MAX {
+                return Ok(frame);
+            }
+            withheld_count += 1;
+            std::thread::sleep(Duration::from_millis(throttle_ms.unsigned_abs().into()));
+            if throttle_ms == 0 {
+                // The records may be in an object store.
+                max_wait_ms = WITHHELD_WAIT_MS;
+            }
+        }
+    }
+
+    fn fetch_request(&self, max_wait_ms: i32) -> FetchRequest<'_> {
         FetchRequest {
+            max_wait_ms,
+            min_bytes: i32::from(max_wait_ms > 0),
             max_bytes: FETCH_BYTES,
             topics: vec![FetchTopic {
                 topic: self.name.as_str().into(),
@@ -283,7 +450,11 @@ impl OrderTopic {
         }
     }
 
-    fn take_records(&self, batch: &BatchView<'_>, inbox: &mut Inbox) -> Result<(), BatchReadError> {
+    fn take_records(
+        &mut self,
+        batch: &BatchView<'_>,
+        inbox: &mut Inbox,
+    ) -> Result<(), BatchReadError> {
         if batch.header().is_control() {
             return Ok(());
         }
@@ -294,6 +465,9 @@ impl OrderTopic {
         let mut scratch = Vec::new();
         for record in batch.records(&limits, &mut scratch)? {
             let record = record?;
+            if record.key == Some(Slot::Settings.result_key().as_bytes()) {
+                self.result_offset = Some(record.offset);
+            }
             if record.offset >= self.next_offset {
                 inbox.handle_record(record.key.unwrap_or_default(), record.value);
             }

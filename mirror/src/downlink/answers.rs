@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kafka_lite::api::fetch::{FetchResponse, PartitionData};
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::fetch_outcome::FetchOutcome;
 use kafka_lite::primitive::{RecordData, Uuid};
 
 use super::inlet::{Inlet, Locating, Phase};
@@ -130,20 +131,25 @@ impl Downlink {
                 let by_id = partitions.get(&(topic_id, String::new(), index));
                 let found =
                     by_id.or_else(|| partitions.get(&(Uuid::ZERO, inlet.topic.clone(), index)));
-                let code = match found {
-                    None if is_incremental => {
-                        inlet.last_success_ms = Some(now.wall_ms);
-                        return inlet.succeed();
-                    }
-                    None if response.error_code.is_none() => ErrorCode::UnknownServerError,
-                    None => response.error_code,
-                    Some(found) => found.error_code,
-                };
-                match found {
-                    Some(found) if code.is_none() => {
-                        downlink.take_fetched(now, answer, inlet, found)
-                    }
-                    Some(_) | None => downlink.handle_fault(now, inlet, code),
+                if found.is_none() && is_incremental {
+                    inlet.last_success_ms = Some(now.wall_ms);
+                    return inlet.succeed();
+                }
+                let offset = inlet.check_offset().unwrap_or(inlet.cursor.next_offset);
+                let diverged_at = found.and_then(|found| found.diverging_epoch.end_offset);
+                let outcome = FetchOutcome::of(response, found.copied(), offset, true);
+                if let FetchOutcome::Refused(code) = outcome {
+                    return downlink.handle_fault(now, inlet, code);
+                }
+                if let Some(end) = diverged_at {
+                    // The centre has lost the end of what was read.
+                    return inlet.handle_diverged(end.min(inlet.cursor.next_offset));
+                }
+                // A throttled response may not even say where the log ends.
+                let is_withheld = outcome == FetchOutcome::Withheld;
+                match found.filter(|found| !is_withheld || found.high_watermark >= 0) {
+                    Some(found) => downlink.take_fetched(now, answer, inlet, found),
+                    None => inlet.retry_later(now, &mut downlink.random, WITHHELD.to_owned()),
                 }
             });
         }
@@ -156,25 +162,8 @@ impl Downlink {
         inlet: &mut Inlet,
         found: &PartitionData<'_>,
     ) {
-        if let Some(end) = found.diverging_epoch.end_offset {
-            // The centre has lost the end of what was read.
-            return inlet.handle_diverged(end.min(inlet.cursor.next_offset));
-        }
-        if found.high_watermark < 0
-            && found
-                .records
-                .as_ref()
-                .is_none_or(|records| records.contiguous().is_empty())
-        {
-            // A throttled response may not even say where the log ends.
-            return inlet.retry_later(now, &mut self.random, WITHHELD.to_owned());
-        }
         inlet.last_success_ms = Some(now.wall_ms);
-        let end = match found.last_stable_offset {
-            ..0 => found.high_watermark,
-            stable => stable,
-        };
-        inlet.centre_end = Some(end);
+        inlet.centre_end = Some(found.readable_end(true));
         let bytes = match &found.records {
             Some(RecordData::Frame(bytes)) => *bytes,
             Some(RecordData::Pieces(_)) | None => &[],
