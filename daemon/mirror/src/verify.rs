@@ -184,6 +184,7 @@ impl Runner {
             }
         };
         let pieces = pieces.map_err(|error| error.to_string())?;
+        let pieces = node::site::routes::redact_early(self.shard(), partition.topic(), pieces)?;
         self.inspect(|mirror, _| summarise(mirror, &pieces))
             .map_err(|error| error.to_string())
     }

@@ -67,7 +67,8 @@ pub(super) fn read_when_confirmed(shard: &Rc<Shard>, read: &MirrorRead<'_>) -> R
         }
         let bytes_max = bytes_max.unwrap_or(usize::MAX);
         let stored = partition.read_stable(range, bytes_max).await;
-        stored.map_err(|error| error.to_string())
+        let stored = stored.map_err(|error| error.to_string())?;
+        node::site::routes::redact_early(&shard, partition.topic(), stored)
     })
 }
 

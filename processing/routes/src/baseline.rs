@@ -10,6 +10,7 @@ use mqtt::mapping::{Diversion, Mapping, matches_pattern};
 use mqtt::renaming::Renaming;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::early::{self, EarlyRecords};
 use crate::gap::{self, Delivery, Gap};
 use crate::limits::PART_BYTES;
 use crate::protection::{self, Origin, Protection, Redacted};
@@ -48,6 +49,8 @@ pub struct Baseline {
     pub(crate) protections: Vec<Protection>,
     tolerated: BTreeSet<Tolerated>,
     pub(crate) gaps: BTreeSet<Gap>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) early_records: BTreeSet<EarlyRecords>,
     /// It stands for a run of an older release with destinations, which had the same transforms.
     #[serde(skip)]
     pub(crate) is_assumed: bool,
@@ -99,6 +102,7 @@ impl Baseline {
         let is_stream = |uplink: &Uplink| uplink.destination != Destination::RetainedBackup;
         let mut next = Self::outline(site, &site.settings.rules, is_stream);
         (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));
+        next.early_records = early::after(self, site);
         for uplink in &site.settings.uplinks {
             (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
         }

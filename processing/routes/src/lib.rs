@@ -30,6 +30,8 @@ macro_rules! planted {
 mod baseline;
 mod check;
 mod describe;
+mod early;
+mod early_redaction;
 mod gap;
 mod limits;
 mod protection;
@@ -40,4 +42,5 @@ mod tests;
 pub use self::baseline::{Baseline, SPACE};
 pub use self::check::{Review, Routes, Warning};
 pub use self::describe::Route;
+pub use self::early_redaction::EarlyRedaction;
 pub use self::site::{Destination, Settings, Site, Subscription, TransformList, Uplink};

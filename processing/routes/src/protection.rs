@@ -337,7 +337,8 @@ fn of_redactions(previous: &Baseline, site: &Site) -> Vec<Protection> {
             let earlier = of_input(&previous.protections, topic, &redacted);
             let known = earlier.or_else(|| of_input(&site.recent_protections, topic, &redacted));
             let had_records = known.map_or_else(
-                || !previous.is_assumed && site.written_topics.contains(topic),
+                // Those of a new gateway are early records, which are redacted when they are read.
+                || !previous.is_assumed && !site.is_new && site.written_topics.contains(topic),
                 |known| known.has_earlier_records,
             );
             let had_originals = earlier.map_or(transform.on == Place::Mirror, |earlier| {

@@ -45,6 +45,20 @@ impl fmt::Display for Destination {
     }
 }
 
+impl Destination {
+    /// How the owner allows it an unredacted topic on purpose.
+    pub(crate) fn permission(&self, topic: &str) -> String {
+        match self {
+            Self::Mirror(_) | Self::Bridge(_) => {
+                format!("to allow it, add unredacted = [\"{topic}\"] to {self}")
+            }
+            Self::Bucket | Self::RetainedBackup => {
+                format!("to allow it, set tier.unredacted = [\"{topic}\"] and restart")
+            }
+        }
+    }
+}
+
 /// A configured destination.
 #[derive(Clone, Debug)]
 pub struct Uplink {
@@ -118,6 +132,8 @@ pub struct Site {
     /// Each mirror with a private topic that its wildcard leaves out. They are only shown: the
     /// checks assume that it is sent, because a node of release 0.3.0 may still select it.
     pub(crate) left_out: Vec<(String, String)>,
+    /// The gateway has sent nothing yet, and waits for its ordered settings.
+    pub(crate) is_new: bool,
 }
 
 impl Site {
@@ -140,6 +156,7 @@ impl Site {
             written_topics: Vec::new(),
             recent_protections: Vec::new(),
             left_out: Vec::new(),
+            is_new: false,
         }
     }
 
@@ -167,6 +184,12 @@ impl Site {
     #[must_use]
     pub fn with_left_out(self, left_out: Vec<(String, String)>) -> Self {
         Self { left_out, ..self }
+    }
+
+    /// Says whether the gateway has sent nothing yet, and waits for its ordered settings.
+    #[must_use]
+    pub fn on_new_gateway(self, is_new: bool) -> Self {
+        Self { is_new, ..self }
     }
 
     pub(crate) fn uplink(&self, destination: &Destination) -> Option<&Uplink> {

@@ -9,10 +9,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use config::Config;
 use health::Finding;
 use kafka_lite::catalog::{CatalogFault, CatalogSnapshot, Command, SITE_SPACE, Topic};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::DecompressLimits;
 use routes::{Baseline, SPACE, Settings, Site, Subscription, Uplink};
 pub use routes::{Destination, Review, Route, Routes, TransformList};
 use runtime::lock::lock;
@@ -111,7 +113,9 @@ fn site_with(
     };
     let cached = shard.site.routes.cached.borrow().clone();
     let recent = cached.as_ref().map(|(_, routes)| routes.baseline());
-    Site::new(settings_of(settings), transforms, catalog).with_records(has_records, recent)
+    Site::new(settings_of(settings), transforms, catalog)
+        .with_records(has_records, recent)
+        .on_new_gateway(shard.process().site.is_awaiting_orders())
 }
 
 /// The site as the owner sees it, in which a mirror does not get the topics that it leaves out.
@@ -174,6 +178,41 @@ pub fn current(shard: &Shard) -> Arc<Routes> {
 pub fn admit(shard: &Shard, destination: &Destination, topic: &str) -> Result<(), String> {
     shard.process().site.admit_sending()?;
     current(shard).admit(destination, topic)
+}
+
+/// Stored batches of a topic as they may be passed on: what a new gateway has stored before its
+/// ordered redactions is redacted.
+///
+/// # Errors
+/// Such a topic has a batch that cannot be read.
+pub fn redact_early(
+    shard: &Shard,
+    topic: &str,
+    mut pieces: Vec<Bytes>,
+) -> Result<Vec<Bytes>, String> {
+    let routes = current(shard);
+    let Some(mut redaction) = routes.early_redaction(topic) else {
+        return Ok(pieces);
+    };
+    let limits = DecompressLimits {
+        output_bytes_max: shard.budgets().plan.decompressed_bytes_max(),
+    };
+    for piece in &mut pieces {
+        let redacted = redaction.redact(piece, &limits);
+        if let Some(batches) = redacted.map_err(|error| format!("failed to redact: {error}"))? {
+            *piece = batches.into();
+        }
+    }
+    if let Some(first_offset) = redaction.emptied_offsets.first() {
+        let count = redaction.emptied_offsets.len();
+        warn!(
+            topic,
+            first_offset,
+            count,
+            "records from before a redaction are not JSON; they are passed on with empty values"
+        );
+    }
+    Ok(pieces)
 }
 
 /// Returns a function that judges a change of the site settings. It may compute for a long time,

@@ -10,6 +10,7 @@ mod key_table;
 mod members;
 mod occurrences;
 mod redact;
+mod redactor;
 mod sparkplug;
 mod thin;
 mod variables;
@@ -26,6 +27,7 @@ use self::key_table::KeyTable;
 use self::members::Members;
 pub use self::occurrences::Occurrences;
 use self::redact::Rewrite;
+pub use self::redactor::{Redaction, Redactor};
 pub use self::sparkplug::Births;
 use self::sparkplug::Sparkplug;
 use self::thin::{Deadband, Downsample};
@@ -134,25 +136,8 @@ impl Definition {
     /// That is false for its own outputs.
     #[must_use]
     pub fn would_redact(&self, value: &[u8]) -> bool {
-        let Some(builtin) = self.builtin.filter(|builtin| builtin.removes_data()) else {
-            return false;
-        };
-        if value.is_empty() {
-            return false;
-        }
-        let mut output = Vec::new();
-        let variables = Variables::new(&self.variables, builtin.variables());
-        let decision = variables.and_then(|variables| {
-            Ok(match builtin == Builtin::Keep {
-                true => Rewrite::for_keep(variables)?.keep(value, &mut output),
-                false => Rewrite::for_redact(variables)?.redact(value, &mut output),
-            })
-        });
-        match decision {
-            Ok(Decision::Pass) => false,
-            Ok(Decision::Replace) => output.as_slice() != value,
-            Ok(Decision::Drop | Decision::Reject(_)) | Err(_) => true,
-        }
+        Redactor::new(self)
+            .is_some_and(|mut redactor| redactor.redact(value) != Redaction::Unchanged)
     }
 }
 

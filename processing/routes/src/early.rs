@@ -1,0 +1,189 @@
+//! Early records: those that a new gateway has stored before it had its ordered settings.
+//!
+//! They have missed the site's redactions on ingest, and the rules that lead to a redaction. So
+//! `redact` and `keep` run when such a topic is read. Both leave their own output as it is, so
+//! no offset is stored. Where that is not enough, the topic is held back.
+
+use std::collections::BTreeSet;
+
+use mqtt::mapping::matches_pattern;
+use serde::{Deserialize, Serialize};
+use transform::{Builtin, Definition, Place};
+
+use crate::baseline::Baseline;
+use crate::check::{Routes, Warning};
+use crate::limits::LINES_MAX;
+use crate::protection::{Redacted, of_input};
+use crate::site::{Destination, Site};
+
+/// A topic that may hold early records.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct EarlyRecords {
+    pub(crate) topic: String,
+    /// The topic whose transforms they have missed, or a pattern if a rule has a template.
+    pub(crate) input: String,
+    /// The MQTT filter of the messages that the rules now send to `input`; `None` for all records.
+    pub(crate) filter: Option<String>,
+    /// They cannot be redacted afterwards.
+    pub(crate) is_held: bool,
+}
+
+impl EarlyRecords {
+    /// The transforms that the records have missed.
+    pub(crate) fn missed<'a>(&self, site: &'a Site) -> Vec<&'a Definition> {
+        let is_missed = |transform: &&Definition| {
+            let is_in_place = match transform.on {
+                Place::Ingest => true,
+                Place::Mirror => self.filter.is_some(),
+                Place::Topic => false,
+            };
+            is_in_place && matches_pattern(&self.input, &transform.input_topic)
+        };
+        Vec::from_iter(site.transforms.definitions.iter().filter(is_missed))
+    }
+
+    fn redaction<'a>(&self, site: &'a Site) -> Option<&'a Definition> {
+        let mut missed = self.missed(site).into_iter();
+        missed.find(|transform| matches!(transform.builtin, Some(Builtin::Redact | Builtin::Keep)))
+    }
+
+    /// Whether the stored records have the form that the redactions expect, early or not.
+    fn can_be_redacted(&self, site: &Site) -> bool {
+        let converts =
+            |transform: &Definition| matches!(transform.builtin, None | Some(Builtin::Sparkplug));
+        let mut all = site.transforms.definitions.iter();
+        !self.missed(site).into_iter().any(converts)
+            && !all.any(|writer| converts(writer) && writer.output_topics.contains(&self.topic))
+    }
+}
+
+/// The early records of a site that follows `previous`.
+pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> {
+    let mut all = Vec::from_iter(previous.early_records.iter().cloned());
+    if site.is_new {
+        add_inputs(&mut all, previous, site);
+        add_moved(&mut all, previous, site);
+    }
+    let mut kept = BTreeSet::new();
+    for mut early in all {
+        early.is_held |= site.is_new && !early.can_be_redacted(site);
+        let is_needed =
+            early.redaction(site).is_some() && (early.is_held || early.can_be_redacted(site));
+        // The next order of a new gateway may add the redaction to which a rule leads.
+        if site.catalog.topic(&early.topic).is_some() && (site.is_new || is_needed) {
+            kept.insert(early);
+        }
+    }
+    kept
+}
+
+/// Adds the input of each new redaction on ingest, and the copies that were made of it before.
+fn add_inputs(all: &mut Vec<EarlyRecords>, previous: &Baseline, site: &Site) {
+    for transform in &site.transforms.definitions {
+        let input = &transform.input_topic;
+        let is_added =
+            |redacted: &Redacted| of_input(&previous.protections, input, redacted).is_none();
+        if transform.on != Place::Ingest || !Redacted::by(transform).iter().any(is_added) {
+            continue;
+        }
+        let early = EarlyRecords {
+            topic: input.clone(),
+            input: input.clone(),
+            filter: None,
+            is_held: false,
+        };
+        add_with_copies(all, early, previous, site);
+    }
+}
+
+fn add_moved(all: &mut Vec<EarlyRecords>, previous: &Baseline, site: &Site) {
+    if previous.has_rules_of(site) {
+        return;
+    }
+    for topic in site.existing_topics() {
+        for diversion in previous.moves(site, topic) {
+            let early = EarlyRecords {
+                topic: topic.to_owned(),
+                input: diversion.topic,
+                filter: Some(diversion.filter),
+                is_held: false,
+            };
+            add_with_copies(all, early, previous, site);
+        }
+    }
+}
+
+/// The outputs of the transforms in the gateway's own files may hold the records in any form.
+fn add_with_copies(
+    all: &mut Vec<EarlyRecords>,
+    early: EarlyRecords,
+    previous: &Baseline,
+    site: &Site,
+) {
+    for copy in site.with_derived(&early.topic).into_iter().skip(1) {
+        let mut deliveries = previous.deliveries.iter();
+        if deliveries.any(|delivery| delivery.topic == copy) {
+            all.push(EarlyRecords {
+                topic: copy.to_owned(),
+                is_held: true,
+                ..early.clone()
+            });
+        }
+    }
+    all.push(early);
+}
+
+impl Routes {
+    /// Why early records keep a topic from a destination, if they do.
+    pub(crate) fn early_hold(&self, destination: &Destination, topic: &str) -> Option<Warning> {
+        let is_held = |early: &&EarlyRecords| match destination {
+            Destination::RetainedBackup => false,
+            _ if early.is_held => self.site.with_derived(&early.topic).contains(&topic),
+            // It gets the stored bytes.
+            Destination::Bucket => early.topic == topic,
+            Destination::Mirror(_) | Destination::Bridge(_) => false,
+        };
+        let mut held = self.baseline.early_records.iter().filter(is_held);
+        let name = &held.find_map(|early| early.redaction(&self.site))?.name;
+        if self.site.uplink(destination)?.allows(topic) {
+            return None;
+        }
+        Some(Warning {
+            name: format!("transform {name}"),
+            detail: format!(
+                "topic {topic} is held back from {destination}: this new gateway has stored \
+                 records before it had transform {name}, and cannot redact them afterwards"
+            ),
+            advice: format!(
+                "delete those records with `sluice topic trim`, or accept that they leave; {}",
+                destination.permission(topic)
+            ),
+        })
+    }
+
+    pub(crate) fn early_warnings(&self) -> Vec<Warning> {
+        let mut topics = BTreeSet::new();
+        for early in &self.baseline.early_records {
+            topics.extend(self.site.with_derived(&early.topic));
+        }
+        let mut warnings = Vec::new();
+        for topic in topics {
+            for uplink in &self.site.settings.uplinks {
+                if self.site.reads(uplink, topic) {
+                    warnings.extend(self.early_hold(&uplink.destination, topic));
+                }
+            }
+        }
+        warnings.truncate(LINES_MAX);
+        warnings
+    }
+
+    /// Whether the catalog knows all topics with early records, so that a restart does too.
+    #[must_use]
+    pub fn are_early_records_stored(&self) -> bool {
+        let stored = Baseline::stored(self.catalog()).ok().flatten();
+        let stored = stored.unwrap_or_default().early_records;
+        let mut unstored = self.baseline.early_records.difference(&stored);
+        unstored.all(|early| early.redaction(&self.site).is_none())
+    }
+}
