@@ -113,7 +113,7 @@ def test_settings_that_are_refused_for_good_end_the_wait(operator):
         read_until(operator.centre, TARGET, ORIGINAL)
 
 
-def test_a_site_that_may_not_read_its_orders_forwards_with_a_warning(tmp_path):
+def test_a_site_that_may_not_read_its_orders_forwards_unless_it_is_new(tmp_path):
     with Site(tmp_path / "centre") as centre:
         centre.cli("topic", "create", TARGET)
         centre.add_user("ada")
@@ -126,7 +126,15 @@ def test_a_site_that_may_not_read_its_orders_forwards_with_a_warning(tmp_path):
         gateway.settings |= RARELY
         with gateway:
             store_reading(gateway)
-            read_until(centre, TARGET, ORIGINAL)
+            (detail,) = wait_until(lambda: findings(gateway, "orders"), "the warning")
+            assert HELD in detail and "AUTHORIZATION_FAILED" in detail
+            assert not read(centre, TARGET)
+            for keys in ("off", operator.public_keys):
+                gateway.stop()
+                gateway.settings["fleet.keys"] = keys
+                gateway.start()
+            gateway.cli("produce", "raw", stdin="later\n")
+            assert read_until(centre, TARGET, "later") == [ORIGINAL, "later"]
             (detail,) = wait_until(lambda: findings(gateway, "orders"), "the warning")
             assert "cannot take orders" in detail and "AUTHORIZATION_FAILED" in detail
 

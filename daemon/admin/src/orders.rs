@@ -3,6 +3,11 @@
 //! The rules are in [`fleet::Inbox`]. The connection comes from a mirror of the node's own files,
 //! and ignores that mirror's pause, windows, rate and cap, so no order can keep the next one away.
 
+mod in_force;
+mod pacing;
+mod renewal;
+
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -11,14 +16,15 @@ use axum::http::Request;
 use config::Config;
 use config::fleet::order_topic;
 use config::mirror::MirrorConfig;
-use fleet::{Action, Claim, Inbox, Ledger, Order, OrderResult, Rejection, Slot};
+use fleet::{
+    Action, Claim, Inbox, Ledger, LocalState, MissingSettings, Order, OrderResult, Readiness,
+    Rejection, Slot,
+};
 use health::Finding;
-use kafka_lite::backoff::Backoff;
 use kafka_lite::catalog::SITE_SPACE;
-use mirror::limits::RECONNECT_PAUSE;
 use node::site::apply::Refusal;
-use node::site::first_orders;
 use node::site::ledger::{self, Ticket};
+use node::site::{first_orders, order_copy, routes};
 use outbound::Meter;
 use outbound::kafka::Problem;
 use outbound::order_topic::OrderTopic;
@@ -28,6 +34,10 @@ use tokio::task::spawn_blocking;
 use tower_service::Service;
 use tracing::{info, warn};
 
+use self::in_force::Copies;
+use self::pacing::Pacing;
+pub use self::renewal::OwnFiles;
+use self::renewal::Renewer;
 use crate::Admin;
 use crate::access::Caller;
 
@@ -50,6 +60,10 @@ struct Progress {
     problem: Option<Problem>,
     /// An attempt has ended, and the node still waits for its [`first_orders`].
     is_holding: bool,
+    /// Why the node does not have the settings that were in force.
+    missing: Option<MissingSettings>,
+    /// Why the topic does not say which order is in force.
+    copy_problem: Option<Problem>,
 }
 
 /// What moves to a helper thread for each call to the centre.
@@ -63,6 +77,11 @@ struct Task {
     link: Arc<Mutex<Link>>,
     started: Instant,
     progress: Progress,
+    /// The node's own settings, as of this round.
+    files: Arc<Config>,
+    /// As of the last read of the ledger.
+    local: LocalState,
+    copies: Copies,
 }
 
 impl OrderStatus {
@@ -82,6 +101,23 @@ impl OrderStatus {
     pub(crate) fn finding(&self) -> Option<Finding> {
         let progress = lock(&self.0).clone()?;
         let (sent, received) = progress.meter.totals();
+        if let (Some(cause), None) = (&progress.missing, &progress.problem) {
+            let effect = match progress.is_holding {
+                true => first_orders::REASON,
+                false => "this gateway has older settings than its site had",
+            };
+            let advice = "send the site its file again with `sluice fleet apply --overwrite`";
+            return Some(Finding::warning(CHECK, format!("{effect}: {cause}")).advise(advice));
+        }
+        if let (Some(problem), None) = (&progress.copy_problem, &progress.problem) {
+            let detail = format!(
+                "a new card would not learn the settings: {}",
+                problem.detail
+            );
+            return Some(Finding::warning(CHECK, detail).advise(
+                "let the site's user write that topic; `sluice fleet get status` creates it",
+            ));
+        }
         Some(match (progress.problem, progress.last_rejection) {
             (problem, _) if progress.is_holding => {
                 let Problem { detail, advice, .. } = problem.unwrap_or_else(|| {
@@ -113,17 +149,14 @@ impl OrderStatus {
     }
 }
 
-/// Takes orders until it is dropped. `own_files` returns the node's own settings as last loaded.
-pub async fn take_orders<F: Future<Output = Arc<Config>>>(
-    admin: Arc<Admin>,
-    own_files: impl Fn() -> F,
-) {
+/// Takes orders until it is dropped.
+pub async fn take_orders(admin: Arc<Admin>, own_files: Arc<dyn OwnFiles>) {
     let settings = admin.process.config.fleet.clone();
     let find = |files: Arc<Config>| -> Option<MirrorConfig> {
         let mut mirrors = files.mirrors.iter();
         (mirrors.find(|mirror| Some(&mirror.name) == settings.mirror.as_ref())).cloned()
     };
-    let (Some(site), Some(mirror)) = (&settings.site, find(own_files().await)) else {
+    let (Some(site), Some(mirror)) = (&settings.site, find(own_files.loaded().await)) else {
         return;
     };
     let Ok(node) = admin.control.execute(0, |shard| shard.node_id()).await else {
@@ -131,42 +164,46 @@ pub async fn take_orders<F: Future<Output = Arc<Config>>>(
     };
     let progress = Progress::default();
     let inbox = Inbox::new(site, &settings.keys, node, settings.interval);
-    let (longest, mut backoff) = (inbox.backoff_max(), Backoff::default());
+    let mut pacing = Pacing::new(settings.interval, inbox.backoff_max());
     let topic = OrderTopic::new(order_topic(site), mirror, progress.meter.clone());
     let mut task = Task {
         admin,
         link: Arc::new(Mutex::new(Link { topic, inbox })),
         started: Instant::now(),
         progress,
+        files: own_files.loaded().await,
+        local: LocalState::default(),
+        copies: Copies::default(),
     };
-    let mut random = outbound::jitter();
+    let mut renewer = Renewer::start(&task, Arc::clone(&own_files)).await;
     loop {
         task.report();
-        if let Some(mirror) = find(own_files().await) {
+        task.files = own_files.loaded().await;
+        if let Some(mirror) = find(Arc::clone(&task.files)) {
             lock(&task.link).topic.set_mirror(&mirror);
         }
+        lock(&task.link).set_keys(&task.files.fleet.keys);
         let served = Box::pin(task.serve()).await;
+        if let Some(renewer) = &mut renewer
+            && Box::pin(renewer.serve(&task, served.is_ok())).await
+        {
+            continue;
+        }
         let is_holding = task.progress.is_holding;
-        let (first, last) = match is_holding {
-            true => RECONNECT_PAUSE,
-            false => (settings.interval, longest),
-        };
-        let pause = if served.is_err() || is_holding {
-            backoff.fail(&mut random, first, last)
-        } else {
-            backoff.reset();
-            settings.interval
-        };
+        let pause = pacing.handle_round(served.is_err(), is_holding);
         if let Err(problem) = &served
-            && (backoff.failures() == 1 || pause > Duration::from_secs(60))
+            && (pacing.failures() == 1 || pause > Duration::from_secs(60) && !pacing.was_wanted())
         {
             warn!(reason = ?problem.detail, "failed to take orders; trying again later");
         }
         task.progress.problem = served.err().filter(|problem| {
-            is_holding || problem.is_denied || backoff.failures() >= FAILURES_REPORTED
+            is_holding || problem.is_denied || pacing.failures() >= FAILURES_REPORTED
         });
         task.report();
-        tokio::time::sleep(pause).await;
+        pacing.wait(&task.admin.process.site, pause).await;
+        if pacing.was_wanted() {
+            lock(&task.link).inbox.retry_settings_now();
+        }
     }
 }
 
@@ -184,43 +221,81 @@ impl Task {
         *lock(&self.admin.orders.0) = Some(self.progress.clone());
     }
 
-    /// Reads the topic, does all that the inbox asks for, and ends a new node's wait if it can.
+    /// Reads the topic, does all that the inbox asks for, and lets the records leave if they may.
     async fn serve(&mut self) -> Result<(), Problem> {
+        let process = Arc::clone(&self.admin.process);
+        let began = Instant::now();
         let read = (self.at_centre(|link| link.topic.read(&mut link.inbox))).await;
-        let has_response = read.as_ref().err().is_none_or(|problem| problem.is_denied);
+        let is_read = read.is_ok();
+        if read.as_ref().is_err_and(|problem| problem.is_denied) {
+            // Waiting does not help a site that has its settings.
+            process.site.handle_orders_read(began);
+        }
         let served = match read {
             Ok(()) => self.follow_inbox().await,
             Err(problem) => Err(problem),
         };
-        let process = Arc::clone(&self.admin.process);
-        if process.site.is_awaiting_orders() && self.may_send(has_response).await {
-            let end_wait = spawn_blocking(move || process.site.end_wait_for_orders());
-            end_wait.await.map_err(local_problem)?;
+        self.progress.is_holding = process.site.is_awaiting_orders();
+        let (ledger, _) = self.ledger().await?;
+        // Before the records, so that a centre that has any also knows their settings.
+        if served.is_ok() {
+            self.keep_copies(ledger).await;
         }
-        self.progress.is_holding = self.admin.process.site.is_awaiting_orders();
+        let readiness = is_read.then(|| lock(&self.link).inbox.readiness(&ledger));
+        if let Some(readiness) = &readiness {
+            self.note_readiness(readiness);
+        }
+        if self.are_settings_running().await {
+            if matches!(readiness, Some(Readiness::Ready | Readiness::Missing(_))) {
+                process.site.handle_orders_read(began);
+            }
+            // A node that has joined a site with ordered settings does not need the centre.
+            let has_settings = ledger.in_force().is_some() || readiness == Some(Readiness::Ready);
+            if self.progress.is_holding && has_settings {
+                let end_wait = spawn_blocking(move || process.site.end_wait_for_orders());
+                end_wait.await.map_err(local_problem)?;
+                self.progress.is_holding = false;
+            }
+        }
         served
     }
 
-    /// Whether a new node has the settings that its site's orders ask for. One that has joined a
-    /// site with ordered settings needs no response from the centre.
-    async fn may_send(&self, has_response: bool) -> bool {
-        let Ok((ledger, _)) = self.ledger().await else {
-            return false;
+    fn note_readiness(&mut self, readiness: &Readiness) {
+        let missing = match readiness {
+            Readiness::Missing(cause) => Some(cause.clone()),
+            Readiness::Ready | Readiness::Pending => None,
         };
-        let is_settled = ledger.in_force().is_some()
-            || has_response && !lock(&self.link).inbox.has_pending_settings(&ledger);
-        // Another node may have committed the settings a moment ago.
-        let is_in_force = self.admin.control.execute(0, |shard| {
-            let committed = shard.catalog().entries_changed_at(SITE_SPACE);
-            shard.process().site_source().catalog_version >= committed
-        });
-        is_settled && is_in_force.await.unwrap_or(false)
+        if let Some(cause) = &missing
+            && missing != self.progress.missing
+        {
+            warn!(%cause, "cannot take the settings that were in force at this site");
+        }
+        let site = &self.admin.process.site;
+        site.lacks_settings
+            .store(missing.is_some(), Ordering::Relaxed);
+        self.progress.missing = missing;
+    }
+
+    /// Whether every shard runs the settings of the catalog. Another node may have committed them
+    /// a moment ago.
+    async fn are_settings_running(&self) -> bool {
+        for shard in self.admin.control.shards() {
+            let is_running = self.admin.control.execute(shard, |shard| {
+                let committed = shard.catalog().entries_changed_at(SITE_SPACE);
+                let process = shard.process();
+                process.site_source().catalog_version >= committed
+                    && node::site::pending_version(shard).is_none()
+                    && (!process.site.is_awaiting_orders()
+                        || routes::current(shard).are_early_records_stored())
+            });
+            if is_running.await != Ok(true) {
+                return false;
+            }
+        }
+        true
     }
 
     async fn follow_inbox(&mut self) -> Result<(), Problem> {
-        if lock(&self.link).inbox.is_empty() {
-            return Ok(());
-        }
         // One time for the whole round, so that a slow attempt is not repeated before a new read.
         let now = self.started.elapsed();
         loop {
@@ -229,6 +304,9 @@ impl Task {
             match action {
                 None => return Ok(()),
                 Some(Action::Run(order, claim)) => self.run(now, &order, claim).await,
+                Some(Action::Restore(order, claim, local)) => {
+                    self.restore(now, order, claim, local).await;
+                }
                 Some(Action::Publish(slot, result)) => {
                     self.at_centre(move |link| link.publish(slot, result))
                         .await?;
@@ -246,20 +324,33 @@ impl Task {
         finished.map_err(local_problem)?
     }
 
-    async fn ledger(&self) -> Result<(Ledger, Vec<i32>), Problem> {
+    /// The ledger and the nodes that are up. The inbox gets the state that belongs to it.
+    async fn ledger(&mut self) -> Result<(Ledger, Vec<i32>), Problem> {
         let read = self.admin.control.run(0, ledger::read).await;
-        read.map_err(local_problem)?.map_err(local_problem)
+        let (ledger, nodes_up) = read.map_err(local_problem)?.map_err(local_problem)?;
+        let files = Arc::clone(&self.files);
+        let local = self.admin.control.execute(0, move |shard| {
+            order_copy::local_state(shard, &ledger, &files.site_text)
+        });
+        self.local = local.await.map_err(local_problem)?;
+        lock(&self.link).inbox.set_local_state(self.local.clone());
+        Ok((ledger, nodes_up))
+    }
+
+    fn ticket(&self, order: &Order, claim: Claim) -> Ticket {
+        Ticket {
+            keys: lock(&self.link).inbox.keys().to_vec(),
+            slot: order.slot,
+            claim,
+            overwrite: order.overwrite,
+            is_restore: false,
+        }
     }
 
     async fn run(&mut self, now: Duration, order: &Order, claim: Claim) {
         let signer = format!("fleet-key:{}", claim.signer.short_name());
         let caller = Caller::of_order(&self.admin.control, &signer, order);
-        let ticket = Ticket {
-            keys: self.admin.process.config.fleet.keys.clone(),
-            slot: order.slot,
-            claim,
-            overwrite: order.overwrite,
-        };
+        let ticket = self.ticket(order, claim);
         let (status, body) = self.respond(order, &caller, ticket).await;
         // The response must reach the inbox, whatever happens to this read.
         let (ledger, _) = self.ledger().await.unwrap_or_default();
@@ -323,6 +414,13 @@ impl Task {
 }
 
 impl Link {
+    /// Turning orders off needs a restart.
+    fn set_keys(&mut self, keys: &[fleet::PublicKey]) {
+        if !keys.is_empty() && self.inbox.set_keys(keys) {
+            self.topic.rewind();
+        }
+    }
+
     fn publish(&mut self, slot: Slot, result: OrderResult) -> Result<(), Problem> {
         self.topic.write(slot.result_key(), &result.encode())?;
         self.inbox.handle_published(slot, result);

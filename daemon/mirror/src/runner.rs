@@ -331,7 +331,10 @@ impl Runner {
         // What is read, and what is built of it.
         let bytes = bytes_max.min(mirror::limits::READ_BYTES_MAX) + self.config.batch_bytes;
         task::spawn(async move {
-            runner.wait_for_centre_time().await;
+            if !runner.wait_for_orders().await {
+                let reason = "the link has failed before the orders were read".to_owned();
+                return runner.input(|mirror, now| mirror.handle_read(now, lane, Err(reason)));
+            }
             let paced = match &source {
                 Some(source) if bytes_max != usize::MAX => {
                     runner.wait_for_check(lane, source, first..end).await
@@ -431,7 +434,8 @@ impl Runner {
             return transformed.await;
         }
         let stored = partition.read_stable(first..end, bytes_max).await;
-        stored.map_err(|error| error.to_string())
+        let stored = stored.map_err(|error| error.to_string())?;
+        routes::redact_early(shard, partition.topic(), stored)
     }
 
     fn write(
@@ -551,6 +555,7 @@ impl Host for Runner {
 
     fn handle_connected(self: &Rc<Self>, id: ConnectionId) {
         self.input(|mirror, now| mirror.handle_connected(now, id));
+        self.expect_orders();
     }
 
     fn handle_closed(self: &Rc<Self>, id: ConnectionId, cause: CloseCause, reason: &str) {

@@ -81,7 +81,17 @@ impl Mirror {
             .lanes
             .values()
             .filter(|lane| self.translation(lane).is_some());
-        for key in Vec::from_iter(translated.map(|lane| lane.key)) {
+        self.discard_waiting(now, translated.map(|lane| lane.key).collect());
+    }
+
+    /// Has every batch that is not on the link built again, from a new read.
+    pub fn discard_waiting_batches(&mut self, now: &Now) {
+        let filled = self.lanes.values().filter(|lane| !lane.batches.is_empty());
+        self.discard_waiting(now, filled.map(|lane| lane.key).collect());
+    }
+
+    fn discard_waiting(&mut self, now: &Now, lanes: Vec<LaneKey>) {
+        for key in lanes {
             if let Some(lane) = self.lanes.get_mut(&key) {
                 let waiting = lane
                     .batches

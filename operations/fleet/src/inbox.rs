@@ -3,10 +3,14 @@
 //! Every data node has an inbox, and the [`Ledger`] settles which of them runs an order. The caller
 //! reads the topic to its end, and then carries out each [`Action`] before it polls for the next.
 //!
-//! Invariants        1. memory is bounded: one order and two results for each slot.
+//! Invariants        1. memory is bounded: one order and two results for each slot, and the
+//!                      order in force.
 //!                   2. an order runs only while the ledger says that it is new.
 //!                   3. only the node that has accepted an order publishes its final result, unless
 //!                      that node is down.
+
+mod bundles;
+mod restore;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +18,14 @@ use std::time::Duration;
 use admin_api::site::Outcome;
 use kafka_lite::backoff::Backoff;
 
+pub use self::restore::Readiness;
+use self::restore::Restore;
+use crate::in_force::{LocalChanges, LocalState, SignedOrder};
 use crate::key::PublicKey;
 use crate::ledger::{Claim, Ledger, Standing, position};
 use crate::limits::{BACKOFF_INTERVALS_MAX, BACKOFF_MAX};
 use crate::order::{Order, OrderResult, Rejection, Slot};
+use crate::renewal::Mailbox;
 
 const UNKNOWN: &str = "the site has accepted the request, but its outcome is unknown: the node \
                        stopped, or the result was lost; check the site before you repeat it";
@@ -30,6 +38,9 @@ pub enum Action {
     /// Commit the claim and call the route, then call [`Inbox::handle_response`]. For settings, the
     /// claim is part of their commit.
     Run(Order, Claim),
+    /// Apply settings that the site has had in force and has lost, with the claim in their commit.
+    /// Then call [`Inbox::handle_restored`].
+    Restore(Order, Claim, LocalChanges),
     /// Write the result to the topic, then call [`Inbox::handle_published`].
     Publish(Slot, OrderResult),
 }
@@ -37,12 +48,16 @@ pub enum Action {
 /// One node's view of the topic.
 #[derive(Debug)]
 pub struct Inbox {
+    /// The orders with this node's bundle.
+    pub bundles: Mailbox,
     site: String,
     keys: Vec<PublicKey>,
     node: i32,
     interval: Duration,
     settings: SlotState,
     request: SlotState,
+    restore: Restore,
+    local: LocalState,
     /// The position of the latest key that has signed an order in the topic.
     newest_key: Option<usize>,
     rejected: BTreeMap<Rejection, u64>,
@@ -52,7 +67,7 @@ pub struct Inbox {
 #[derive(Debug, Default)]
 struct SlotState {
     /// The valid order of the highest rank.
-    order: Option<(Order, Claim)>,
+    order: Option<SignedOrder>,
     /// The last result in the topic.
     published: Option<OrderResult>,
     /// A result that is not in the topic yet.
@@ -61,16 +76,29 @@ struct SlotState {
     retry_at: Duration,
 }
 
+impl SlotState {
+    /// Whether the topic has the final result of the order.
+    fn has_result(&self) -> bool {
+        let both = self.order.as_ref().zip(self.published.as_ref());
+        both.is_some_and(|(signed, result)| {
+            result.serial == signed.claim.serial && !result.retrying
+        })
+    }
+}
+
 impl Inbox {
     /// The inbox of `node`, with the values of `fleet.site`, `fleet.keys` and `fleet.interval`.
     pub fn new(site: &str, keys: &[PublicKey], node: i32, interval: Duration) -> Self {
         Self {
+            bundles: Mailbox::default(),
             site: site.to_owned(),
             keys: keys.to_vec(),
             node,
             interval,
             settings: SlotState::default(),
             request: SlotState::default(),
+            restore: Restore::default(),
+            local: LocalState::default(),
             newest_key: None,
             rejected: BTreeMap::new(),
             last_rejection: None,
@@ -84,17 +112,19 @@ impl Inbox {
             .max(self.interval)
     }
 
-    /// Whether there is neither an order nor a result to publish, so that no poll is needed.
-    pub fn is_empty(&self) -> bool {
-        let mut slots = [&self.settings, &self.request].into_iter();
-        slots.all(|state| state.order.is_none() && state.unsent.is_none())
-    }
-
     /// Whether an order for settings has been neither applied nor refused for good.
     pub fn has_pending_settings(&self, ledger: &Ledger) -> bool {
-        self.settings.order.as_ref().is_some_and(|(order, claim)| {
-            order.is_allowed() && ledger.standing(&self.keys, order.slot, claim) == Standing::New
-        })
+        let is_new = |signed: &SignedOrder| {
+            signed.order.is_allowed()
+                && ledger.standing(&self.keys, Slot::Settings, &signed.claim) == Standing::New
+        };
+        self.settings.order.as_ref().is_some_and(is_new) && !self.settings.has_result()
+    }
+
+    /// Ends the pause after settings that could not be applied yet, because records wait for them.
+    pub const fn retry_settings_now(&mut self) {
+        self.settings.retry_at = Duration::ZERO;
+        self.restore.retry_at = Duration::ZERO;
     }
 
     /// The number of records that were rejected for this reason.
@@ -111,7 +141,11 @@ impl Inbox {
     pub fn handle_record(&mut self, key: &[u8], value: Option<&[u8]>) {
         for slot in Slot::ALL {
             if key == slot.result_key().as_bytes() {
-                self.state(slot).published = value.and_then(OrderResult::decode);
+                let result = value.and_then(OrderResult::decode);
+                if let (Slot::Settings, Some(result)) = (slot, &result) {
+                    self.take_evidence(result);
+                }
+                self.state(slot).published = result;
                 return;
             }
             if key == slot.key().as_bytes() {
@@ -122,7 +156,7 @@ impl Inbox {
                 return;
             }
         }
-        self.handle_rejected(Rejection::Malformed);
+        self.handle_other_record(key, value);
     }
 
     /// Counts a rejected record, such as one that was too large to be fetched.
@@ -133,6 +167,8 @@ impl Inbox {
 
     /// The topic was deleted or has lost records, and is read again from its start.
     pub fn handle_topic_reset(&mut self) {
+        self.restore = Restore::default();
+        self.bundles.clear();
         for slot in Slot::ALL {
             let state = self.state(slot);
             *state = SlotState {
@@ -143,28 +179,37 @@ impl Inbox {
         self.last_rejection = None;
     }
 
-    fn take_order(&mut self, slot: Slot, value: &[u8]) -> Result<(), Rejection> {
+    fn verify(&self, slot: Slot, value: &[u8]) -> Result<SignedOrder, Rejection> {
         let (order, signer) = Order::verify(value, &self.keys, &self.site, slot)?;
-        let (serial, node, key) = (order.serial, self.node, position(&self.keys, signer));
+        let claim = Claim {
+            signer,
+            serial: order.serial,
+            node: self.node,
+        };
+        let value = value.to_vec();
+        Ok(SignedOrder {
+            order,
+            claim,
+            value,
+        })
+    }
+
+    fn take_order(&mut self, slot: Slot, value: &[u8]) -> Result<(), Rejection> {
+        let signed = self.verify(slot, value)?;
+        let Claim { signer, serial, .. } = signed.claim;
+        let key = position(&self.keys, signer);
         if key < self.newest_key {
             return Err(Rejection::Retired);
         }
         self.newest_key = key;
         let state = self.state(slot);
         if (state.order.as_ref())
-            .is_some_and(|(_, kept)| kept.signer == signer && kept.serial >= serial)
+            .is_some_and(|kept| kept.claim.signer == signer && kept.claim.serial >= serial)
         {
             return Err(Rejection::Old);
         }
-        let is_allowed = order.is_allowed();
-        state.order = Some((
-            order,
-            Claim {
-                signer,
-                serial,
-                node,
-            },
-        ));
+        let is_allowed = signed.order.is_allowed();
+        state.order = Some(signed);
         (state.backoff, state.retry_at) = (Backoff::default(), Duration::ZERO);
         self.last_rejection = None;
         // A forbidden order is kept, so that it gets a result.
@@ -173,6 +218,10 @@ impl Inbox {
 
     /// The next step, given the site's ledger and the nodes that are up.
     pub fn poll(&mut self, now: Duration, ledger: &Ledger, nodes_up: &[i32]) -> Option<Action> {
+        let restore = self.poll_restore(now, ledger);
+        if restore.is_some() || self.is_restore_first(ledger) {
+            return restore;
+        }
         (Slot::ALL.into_iter()).find_map(|slot| self.poll_slot(slot, now, ledger, nodes_up))
     }
 
@@ -187,12 +236,11 @@ impl Inbox {
         if let Some(result) = &state.unsent {
             return Some(Action::Publish(slot, result.clone()));
         }
-        let (order, claim) = state.order.clone()?;
+        let SignedOrder { order, claim, .. } = state.order.clone()?;
         let is_due = now >= state.retry_at;
-        let has_result = (state.published.as_ref())
-            .is_some_and(|result| result.serial == claim.serial && !result.retrying);
+        let has_result = state.has_result();
         let is_retired = position(&self.keys, claim.signer) < self.newest_key;
-        let result = match ledger.standing(&self.keys, slot, &claim) {
+        let mut result = match ledger.standing(&self.keys, slot, &claim) {
             Standing::Old => return self.discard(slot, Rejection::Old, has_result),
             Standing::Retired => return self.discard(slot, Rejection::Retired, has_result),
             Standing::New if is_retired => {
@@ -205,13 +253,14 @@ impl Inbox {
             Standing::New if !order.is_allowed() => {
                 OrderResult::new(claim.serial, 403, &Rejection::Forbidden.to_string())
             }
-            Standing::New => {
-                // A restored site needs its settings again, but must not repeat a request.
-                let is_needed = slot == Slot::Settings || !has_result;
-                return (is_needed && is_due).then_some(Action::Run(order, claim));
-            }
+            // A new or restored gateway repeats no request, and runs no settings that were refused.
+            Standing::New => return (!has_result && is_due).then_some(Action::Run(order, claim)),
         };
-        (!has_result).then_some(Action::Publish(slot, result))
+        if has_result {
+            return None;
+        }
+        self.add_report(ledger, slot, &mut result);
+        Some(Action::Publish(slot, result))
     }
 
     /// Drops an order that can never run. One that has a result is only history.
@@ -232,7 +281,7 @@ impl Inbox {
         slot: Slot,
         (status, body): (u16, &str),
     ) -> Option<OrderResult> {
-        let (order, claim) = self.state(slot).order.as_ref()?;
+        let SignedOrder { order, claim, .. } = self.state(slot).order.as_ref()?;
         let (claim, is_read) = (*claim, order.is_read());
         let mut result = OrderResult::new(claim.serial, status, body);
         let is_in_force = (ledger.in_force()).is_some_and(|ordered| ordered.serial == claim.serial);
@@ -247,6 +296,7 @@ impl Inbox {
             // Without a majority nothing can be committed, but the site can still be questioned.
             Standing::New => result.retrying = !is_read,
         }
+        self.add_report(ledger, slot, &mut result);
         let (first, longest) = (self.interval, self.backoff_max());
         let state = self.state(slot);
         state.retry_at = now + state.backoff.fail_without_jitter(first, longest);
@@ -256,6 +306,9 @@ impl Inbox {
 
     /// The centre has stored the result of an [`Action::Publish`].
     pub fn handle_published(&mut self, slot: Slot, result: OrderResult) {
+        if slot == Slot::Settings {
+            self.note_own_report(&result);
+        }
         let state = self.state(slot);
         (state.published, state.unsent) = (Some(result), None);
     }

@@ -18,3 +18,28 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
 /// Intervals that a pause lasts at most, so that a short interval also recovers soon.
 pub const BACKOFF_INTERVALS_MAX: u32 = 12;
+
+/// Bytes of an order with a compressed bundle, which fit Kafka's default limit of a batch. The
+/// command sends no larger one, and a gateway rejects it.
+pub const BUNDLE_ORDER_BYTES_MAX: usize = 850 << 10;
+
+/// Bytes of that bundle after decompression, which a gateway holds in memory. It reads no more.
+pub const ORDERED_ARCHIVE_BYTES_MAX: usize = 3 << 20;
+
+/// How long a connected destination waits for the orders to be read. It covers a dead connection's
+/// timeout, a new login and an apply. Then the records leave under the settings in force.
+pub const ORDER_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Time after a wait in vain in which new connections do not wait, so that a broken topic of orders
+/// takes little of an unsteady link's time.
+pub const ORDER_WAIT_PAUSE: Duration = Duration::from_secs(600);
+
+/// First and longest pause between two reads of the orders while a destination waits.
+pub const WANTED_READ_PAUSE: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_secs(5));
+
+/// The first pause after a failed attempt to restore the settings that were in force.
+pub const RESTORE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Such attempts that newer orders wait for. Then those run first, since they may be the remedy.
+pub const RESTORE_ATTEMPTS_FIRST: u32 = 5;

@@ -1,5 +1,7 @@
 //! The rules of orders and of rollouts.
 
+mod gate;
+mod new_cards;
 mod orders;
 mod rollouts;
 mod simulation;

@@ -9,6 +9,7 @@ use crate::{
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let on_host = |finding: Finding| finding.on_host(&facts.process.host);
     let mut findings = Vec::from_iter(of_node(facts).into_iter().map(on_host));
+    findings.extend(facts.process.first_orders.clone().map(on_host));
     let mut shared = Vec::from_iter(facts.cluster().map(cluster::examine));
     if let Some(site) = &facts.site {
         shared.extend(of_site(facts, site));
@@ -23,6 +24,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     }
     findings.extend(forwarding::examine(facts).into_iter().map(on_host));
     findings.extend(facts.process.orders.clone().map(on_host));
+    findings.extend(facts.process.bundle_problems.iter().cloned().map(on_host));
     findings.extend(facts.watch.examine(facts).into_iter().map(on_host));
     findings
 }
@@ -53,6 +55,7 @@ fn of_node(facts: &Facts) -> Vec<Finding> {
     findings.extend(facts.shards.iter().flat_map(|shard| shard.routes.clone()));
     findings.extend(crate::mqtt::examine(facts));
     findings.extend(node::clock(facts));
+    findings.extend(node::timestamps(facts));
     findings.extend(crate::readers::examine(facts));
     findings.extend(if_known("tier", &facts.tier, |all| {
         (all.iter()).map(|(detail, advice)| Finding::warning("tier", detail).advise(advice))

@@ -57,6 +57,10 @@ pub struct Process {
     pub settings_problem: Option<(&'static str, &'static str)>,
     /// How the node takes orders from the centre, if it does.
     pub orders: Option<crate::Finding>,
+    /// That check instead, while a new node holds its records back, which causes other findings.
+    pub first_orders: Option<crate::Finding>,
+    /// What is wrong with the node's bundle or its renewal.
+    pub bundle_problems: Vec<crate::Finding>,
     /// The keys of the listeners whose address the machine lacks.
     pub absent_listeners: Vec<String>,
     /// `storage.discard`
@@ -94,6 +98,8 @@ pub struct ShardFacts {
     pub ahead_of_centre_ms: Option<i64>,
     /// Mirrors correct the timestamps that the broker sets now.
     pub is_clock_corrected: bool,
+    /// The same on all shards.
+    pub marked: crate::node::Marked,
     /// What keeps records from their destinations.
     pub forwarding: Forwarding,
     /// MQTT client ids that devices keep taking from each other.

@@ -42,7 +42,8 @@ pub fn check(input: &[u8]) {
             match inbox.poll(now, &ledger, &[1]) {
                 Some(Action::Run(order, claim)) => {
                     assert!(is_signed && order.site == SITE && order.slot.key() == record_key);
-                    assert!(!order.path.starts_with("/cluster") && !order.path.contains('%'));
+                    let route = order.path.split('?').next().unwrap();
+                    assert!(!route.starts_with("/cluster/") && !route.contains('%'));
                     assert_eq!(site.order(order.slot), Some(&order));
                     ledger = ledger.accept(&keys, order.slot, claim, None).unwrap();
                     inbox.handle_response(now, &ledger, order.slot, (200, &order.body));
@@ -53,6 +54,11 @@ pub fn check(input: &[u8]) {
                         Some(&result)
                     );
                     inbox.handle_published(slot, result);
+                }
+                Some(Action::Restore(order, claim, _)) => {
+                    assert!(order.site == SITE && order.is_allowed() && claim.signer == keys[0]);
+                    ledger = ledger.accept(&keys, order.slot, claim, Some(1)).unwrap();
+                    inbox.handle_restored(now, (200, ""));
                 }
                 None => {}
             }

@@ -18,6 +18,7 @@ use kafka_lite::order::{CollectByInsert, StableSort};
 use super::changes::is_connection_key;
 use super::history::{EntryChange, FILES_KEY, History};
 use super::text::{Entry, MIRROR, Section, SiteText, TRANSFORM};
+use crate::bundle::overlay;
 
 /// The space of the catalog that holds the bases, under `REVISION/NODE`.
 pub const SPACE: &str = "site-bases";
@@ -218,6 +219,7 @@ impl Base {
                 ignored.insert(part.describe());
             }
         }
+        use_current_login(&mut text, own, fleet_mirror);
         text.sections.stable_sort_by_key(|section| section.table);
         if is_edited(ORDER) && !has_same_order(own, &text) {
             ignored.insert(ORDER.describe());
@@ -225,6 +227,59 @@ impl Base {
         let ignored = ignored.into_iter().filter(|_| !self.are_files_accepted);
         let ignored = ignored.collect();
         Merged { text, ignored }
+    }
+}
+
+/// Whether a key of a mirror belongs to its address, proxy, TLS or login.
+pub(crate) fn is_login_key(key: &str) -> bool {
+    let first_word = key.split('.').next().unwrap_or_default();
+    ["bootstrap", "security", "sasl", "ssl", "proxy"].contains(&first_word)
+}
+
+const fn login_of(mirror: &str) -> Part<'_> {
+    Part {
+        table: MIRROR,
+        name: mirror,
+        group: CONNECTION_GROUP,
+    }
+}
+
+/// A checksum of the address, proxy, TLS and login keys of a mirror.
+pub fn login_fingerprint(text: &SiteText, mirror: &str) -> Option<u32> {
+    Fingerprint::of(text).get(login_of(mirror))
+}
+
+/// Gives `fleet_mirror` the address and login of `own`, if both texts have theirs from bundles of
+/// this site. So settings that were written before a renewal do not undo it. Returns whether
+/// `text` has changed.
+pub fn use_current_login(text: &mut SiteText, own: &SiteText, fleet_mirror: Option<&str>) -> bool {
+    let Some(mirror) = fleet_mirror else {
+        return false;
+    };
+    let logins = overlay::logins();
+    let of_bundle = |text| login_fingerprint(text, mirror).filter(|login| logins.contains(login));
+    let both = of_bundle(text).zip(of_bundle(own));
+    let is_outdated = both.is_some_and(|(written, current)| written != current);
+    if is_outdated {
+        take(login_of(mirror), own, text);
+    }
+    is_outdated
+}
+
+impl SiteText {
+    /// These settings with the address and login that `other` has for a mirror, if both have it.
+    #[must_use]
+    pub fn with_connection_of(&self, other: &Self, mirror: &str) -> Self {
+        let mut text = self.clone();
+        if self.section(MIRROR, mirror).is_some() && other.section(MIRROR, mirror).is_some() {
+            take(login_of(mirror), other, &mut text);
+        }
+        text
+    }
+
+    /// Whether both have the same keys and values, wherever those were written.
+    pub fn has_same_values(&self, other: &Self) -> bool {
+        Fingerprint::of(self).0 == Fingerprint::of(other).0
     }
 }
 

@@ -165,6 +165,9 @@ pub fn change(
             .collect_by_insert();
         let files = Vec::from_iter(files.into_iter().flatten());
         let (mut outcome, text) = merge(shard, responses, order.is_some());
+        if order.as_ref().is_some_and(|order| order.is_restore) {
+            outcome.warnings.append(&mut outcome.failed_uplinks);
+        }
         (outcome.revision, outcome.nodes_away) = (history.applied(), nodes_away);
         let in_force = history.text(&catalog).ok().flatten().map(|(_, text)| text);
         let is_same = outcome.changes.is_empty() && in_force == Some(&text);

@@ -24,6 +24,9 @@ pub(super) fn load(process: &Process, catalog: &CatalogSnapshot) {
     let is_awaiting = process.config.takes_orders() && (is_marked || !has_had_destination);
     site.is_awaiting_orders
         .store(is_awaiting, Ordering::Release);
+    if process.config.takes_orders() {
+        site.order_gate.enable();
+    }
     if is_awaiting {
         info!("{REASON}");
     }

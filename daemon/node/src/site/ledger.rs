@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use config::site::edits::use_current_login;
 use config::site::history::History;
 use config::site::parse_stored;
 use fleet::{Claim, Ledger, PublicKey, Slot};
@@ -30,6 +31,8 @@ pub struct Ticket {
     pub claim: Claim,
     /// Whether its settings may replace those that were changed at the site.
     pub overwrite: bool,
+    /// Its settings have been in force before, so their uplinks need not work.
+    pub is_restore: bool,
 }
 
 impl Ticket {
@@ -50,7 +53,7 @@ impl Ticket {
     }
 }
 
-fn stored(catalog: &CatalogSnapshot) -> Result<Ledger, String> {
+pub(super) fn stored(catalog: &CatalogSnapshot) -> Result<Ledger, String> {
     let ledger =
         (catalog.entry(SPACE, KEY)).map_or_else(|| Some(Ledger::default()), Ledger::decode);
     ledger.ok_or_else(|| "the serials of orders have the format of a newer release".to_owned())
@@ -93,7 +96,11 @@ pub fn serial_in_force(shard: &Shard) -> Option<(u64, bool)> {
     let is_edited = || {
         let (revision, text) = history.text(&catalog).ok()??;
         let (source, settings) = (shard.process().site_source(), shard.process().settings());
-        let applied = parse_stored(text, revision).ok()?.site_text.to_stored();
+        let mut applied = parse_stored(text, revision).ok()?.site_text;
+        // A renewal is not a change at the site.
+        let fleet_mirror = settings.fleet.mirror.as_deref();
+        use_current_login(&mut applied, &settings.site_text, fleet_mirror);
+        let applied = applied.to_stored();
         let is_current = source.applied == Some(revision) && source.error.is_none();
         Some(is_current && settings.site_text.to_stored() != applied)
     };

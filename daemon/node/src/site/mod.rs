@@ -8,6 +8,8 @@ pub mod edits;
 pub mod first_orders;
 pub mod ledger;
 pub mod order;
+pub mod order_copy;
+pub mod order_gate;
 pub mod requests;
 pub mod routes;
 
@@ -68,6 +70,8 @@ pub struct SiteState {
     pub routes_changed: tokio::sync::Notify,
     /// Why the last reload has not put the settings of the files in force, and what to do.
     pub reload_problem: Mutex<Option<(&'static str, &'static str)>>,
+    /// How far the node is with its newest bundle, for its status records.
+    pub renewal: Mutex<fleet::renewal::Status>,
     /// Stands in for the stored baseline of the routes while there is none.
     assumed_routes: OnceLock<::routes::Baseline>,
     /// The topic id and index of each open partition that has never had a record.
@@ -76,6 +80,9 @@ pub struct SiteState {
     root: PathBuf,
     /// See [`first_orders`].
     is_awaiting_orders: AtomicBool,
+    /// The node cannot take the settings that were in force, and needs a new order.
+    pub lacks_settings: AtomicBool,
+    order_gate: order_gate::OrderGate,
 }
 
 impl SiteState {

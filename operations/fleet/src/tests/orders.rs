@@ -32,7 +32,7 @@ fn claim(signer: u8, serial: u64) -> Claim {
 
 fn serial_to_run(inbox: &mut Inbox, now: Duration, ledger: &Ledger) -> Option<u64> {
     match inbox.poll(now, ledger, &[1])? {
-        Action::Run(order, _) => Some(order.serial),
+        Action::Run(order, _) | Action::Restore(order, ..) => Some(order.serial),
         Action::Publish(..) => panic!("expected an order to run"),
     }
 }
@@ -86,6 +86,11 @@ fn only_the_listed_routes_are_allowed() {
         ("GET", "/config", false),
         ("POST", "/status", false),
         ("GET", "/mirrors/hq/pause", false),
+        ("GET", "/site/routes?name=%2B", true),
+        ("POST", "/transforms/a/resume", true),
+        ("POST", "/transforms/a/delete", false),
+        ("GET", "/transforms/a/logs", false),
+        ("POST", "/cluster", false),
         ("POST", "/site/rollback", false),
         ("POST", "/site/apply?x", false),
         ("POST", "/transforms", false),
@@ -177,6 +182,7 @@ fn unavailable_settings_are_retried_with_a_back_off_and_reported_once() {
                     attempts.push(minute);
                     inbox.handle_response(now, &ledger, Slot::Settings, (503, "no link"));
                 }
+                Action::Restore(..) => panic!("no order was in force"),
                 Action::Publish(slot, result) => {
                     assert!(result.retrying);
                     results += 1;

@@ -58,6 +58,7 @@ impl World {
             }
             Next::Poll => match node.inbox.poll(now, &self.ledger, &[0, 1, 2]) {
                 None => Next::Fetch,
+                Some(Action::Restore(..)) => panic!("the ledger is never lost"),
                 Some(Action::Run(order, claim)) => Next::Commit(order, claim),
                 Some(Action::Publish(slot, result)) => Next::Publish(slot, result),
             },

@@ -1,0 +1,47 @@
+//! How long a destination waits for the orders.
+
+use std::time::Duration;
+
+use crate::Gate;
+use crate::limits::{ORDER_WAIT_MAX, ORDER_WAIT_PAUSE};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn only_a_read_that_began_after_the_connection_ends_the_wait() {
+    let mut gate = Gate::default();
+    gate.handle_connected(SECOND * 5, "mirror");
+    assert!(!gate.is_read_wanted(SECOND * 5), "nothing is to be sent");
+    gate.handle_orders_read(SECOND * 4);
+    assert!(!gate.poll(SECOND * 6, &"mirror") && gate.is_read_wanted(SECOND * 6));
+    gate.handle_orders_read(SECOND * 6);
+    assert!(gate.poll(SECOND * 6, &"mirror") && !gate.is_read_wanted(SECOND * 6));
+}
+
+#[test]
+fn neither_an_outage_nor_another_destination_uses_up_the_wait() {
+    let mut gate = Gate::default();
+    gate.handle_connected(Duration::ZERO, "mirror");
+    gate.handle_connected(Duration::ZERO, "bridge");
+    assert!(!gate.poll(Duration::ZERO, &"mirror"));
+    let end = (0..).find(|second| gate.poll(SECOND * *second, &"bridge"));
+    assert_eq!(SECOND * end.unwrap(), ORDER_WAIT_MAX);
+    gate.handle_connected(SECOND * 100, "mirror");
+    assert!(!gate.poll(SECOND * 100, &"mirror"));
+}
+
+#[test]
+fn a_broken_topic_takes_a_bounded_share_of_an_unsteady_link() {
+    let mut gate = Gate::default();
+    let mut waited = Duration::ZERO;
+    for second in 0..2 * ORDER_WAIT_PAUSE.as_secs() {
+        let now = Duration::from_secs(second);
+        if second % 10 == 0 {
+            gate.handle_connected(now, "mirror");
+        }
+        if !gate.poll(now, &"mirror") {
+            waited += SECOND;
+        }
+    }
+    assert!((ORDER_WAIT_MAX * 2..ORDER_WAIT_MAX * 3).contains(&waited));
+}
