@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -105,6 +107,53 @@ def test_a_site_where_the_file_changes_nothing_is_not_among_the_first(make_fleet
     # Only a comment differs, so no site is left to watch.
     result, states = fleet.apply(lambda site: "# New.\n" + same(site), "--first=3", "--watch=1h")
     assert (result.returncode, states) == (0, {"applied": list(fleet.gateways)})
+
+
+@pytest.mark.parametrize("change", ["rate", "second mirror", "windows", "linger"])
+def test_a_rollout_stops_on_a_growing_backlog_that_the_settings_do_not_explain(make_fleet, change):
+    fleet = make_fleet(2)
+    hour = (time.gmtime().tm_hour + 12) % 24
+    second = fleet.files(
+        name="b", target="b.{topic}", status_interval="off", rate_bytes_per_second=200
+    )
+    files = {
+        "rate": fleet.files(rate_bytes_per_second=200, status_interval="10s"),
+        "second mirror": lambda site: fleet.files()(site) + second(site),
+        "windows": fleet.files(windows=[f"{hour:02}:00-{hour:02}:30"]),
+        "linger": fleet.files(linger_ms=60_000),
+    }[change]
+    with ThreadPoolExecutor(1) as pool:
+        rollout = pool.submit(fleet.apply, files, "--first=1", "--watch=25s")
+        while not rollout.done():
+            produce(fleet.gateways["plant-000"], "raw", [os.urandom(200).hex()])
+            time.sleep(0.2)
+    result, states = rollout.result()
+    if change in ("windows", "linger"):
+        assert (result.returncode, states) == (0, {"applied": list(fleet.gateways)}), result.stderr
+    else:
+        assert "its backlog" in result.stderr and states["not sent"] == ["plant-001"]
+
+
+def test_a_command_whose_order_was_replaced_fails(make_fleet):
+    fleet = make_fleet(1)
+    operator = fleet.operator
+    ((site, gateway),) = fleet.gateways.items()
+    gateway.stop()
+    with ThreadPoolExecutor(4) as pool:
+
+        def send(*call, **keywords):
+            count = len(operator.records(site))
+            command = pool.submit(*call, **keywords)
+            wait_until(lambda: len(operator.records(site)) > count, "the order")
+            return command
+
+        applies = [send(operator.apply, site, operator.mirror(site, linger_ms=ms)) for ms in (1, 2)]
+        pause = send(operator.run, "pause", site, "hq", check=False)
+        resume = send(operator.run, "resume", site, "hq")
+        gateway.start()
+    assert [command.result()[0] for command in applies] == ["replaced", "applied"]
+    assert (pause.result().returncode, resume.result().returncode) == (1, 0)
+    assert "has replaced the order" in pause.result().stderr
 
 
 def test_an_interrupted_rollout_is_continued(make_fleet):

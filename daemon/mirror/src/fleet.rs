@@ -5,15 +5,20 @@
 //!
 //! Layout            `docs/formats/fleet-status.md`.
 
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::mirror::MirrorConfig;
 use health::wear::Life;
 use health::{Finding, Report, Status};
 use mirror::StatusRecord;
+use node::readers::{self, Lag, ReaderKind};
 use node::shard::Shard;
 use node::verdict::{self, Scope};
+use runtime::lock::lock;
 use runtime::metrics::{Sample, Value as Measured};
 use runtime::task;
 use serde_json::{Value, json};
@@ -34,6 +39,7 @@ const SILENT_INTERVALS: u64 = 3;
 const DAY_SECONDS: u64 = 86_400;
 
 const WRITTEN_METRIC: &str = "sluice_disk_written_bytes_total";
+const EXPIRY_METRIC: &str = "sluice_certificate_expiry_time_seconds";
 
 /// Time for the checks of `sluice status`, which may wait for other nodes.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +50,15 @@ const STARTUP_TIME: Duration = Duration::from_secs(90);
 
 /// Characters of the problem in a record. The rest is in `sluice status` on the gateway.
 const PROBLEM_CHARS_MAX: usize = 100;
+
+/// How long a record may wait for a mirror, beyond its linger, before it is overdue.
+const MIRROR_DELAY_SECONDS: u64 = 5;
+
+/// The same for a bridge, whose position is known only as it is stored.
+const BRIDGE_DELAY_SECONDS: u64 = 90;
+
+/// A random number that tells this process from another with the same site, node and image.
+static RUN: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8) >> 40);
 
 /// Sends the records of one mirror, for ever; only on shard 0.
 pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration) {
@@ -60,7 +75,12 @@ pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             lifecycle.startup_bytes.set(facts.total(WRITTEN_METRIC));
         }
         facts.startup_bytes = lifecycle.startup_bytes.get();
-        let state = Some((facts.health, facts.order));
+        let state = Some((
+            facts.health,
+            facts.lacks_settings,
+            facts.order,
+            facts.renewal.clone(),
+        ));
         if now >= due_at || sent_state != state {
             (due_at, sent_state) = (now + interval, state);
             let value = facts.describe(config, interval, now.saturating_sub(started_at));
@@ -88,6 +108,11 @@ struct Facts {
     problems: usize,
     /// The serial of the order in force, and whether the settings have been changed since.
     order: Option<(u64, bool)>,
+    /// It cannot take the settings that were in force.
+    lacks_settings: bool,
+    overdue: Option<Lag>,
+    /// How far it is with its bundle.
+    renewal: Value,
     flash: Option<Life>,
     /// Free and all bytes of the data directory's file system.
     space: Option<(u64, u64)>,
@@ -113,6 +138,7 @@ impl Facts {
             .await
             .into_iter()
             .find(is_own);
+        let renewal = json!(*lock(&shard.process().site.renewal));
         Self {
             mirror: mirror.unwrap_or_default(),
             samples,
@@ -120,6 +146,9 @@ impl Facts {
             problem,
             problems,
             order: node::site::ledger::serial_in_force(shard),
+            lacks_settings: shard.process().site.lacks_settings.load(Ordering::Relaxed),
+            overdue: overdue(shard).await,
+            renewal,
             flash,
             space: shard.disk().space().await.ok(),
             startup_bytes: 0,
@@ -132,12 +161,18 @@ impl Facts {
     }
 
     fn total(&self, metric: &str) -> u64 {
-        let samples = self.samples.iter().filter(|one| one.family.name == metric);
-        let numbers = samples.map(|sample| match &sample.value {
+        self.numbers(metric).sum()
+    }
+
+    fn numbers(&self, metric: &str) -> impl Iterator<Item = u64> {
+        let samples = self
+            .samples
+            .iter()
+            .filter(move |one| one.family.name == metric);
+        samples.map(|sample| match &sample.value {
             Measured::Number(number) => *number,
             Measured::Histogram(_) => 0,
-        });
-        numbers.sum()
+        })
     }
 
     /// The value of the record. Fields that are unknown are left out.
@@ -153,6 +188,12 @@ impl Facts {
             "problems": (self.problems > 0).then_some(self.problems),
             "serial": self.order.map(|(serial, _)| serial),
             "changed": self.order.map(|(_, is_changed)| is_changed),
+            "lacks_settings": self.lacks_settings.then_some(true),
+            "run": *RUN,
+            "renewal": self.renewal,
+            "expiry": self.numbers(EXPIRY_METRIC).min(),
+            "overdue": self.overdue.as_ref().map(|lag| lag.records),
+            "overdue_age": self.overdue.as_ref().map(|lag| lag.waited_seconds),
             "ttl": SILENT_INTERVALS * interval.as_secs() + closed_seconds(config),
             "uptime": uptime.as_secs(),
             "lag": self.of_mirror("lag_records"),
@@ -170,6 +211,31 @@ impl Facts {
         }
         value
     }
+}
+
+/// The lag of the mirrors and bridges whose records wait for longer than their settings explain.
+async fn overdue(shard: &Rc<Shard>) -> Option<Lag> {
+    let mut sum: Option<Lag> = None;
+    for summary in readers::of_node(shard).await.readers {
+        let allowed_seconds = match summary.reader.kind {
+            ReaderKind::Mirror => {
+                let service = shard.service::<super::MirrorService>();
+                let runner = service.runner(&summary.reader.name);
+                let sending = runner.filter(|runner| runner.inspect(mirror::Mirror::may_connect));
+                sending.map(|runner| runner.config().linger.as_secs() + MIRROR_DELAY_SECONDS)
+            }
+            ReaderKind::Bridge => Some(BRIDGE_DELAY_SECONDS),
+            ReaderKind::Transform | ReaderKind::Upload => None,
+        };
+        // Orphaned topics have their own warning, and would age for ever.
+        let is_late = allowed_seconds.is_some_and(|allowed| summary.lag.waited_seconds > allowed);
+        if is_late && summary.orphaned_records == 0 {
+            let sum = sum.get_or_insert_default();
+            sum.records += summary.lag.records;
+            sum.waited_seconds = sum.waited_seconds.max(summary.lag.waited_seconds);
+        }
+    }
+    sum
 }
 
 /// The health and the problem of a record.

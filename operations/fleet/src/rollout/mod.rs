@@ -8,8 +8,11 @@
 //!                   2. a site without a current status record is never chosen as a first site.
 //!                   3. a site where the file changes nothing does not count as a first site.
 
+mod backlog;
+mod exchange;
 mod site;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_lite::order::StableSort;
@@ -17,6 +20,8 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub use self::backlog::Backlog;
+use self::backlog::{BacklogHistory, Trend};
 pub use self::site::{Health, Level, NodeStatus, Site};
 use crate::order::{Order, Slot};
 
@@ -93,6 +98,8 @@ pub struct Rollout {
     outstanding: Vec<usize>,
     /// Those, without the silent sites that an earlier run has already waited for.
     expected: Vec<usize>,
+    /// By the index of a first site and the node.
+    backlogs: BTreeMap<(usize, u32), BacklogHistory>,
     phase: Phase,
 }
 
@@ -105,7 +112,12 @@ enum Phase {
     Watch {
         until: Duration,
     },
-    /// Each first site must report again; `seen` has the site, node and time of its old records.
+    /// The first sites with `windows` were asked for their status, since they may send no record.
+    Inquire {
+        until: Duration,
+    },
+    /// Each other first site must report again; `seen` has the site, node and time of its old
+    /// records.
     Confirm {
         seen: Vec<(usize, u32, i64)>,
         until: Duration,
@@ -142,6 +154,7 @@ impl Rollout {
             unsent,
             outstanding,
             expected,
+            backlogs: BTreeMap::new(),
             phase: Phase::Start,
         }
     }
@@ -158,6 +171,7 @@ impl Rollout {
 
     /// The next step. The caller updates `sites` between two calls.
     pub fn poll(&mut self, now: Duration, sites: &[Site]) -> Step {
+        self.note_backlogs(sites);
         loop {
             match self.advance(now, sites) {
                 Ok(Some(step)) => return step,
@@ -171,16 +185,14 @@ impl Rollout {
     fn advance(&mut self, now: Duration, sites: &[Site]) -> Result<Option<Step>, Stop> {
         let deadline = now + self.options.timeout;
         let first = Vec::from_iter(self.first.iter().map(|(index, _)| *index));
+        let has_windows = |index: &usize| sites.get(*index).is_some_and(|site| site.has_windows);
+        let (asked, reporting): (Vec<_>, Vec<_>) = first.iter().copied().partition(has_windows);
         self.phase = match &self.phase {
             Phase::Start => return self.start_first(deadline, sites),
             Phase::FirstResults { until } => {
                 self.judge(sites)?;
-                let waiting = without_result(&first, sites);
-                if let Some(site) = waiting.first().and_then(|index| sites.get(*index)) {
-                    return match now < *until {
-                        true => Ok(Some(Step::AwaitResults(waiting))),
-                        false => Err(Stop::NoResult(site.name.clone())),
-                    };
+                if let Some(step) = await_results(&first, sites, Slot::Settings, now >= *until)? {
+                    return Ok(Some(step));
                 }
                 if select(&first, sites).any(|(_, site)| site.was_unaffected()) {
                     return self.start_first(deadline, sites);
@@ -193,14 +205,24 @@ impl Rollout {
                 if now < *until {
                     return Ok(Some(Step::Watch(until.saturating_sub(now))));
                 }
+                self.phase = Phase::Inquire { until: deadline };
+                return Ok(ask_for_status(&asked, sites));
+            }
+            Phase::Inquire { until } => {
+                if let Some(step) = await_results(&asked, sites, Slot::Request, now >= *until)? {
+                    return Ok(Some(step));
+                }
+                self.judge_responses(sites)?;
                 Phase::Confirm {
-                    seen: records_of(&first, sites),
+                    seen: records_of(&reporting, sites),
                     until: deadline,
                 }
             }
             Phase::Confirm { seen, until } => {
                 self.judge(sites)?;
-                if !is_confirmed(&first, sites, seen, now >= *until)? {
+                if !is_confirmed(&reporting, sites, seen, now >= *until)?
+                    || !self.judge_backlogs(sites)?
+                {
                     return Ok(Some(Step::Watch(Duration::ZERO)));
                 }
                 Phase::Release
@@ -257,7 +279,14 @@ impl Rollout {
                 .filter(|(_, site)| stage_of(site).is_none() && site.health().nodes > 0)
                 .map(|(index, site)| (index, site.health())),
         );
-        candidates.stable_sort_by_key(|(_, health)| (health.level, health.problems));
+        let has_backlog = |site: &Site| site.live_nodes().any(|node| node.backlog.records > 0);
+        candidates.stable_sort_by_key(|(index, health)| {
+            (
+                health.level,
+                health.problems,
+                sites.get(*index).is_some_and(has_backlog),
+            )
+        });
         candidates.truncate(count.saturating_sub(first.len()));
         first.append(&mut candidates);
         match first.is_empty() && !self.unsent.is_empty() {
@@ -286,6 +315,60 @@ impl Rollout {
         (!orders.is_empty()).then_some(Step::Publish(orders))
     }
 
+    fn note_backlogs(&mut self, sites: &[Site]) {
+        for (index, _) in &self.first {
+            let Some(site) = sites.get(*index) else {
+                continue;
+            };
+            let serial = site.order(Slot::Settings).map(|order| order.serial);
+            for node in site.live_nodes().filter(|node| node.serial == serial) {
+                let history = self.backlogs.entry((*index, node.node)).or_default();
+                history.handle_record(node.seen_ms, node.backlog);
+            }
+        }
+    }
+
+    /// Checks that no backlog has grown. Returns false if that takes further status records.
+    fn judge_backlogs(&self, sites: &[Site]) -> Result<bool, Stop> {
+        let mut is_known = true;
+        for ((index, node), history) in &self.backlogs {
+            let is_first = self.first.iter().any(|(first, _)| first == index);
+            let Some(site) = sites.get(*index).filter(|_| is_first) else {
+                continue;
+            };
+            let will_report = !site.has_windows && site.live_nodes().any(|live| live.node == *node);
+            match history.trend() {
+                Trend::KeepsUp => {}
+                Trend::Unknown => is_known &= !will_report,
+                Trend::Grows { from, to } => {
+                    let detail =
+                        format!("its backlog gets older, and has gone from {from} to {to} records");
+                    return Err(Stop::Worse(site.name.clone(), detail));
+                }
+            }
+        }
+        Ok(is_known)
+    }
+
+    /// Checks the status of the first sites that were asked for it.
+    fn judge_responses(&self, sites: &[Site]) -> Result<(), Stop> {
+        for (index, before) in &self.first {
+            let Some(site) = sites.get(*index).filter(|site| site.has_windows) else {
+                continue;
+            };
+            let problems = site.requested_problems();
+            let problems = problems.ok_or_else(|| Stop::NoResult(site.name.clone()))?;
+            let count = problems.len() as u64;
+            if let Some((level, detail)) = problems.into_iter().max()
+                && (level, count) > (before.level, before.problems)
+            {
+                let detail = detail.replace(char::is_control, " ");
+                return Err(Stop::Worse(site.name.clone(), detail));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that no first site has refused, fallen silent or become worse.
     fn judge(&self, sites: &[Site]) -> Result<(), Stop> {
         for (index, before) in &self.first {
@@ -296,7 +379,10 @@ impl Rollout {
             if (site.result(Slot::Settings)).is_some_and(|result| !result.is_success()) {
                 return Err(Stop::Refused(name));
             }
-            if now.nodes < before.nodes {
+            if site.is_replaced(Slot::Settings) {
+                return Err(Stop::Replaced(name));
+            }
+            if now.nodes < before.nodes && !site.has_windows {
                 return Err(Stop::Silent(name));
             }
             if (now.level, now.problems) > (before.level, before.problems) {
@@ -326,7 +412,7 @@ impl Rollout {
 pub fn awaited(indexes: &[usize], sites: &[Site], slot: Slot) -> Vec<usize> {
     let are_all_silent = select(indexes, sites).all(|(_, site)| site.is_silent());
     let waiting = select(indexes, sites)
-        .filter(|(_, site)| site.result(slot).is_none() && (are_all_silent || !site.is_silent()));
+        .filter(|(_, site)| site.awaits_result(slot) && (are_all_silent || !site.is_silent()));
     waiting.map(|(index, _)| index).collect()
 }
 
@@ -334,9 +420,27 @@ fn select<'a>(indexes: &'a [usize], sites: &'a [Site]) -> impl Iterator<Item = (
     (indexes.iter()).filter_map(|index| Some((*index, sites.get(*index)?)))
 }
 
-fn without_result(indexes: &[usize], sites: &[Site]) -> Vec<usize> {
-    let waiting = select(indexes, sites).filter(|(_, site)| site.result(Slot::Settings).is_none());
-    waiting.map(|(index, _)| index).collect()
+/// `None` once no result of these sites is outstanding.
+fn await_results(
+    indexes: &[usize],
+    sites: &[Site],
+    slot: Slot,
+    is_overdue: bool,
+) -> Result<Option<Step>, Stop> {
+    let mut waiting = Vec::new();
+    for (index, site) in select(indexes, sites).filter(|(_, site)| site.awaits_result(slot)) {
+        if is_overdue {
+            return Err(Stop::NoResult(site.name.clone()));
+        }
+        waiting.push(index);
+    }
+    Ok((!waiting.is_empty()).then_some(Step::AwaitResults(waiting)))
+}
+
+fn ask_for_status(indexes: &[usize], sites: &[Site]) -> Option<Step> {
+    let orders = select(indexes, sites)
+        .map(|(index, site)| (index, Order::request(&site.name, "GET", "/status")));
+    (!indexes.is_empty()).then(|| Step::Publish(orders.collect()))
 }
 
 fn records_of(indexes: &[usize], sites: &[Site]) -> Vec<(usize, u32, i64)> {
@@ -379,7 +483,8 @@ fn needs_order(wanted: &Order, site: &Site) -> bool {
     };
     // A restored centre lacks the later order that a node reports.
     let is_changed = |node: &NodeStatus| {
-        node.serial > Some(order.serial)
+        node.lacks_settings
+            || node.serial > Some(order.serial)
             || node.serial == Some(order.serial) && node.is_changed_locally
     };
     match site.result(Slot::Settings) {

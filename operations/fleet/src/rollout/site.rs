@@ -3,8 +3,11 @@
 use admin_api::site::Outcome;
 use serde::{Deserialize, Serialize};
 
+use super::backlog::Backlog;
+use super::exchange::Exchange;
 use crate::key::PublicKey;
 use crate::order::{Order, OrderResult, Slot};
+use crate::renewal::{self, Delivery};
 
 /// How a node says that it is, the best first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,6 +43,14 @@ pub struct NodeStatus {
     pub serial: Option<u64>,
     /// Whether the settings were changed at the site since that order.
     pub is_changed_locally: bool,
+    /// It is new or restored, and cannot take the settings that were in force.
+    pub lacks_settings: bool,
+    /// Its overdue records.
+    pub backlog: Backlog,
+    /// How far it is with its bundle; `None` before release 0.5.0.
+    pub renewal: Option<renewal::Status>,
+    /// The time without a record after which it is silent.
+    pub ttl_seconds: u64,
 }
 
 /// The health of a site, from its nodes that are not silent.
@@ -62,17 +73,26 @@ pub struct Site {
     pub name: String,
     /// The last status record of each node.
     pub nodes: Vec<NodeStatus>,
+    /// Whether its new settings let status records leave only in `windows`.
+    pub has_windows: bool,
+    /// The bundles that it was sent.
+    pub bundles: Delivery,
     signer: PublicKey,
     settings: Exchange,
     request: Exchange,
     highest_serial: u64,
 }
 
-/// The last order of a slot, if it is the signer's, and its result.
-#[derive(Clone, Debug, Default)]
-struct Exchange {
-    order: Option<Order>,
-    result: Option<OrderResult>,
+/// What a rollout reads of the response to `GET /status`.
+#[derive(Deserialize)]
+struct Verdict {
+    checks: Vec<Check>,
+}
+
+#[derive(Deserialize)]
+struct Check {
+    status: String,
+    detail: String,
 }
 
 impl Site {
@@ -81,6 +101,8 @@ impl Site {
         Self {
             name: name.to_owned(),
             nodes: Vec::new(),
+            has_windows: false,
+            bundles: Delivery::default(),
             signer,
             settings: Exchange::default(),
             request: Exchange::default(),
@@ -88,9 +110,19 @@ impl Site {
         }
     }
 
+    /// A site with the name and the request of this one, and with other settings.
+    pub(crate) fn with_settings(&self, order: Option<Order>, result: Option<OrderResult>) -> Self {
+        let mut site = Self::new(&self.name, self.signer);
+        site.settings.order = order;
+        site.settings.result = result;
+        site.request = self.request.clone();
+        site
+    }
+
     /// Takes the next record of the site's topic.
     pub fn handle_record(&mut self, key: &[u8], value: Option<&[u8]>) {
         let value = value.unwrap_or_default();
+        (self.bundles).handle_record(key, value, &self.name, self.signer);
         for (slot, exchange) in Slot::ALL
             .into_iter()
             .zip([&mut self.settings, &mut self.request])
@@ -99,20 +131,48 @@ impl Site {
                 let verified = Order::verify(value, &[self.signer], &self.name, slot);
                 let order = verified.ok().map(|(order, _)| order);
                 let serial = order.as_ref().map_or(0, |order| order.serial);
-                let known = exchange.order.as_ref().map_or(0, |order| order.serial);
-                // The site ignores a replayed order too.
-                if order.is_some() && serial <= known {
-                    return;
-                }
                 self.highest_serial = self.highest_serial.max(serial);
-                *exchange = Exchange {
-                    order,
-                    result: None,
-                };
-            } else if key == slot.result_key().as_bytes() {
-                exchange.handle_result(value);
+                exchange.handle_order(order);
+            } else if key == slot.result_key().as_bytes()
+                && let Some(result) = OrderResult::decode(value)
+            {
+                exchange.handle_result(result);
             }
         }
+    }
+
+    /// Makes the last settings in the topic those of this command, which may continue a rollout.
+    pub const fn adopt_settings(&mut self) {
+        self.settings.adopt();
+    }
+
+    /// The command has written this order. No other order's result counts for its slot any more.
+    pub fn handle_sent(&mut self, order: Order) {
+        match order.slot {
+            Slot::Settings => self.settings = Exchange::sent(order),
+            Slot::Request => self.request = Exchange::sent(order),
+        }
+    }
+
+    /// Whether the order of a slot has no result, and may still get one.
+    pub fn awaits_result(&self, slot: Slot) -> bool {
+        self.exchange(slot).is_open()
+    }
+
+    /// Whether the order has no result, and another has taken its place.
+    pub const fn is_replaced(&self, slot: Slot) -> bool {
+        self.exchange(slot).is_replaced()
+    }
+
+    /// The findings that need attention, if the request was for the status and has succeeded.
+    pub(super) fn requested_problems(&self) -> Option<Vec<(Level, String)>> {
+        let verdict: Verdict = serde_json::from_str(&self.result(Slot::Request)?.body).ok()?;
+        let problem = |check: Check| match check.status.as_str() {
+            "ok" | "skipped" => None,
+            "warning" => Some((Level::Warning, check.detail)),
+            _ => Some((Level::Error, check.detail)),
+        };
+        Some(verdict.checks.into_iter().filter_map(problem).collect())
     }
 
     /// The serial of the next order: the clock, unless an earlier order was ahead of it.
@@ -120,7 +180,7 @@ impl Site {
         now_ms.max(self.highest_serial.saturating_add(1))
     }
 
-    /// The last order of a slot, if the signer has made it.
+    /// The command's own order in a slot, or else the last one if the signer has made it.
     pub fn order(&self, slot: Slot) -> Option<&Order> {
         self.exchange(slot).order.as_ref()
     }
@@ -162,17 +222,6 @@ impl Site {
         match slot {
             Slot::Settings => &self.settings,
             Slot::Request => &self.request,
-        }
-    }
-}
-
-impl Exchange {
-    /// The first final result stays: another node of the site may still report a failed attempt.
-    fn handle_result(&mut self, value: &[u8]) {
-        let serial = self.order.as_ref().map(|order| order.serial);
-        let result = OrderResult::decode(value).filter(|result| Some(result.serial) == serial);
-        if result.is_some() && self.result.as_ref().is_none_or(|known| known.retrying) {
-            self.result = result;
         }
     }
 }

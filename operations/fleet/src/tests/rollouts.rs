@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::key;
-use crate::rollout::{Level, NodeStatus, Options, Rollout, Site, Step, Stop};
+use super::{SITE, key, request};
+use crate::rollout::{Backlog, Level, NodeStatus, Options, Rollout, Site, Step, Stop};
 use crate::{Order, OrderResult, Slot};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -32,6 +32,15 @@ fn fleet() -> Vec<Site> {
     (0..6).map(site).collect()
 }
 
+fn respond_with_status(site: &mut Site, serial: u64) {
+    let check = serde_json::json!({ "status": site.nodes[0].level, "detail": "asked" });
+    let body = serde_json::json!({ "checks": [check] }).to_string();
+    site.handle_record(
+        b"request.result",
+        Some(&OrderResult::new(serial, 200, &body).encode()),
+    );
+}
+
 /// Returns the last step, and the sites that got an order, each with the minute.
 fn roll_out(sites: &mut [Site], text: &str, effect: Effect) -> (Step, Vec<(usize, u32)>) {
     let orders = sites
@@ -48,7 +57,13 @@ fn roll_out(sites: &mut [Site], text: &str, effect: Effect) -> (Step, Vec<(usize
             Step::Publish(orders) => {
                 for (index, mut order) in orders {
                     order.serial = sites[index].next_serial(1);
-                    sites[index].handle_record(b"settings", Some(&order.sign(&key(1))));
+                    sites[index].handle_sent(order.clone());
+                    let value = order.sign(&key(1));
+                    sites[index].handle_record(order.slot.key().as_bytes(), Some(&value));
+                    if order.slot == Slot::Request {
+                        respond_with_status(&mut sites[index], order.serial);
+                        continue;
+                    }
                     sent.push((index, minute));
                 }
             }
@@ -152,4 +167,91 @@ fn a_second_run_continues_once_the_first_sites_are_well() {
 fn without_a_site_online_nothing_is_published() {
     let stop = Step::Stop(Stop::NobodyOnline);
     assert_eq!(roll_out(&mut fleet()[..1], "a", GOOD), (stop, Vec::new()));
+}
+
+fn with_backlog(node: &mut NodeStatus, records: u32, age_seconds: u32) -> Option<u16> {
+    node.seen_ms += 60_000;
+    node.backlog = Backlog {
+        records: records.into(),
+        age_seconds: age_seconds.into(),
+    };
+    Some(200)
+}
+
+#[test]
+fn only_a_backlog_that_gets_older_and_no_smaller_stops_a_rollout() {
+    let cases: [(Effect, bool); 5] = [
+        (
+            |node, minute| with_backlog(node, 100 * minute, 6 * minute),
+            true,
+        ),
+        (|node, minute| with_backlog(node, 100, 60 * minute), true),
+        // The old records of an added topic, a slow link, and a short outage as the watch ends.
+        (
+            |node, minute| with_backlog(node, 1000 - minute, 60 * minute),
+            false,
+        ),
+        (|node, minute| with_backlog(node, 100 + minute, 8), false),
+        (
+            |node, minute| with_backlog(node, u32::from(minute == 11), 40),
+            false,
+        ),
+    ];
+    for (effect, stops) in cases {
+        let (last, sent) = roll_out(&mut fleet(), "a", effect);
+        assert_eq!(matches!(last, Step::Stop(Stop::Worse(..))), stops);
+        assert_eq!(sent.len(), if stops { 2 } else { 6 });
+    }
+}
+
+#[test]
+fn a_site_whose_windows_are_closed_is_asked_for_its_status() {
+    let well: Effect = |node, _| {
+        node.is_silent = true;
+        Some(200)
+    };
+    let unwell: Effect = |node, _| {
+        node.is_silent = true;
+        node.level = Level::Warning;
+        Some(200)
+    };
+    let stop = Step::Stop(Stop::Worse("site-2".to_owned(), "asked".to_owned()));
+    for (effect, expected) in [(well, Step::Done), (unwell, stop)] {
+        let mut sites = fleet();
+        for site in &mut sites {
+            site.has_windows = true;
+        }
+        assert_eq!(roll_out(&mut sites, "a", effect).0, expected);
+    }
+}
+
+#[test]
+fn a_command_sees_only_the_result_of_its_own_order() {
+    let own = request(5, "GET", "/site");
+    let sent = ("request", own.sign(&key(1)));
+    let other = |serial, signer| {
+        (
+            "request",
+            request(serial, "GET", "/losses").sign(&key(signer)),
+        )
+    };
+    let result = |serial| ("request.result", OrderResult::new(serial, 200, "").encode());
+    for (records, has_run) in [
+        (vec![sent.clone(), other(6, 1), result(6)], false),
+        (vec![sent.clone(), other(6, 2), result(6)], false),
+        (vec![other(5, 1), sent.clone(), result(5)], false),
+        (vec![sent.clone(), other(5, 1), result(5)], true),
+        (vec![sent.clone(), other(6, 1), result(5), result(6)], true),
+        (vec![other(4, 1), sent, result(4), result(5)], true),
+    ] {
+        let mut site = Site::new(SITE, key(1).public_key());
+        site.handle_sent(own.clone());
+        for (key, value) in records {
+            site.handle_record(key.as_bytes(), Some(&value));
+        }
+        let serial = site.result(Slot::Request).map(|result| result.serial);
+        assert_eq!(serial, has_run.then_some(5));
+        assert_eq!(site.is_replaced(Slot::Request), !has_run);
+        assert!(!site.awaits_result(Slot::Request));
+    }
 }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use admin_api::site::Outcome;
 use clap::Args;
 use config::fleet::site_name;
 use config::load::{parse_site, read_site};
 use config::value::printable;
-use fleet::rollout::{Options, Rollout, Site, Step, Stop};
+use fleet::rollout::{Rollout, Site, Stop};
 use fleet::{Order, Slot};
 use serde_json::json;
 
-use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, POLL_INTERVAL, body_of, seconds};
-use super::{failed, short};
+use super::centre::{Centre, NO_RESULT_ADVICE, OrderOptions, REPLACED, body_of, seconds};
+use super::failed;
+use super::rollout::{roll_out, rollout_options};
 use crate::command::client::{CommandError, path_parser, topic_name};
 use crate::command::output::Table;
-use crate::command::progress::write_to_terminal;
 use crate::command::show;
 use crate::command::site::describe_outcome;
 
@@ -29,8 +29,6 @@ have their file are skipped. To go back, apply the earlier files.
 Examples:
   sluice fleet apply sites/plant-7.toml --key fleet.key --dry-run
   sluice fleet apply sites/*.toml --key fleet.key --first 5 --watch 10m";
-
-const DEFAULT_WATCH: Duration = Duration::from_secs(600);
 
 /// Arguments of `sluice fleet apply`.
 #[derive(Debug, Args)]
@@ -66,18 +64,20 @@ enum State {
     Unchanged,
     Refused,
     Retrying,
+    Replaced,
     NoResult,
     Offline,
     NotSent,
 }
 
 impl State {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Applied,
         Self::Checked,
         Self::Unchanged,
         Self::Refused,
         Self::Retrying,
+        Self::Replaced,
         Self::NoResult,
         Self::Offline,
         Self::NotSent,
@@ -90,6 +90,7 @@ impl State {
             Self::Unchanged => "unchanged",
             Self::Refused => "refused",
             Self::Retrying => "retrying",
+            Self::Replaced => "replaced",
             Self::NoResult => "no result",
             Self::Offline => "offline",
             Self::NotSent => "not sent",
@@ -109,22 +110,17 @@ impl ApplyArguments {
         for (site, file) in centre.sites.iter().zip(&self.files) {
             check_site_names(&centre, site, file).map_err(CommandError::Usage)?;
         }
+        for (site, file) in centre.sites.iter_mut().zip(&self.files) {
+            site.has_windows = reports_in_windows(file).map_err(CommandError::Usage)?;
+        }
         if self.dry_run {
             centre.request(orders, self.options.timeout)?;
             let rows = centre.sites.iter().map(|site| row_of(site, Slot::Request));
             return self.finish(&centre.sites, &Vec::from_iter(rows), None);
         }
-        let first = self
-            .first
-            .map(|count| usize::try_from(count).unwrap_or(usize::MAX));
-        let options = Options {
-            // Without --first, --watch covers all sites that are online.
-            first: first.or_else(|| self.watch.map(|_| usize::MAX)),
-            watch: self.watch.unwrap_or(DEFAULT_WATCH),
-            timeout: self.options.timeout,
-        };
+        let options = rollout_options(self.first, self.watch, self.options.timeout);
         let mut rollout = Rollout::new(orders, &centre.sites, options);
-        let stop = self.roll_out(&mut centre, &mut rollout)?;
+        let stop = roll_out(&mut centre, &mut rollout, &self.topic)?;
         let rows = centre.sites.iter().enumerate().map(|(index, site)| {
             if rollout.was_current(index) {
                 (State::Unchanged, Vec::new())
@@ -151,53 +147,6 @@ impl ApplyArguments {
             }
         }
         Ok(orders)
-    }
-
-    /// Returns why the rollout has stopped, if it has.
-    fn roll_out(
-        &self,
-        centre: &mut Centre,
-        rollout: &mut Rollout,
-    ) -> Result<Option<Stop>, CommandError> {
-        let (started, mut shown) = (Instant::now(), String::new());
-        let mut report = |line: String| {
-            if line != shown {
-                write_to_terminal(&format!("{line}\n"));
-                shown = line;
-            }
-        };
-        loop {
-            let waiting = match rollout.poll(started.elapsed(), &centre.sites) {
-                Step::Publish(orders) => {
-                    let indexes = Vec::from_iter(orders.iter().map(|(index, _)| *index));
-                    report(format!(
-                        "sending orders to {}",
-                        list(&indexes, &centre.sites)
-                    ));
-                    centre.publish(orders)?;
-                    continue;
-                }
-                Step::AwaitResults(waiting) => {
-                    report(format!("waiting for {}", list(&waiting, &centre.sites)));
-                    waiting
-                }
-                Step::Watch(left) => {
-                    report(match left.as_secs().next_multiple_of(60) {
-                        _ if left.is_zero() => "waiting for their next status records".to_owned(),
-                        rounded => format!(
-                            "watching the first sites, up to {} more",
-                            short(rounded.max(60))
-                        ),
-                    });
-                    Vec::new()
-                }
-                Step::Stop(stop) => return Ok(Some(stop)),
-                Step::Done => return Ok(None),
-            };
-            std::thread::sleep(POLL_INTERVAL);
-            centre.read(&waiting)?;
-            centre.read_status(&self.topic)?;
-        }
     }
 
     /// Prints what has become of each site. An offline site fails the command only if no site has
@@ -234,7 +183,7 @@ impl ApplyArguments {
         if count(State::NoResult) > 0 || count(State::Offline) == rows.len() {
             return Err(failed(format!("{summary}; {NO_RESULT_ADVICE}")));
         }
-        match count(State::Refused) + count(State::Retrying) {
+        match count(State::Refused) + count(State::Retrying) + count(State::Replaced) {
             0 => Ok(()),
             failures => Err(failed(format!(
                 "the settings have failed at {failures} of the sites"
@@ -279,6 +228,16 @@ fn read_file(file: &Path) -> Result<(String, String), String> {
     Ok((site, text))
 }
 
+/// Whether `windows` can keep the status records of a site with this file from arriving.
+fn reports_in_windows(file: &Path) -> Result<bool, String> {
+    let (site, text) = read_file(file)?;
+    let mirrors = parse_site(&site, text.as_bytes())?.mirrors;
+    let mut reporting = mirrors
+        .iter()
+        .filter(|mirror| mirror.status_interval.is_some());
+    Ok(reporting.any(|mirror| !mirror.windows.is_empty()))
+}
+
 /// Refuses a file that was copied from another site, because the records of both sites would then
 /// arrive under one name. A site that does not report under its own name may use any name.
 fn check_site_names(centre: &Centre, site: &Site, file: &Path) -> Result<(), String> {
@@ -301,6 +260,9 @@ fn check_site_names(centre: &Centre, site: &Site, file: &Path) -> Result<(), Str
 }
 
 fn row_of(site: &Site, slot: Slot) -> Row {
+    if site.is_replaced(slot) {
+        return (State::Replaced, vec![REPLACED.to_owned()]);
+    }
     let Some(result) = site.result(slot) else {
         let state = if site.is_silent() {
             State::Offline
@@ -331,14 +293,6 @@ fn row_of(site: &Site, slot: Slot) -> Row {
         Err(_) if result.is_success() && result.truncated && !is_dry => State::Applied,
         Err(_) => State::Refused,
     };
-    (state, lines)
-}
-
-/// A few sites by name, or many by their number.
-fn list(indexes: &[usize], sites: &[Site]) -> String {
-    let names = indexes.iter().filter_map(|index| sites.get(*index));
-    match indexes.len() {
-        0..=5 => Vec::from_iter(names.map(|site| site.name.as_str())).join(", "),
-        count => format!("{count} sites"),
-    }
+    let reword = |line: &String| fleet::advice::for_centre(line, &site.name);
+    (state, lines.iter().map(reword).collect())
 }

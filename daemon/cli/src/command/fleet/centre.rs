@@ -10,9 +10,7 @@ use config::value::{TimeUnit, duration};
 use fleet::limits::{ORDER_BYTES_MAX, RESULT_BODY_BYTES_MAX};
 use fleet::rollout::{Site, awaited};
 use fleet::{Order, OrderResult, SigningKey, Slot};
-use kafka_lite::api::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
-};
+use kafka_lite::api::create_topics::CreateTopicsResponse;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::record_batch::Compression;
@@ -33,17 +31,13 @@ use crate::command::time::now_ms;
 /// Pause between two reads of the results.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Short segments let compaction shorten what a gateway reads after a restart. The centre's time
-/// lets a gateway with a wrong clock write its results.
-const TOPIC_CONFIGS: [(&str, &str); 3] = [
-    ("cleanup.policy", "compact"),
-    ("segment.ms", "86400000"),
-    ("message.timestamp.type", "LogAppendTime"),
-];
-
 /// What to check when a site has not responded.
 pub(super) const NO_RESULT_ADVICE: &str = "the order stays at the centre until a newer one \
     replaces it; check that the site is online, and that its fleet.keys has this key";
+
+/// Why an order has no result although its site may be online.
+pub(super) const REPLACED: &str = "another command has replaced the order before it had a result; \
+    a site keeps only its newest order, so run this command again after that one";
 
 /// The flags of every command that sends orders.
 #[derive(Debug, Args)]
@@ -66,7 +60,7 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
 /// A connection to the centre, and what has been read of some sites.
 pub(super) struct Centre {
     cluster: Cluster,
-    key: SigningKey,
+    pub(super) key: SigningKey,
     pub(super) sites: Vec<Site>,
     /// The next offset in each topic that exists, by the index of its site.
     next_offsets: BTreeMap<usize, i64>,
@@ -80,10 +74,19 @@ impl OrderOptions {
 
     /// Connects, and reads the earlier orders of these sites.
     pub(super) fn open(&self, names: &[&str]) -> Result<Centre, CommandError> {
+        self.open_at(names, || Ok(self.table.connect()?))
+    }
+
+    /// As [`Self::open`], at the cluster that `connect` reaches.
+    pub(super) fn open_at(
+        &self,
+        names: &[&str],
+        connect: impl FnOnce() -> Result<Cluster, CommandError>,
+    ) -> Result<Centre, CommandError> {
         let key = key::load("--key", &self.key)?;
         let sites = names.iter().map(|name| Site::new(name, key.public_key()));
         let mut centre = Centre {
-            cluster: self.table.connect()?,
+            cluster: connect()?,
             sites: sites.collect(),
             key,
             next_offsets: BTreeMap::new(),
@@ -91,19 +94,32 @@ impl OrderOptions {
         };
         centre.find_topics()?;
         centre.read(&Vec::from_iter(0..names.len()))?;
+        for site in &mut centre.sites {
+            site.adopt_settings();
+        }
         Ok(centre)
     }
 
     /// Sends one request, and returns the body of its successful response.
-    pub(super) fn ask(&self, site: &str, method: &str, path: &str) -> Result<String, CommandError> {
-        let mut centre = self.open(&[site])?;
-        centre.request(vec![Order::request(site, method, path)], self.timeout)?;
-        let result = (centre.sites.first()).and_then(|site| site.result(Slot::Request));
-        let result =
-            result.ok_or_else(|| failed(format!("{site}: no result; {NO_RESULT_ADVICE}")))?;
-        let body = body_of(result).map_err(|reason| failed(format!("{site}: {reason}")))?;
-        Ok(body.to_owned())
+    pub(super) fn ask(&self, order: Order) -> Result<String, CommandError> {
+        let mut centre = self.open(&[&order.site])?;
+        centre.request(vec![order], self.timeout)?;
+        centre.sites.iter().map(response_of).collect()
     }
+}
+
+/// The body of a site's successful response to the command's request.
+pub(super) fn response_of(site: &Site) -> Result<&str, CommandError> {
+    let body = match site.result(Slot::Request) {
+        Some(result) if result.status == 403 => Err(format!(
+            "{}; the site may need an upgrade",
+            result.body.trim()
+        )),
+        Some(result) => body_of(result),
+        None if site.is_replaced(Slot::Request) => Err(REPLACED.to_owned()),
+        None => Err(format!("no result; {NO_RESULT_ADVICE}")),
+    };
+    body.map_err(|reason| failed(format!("{}: {reason}", site.name)))
 }
 
 /// The whole body of a successful result, or else the reason.
@@ -199,18 +215,33 @@ impl Centre {
         for (index, mut order) in orders {
             let now_ms = now_ms().unsigned_abs();
             order.serial = (self.sites.get(index)).map_or(now_ms, |site| site.next_serial(now_ms));
-            let (topic, value) = (order_topic(&order.site), order.sign(&self.key));
+            let value = order.sign(&self.key);
             if value.len() > ORDER_BYTES_MAX {
                 return Err(failed(format!("{}: the order is too large", order.site)));
             }
-            let is_new = !self.next_offsets.contains_key(&index);
-            if is_new {
-                self.create_topic(&topic)?;
+            self.write_record(index, &order.site, order.slot.key(), &value)?;
+            if let Some(site) = self.sites.get_mut(index) {
+                site.handle_sent(order);
             }
-            self.next_offsets.entry(index).or_default();
-            self.write(&topic, is_new, (order.slot.key().as_bytes(), &value))?;
         }
         Ok(self.read(&indexes)?)
+    }
+
+    /// Writes to the topic of the site at this index, which is created if necessary.
+    pub(super) fn write_record(
+        &mut self,
+        index: usize,
+        site: &str,
+        key: &str,
+        value: &[u8],
+    ) -> Result<(), ClientError> {
+        let topic = order_topic(site);
+        let is_new = !self.next_offsets.contains_key(&index);
+        if is_new {
+            self.create_topic(&topic)?;
+        }
+        self.next_offsets.entry(index).or_default();
+        self.write(&topic, is_new, (key.as_bytes(), value))
     }
 
     /// Sends each site its request, and waits until those that are not silent have responded.
@@ -240,31 +271,19 @@ impl Centre {
     }
 
     fn create_topic(&mut self, name: &str) -> Result<(), ClientError> {
-        let config = |(name, value): (&'static str, &'static str)| CreatableTopicConfig {
-            name: name.into(),
-            value: Some(value.into()),
-        };
-        let request = CreateTopicsRequest {
-            topics: vec![CreatableTopic {
-                name: name.into(),
-                num_partitions: Some(1),
-                replication_factor: None,
-                configs: TOPIC_CONFIGS.into_iter().map(config).collect(),
-                ..CreatableTopic::default()
-            }],
-            timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
-            validate_only: false,
-        };
+        let timeout_ms = i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         self.cluster.at_controller(|controller| {
-            let answer = controller.call(&request)?;
-            let response: CreateTopicsResponse<'_> = answer.read()?;
-            for topic in &response.topics {
-                if topic.error_code != ErrorCode::TopicAlreadyExists {
-                    let message = topic.error_message.as_deref();
-                    check(topic.error_code, message, || format!("topic {name}"))?;
-                }
-            }
-            Ok(())
+            let mut message = None;
+            let code = outbound::order_topic::create::<ClientError>(name, timeout_ms, |request| {
+                let answer = controller.call(request)?;
+                let response: CreateTopicsResponse<'_> = answer.read()?;
+                let topic = response.topics.first();
+                message = topic.and_then(|topic| Some(topic.error_message.as_deref()?.to_owned()));
+                Ok(topic.map_or(ErrorCode::None, |topic| topic.error_code))
+            })?;
+            check(code, message.as_deref(), || {
+                format!("creating the compacted topic {name}, which the site needs for its orders")
+            })
         })
     }
 
