@@ -2,7 +2,8 @@
 //!
 //! Layout            `docs/formats/fleet-status.md`.
 
-use fleet::rollout::{Level, NodeStatus};
+use fleet::renewal;
+use fleet::rollout::{Backlog, Level, NodeStatus};
 use health::wear::Life;
 use kafka_lite::record_batch::Record;
 use serde_json::Value;
@@ -18,6 +19,20 @@ const CLOCK_OFFSET_SECONDS_MAX: u64 = 120;
 
 /// Uptime below which the writes of the start would dominate a daily rate.
 const WEAR_UPTIME_SECONDS_MIN: u64 = 600;
+
+/// Seconds by which an uptime may be off, from rounding and the time on the link.
+const UPTIME_TOLERANCE_SECONDS: u64 = 2;
+
+/// The age from which the lag of release 0.4.0 counts as overdue. It does not report its linger.
+const OVERDUE_SECONDS_MIN: u64 = 60;
+
+/// Another gateway that reports under the same site and node.
+#[derive(Clone, Debug)]
+struct Twin {
+    host: Option<String>,
+    /// When it counts as gone, unless it reports again.
+    until_ms: i64,
+}
 
 /// How a gateway is, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +69,15 @@ pub(super) struct Gateway {
     pub(super) serial: Option<u64>,
     /// Whether the settings were changed at the site since that order.
     pub(super) is_changed_locally: Option<bool>,
+    /// How far it is with its bundle. Release 0.4.0 does not send it.
+    pub(super) renewal: Option<renewal::Status>,
+    /// When the first of its certificates expires, in seconds since 1970.
+    pub(super) expiry_seconds: Option<u64>,
+    lacks_settings: bool,
+    /// Differs between processes. Release 0.4.0 does not send it.
+    run: Option<u64>,
+    twin: Option<Twin>,
+    overdue: Backlog,
     /// The number of findings that need attention.
     problems: u64,
     /// The record's timestamp, which the centre has set.
@@ -94,6 +118,25 @@ fn decode_flash(value: &Value) -> Option<Life> {
     Some(life)
 }
 
+fn decode_renewal(value: &Value) -> Option<renewal::Status> {
+    let mut status: renewal::Status = serde_json::from_value(value.clone()).ok()?;
+    status.name = status.name.as_deref().map(plain);
+    Some(status)
+}
+
+fn decode_overdue(value: &Value) -> Option<Backlog> {
+    let backlog = |records: &str, age: &str| {
+        Some(Backlog {
+            records: value.get(records)?.as_u64()?,
+            age_seconds: value.get(age)?.as_u64()?,
+        })
+    };
+    if value.get("run").is_some() {
+        return backlog("overdue", "overdue_age");
+    }
+    backlog("lag", "lag_age").filter(|lag| lag.age_seconds >= OVERDUE_SECONDS_MIN)
+}
+
 impl Gateway {
     /// `None` if the record is not a status record of format 1.
     pub(super) fn decode(record: &Record<'_>) -> Option<Self> {
@@ -117,6 +160,12 @@ impl Gateway {
             revision: number("revision"),
             serial: number("serial"),
             is_changed_locally: value.get("changed").and_then(Value::as_bool),
+            lacks_settings: value.get("lacks_settings") == Some(&Value::Bool(true)),
+            renewal: value.get("renewal").and_then(decode_renewal),
+            expiry_seconds: number("expiry"),
+            run: number("run"),
+            twin: None,
+            overdue: decode_overdue(&value).unwrap_or_default(),
             problems: number("problems").unwrap_or(0),
             seen_ms: record.timestamp,
             version: text("version")?,
@@ -139,6 +188,42 @@ impl Gateway {
             clock_offset_seconds: offset_ms.map(|ms| ms.saturating_add(500).div_euclid(1000)),
             is_clock_synchronized: value.get("ntp").and_then(Value::as_bool),
         })
+    }
+
+    /// Compares it with the previous record of its key. After a restart or a replacement, the new
+    /// process has started after that record. One that was already running is a second gateway.
+    pub(super) fn follow(&mut self, previous: &Self) {
+        let is_other_process = match (self.run, previous.run) {
+            (None, None) => {
+                self.host != previous.host || self.uptime_seconds < previous.uptime_seconds
+            }
+            (own, other) => own != other,
+        };
+        let gap_seconds = previous.age_seconds(self.seen_ms) + UPTIME_TOLERANCE_SECONDS;
+        let was_running =
+            self.seen_ms >= previous.seen_ms && self.uptime_seconds > Some(gap_seconds);
+        let twin = if is_other_process && was_running {
+            let ttl_ms = previous.ttl_seconds.saturating_mul(1000);
+            Some(Twin {
+                host: previous.host.clone(),
+                until_ms: previous.seen_ms.saturating_add_unsigned(ttl_ms),
+            })
+        } else {
+            previous.twin.clone()
+        };
+        self.twin = twin.filter(|twin| self.seen_ms <= twin.until_ms);
+        if let Some(twin) = &self.twin {
+            let mut hosts =
+                [&self.host, &twin.host].map(|host| host.as_deref().unwrap_or("unknown"));
+            hosts.sort_unstable();
+            let [first, second] = hosts;
+            self.reported_problem = Some(format!(
+                "two gateways report under this name (hosts {first} and {second}); give each its \
+                 own site"
+            ));
+            self.health = self.health.min(State::Warning);
+            self.problems = self.problems.saturating_add(1);
+        }
     }
 
     pub(super) fn age_seconds(&self, now_ms: i64) -> u64 {
@@ -191,6 +276,10 @@ impl Gateway {
             lost_records: self.missing_records?,
             serial: self.serial,
             is_changed_locally: self.is_changed_locally == Some(true),
+            lacks_settings: self.lacks_settings,
+            backlog: self.overdue,
+            renewal: self.renewal.clone(),
+            ttl_seconds: self.ttl_seconds,
         })
     }
 

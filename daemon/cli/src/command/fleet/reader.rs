@@ -90,7 +90,10 @@ impl Fleet {
         let has_space = known.is_some() || self.gateways.len() < GATEWAYS_MAX;
         if record.value.is_none() {
             self.gateways.remove(&key);
-        } else if let Some(gateway) = Gateway::decode(record).filter(|_| has_space) {
+        } else if let Some(mut gateway) = Gateway::decode(record).filter(|_| has_space) {
+            if let Some((_, previous)) = known {
+                gateway.follow(previous);
+            }
             self.gateways.insert(key, (partition, gateway));
         } else {
             self.skipped_records += 1;

@@ -11,18 +11,19 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use config::listener::{ListenerConfig, ListenerProtocol};
-use config::load::{check_contents, default_files, overridden_keys};
+use config::bundle::fit::{adapt, files_with, load_with, overridden};
+use config::bundle::{INSTALLATION, new_installation};
+use config::load::check_contents;
+use config::value::printable;
 use config::{Config, machine_name, text_file};
-use kafka_lite::order::StableSort;
+use fleet::bundle::{
+    ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MANIFEST, Manifest, SECRET, is_secret,
+};
 use runtime::data_directory::{DataDirectoryError, inspect};
 
-use super::bundle::{
-    ARCHIVE_BYTES_MAX, AUTHORITY, Bundle, DIRECTORY, FILES, MIRROR, Manifest, NODE, SECRET,
-    is_secret,
-};
 use super::init::remove_if_present;
-use super::plan::{DISK_LIMIT, Node, sets_disk_limit, without_listener};
+use super::plan::Node;
+use super::used_image::Machine;
 use super::{failed, service};
 use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, show, tls};
@@ -48,22 +49,27 @@ pub struct JoinArguments {
     /// Install a bundle that seems to be for another machine or site, or has another secret
     #[arg(long)]
     force: bool,
+    /// Send the records that the machine has stored for another site or use as this site's
+    #[arg(long)]
+    keep_records: bool,
 }
 
 impl JoinArguments {
     pub(super) fn run(&self) -> Result<(), CommandError> {
         let refused = |reason| CommandError::Usage(format!("{}: {reason}", self.bundle.display()));
         let (mut bundle, manifest) = self.read().map_err(refused)?;
-        self.keep_disk_limit(&mut bundle);
         let directory = self.path(Path::new(DIRECTORY));
-        let mut notes = keep_listeners(&mut bundle, &directory);
+        let mut notes = adapt(&mut bundle, &directory);
         let checked = self.check(&bundle, &manifest);
         let config = checked.map_err(|reason| refused(format!("{reason}; nothing was changed")))?;
         self.install(&bundle).map_err(failed)?;
         notes.extend(overridden(&bundle, &directory));
         notes.into_iter().for_each(complain);
-        let Manifest { site, node } = manifest;
-        show(format_args!("Installed {} of site {site}.\n", node.name));
+        let site = printable(&manifest.site);
+        show(format_args!(
+            "Installed {} of site {site}.\n",
+            manifest.node_name()
+        ));
         match self.root {
             Some(_) => Ok(()),
             None => service::restart(&config).map_err(failed),
@@ -87,29 +93,28 @@ impl JoinArguments {
         Bundle::decode(&bytes?)
     }
 
-    /// The bundle's default must not override a limit in the machine's own files.
-    fn keep_disk_limit(&self, bundle: &mut Bundle) {
-        let mut without = bundle.clone();
-        without
-            .0
-            .entry(NODE)
-            .and_modify(|text| *text = text.replace(DISK_LIMIT, ""));
-        let files = files_with(&without, &self.path(Path::new(DIRECTORY)));
-        if files.is_ok_and(|files| sets_disk_limit(&files)) {
-            *bundle = without;
-        }
-    }
-
     /// Returns the configuration that the service will have.
     fn check(&self, bundle: &Bundle, manifest: &Manifest) -> Result<Config, String> {
         if let Some(root) = self.root.as_ref().filter(|root| !root.join("etc").is_dir()) {
             return Err(format!("--root: {} has no directory etc", root.display()));
         }
         let directory = self.path(Path::new(DIRECTORY));
+        let node = Node::parse(&manifest.node)?;
         let config = load_with(bundle, &directory)?;
         let inspected = inspect(&self.path(&config.data_dir), config.directory_owner());
         if matches!(inspected, Err(DataDirectoryError::Clustered { .. })) {
             return Err("it is for a single gateway, and this machine is in a cluster".to_owned());
+        }
+        if !self.keep_records {
+            let machine = Machine {
+                data_directory: &self.path(&config.data_dir),
+                sites: installed_sites(&directory),
+                is_image: self
+                    .root
+                    .as_deref()
+                    .is_some_and(|root| root != Path::new("/")),
+            };
+            machine.check_records(&manifest.site)?;
         }
         if self.force {
             return Ok(config);
@@ -135,12 +140,12 @@ impl JoinArguments {
                 directory.join(AUTHORITY).display()
             ));
         }
-        if self.root.is_some() || is_this_machine(&manifest.node) {
+        if self.root.is_some() || is_this_machine(&node) {
             return Ok(config);
         }
         let line = format!(
             "it is for {}, but this machine is {} and does not have that address",
-            manifest.node.address(),
+            node.address(),
             machine_name()
         );
         if config.cluster.is_some() {
@@ -182,89 +187,25 @@ impl JoinArguments {
             .into_iter()
             .rev()
             .filter(|name| !bundle.0.contains_key(name));
-        stale.try_for_each(|name| remove_if_present(&directory.join(name)))
+        stale.try_for_each(|name| remove_if_present(&directory.join(name)))?;
+        tls::write(&directory.join(INSTALLATION), &new_installation(), 0o644)
     }
+}
+
+/// The site of the installed bundle, or without one the names under which the machine mirrors.
+fn installed_sites(directory: &Path) -> Vec<String> {
+    let manifest = fs::read_to_string(directory.join(MANIFEST)).ok();
+    if let Some(manifest) = manifest.as_deref().and_then(Manifest::decode) {
+        return vec![manifest.site];
+    }
+    // Files that cannot be read prove no name.
+    let files = files_with(&Bundle::default(), directory).unwrap_or_default();
+    let mirrors = check_contents(&files).unwrap_or_default().mirrors;
+    mirrors.iter().map(|mirror| mirror.site_name()).collect()
 }
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
-}
-
-/// The bundle's configuration files and the machine's own, in the order in which they are read.
-fn files_with(bundle: &Bundle, directory: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, String> {
-    let main = directory.join("sluice.toml");
-    let mut files = bundle.configuration(directory);
-    for file in default_files(&main).map_err(|error| error.to_string())? {
-        if FILES.iter().all(|name| directory.join(name) != file) {
-            let bytes = fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-            files.push((file, bytes));
-        }
-    }
-    files.stable_sort_by_key(|(file, _)| (*file != main, file.clone()));
-    Ok(files)
-}
-
-/// Leaves out each listener of the bundle whose port the machine already serves with the same
-/// protocol, since its clients may depend on that certificate. Returns a line for each.
-fn keep_listeners(bundle: &mut Bundle, directory: &Path) -> Vec<String> {
-    // A configuration with an error is reported by the check that follows.
-    let load = |files: Vec<(PathBuf, Vec<u8>)>| check_contents(&files).unwrap_or_default();
-    // The machine's files may refer to the mirror.
-    let mut only_mirror = bundle.clone();
-    only_mirror.0.retain(|name, _| *name == MIRROR);
-    let own = load(files_with(&only_mirror, directory).unwrap_or_default());
-    let (wanted, mut notes) = (load(bundle.configuration(directory)), Vec::new());
-    let Some(text) = bundle.0.get_mut(NODE) else {
-        return notes;
-    };
-    for offered in &wanted.listeners {
-        // The nodes of a cluster find each other's Kafka listeners by name.
-        let needs_name = offered.protocol == ListenerProtocol::Kafka && wanted.cluster.is_some();
-        let is_in_its_place = |kept: &&ListenerConfig| {
-            (kept.protocol, kept.listen.port) == (offered.protocol, offered.listen.port)
-                && (!needs_name || kept.name == offered.name)
-        };
-        if let Some(kept) = own.listeners.iter().find(is_in_its_place) {
-            *text = without_listener(text, &offered.name);
-            notes.push(format!(
-                "port {} keeps this machine's listener {}, with its own certificate and login, in \
-                 place of the bundle's {}",
-                kept.listen.port, kept.name, offered.name
-            ));
-        }
-    }
-    notes
-}
-
-/// A line for each key of the bundle that a later file of the machine overrides.
-fn overridden(bundle: &Bundle, directory: &Path) -> impl Iterator<Item = String> + use<> {
-    let all = files_with(bundle, directory).unwrap_or_default();
-    let keys = overridden_keys(&bundle.configuration(directory), &all).into_iter();
-    keys.map(|(key, place)| format!("{key} of the bundle has no effect, because {place} sets it"))
-}
-
-/// The configuration that the service would have with the bundle.
-fn load_with(bundle: &Bundle, directory: &Path) -> Result<Config, String> {
-    let own = bundle.configuration(directory);
-    let wanted = check_contents(&own).map_err(|error| error.to_string())?;
-    let files = files_with(bundle, directory)?;
-    let config = check_contents(&files).map_err(|error| {
-        format!(
-            "it does not fit the other files in {}: {error}",
-            directory.display()
-        )
-    })?;
-    let membership = |config: &Config| {
-        let cluster = config.cluster.clone();
-        cluster.map(|cluster| (cluster.seeds, cluster.secret_file))
-    };
-    match membership(&config) == membership(&wanted) {
-        true => Ok(config),
-        false => Err(format!(
-            "another file in {} sets cluster.seeds or cluster.secret.file; remove those keys",
-            directory.display()
-        )),
-    }
 }
 
 /// Whether this machine has the node's address, or else its name.
