@@ -39,9 +39,17 @@ def test_systemd_has_no_complaint_about_the_unit(tmp_path):
     assert run("systemd-analyze", "verify", "--man=no", f"--root={tmp_path}", UNIT.name) == (0, "")
 
 
-def test_the_exposure_of_the_unit_is_at_most_one_and_a_half():
-    code, report = run("systemd-analyze", "security", "--offline=yes", "--threshold=15", UNIT)
+def test_the_exposure_of_the_unit_is_low():
+    code, report = run("systemd-analyze", "security", "--offline=yes", "--threshold=17", UNIT)
     assert code == 0, report
+
+
+def test_the_unit_may_read_the_state_of_the_clock_and_may_not_set_it():
+    lines = UNIT.read_text().splitlines()
+    filters = [line for line in lines if line.startswith("SystemCallFilter=")]
+    assert filters[-1] == "SystemCallFilter=adjtimex clock_adjtime clock_adjtime64"
+    assert "ProtectClock=yes" not in lines
+    assert {"CapabilityBoundingSet=", "PrivateDevices=yes"} <= set(lines)
 
 
 def test_sysusers_creates_the_user_of_the_unit(tmp_path):
