@@ -12,16 +12,19 @@ use std::sync::Arc;
 use kafka_lite::sasl::{Credentials, Mechanism};
 use mirror::options::Login;
 use runtime::stream::refusal::CLIENT_EXTENSION;
+use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::bundle::overlay;
 use crate::limits::{CERTIFICATE_FILE_BYTES_MAX, SECRET_FILE_BYTES_MAX};
 use crate::mirror::MirrorConfig;
 use crate::mqtt_bridge::BridgeConfig;
 use crate::oauth::TokenSource;
 use crate::route::{Route, SSL_KEYS};
 use crate::text_file;
+use crate::tls::validity::ServerVerifier;
 use crate::tls::{ciphers, identity};
 use crate::tls_files::TlsFiles;
 
@@ -151,10 +154,14 @@ pub fn client_tls(files: &TlsFiles, names: [&str; 3]) -> Result<ClientConfig, St
         None => system_authorities(authorities_name)?,
     };
     let provider = ciphers::provider();
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+        .build()
+        .map_err(|error| format!("{authorities_name}: {error}"))?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
-        .with_root_certificates(roots);
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier(verifier)));
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else {
         return Ok(builder.with_no_client_auth());
     };
@@ -208,9 +215,12 @@ fn system_authorities(key: &str) -> Result<RootCertStore, String> {
 /// One line that names `key` and the file.
 pub fn certificates(key: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let refused = |reason: &str| format!("{key} {}: {reason}", file.display());
-    let pem = text_file::open(file)
-        .and_then(|opened| text_file::read_bytes(opened, CERTIFICATE_FILE_BYTES_MAX))
-        .and_then(|bytes| text_file::pem(&bytes));
+    let bytes = match overlay::text_of(file) {
+        Some(text) => Ok(text.into_bytes()),
+        None => text_file::open(file)
+            .and_then(|opened| text_file::read_bytes(opened, CERTIFICATE_FILE_BYTES_MAX)),
+    };
+    let pem = bytes.and_then(|bytes| text_file::pem(&bytes));
     let pem = pem.map_err(|reason| refused(&reason))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let all = all.map_err(|_| refused("the PEM data is corrupt"))?;
@@ -252,6 +262,9 @@ pub(crate) fn secret_path(file: &Path) -> String {
 
 /// A file that only its owner and group may read.
 pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
+    if let Some(text) = overlay::text_of(path) {
+        return text_file::read_bytes(text.as_bytes(), SECRET_FILE_BYTES_MAX);
+    }
     text_file::read_bytes(text_file::open_secret(path)?, SECRET_FILE_BYTES_MAX)
 }
 

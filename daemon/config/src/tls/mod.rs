@@ -9,3 +9,4 @@ pub mod file_set;
 pub(crate) mod identity;
 pub mod revocation;
 pub mod server;
+pub mod validity;

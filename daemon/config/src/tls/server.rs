@@ -145,7 +145,9 @@ impl ClientCertVerifier for Unrevoked {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.inner.verify_client_cert(leaf, intermediates, now)?;
+        let verified = super::validity::verify(now, |time| {
+            self.inner.verify_client_cert(leaf, intermediates, time)
+        })?;
         let others = intermediates.iter().map(|one| &**one);
         let chain = CertificateId::of_chain(once(&**leaf).chain(others));
         match self.revocations.contains_any(&chain) {
