@@ -6,12 +6,10 @@
 //! Source            docs/internals/decisions/clocks.md.
 
 mod corrections;
-mod timeline;
-#[cfg(test)]
-mod timeline_tests;
+mod status;
 
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
-pub use timeline::{BootSample, CLOCK_TOLERANCE_MS, ClockStatus, Standing, Timeline};
+pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS};
 
 /// Times before 2001-09-09, ms since 1970, are those of a clock that was never set.
 pub const CLOCK_SET_MS: i64 = 1_000_000_000_000;
@@ -38,6 +36,11 @@ pub trait ExpiryClock {
     /// The present time, ms since 1970.
     fn now_ms(&self) -> i64;
 
+    /// The true present time; `None` unless a time service or a centre confirms it.
+    fn confirmed_now_ms(&self) -> Option<i64> {
+        None
+    }
+
     /// The least time that has passed since a timestamp; `None` if that is unknown.
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
         elapsed_ms(timestamp_ms, self.now_ms())
@@ -58,6 +61,10 @@ impl ExpiryClock for i64 {
 impl<T: ExpiryClock + ?Sized> ExpiryClock for &T {
     fn now_ms(&self) -> i64 {
         T::now_ms(self)
+    }
+
+    fn confirmed_now_ms(&self) -> Option<i64> {
+        T::confirmed_now_ms(self)
     }
 
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {

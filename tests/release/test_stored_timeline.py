@@ -1,6 +1,6 @@
-"""A timeline and tagged batches (format 1.35) give the same times in every later release.
+"""A timeline and tagged batches (formats 1.35 and 1.46) give the same times in later releases.
 
-`record` made the archive. It is not run again: the point is that the bytes are old.
+The `record` functions made the archives. They are not run again: the bytes must be old.
 """
 
 import csv
@@ -14,11 +14,12 @@ from support.clocks import ClockedBroker
 from support.producers import publish
 
 ARCHIVE = Path(__file__).parent / "clock-timeline.tar.xz"
+EVIDENCE_ARCHIVE = Path(__file__).parent / "clock-evidence.tar.xz"
 # 2027-01-15T08:00:00Z
 RECORDED_AT = 1_800_000_000
 
 
-def record(directory):
+def record(directory, path=ARCHIVE):
     """One reading was stamped three hours early, and one after the clock was set."""
     gateway = ClockedBroker(directory)
     gateway.clock.boot(RECORDED_AT + 60 - 3 * 3600 - time.time())
@@ -27,13 +28,19 @@ def record(directory):
         gateway.clock.set(gateway.clock.shift + 3 * 3600)
         publish(gateway.mqtt_port, [("boiler", b"right")])
         gateway.stop()
-    with tarfile.open(ARCHIVE, "w:xz") as archive:
+    with tarfile.open(path, "w:xz") as archive:
         archive.add(gateway.data_dir, "data")
 
 
+def record_evidence(directory):
+    """The same. Only a step has set the clock, so the section for 0.4.0 lacks the correction."""
+    record(directory, EVIDENCE_ARCHIVE)
+
+
 @pytest.mark.default
-def test_stored_readings_keep_their_correction(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
+@pytest.mark.parametrize("path", [ARCHIVE, EVIDENCE_ARCHIVE], ids=["1.35", "1.46"])
+def test_stored_readings_keep_their_correction(tmp_path, path):
+    with tarfile.open(path) as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(tmp_path)
     gateway = ClockedBroker(tmp_path)

@@ -3,6 +3,7 @@
 //! The rules are in `storage::age`. A member of a cluster applies them to the cluster time, because
 //! the clocks of a site share their time source and their power cuts, and so go wrong together.
 
+mod exchange;
 mod timeline;
 
 use std::io;
@@ -11,8 +12,10 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
+pub use clock_timeline::CentreReading;
+use clock_timeline::Timeline;
 use cluster::time::{LocalTime, SKEW_MAX_MS, in_words};
-use kafka_lite::wall_clock::{ClockStatus, Timeline};
+use kafka_lite::wall_clock::ClockStatus;
 use runtime::clock_files;
 use runtime::lock::lock;
 use runtime::task;
@@ -20,7 +23,8 @@ use storage::RecoveredLog;
 use storage::age::{Ages, ClockHistory, Sample};
 use tracing::{info, warn};
 
-pub(crate) use self::timeline::{handle_no_agreement, serve};
+pub(crate) use self::exchange::serve;
+pub(crate) use self::timeline::{handle_no_agreement, marked};
 use crate::controller::CONTROLLER_SHARD;
 use crate::housekeeping::ages::note_arrivals;
 use crate::limits::TIMELINE_SAVE_INTERVAL;
@@ -44,8 +48,6 @@ pub struct NodeClock {
     timeline: Mutex<Option<Timeline>>,
     /// The time has been agreed since the start. That of a single node always is.
     was_agreed: AtomicBool,
-    /// Before that agreement: a majority of the voters is up, and no clock differs.
-    is_unopposed: AtomicBool,
     /// Before that agreement: the number of [`TIMELINE_SAVE_INTERVAL`]s at the last periodic save.
     saved_intervals: AtomicU64,
     /// What follows from the timeline. It is locked after `timeline`.
@@ -54,6 +56,10 @@ pub struct NodeClock {
     tag: AtomicU8,
     /// Rises with each change of `status`.
     generation: AtomicU64,
+    /// The uptime by which a status record should show a centre's clock again, or 0.
+    centre_due_seconds: AtomicU64,
+    /// The uptime until which the last marked record counts as recent.
+    marking_until_seconds: AtomicU64,
     /// Held during a save.
     files: Mutex<()>,
     has_save_failed: AtomicBool,
@@ -131,14 +137,16 @@ impl NodeClock {
         let ages = match started.as_mut() {
             Some(ages) => ages,
             // Before the first agreement, the history is written back as it was found.
-            None if timeline.has_provisional_period() => {
+            None if timeline.has_own_period() => {
                 stored = decode(lock(&self.copies).as_ref()?)?;
                 &mut stored
             }
             None => return None,
         };
-        ages.timeline = Some(timeline);
-        let bytes = ages.encode();
+        let bytes = timeline::encode(&timeline).and_then(|sections| {
+            ages.timelines = sections;
+            ages.encode()
+        });
         Some(bytes.map_err(|error| io::Error::other(error.to_string())))
     }
 }
@@ -193,7 +201,8 @@ pub(crate) async fn load(shard: &Shard, logs: &[RecoveredLog]) {
     let root = clock.root.clone();
     let copies = shard.helper().run(move || clock_files::load(&root)).await;
     clock.was_agreed.store(!shard.is_clustered(), SeqCst);
-    timeline::start(shard, decode(&copies).and_then(|ages| ages.timeline));
+    let sections = decode(&copies).map(|ages| ages.timelines);
+    timeline::start(shard, &sections.unwrap_or_default());
     match shard.is_clustered() {
         true => *lock(&clock.copies) = Some(copies),
         false => start(shard, &copies, logs),
@@ -206,6 +215,7 @@ pub(crate) fn handle_agreement(shard: &Shard) {
     if let Some(copies) = copies {
         shard.process().clock.was_agreed.store(true, SeqCst);
         start(shard, &copies, &[]);
+        timeline::update(shard, Timeline::open_period);
         shard.post(shard.id(), Box::new(spawn_save));
     }
     // Only a reading reveals a jump.
@@ -267,19 +277,20 @@ pub fn handle_closed(shard: &Shard) -> impl Future<Output = ()> {
 async fn save_after_last_shard(shard: &Shard, count: &AtomicU16) {
     note_arrivals(shard);
     if count.fetch_add(1, SeqCst) + 1 == shard.shard_count() {
+        timeline::refresh(shard);
         save(shard).await;
     }
 }
 
-/// Saves the state if that is due.
+/// Checks the clock, and saves the state if that is due.
 pub(crate) async fn save_if_due(shard: &Shard) {
     let is_due = with_ages(shard, |ages| ages.history.poll_save()).unwrap_or_else(|| {
         let running_seconds = shard.local_time().monotonic.as_secs();
         let intervals = running_seconds.div_euclid(TIMELINE_SAVE_INTERVAL.as_secs());
         (shard.process().clock.saved_intervals).swap(intervals, SeqCst) != intervals
     });
+    timeline::refresh(shard);
     if is_due {
-        timeline::refresh(shard);
         save(shard).await;
     }
 }

@@ -63,6 +63,7 @@ fn node_facts(shard: &Shard, readers: crate::readers::Report) -> ShardFacts {
         clock_problem: shard.clock_problem(),
         ahead_of_centre_ms: shard.clock_status().disagreement_ms(),
         is_clock_corrected: shard.clock_status().shift_ms != 0,
+        marked: crate::clock::marked(shard),
         kafka_connections: shard.metrics().open_connections(),
         repair: report.as_ref().map(|one| repair_facts(&one.repair)),
         cluster: report.map(cluster_facts),

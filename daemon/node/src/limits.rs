@@ -221,6 +221,16 @@ pub const TIMELINE_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// its last period covers two hours beyond the last save.
 pub const TIMELINE_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// How often nodes exchange unchanged timelines, so that each knows the latest confirmation.
+pub const TIMELINE_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// How often a node with many earlier boots checks whether their records have been forwarded. The
+/// first check leaves the readers this long to load their positions.
+pub const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long the verdict warns after a marked record has left, unless the clock is confirmed.
+pub const MARKED_WARNING_TIME: Duration = Duration::from_secs(86_400);
+
 /// Time for one exchange of timelines. After it, the exchange is repeated.
 pub const TIMELINE_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -139,6 +139,12 @@ impl BatchBuilder {
         self.clock_tag = tag;
     }
 
+    /// See [`Self::set_clock_tag`].
+    #[must_use]
+    pub const fn clock_tag(&self) -> ClockTag {
+        self.clock_tag
+    }
+
     /// Sets the delete horizon, ms since 1970; only before the first record.
     pub fn set_delete_horizon(&mut self, delete_horizon: i64) {
         debug_assert!(

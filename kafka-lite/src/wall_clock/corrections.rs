@@ -3,7 +3,7 @@
 //! Invariants        1. only a batch with a [`ClockTag`] is corrected, so a producer's own
 //!                      timestamp never is.
 //!                   2. a timestamp that fits periods with different errors is not changed.
-//!                   3. a provisional timestamp counts as right only if its period is known.
+//!                   3. a tagged timestamp counts as right only if its period is known.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 
-use super::timeline::STEP_MIN_MS;
+use super::CLOCK_TOLERANCE_MS;
+use crate::order::StableSort;
 
 /// The read-only config under which DescribeConfigs returns [`Corrections::to_text`], if it is
 /// requested alone and by name for one topic.
@@ -27,35 +28,21 @@ impl ClockTag {
     pub const NONE: Self = Self(0);
     /// The broker has set them, in any of its periods.
     pub const UNKNOWN_PERIOD: Self = Self(u8::MAX);
-
-    /// The tags of periods on whose time the cluster has agreed, and of those of a single node.
-    const AGREED: RangeInclusive<u8> = 1..=158;
-    /// The tags of periods before that agreement.
-    const PROVISIONAL: RangeInclusive<u8> = 159..=254;
-
-    pub(super) fn of_period(id: u64, is_agreed: bool) -> Self {
-        let tags = match is_agreed {
-            true => Self::AGREED,
-            false => Self::PROVISIONAL,
-        };
-        let index = id.rem_euclid(u64::from(tags.end() - tags.start()) + 1);
-        Self(tags.start() + u8::try_from(index).unwrap_or(0))
-    }
-
-    pub(super) fn is_provisional(self) -> bool {
-        Self::PROVISIONAL.contains(&self.0)
-    }
 }
 
 /// What is known about the error of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Correction {
-    /// Nothing shows that it is wrong.
+    /// It is right, or it is a producer's own.
     None,
     /// The true time is this many milliseconds later; negative if the clock was ahead.
     Shift(i64),
     /// The clock may have been wrong, and its error is unknown.
     Unverified,
+    /// Like `Unverified`, but weak or conflicting evidence suggests this shift.
+    Estimate(i64),
+    /// Like `Estimate`, and a confirmation may still arrive. The shift may be 0.
+    Pending(i64),
 }
 
 impl Correction {
@@ -63,21 +50,37 @@ impl Correction {
     #[must_use]
     pub const fn apply(self, timestamp_ms: i64) -> i64 {
         match self {
-            Self::Shift(shift_ms) => timestamp_ms.saturating_add(shift_ms),
+            Self::Shift(shift_ms) | Self::Estimate(shift_ms) | Self::Pending(shift_ms) => {
+                timestamp_ms.saturating_add(shift_ms)
+            }
             Self::None | Self::Unverified => timestamp_ms,
         }
     }
 
+    /// Whether the record is forwarded with the mark that its time is unverified.
+    #[must_use]
+    pub const fn is_marked(self) -> bool {
+        !matches!(self, Self::None | Self::Shift(_))
+    }
+
     /// The correction for a timestamp that fits two periods. Nodes measure a shift separately.
-    fn combine(self, other: Self) -> Self {
-        match (self, other) {
-            (Self::None, Self::None) => Self::None,
-            (Self::Shift(first_ms), Self::Shift(second_ms))
-                if first_ms.abs_diff(second_ms) < STEP_MIN_MS =>
-            {
-                other
-            }
-            _ => Self::Unverified,
+    const fn combine(self, other: Self) -> Self {
+        if self.apply(0).abs_diff(other.apply(0)) > CLOCK_TOLERANCE_MS {
+            Self::Unverified
+        } else if other.is_marked() || matches!(other, Self::None) && !self.is_marked() {
+            other
+        } else {
+            self
+        }
+    }
+
+    /// The form for readers on the gateway, which has only the variants that 0.4.0 knows.
+    const fn for_display(self) -> Self {
+        match self {
+            Self::Pending(0) => Self::None,
+            Self::Estimate(0) => Self::Unverified,
+            Self::Estimate(shift_ms) | Self::Pending(shift_ms) => Self::Shift(shift_ms),
+            Self::None | Self::Shift(_) | Self::Unverified => self,
         }
     }
 }
@@ -93,11 +96,10 @@ pub struct PeriodCorrection {
     pub correction: Correction,
 }
 
-/// What a node knows about the errors of its clock. Empty while none is known and no period is
-/// provisional.
+/// What a node knows about the errors of its clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corrections {
-    /// All periods, also those in which the clock was right.
+    /// All periods, also those in which the clock was right, sorted by tag.
     pub periods: Vec<PeriodCorrection>,
     /// The error of the clock before it was set in this boot, or 0. A producer that takes its time
     /// from the gateway has the same error in its timestamps from before 2001.
@@ -105,7 +107,7 @@ pub struct Corrections {
 }
 
 impl Corrections {
-    /// No error is known.
+    /// No period is known.
     pub const NONE: Self = Self {
         periods: Vec::new(),
         unset_shift_ms: 0,
@@ -114,13 +116,29 @@ impl Corrections {
     /// The value of [`CORRECTIONS_CONFIG`]: postcard in base64.
     #[must_use]
     pub fn to_text(&self) -> String {
-        BASE64.encode(postcard::to_allocvec(self).unwrap_or_default())
+        let mut displayed = self.clone();
+        for period in &mut displayed.periods {
+            period.correction = period.correction.for_display();
+        }
+        BASE64.encode(postcard::to_allocvec(&displayed).unwrap_or_default())
     }
 
     /// The reverse of [`Self::to_text`].
     #[must_use]
     pub fn from_text(text: &str) -> Option<Self> {
-        postcard::from_bytes(&BASE64.decode(text).ok()?).ok()
+        let mut corrections: Self = postcard::from_bytes(&BASE64.decode(text).ok()?).ok()?;
+        corrections
+            .periods
+            .stable_sort_by_key(|period| period.tag.0);
+        Some(corrections)
+    }
+
+    /// Whether any timestamp is moved.
+    #[must_use]
+    pub fn has_shift(&self) -> bool {
+        self.periods
+            .iter()
+            .any(|period| period.correction.apply(0) != 0)
     }
 
     /// The correction for a timestamp in a batch with this tag.
@@ -129,31 +147,20 @@ impl Corrections {
         if tag == ClockTag::NONE {
             return Correction::None;
         }
-        let containing = || {
-            let periods = self.periods.iter();
-            periods.filter(move |period| period.stored_ms.contains(&timestamp_ms))
+        let tags = match tag {
+            ClockTag::UNKNOWN_PERIOD => 0..=u8::MAX,
+            ClockTag(tag) => tag..=tag,
         };
-        let tagged = containing().filter(|period| period.tag == tag);
-        if let Some(correction) =
-            (tagged.map(|period| period.correction)).reduce(Correction::combine)
-        {
-            return correction;
-        }
-        if tag.is_provisional() {
-            return Correction::Unverified;
-        }
-        // A message may be stamped before a step and put into a batch after it.
-        let is_any_period = tag == ClockTag::UNKNOWN_PERIOD;
-        let is_known = is_any_period || self.periods.iter().any(|period| period.tag == tag);
-        let candidates = containing().map(|period| match period.correction {
-            // Another node may have used the agreed time during that period.
-            Correction::Shift(_) if period.tag.is_provisional() && !is_any_period => {
-                Correction::Unverified
-            }
-            Correction::None | Correction::Shift(_) | Correction::Unverified => period.correction,
-        });
-        let combined = candidates.reduce(Correction::combine);
-        combined.filter(|_| is_known).unwrap_or(Correction::None)
+        let first = self
+            .periods
+            .partition_point(|period| period.tag.0 < *tags.start());
+        let found = (self.periods.iter().skip(first))
+            .take_while(|period| tags.contains(&period.tag.0))
+            .filter(|period| period.stored_ms.contains(&timestamp_ms))
+            .map(|period| period.correction)
+            .reduce(Correction::combine);
+        // The period is forgotten, or the node that began it has not reported it yet.
+        found.unwrap_or(Correction::Pending(0))
     }
 
     /// The best known time of a record in a batch with this tag, ms since 1970.
@@ -184,7 +191,7 @@ impl Corrections {
         }
         self.periods.iter().find_map(|period| {
             let stored_ms = true_ms.saturating_sub(period.correction.apply(0));
-            match period.correction {
+            match period.correction.for_display() {
                 _ if !period.stored_ms.contains(&stored_ms) => None,
                 Correction::None => None,
                 Correction::Shift(_) => Some(
@@ -192,7 +199,7 @@ impl Corrections {
                      here; records that were forwarded before the error was known have the \
                      uncorrected time at the centre",
                 ),
-                Correction::Unverified => Some(
+                Correction::Unverified | Correction::Estimate(_) | Correction::Pending(_) => Some(
                     "the gateway's clock may have been wrong when it stamped some of these \
                      records, and their true time is unknown",
                 ),

@@ -167,6 +167,28 @@ pub(crate) fn clock(facts: &Facts) -> Option<Finding> {
     Some(Finding::warning("clock", problem).advise(advice))
 }
 
+/// The records that a node has forwarded with the mark `_clock`.
+#[derive(Debug, Default)]
+pub struct Marked {
+    /// Their number, over all runs.
+    pub count: u64,
+    /// The last one is recent, and the clock is still not confirmed.
+    pub is_ongoing: bool,
+}
+
+pub(crate) fn timestamps(facts: &Facts) -> Option<Finding> {
+    let marked = &facts.shards.first()?.marked;
+    let readings = count(marked.count, "reading");
+    let detail = format!("{readings} forwarded with a time that is marked as unverified");
+    if !marked.is_ongoing {
+        return (marked.count > 0).then(|| Finding::ok("timestamps", detail));
+    }
+    let advice = "enable NTP (`timedatectl set-ntp true`) with a time server that this machine \
+                  reaches, or set a mirror's status.interval, which reads the centre's clock";
+    let detail = format!("the clock is not confirmed: {detail}");
+    Some(Finding::warning("timestamps", detail).advise(advice))
+}
+
 fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
     let ahead_ms = shard.ahead_of_centre_ms?;
     // A margin keeps the delay of a response from turning 3 h into 2 h.
@@ -181,7 +203,7 @@ fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
              or set the clock with `timedatectl set-time`",
         ),
         false => (
-            "a time service keeps this clock, so its times are forwarded unchanged",
+            "a time service keeps this clock, so its times are forwarded unchanged, and marked",
             "check the centre's clock, and this machine's NTP server (`timedatectl`)",
         ),
     };

@@ -73,14 +73,6 @@ pub struct Nodes<'a> {
     pub up: &'a [i32],
 }
 
-impl Nodes<'_> {
-    /// Whether a majority of the voters is up, so that the cluster can take records.
-    pub fn has_quorum(&self) -> bool {
-        let is_up = |voter: &&i32| **voter == self.own || self.up.contains(voter);
-        self.voters.iter().filter(is_up).count() * 2 > self.voters.len()
-    }
-}
-
 /// The result of comparing the clocks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Agreement {

@@ -1,49 +1,40 @@
-//! Keeps the node's [`Timeline`] up to date, publishes it to the shards, and exchanges it with the
-//! other nodes. The rules are in `kafka_lite::wall_clock`.
+//! Keeps the node's [`Timeline`] up to date, and publishes it to the shards. The rules are in the
+//! crate `clock-timeline`.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
-use bytes::Bytes;
-use kafka_lite::wall_clock::{
-    BootSample, CLOCK_TOLERANCE_MS, ClockStatus, ClockTag, Standing, Timeline,
-};
+use clock_timeline::{CentreReading, LegacyTimeline, Sample, Timeline};
+use kafka_lite::wall_clock::{CLOCK_TOLERANCE_MS, ClockStatus, ClockTag};
 use runtime::lock::lock;
-use runtime::sys::clock::{boot_id, boot_ms, is_synchronized};
+use runtime::sys::clock::{boot_id, boot_ms, has_time_service, is_synchronized};
 use runtime::task;
-use serde::{Deserialize, Serialize};
+use storage::readers::{Lag, ReaderKind};
 use tracing::info;
 
-use super::spawn_save;
+use super::{exchange, spawn_save};
 use crate::controller::CONTROLLER_SHARD;
-use crate::limits::{TIMELINE_EXCHANGE_INTERVAL, TIMELINE_EXCHANGE_TIMEOUT};
-use crate::peers::{self, Call};
+use crate::limits::{DELIVERY_CHECK_INTERVAL, MARKED_WARNING_TIME};
 use crate::shard::Shard;
-
-/// Offers a timeline. The response is the receiver's, unless it could not merge the two.
-#[derive(Serialize, Deserialize)]
-struct ExchangeTimelines(Timeline);
-
-impl Call for ExchangeTimelines {
-    const ID: u16 = 196;
-    type Response = Option<Timeline>;
-}
 
 impl Shard {
     /// The tag for a batch whose timestamps are from [`Shard::wall_clock_ms`]. To be called after
     /// that, because only a reading of the clock reveals a step.
     pub fn clock_tag(&self) -> ClockTag {
         match ClockTag(self.process().clock.tag.load(SeqCst)) {
-            ClockTag::NONE => open_period(self),
+            ClockTag::NONE => {
+                update(self, Timeline::open_period).unwrap_or(ClockTag::UNKNOWN_PERIOD)
+            }
             tag => tag,
         }
     }
 
-    /// What the node knows about the errors of its clock.
+    /// What the node knows about the errors of its clock. It takes a mutex, and asks the kernel.
     pub fn clock_status(&self) -> Arc<ClockStatus> {
         self.wall_clock_ms();
+        refresh(self);
         Arc::clone(&lock(&self.process().clock.status))
     }
 
@@ -52,104 +43,175 @@ impl Shard {
         self.process().clock.generation.load(SeqCst)
     }
 
-    /// Notes that the clock of a mirror's centre shows this time now, ms since 1970.
-    pub fn handle_centre_time(&self, centre_ms: i64) {
-        update(self, |timeline| {
-            timeline.handle_centre_time(centre_ms, is_site_synchronized(self));
+    /// Notes what the clock of a mirror's centre shows now. `interval` is the time until the next
+    /// status record, if this reading is from one.
+    pub fn handle_centre_time(&self, reading: CentreReading, interval: Option<Duration>) {
+        update(self, |timeline| timeline.handle_centre_time(reading));
+        let grace = Duration::from_millis(CLOCK_TOLERANCE_MS);
+        let due_seconds = interval.map_or(0, |interval| {
+            uptime_seconds(self) + (interval + grace).as_secs()
         });
+        self.process()
+            .clock
+            .centre_due_seconds
+            .store(due_seconds, SeqCst);
+    }
+
+    /// Whether a status record should have shown a centre's clock again by now.
+    pub fn is_centre_time_overdue(&self) -> bool {
+        let due_seconds = self.process().clock.centre_due_seconds.load(SeqCst);
+        due_seconds != 0 && uptime_seconds(self) > due_seconds
+    }
+
+    /// A mirror or a bridge has forwarded this many records with the mark `_clock`.
+    pub fn count_marked(&self, count: u64) {
+        let clock = &self.process().clock;
+        if count > 0
+            && let Some(timeline) = lock(&clock.timeline).as_mut()
+        {
+            timeline.count_marked(count);
+            let until_seconds = uptime_seconds(self) + MARKED_WARNING_TIME.as_secs();
+            clock.marking_until_seconds.store(until_seconds, SeqCst);
+        }
     }
 }
 
-/// Begins a provisional period. The other nodes mark its records until they know it.
-#[cold]
-fn open_period(shard: &Shard) -> ClockTag {
-    let tag = update(shard, Timeline::open_period);
-    shard.post(CONTROLLER_SHARD, Box::new(spawn_exchanges));
-    tag.unwrap_or(ClockTag::UNKNOWN_PERIOD)
+fn uptime_seconds(shard: &Shard) -> u64 {
+    shard.local_time().monotonic.as_secs()
 }
 
-/// Whether a time service keeps this machine's clock, and the site's time is that of this clock.
-fn is_site_synchronized(shard: &Shard) -> bool {
-    let skew_ms = (shard.site_time().wall_ms).abs_diff(shard.local_time().wall_ms);
-    skew_ms <= CLOCK_TOLERANCE_MS && is_synchronized() == Some(true)
-}
-
-fn sample(shard: &Shard) -> BootSample {
+/// The marked records of this node, for the health checks.
+pub(crate) fn marked(shard: &Shard) -> health::node::Marked {
     let clock = &shard.process().clock;
-    let standing = if clock.was_agreed.load(SeqCst) {
-        Standing::Agreed
-    } else if clock.is_unopposed.load(SeqCst) || is_site_synchronized(shard) {
-        Standing::Assumed
-    } else {
-        Standing::Unknown
-    };
-    BootSample {
+    let is_recent = uptime_seconds(shard) < clock.marking_until_seconds.load(SeqCst);
+    let is_ongoing = is_recent && !shard.clock_status().is_confirmed;
+    let count = lock(&clock.timeline)
+        .as_ref()
+        .map_or(0, Timeline::marked_count);
+    health::node::Marked { count, is_ongoing }
+}
+
+/// The clocks, without the system call that asks for a time service.
+pub(super) fn read_clocks(shard: &Shard) -> Sample {
+    Sample {
         wall_ms: shard.site_time().wall_ms,
         boot_ms: boot_ms(),
-        standing,
+        synchronized_ms: None,
     }
+}
+
+fn sample(shard: &Shard) -> Sample {
+    // Asked on both sides of the reading, because a step may come in between.
+    let was_synchronized = is_synchronized() == Some(true);
+    let mut now = read_clocks(shard);
+    let own_ms = if shard.is_clustered() {
+        shard.local_time().wall_ms
+    } else {
+        now.wall_ms
+    };
+    if was_synchronized && is_synchronized() == Some(true) {
+        now.synchronized_ms = Some(own_ms);
+    }
+    now
+}
+
+/// The sections of the clock's file: the timeline for release 0.4.0, and the present one.
+pub(super) fn encode(timeline: &Timeline) -> postcard::Result<Vec<Vec<u8>>> {
+    let legacy = postcard::to_allocvec(&LegacyTimeline::from(timeline))?;
+    Ok(vec![legacy, postcard::to_allocvec(timeline)?])
+}
+
+fn decode(sections: &[Vec<u8>]) -> Option<Timeline> {
+    let present = sections
+        .get(1)
+        .and_then(|bytes| postcard::from_bytes(bytes).ok());
+    present.or_else(|| {
+        let legacy: LegacyTimeline = postcard::from_bytes(sections.first()?).ok()?;
+        Some(Timeline::from(&legacy))
+    })
 }
 
 /// Continues the stored timeline, or starts one.
-pub(super) fn start(shard: &Shard, stored: Option<Timeline>) {
-    let (boot_id, now) = (boot_id().unwrap_or(0), sample(shard));
-    let mut timeline = match stored {
-        Some(mut stored) => {
-            stored.handle_start(boot_id, now);
-            stored
-        }
-        None => Timeline::new(boot_id, now, uuid::Uuid::new_v4().as_u64_pair().1),
-    };
+pub(super) fn start(shard: &Shard, sections: &[Vec<u8>]) {
+    let mut timeline = decode(sections).unwrap_or_default();
+    let (_, first_id) = uuid::Uuid::new_v4().as_u64_pair();
+    timeline.handle_start(boot_id().unwrap_or(0), sample(shard), first_id);
+    if has_time_service() {
+        timeline.expect_time_service();
+    }
     publish(shard, &mut timeline);
     *lock(&shard.process().clock.timeline) = Some(timeline);
 }
 
-/// Advances the timeline to the present. Returns whether the corrections have changed.
+/// Advances the timeline if the clock has stepped. Returns whether it should be saved.
 pub(super) fn follow(shard: &Shard) -> bool {
-    let mut timeline = lock(&shard.process().clock.timeline);
-    (timeline.as_mut())
-        .is_some_and(|timeline| timeline.handle_sample(sample(shard)) && publish(shard, timeline))
+    lock(&shard.process().clock.timeline)
+        .as_mut()
+        .is_some_and(|timeline| {
+            timeline.has_stepped(read_clocks(shard)) && advance(shard, timeline)
+        })
 }
 
-/// The clocks have been compared, and no majority agrees. `is_unopposed` says that a majority of
-/// the voters is up, and that no clock differs.
-pub(crate) fn handle_no_agreement(shard: &Shard, is_unopposed: bool) {
-    (shard.process().clock.is_unopposed).store(is_unopposed, SeqCst);
+/// The clocks have been compared, and no majority agrees.
+pub(crate) fn handle_no_agreement(shard: &Shard) {
     if follow(shard) {
-        shard.post(shard.id(), Box::new(spawn_save));
+        request_save(shard);
     }
 }
 
-/// Looks again whether a time service keeps the clock.
+/// Advances the timeline, and checks whether a time service keeps the clock.
 pub(super) fn refresh(shard: &Shard) {
-    update(shard, |_| ());
+    let must_save = lock(&shard.process().clock.timeline)
+        .as_mut()
+        .is_some_and(|timeline| advance(shard, timeline));
+    if must_save {
+        request_save(shard);
+    }
+}
+
+fn advance(shard: &Shard, timeline: &mut Timeline) -> bool {
+    timeline.handle_sample(sample(shard)) && publish(shard, timeline)
 }
 
 /// Changes the timeline, and saves it if that changes the time of any record.
-fn update<T>(shard: &Shard, change: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
-    let (result, must_save) = {
-        let mut timeline = lock(&shard.process().clock.timeline);
-        let timeline = timeline.as_mut()?;
-        timeline.handle_sample(sample(shard));
-        (change(timeline), publish(shard, timeline))
-    };
+pub(super) fn update<T>(shard: &Shard, change: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
+    let mut guard = lock(&shard.process().clock.timeline);
+    let timeline = guard.as_mut()?;
+    timeline.handle_sample(sample(shard));
+    let result = change(timeline);
+    let must_save = publish(shard, timeline);
+    drop(guard);
     if must_save {
-        shard.post(shard.id(), Box::new(spawn_save));
+        request_save(shard);
     }
     Some(result)
 }
 
+fn request_save(shard: &Shard) {
+    shard.post(shard.id(), Box::new(spawn_save));
+}
+
 /// Returns whether the corrections have changed.
 fn publish(shard: &Shard, timeline: &mut Timeline) -> bool {
-    let (clock, is_synchronized) = (&shard.process().clock, is_site_synchronized(shard));
-    if is_synchronized {
-        timeline.handle_synchronized();
+    let clock = &shard.process().clock;
+    // Before the agreement, a period begins only with its first timestamp. So the wrong clock of a
+    // node that merely rejoins leaves no trace.
+    if clock.was_agreed.load(SeqCst) {
+        timeline.open_period();
     }
-    let (new, mut status) = (timeline.status(is_synchronized), lock(&clock.status));
+    if let Some(origin_ms) = timeline.authenticated_origin_ms() {
+        config::tls::validity::set_centre_origin(origin_ms);
+    }
+    let new = timeline.status();
+    let mut status = lock(&clock.status);
     let has_changed = new.corrections != status.corrections;
     if new.shift_ms != status.shift_ms {
         let shift_ms = new.shift_ms;
         info!(shift_ms, "the correction for new timestamps has changed");
+    }
+    if new.tag != status.tag && new.tag != ClockTag::NONE && shard.is_clustered() {
+        // The other nodes hold the records of a period until they know it.
+        shard.post(CONTROLLER_SHARD, Box::new(exchange::spawn_all));
     }
     if new != **status {
         clock.tag.store(new.tag.0, SeqCst);
@@ -159,48 +221,33 @@ fn publish(shard: &Shard, timeline: &mut Timeline) -> bool {
     has_changed
 }
 
-/// Serves the other nodes, so that each can correct the records that any of them has stamped.
-pub(crate) fn serve(shard: &Rc<Shard>) {
-    peers::serve(
-        shard,
-        |shard, _from, ExchangeTimelines(theirs), _payload| async move {
-            let merged = update(&shard, |own| own.merge(&theirs).then(|| own.clone()));
-            (merged.flatten(), Bytes::new())
-        },
-    );
-    if shard.id() == CONTROLLER_SHARD && shard.is_clustered() {
-        task::spawn(keep_exchanging(Rc::clone(shard)));
-    }
-}
-
-/// Exchanges timelines with each node once per period. A node that starts does so itself.
-async fn keep_exchanging(shard: Rc<Shard>) {
-    let mut exchanged_in: BTreeMap<i32, ClockTag> = BTreeMap::new();
-    while !shard.is_stopping() {
-        for node in peers::nodes_up(&shard) {
-            let tag = ClockTag(shard.process().clock.tag.load(SeqCst));
-            if exchanged_in.get(&node) != Some(&tag) && exchange(&shard, node).await == Some(true) {
-                exchanged_in.insert(node, tag);
-            }
+/// Frees the tags of earlier boots once their records have left the site.
+pub(super) async fn await_delivery(shard: Rc<Shard>) {
+    loop {
+        task::sleep(DELIVERY_CHECK_INTERVAL).await;
+        let is_needed = lock(&shard.process().clock.timeline)
+            .as_ref()
+            .is_some_and(Timeline::awaits_delivery);
+        if !is_needed || shard.is_stopping() {
+            return;
         }
-        task::sleep(TIMELINE_EXCHANGE_INTERVAL).await;
+        if has_delivered_earlier_boots(&shard).await {
+            update(&shard, Timeline::handle_delivered);
+            request_save(&shard);
+        }
     }
 }
 
-fn spawn_exchanges(shard: &Rc<Shard>) {
-    for node in peers::nodes_up(shard) {
-        let shard = Rc::clone(shard);
-        task::spawn(async move {
-            exchange(&shard, node).await;
-        });
+async fn has_delivered_earlier_boots(shard: &Rc<Shard>) -> bool {
+    if !shard.state().is_open() || crate::health::trouble(shard).is_some() {
+        return false;
     }
-}
-
-/// Returns whether both nodes have merged the other's timeline.
-async fn exchange(shard: &Rc<Shard>, node: i32) -> Option<bool> {
-    let request = ExchangeTimelines(update(shard, |own| own.clone())?);
-    let timeout = TIMELINE_EXCHANGE_TIMEOUT;
-    let called = peers::call(shard, node, request, Bytes::new(), timeout);
-    let theirs = called.await.ok()?.0?;
-    update(shard, |own| own.merge(&theirs))
+    let report = crate::readers::of_cluster(shard).await;
+    let recent_seconds = uptime_seconds(shard).div_euclid(2);
+    let is_recent = |lag: Lag| lag.waited_seconds < recent_seconds;
+    let mut forwarders = (report.readers.iter())
+        .filter(|summary| matches!(summary.reader.kind, ReaderKind::Mirror | ReaderKind::Bridge));
+    report.unloaded.is_empty()
+        && report.nodes_missing.is_empty()
+        && forwarders.all(|summary| is_recent(summary.lag))
 }

@@ -86,8 +86,7 @@ impl Partition {
     ) -> impl Future<Output = Result<i64, SearchError>> {
         task::boxed(async move {
             let status = self.shard().map(|shard| shard.clock_status());
-            let Some(status) = status.filter(|status| !status.corrections.periods.is_empty())
-            else {
+            let Some(status) = status.filter(|status| status.corrections.has_shift()) else {
                 return self.offset_at_time(time_ms, end_offset).await;
             };
             let lowest_ms = status.corrections.lowest_stored_ms(time_ms);

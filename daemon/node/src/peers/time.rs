@@ -124,8 +124,7 @@ impl Clocks {
         if agreement.is_agreed {
             crate::clock::handle_agreement(shard);
         } else {
-            let is_unopposed = nodes.has_quorum() && agreement.skewed.is_empty();
-            crate::clock::handle_no_agreement(shard, is_unopposed);
+            crate::clock::handle_no_agreement(shard);
         }
         self.log_change(&agreement, now.monotonic);
         self.agreement.replace(agreement);

@@ -122,6 +122,13 @@ impl ExpiryClock for Shard {
         }
     }
 
+    fn confirmed_now_ms(&self) -> Option<i64> {
+        let status = self.clock_status();
+        status
+            .is_confirmed
+            .then(|| self.wall_clock_ms().saturating_add(status.shift_ms))
+    }
+
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
         self.age_by(timestamp_ms, ClockHistory::age_ms)
     }

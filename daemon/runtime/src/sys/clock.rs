@@ -6,6 +6,15 @@ use std::path::Path;
 /// The directory of systemd-timesyncd, in which it marks its first synchronization.
 const TIMESYNCD_DIRECTORY: &str = "/run/systemd/timesync";
 
+/// What chrony and ntpd create while they run.
+const TIME_SERVICE_PATHS: [&str; 3] = ["/run/chrony", "/run/chronyd.pid", "/run/ntpd.pid"];
+
+/// Whether a known time service runs, although it may not have reached a server.
+pub fn has_time_service() -> bool {
+    let mut paths = TIME_SERVICE_PATHS.into_iter().chain([TIMESYNCD_DIRECTORY]);
+    paths.any(|path| Path::new(path).exists())
+}
+
 /// Whether a time service keeps the clock synchronized; `None` if that is unknown.
 pub fn is_synchronized() -> Option<bool> {
     let mut state = MaybeUninit::<libc::timex>::zeroed();
@@ -14,7 +23,7 @@ pub fn is_synchronized() -> Option<bool> {
     if result >= 0 {
         return Some(result != libc::TIME_ERROR);
     }
-    // `ProtectClock` in the unit blocks the call.
+    // A unit with `ProtectClock` blocks the call.
     let directory = Path::new(TIMESYNCD_DIRECTORY);
     directory
         .is_dir()

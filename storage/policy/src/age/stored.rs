@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use kafka_lite::order::StableSort;
-use kafka_lite::wall_clock::Timeline;
 
 use super::{Arrivals, ClockHistory};
 use crate::LogKey;
@@ -17,8 +16,8 @@ pub struct Ages {
     pub history: ClockHistory,
     /// Its logs.
     pub logs: BTreeMap<LogKey, Arrivals>,
-    /// The periods of its wall clock; `None` in the files of older releases.
-    pub timeline: Option<Timeline>,
+    /// The encoded timeline of its wall clock in each format, the oldest format first.
+    pub timelines: Vec<Vec<u8>>,
 }
 
 impl Ages {
@@ -27,7 +26,7 @@ impl Ages {
         Self {
             history,
             logs: BTreeMap::new(),
-            timeline: None,
+            timelines: Vec::new(),
         }
     }
 
@@ -39,10 +38,9 @@ impl Ages {
     pub fn encode(&self) -> postcard::Result<Vec<u8>> {
         let (mut bytes, mut crc) = (MAGIC.to_vec(), 0);
         let history = postcard::to_allocvec(&self.history)?;
-        let timeline = self.timeline.as_ref().map(postcard::to_allocvec);
         let bodies = [history, postcard::to_allocvec(&self.logs)?];
-        for body in bodies.into_iter().chain(timeline.transpose()?) {
-            crc = crc32c::crc32c_append(crc, &body);
+        for body in bodies.iter().chain(&self.timelines) {
+            crc = crc32c::crc32c_append(crc, body);
             bytes.extend((body.len() as u64).to_be_bytes());
             bytes.extend(crc.to_be_bytes());
             bytes.extend(body);
@@ -56,7 +54,9 @@ impl Ages {
         valid.stable_sort_by_key(|one| one.history.running_ms());
         let mut latest = valid.pop()?;
         if let Some(other) = valid.pop() {
-            latest.timeline = latest.timeline.or(other.timeline);
+            if latest.timelines.len() < other.timelines.len() {
+                latest.timelines = other.timelines;
+            }
             if latest.logs.is_empty() {
                 latest.logs = other.logs;
             }
@@ -68,11 +68,11 @@ impl Ages {
         let (history, crc, rest) = section(bytes.strip_prefix(MAGIC)?, 0)?;
         let marks = section(rest, crc);
         let logs = marks.and_then(|(logs, ..)| postcard::from_bytes(logs).ok());
-        let timeline = marks.and_then(|(_, crc, rest)| section(rest, crc));
+        let sections = std::iter::successors(marks, |(_, crc, rest)| section(rest, *crc));
         Some(Self {
             history: postcard::from_bytes(history).ok()?,
             logs: logs.unwrap_or_default(),
-            timeline: timeline.and_then(|(body, ..)| postcard::from_bytes(body).ok()),
+            timelines: sections.skip(1).map(|(body, ..)| body.to_vec()).collect(),
         })
     }
 }

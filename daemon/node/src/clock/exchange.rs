@@ -1,0 +1,150 @@
+//! Exchanges timelines between the nodes, so that each can correct what any of them has stamped.
+//!
+//! A merge relates two boot clocks, so a node merges only a prompt response to its own request.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use clock_timeline::{LegacyTimeline, Timeline};
+use runtime::task;
+use serde::{Deserialize, Serialize};
+use storage::disk::Clock;
+
+use super::timeline::{await_delivery, read_clocks, update};
+use crate::controller::CONTROLLER_SHARD;
+use crate::limits::{
+    TIMELINE_EXCHANGE_INTERVAL, TIMELINE_EXCHANGE_TIMEOUT, TIMELINE_REFRESH_INTERVAL,
+};
+use crate::peers::{self, Call, CallError};
+use crate::shard::Shard;
+
+/// The exchange of release 0.4.0. It responds only if both clocks show the same time.
+#[derive(Serialize, Deserialize)]
+struct ExchangeLegacy(LegacyTimeline);
+
+impl Call for ExchangeLegacy {
+    const ID: u16 = 196;
+    type Response = Option<LegacyTimeline>;
+}
+
+/// The payload of the response is the receiver's timeline.
+#[derive(Serialize, Deserialize)]
+struct FetchTimeline;
+
+impl Call for FetchTimeline {
+    const ID: u16 = 197;
+    type Response = ();
+}
+
+/// Has the receiver fetch the sender's timeline. The response says whether it has.
+#[derive(Serialize, Deserialize)]
+struct OfferTimeline;
+
+impl Call for OfferTimeline {
+    const ID: u16 = 198;
+    type Response = bool;
+}
+
+/// Serves the other nodes, and starts the tasks of the timeline.
+pub(crate) fn serve(shard: &Rc<Shard>) {
+    peers::serve(shard, |shard, _from, FetchTimeline, _payload| async move {
+        let encoded = update(&shard, |own| postcard::to_allocvec(own).ok());
+        ((), Bytes::from(encoded.flatten().unwrap_or_default()))
+    });
+    peers::serve(shard, |shard, from, OfferTimeline, _payload| async move {
+        (fetch(&shard, from).await.is_ok(), Bytes::new())
+    });
+    peers::serve(
+        shard,
+        |shard, from, ExchangeLegacy(theirs), _payload| async move {
+            // Two nodes of this release must not call each other back for ever.
+            if theirs.is_empty() {
+                return (None, Bytes::new());
+            }
+            let fetched = fetch_legacy(&shard, from).await;
+            (
+                fetched.map(|()| LegacyTimeline::empty(read_clocks(&shard))),
+                Bytes::new(),
+            )
+        },
+    );
+    if shard.id() == CONTROLLER_SHARD {
+        task::spawn(await_delivery(Rc::clone(shard)));
+        if shard.is_clustered() {
+            task::spawn(keep_exchanging(Rc::clone(shard)));
+        }
+    }
+}
+
+/// Exchanges timelines with each node after each change. A node that starts does so itself.
+async fn keep_exchanging(shard: Rc<Shard>) {
+    let mut exchanged_in = BTreeMap::new();
+    while !shard.is_stopping() {
+        for node in peers::nodes_up(&shard) {
+            let round = shard
+                .clock()
+                .now()
+                .as_secs()
+                .div_euclid(TIMELINE_REFRESH_INTERVAL.as_secs());
+            let state = (shard.clock_generation(), round);
+            if exchanged_in.get(&node) != Some(&state) && exchange(&shard, node).await {
+                exchanged_in.insert(node, state);
+            }
+        }
+        task::sleep(TIMELINE_EXCHANGE_INTERVAL).await;
+    }
+}
+
+pub(super) fn spawn_all(shard: &Rc<Shard>) {
+    for node in peers::nodes_up(shard) {
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            exchange(&shard, node).await;
+        });
+    }
+}
+
+/// Returns whether both nodes have merged what they can.
+async fn exchange(shard: &Rc<Shard>, node: i32) -> bool {
+    let timeout = 2 * TIMELINE_EXCHANGE_TIMEOUT;
+    match peers::call(shard, node, OfferTimeline, Bytes::new(), timeout).await {
+        Ok((has_fetched, _)) => fetch(shard, node).await.is_ok() && has_fetched,
+        Err(CallError::NotSent) => fetch_legacy(shard, node).await.is_some(),
+        Err(CallError::Unknown) => false,
+    }
+}
+
+async fn fetch(shard: &Rc<Shard>, node: i32) -> Result<(), CallError> {
+    let ((), payload) = call_promptly(shard, node, FetchTimeline).await?;
+    let theirs: Timeline = postcard::from_bytes(&payload).map_err(|_| CallError::Unknown)?;
+    update(shard, |own| own.merge(&theirs)).ok_or(CallError::Unknown)
+}
+
+async fn fetch_legacy(shard: &Rc<Shard>, node: i32) -> Option<()> {
+    let request = ExchangeLegacy(LegacyTimeline::empty(read_clocks(shard)));
+    let (theirs, _) = call_promptly(shard, node, request).await.ok()?;
+    let theirs = Timeline::from(&theirs?);
+    update(shard, |own| own.merge(&theirs))
+}
+
+async fn call_promptly<C: Call>(
+    shard: &Rc<Shard>,
+    node: i32,
+    request: C,
+) -> Result<(C::Response, Bytes), CallError> {
+    let deadline = shard.clock().now() + TIMELINE_EXCHANGE_TIMEOUT;
+    let response = peers::call(
+        shard,
+        node,
+        request,
+        Bytes::new(),
+        TIMELINE_EXCHANGE_TIMEOUT,
+    )
+    .await?;
+    // A process that was frozen finds the response before its timer.
+    if shard.clock().now() > deadline {
+        return Err(CallError::Unknown);
+    }
+    Ok(response)
+}
