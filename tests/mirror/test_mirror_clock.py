@@ -87,15 +87,17 @@ def test_a_slow_clock_changes_no_timestamp_of_a_producer(mirrored, tmp_path):
     assert read_timestamps(pair.centre.bootstrap, "events") == [correct, slow, correct, old]
 
 
-def test_a_future_timestamp_that_the_centre_refuses_is_set_to_the_present(mirrored):
-    pair = mirrored("sluice")
+@pytest.mark.parametrize("kind", ["kafka", "sluice"])
+def test_a_future_timestamp_that_the_centre_refuses_is_set_to_the_present(mirrored, kind):
+    pair = mirrored(kind)
     create_topic(pair.centre, "events", {"message.timestamp.after.max.ms": "3600000"})
     create_topic(pair.gateway, "events", {})
     correct = int(time.time() * 1000)
-    produce(pair.gateway, correct, correct + DAY * 1000)
+    produce(pair.gateway, correct, correct + DAY * 1000, correct + 1_800_000)
     wait_until_mirrored(pair.gateway)
-    kept, clamped = read_timestamps(pair.centre.bootstrap, "events")
+    kept, clamped, ahead = read_timestamps(pair.centre.bootstrap, "events")
     assert correct == kept <= clamped <= time.time() * 1000
+    assert ahead == correct + 1_800_000
 
 
 def is_mirrored(gateway, place):

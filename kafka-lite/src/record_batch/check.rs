@@ -315,7 +315,11 @@ pub fn check_produced(bytes: &[u8], rules: &AppendRules) -> Result<BatchSummary,
         (false, RecordWalk::HeaderOnly | RecordWalk::Uncompressed, _) => {
             check_start(compression, batch.payload())
                 .map_err(|error| ProduceFault::Records(error.into()))?;
-            check_header_timestamps(&header, rules)?;
+            // Only the records show which of them break the limits.
+            check_header_timestamps(&header, rules).map_err(|fault| match walk(&batch, rules) {
+                Err(named @ ProduceFault::RecordFaults(_)) => named,
+                Ok(_) | Err(_) => fault,
+            })?;
             largest_timestamp(&batch, rules)?
         }
     };

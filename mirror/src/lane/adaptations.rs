@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kafka_lite::record_batch::Compression;
 
-use crate::batching::Timestamps;
-use crate::limits::{CODEC_FALLBACK_TIME, TIMESTAMPS_OMITTED_TIME};
+use crate::limits::CODEC_FALLBACK_TIME;
+use crate::refused_times::RefusedTimes;
 use crate::time::Now;
 
 /// A limit on the records of a batch, which isolates a refused record.
@@ -21,10 +21,7 @@ struct BatchLimit {
 #[derive(Debug, Default)]
 pub(crate) struct Adaptations {
     batch_limit: Option<BatchLimit>,
-    /// Until this time, future timestamps are set to the present.
-    timestamps_clamped_until: Option<Duration>,
-    /// Until this time, batches carry no timestamps.
-    timestamps_omitted_until: Option<Duration>,
+    pub(crate) refused_times: RefusedTimes,
     /// The codec that replaces the configured one, and until when.
     codec_fallback: Option<(Compression, Duration)>,
     /// The centre has expired a producer id early, so it may not recognise a resend.
@@ -40,6 +37,14 @@ impl Adaptations {
         });
     }
 
+    /// The same, but a limit that is in force does not end earlier.
+    pub(crate) fn tighten_batches(&mut self, records_max: usize, end_offset: i64) {
+        let known_end = self
+            .batch_limit
+            .map_or(end_offset, |limit| limit.end_offset);
+        self.limit_batches(records_max, end_offset.max(known_end));
+    }
+
     pub(super) fn clear_batch_limit(&mut self) {
         self.batch_limit = None;
     }
@@ -47,38 +52,12 @@ impl Adaptations {
     /// The lane's cursor has advanced, which may end the limit on batches.
     pub(super) fn handle_cursor(&mut self, cursor: i64) {
         self.batch_limit.take_if(|limit| cursor >= limit.end_offset);
+        self.refused_times.handle_acknowledged();
     }
 
     /// The most records that a new batch may have, if there is a limit.
     pub(crate) fn records_max(&self) -> Option<usize> {
         self.batch_limit.map(|limit| limit.records_max)
-    }
-
-    /// The centre has refused timestamps. For a while, future ones are set to the present. If the
-    /// batch had none, or the clock is not trusted, all are omitted instead.
-    pub(super) fn handle_invalid_timestamp(&mut self, now: &Now, refused: Option<Timestamps>) {
-        let until = Some(now.monotonic + TIMESTAMPS_OMITTED_TIME);
-        if matches!(refused, Some(Timestamps::KeepAhead(_))) && !now.is_disputed {
-            self.timestamps_clamped_until = until;
-        } else {
-            self.timestamps_omitted_until = until;
-        }
-    }
-
-    /// The clock was corrected, so the centre may accept timestamps again.
-    pub(crate) const fn restore_timestamps(&mut self) {
-        (self.timestamps_clamped_until, self.timestamps_omitted_until) = (None, None);
-    }
-
-    /// What becomes of the timestamps of a new batch.
-    pub(super) fn timestamps(&self, now: &Now) -> Timestamps {
-        let applies = |until: Option<Duration>| until.is_some_and(|until| until > now.monotonic);
-        match now.is_synchronised {
-            _ if applies(self.timestamps_omitted_until) => Timestamps::Omit,
-            true if applies(self.timestamps_clamped_until) => Timestamps::Clamp(now.wall_ms),
-            true => Timestamps::KeepAhead(now.wall_ms),
-            false => Timestamps::Keep,
-        }
     }
 
     /// The centre has refused a codec. Returns the one to use instead, if one is left.

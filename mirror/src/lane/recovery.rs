@@ -10,7 +10,6 @@ use kafka_lite::partitioner::murmur2;
 
 use super::sending::is_old;
 use super::{Batch, BatchState, Lane, Phase};
-use crate::batching::Timestamps;
 use crate::limits::{FIRST_EPOCHS, REPLICATION_TIME, TAIL_CHECKS_MAX};
 use crate::origin::Site;
 use crate::progress::Producer;
@@ -122,13 +121,6 @@ impl Lane {
         self.linger_until = Some(now.monotonic);
         self.touch();
         self.write_soon(now);
-    }
-
-    /// The centre refuses the first batch's timestamps.
-    pub(crate) fn handle_invalid_timestamp(&mut self, now: &Now) {
-        let first = self.progress.in_flight.front();
-        let refused = first.map(|intent| Timestamps::from_built_ms(intent.built_ms));
-        self.adaptations.handle_invalid_timestamp(now, refused);
     }
 
     /// The refused batch is cut in halves, or its only record is to be put aside: returns the last

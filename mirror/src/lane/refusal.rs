@@ -9,7 +9,6 @@ use kafka_lite::record_batch::Compression;
 
 use super::{BatchState, Lane};
 use crate::backoff::Backoff;
-use crate::batching::Timestamps;
 use crate::refusal::Streak;
 use crate::time::Now;
 
@@ -50,7 +49,7 @@ pub(crate) enum Verdict {
     Overtaken,
     /// The same records with another codec.
     Codec,
-    /// The same records with clamped timestamps, or without any.
+    /// The same records, with the refused timestamps replaced.
     Untimely,
     /// Smaller batches, then the dead-letter topic.
     Narrow,
@@ -82,18 +81,11 @@ impl Lane {
             };
             return Some((verdict, ErrorCode::None, String::new()));
         };
-        let has_timestamps = self
-            .progress
-            .in_flight
-            .front()
-            .is_some_and(|intent| intent.built_ms != Timestamps::Omit.built_ms());
         let verdict = verdict(*code);
         let verdict = if has_overtaken {
             Verdict::Overtaken
         } else if verdict == Verdict::Unreplicated && self.may_be_forgotten(now) {
             Verdict::Unsure
-        } else if verdict == Verdict::Untimely && !has_timestamps {
-            Verdict::Narrow
         } else {
             verdict
         };
