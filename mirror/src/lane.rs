@@ -83,6 +83,8 @@ pub(crate) struct Batch {
     pub(crate) is_counted: bool,
     /// An earlier batch with the same first sequence has other records of its range.
     pub(crate) is_replacement: bool,
+    /// Its records that are marked as unverified.
+    pub(crate) marked: u32,
     /// The intent is durable when this version of the progress is.
     pub(crate) version: u64,
 }
@@ -100,6 +102,7 @@ impl Batch {
             appended_at: None,
             is_counted: false,
             is_replacement: false,
+            marked: 0,
             version,
         }
     }
@@ -151,6 +154,8 @@ pub(crate) struct Lane {
     pub(crate) log_start_offset: i64,
     /// What the mirror has not passed on to the loss list yet.
     pub(crate) outcomes: Vec<(Outcome, Range<i64>)>,
+    /// Marked records that the centre has stored, and that the mirror has not counted yet.
+    pub(crate) marked_count: u64,
     /// The latest offsets that a read has found lost to damage. They are a gap like deleted ones.
     lost: Range<i64>,
     /// Records from here on were appended by this process: its clock corrects them.
@@ -208,6 +213,7 @@ impl Lane {
             phase: Phase::Placing,
             log_start_offset: 0,
             outcomes: Vec::new(),
+            marked_count: 0,
             lost: 0..0,
             own_offset: 0,
             high_watermark: 0,

@@ -10,14 +10,11 @@ import pytest
 
 from support import Broker, page, wait_until
 from support.cluster import Cluster
-from support.forwarding import bridge_table
 from support.http_ingest import Http, listen
 from support.kafka import EARLIEST, Connection
-from support.mqtt5_client import Client5
 from support.producers import produce_at, publish
-from support.relay import Relay
 from support.secure import table
-from support.true_time import DAY, HOUR, YEAR, Uplink, clocked_gateway, is_marked
+from support.true_time import DAY, HOUR, YEAR, BridgeTarget, Uplink, clocked_gateway, is_marked
 from support.two_gateways import roles, wait_for_health
 from support.wall_clock import WallClock
 
@@ -114,7 +111,7 @@ def test_a_time_that_the_clock_shows_in_two_boots_is_corrected_only_in_the_secon
     clock.boot(-9 * HOUR - 5)
     gateway.start()
     uplink.publish(gateway, b"second boot")
-    clock.set(0)
+    clock.synchronize()
     uplink.mend(gateway)
     records = uplink.received(2)
     assert uplink.errors(records) == [(b"first boot", -9, None), (b"second boot", 0, -9)]
@@ -189,25 +186,6 @@ def test_a_new_leader_corrects_what_the_old_one_has_stamped(stack, tmp_path, ste
     assert [error[1:] for error in uplink.errors(uplink.received(3))] == [(0, -3)] * 3
 
 
-class BridgeTarget:
-    """A remote MQTT broker behind a link that starts cut. `table` is a bridge to it."""
-
-    def __init__(self, stack, directory):
-        remote = stack.enter_context(Broker(directory / "remote"))
-        self.reader = Client5(remote.mqtt_port, "reader")
-        self.reader.subscribe(1, ("#", 1))
-        self.link = stack.enter_context(contextlib.closing(Relay(f"127.0.0.1:{remote.mqtt_port}")))
-        self.link.cut()
-        self.table = bridge_table(self.link.port, **{"forward.time.property": "time"})
-
-    def next_reading(self, uplink):
-        """The error of the next message's time in hours, and whether the message is marked."""
-        message = self.reader.message()
-        properties = dict(message.properties["user_property"])
-        error = int(properties[b"time"]) / 1000 - uplink.written_at[message.payload]
-        return round(error / HOUR), b"_clock" in properties
-
-
 def stopped_cluster(stack, directory, count, tables):
     """A cluster after a power cut, whose nodes have a `clock` each."""
     cluster = Cluster(directory / "site", count)
@@ -249,7 +227,7 @@ def test_readings_from_before_the_clocks_of_a_cluster_agree(stack, tmp_path, rem
         start_together(cluster)
     if remedy in ("set", "restart and set"):
         for node in cluster.nodes:
-            node.clock.set(0)
+            node.clock.synchronize()
         for node in cluster.nodes:
             wait_for_health(node, time_agreed=True, clocks_skewed=[])
     uplink.link.mend()
@@ -258,10 +236,8 @@ def test_readings_from_before_the_clocks_of_a_cluster_agree(stack, tmp_path, rem
     assert errors == [(0, -3) if remedy else (-3, None)] * 3
     assert [is_marked(record) for record in records] == [not remedy] * 3
     target.link.mend()
-    # Only a node that has read the centre's clock can use it for the bridge.
-    expected = {"centre": [(0, False), (-3, True)], None: [(-3, True)]}.get(remedy, [(0, False)])
     for _ in records:
-        assert target.next_reading(uplink) in expected
+        assert target.next_reading(uplink) == ((0, False) if remedy else (-3, True))
 
 
 @pytest.mark.parametrize("hours", [0, -3])
@@ -272,7 +248,7 @@ def test_a_primary_without_its_standby_sends_the_times_of_a_single_gateway(stack
     primary.start()
     wait_for_health(primary, time_agreed=False, nodes_down=[2])
     uplink.publish(primary, b"alone")
-    primary.clock.set(0)
+    primary.clock.synchronize()
     # A member notices a step when it next compares the clocks, three times per second.
     time.sleep(1)
     uplink.mend(primary)

@@ -61,7 +61,11 @@ def test_properties_survive_a_dead_letter_a_retry_and_a_replay(tmp_path, make_mo
     mosquitto = make_mosquitto()
     reader = subscriber(mosquitto.port)
     tables = bridge_table(mosquitto.port, **TIMED, **{"forward.message.max.bytes": 50})
-    with Broker(tmp_path, tables=tables) as gateway:
+    gateway = Broker(tmp_path / "gateway", tables=tables)
+    clock = WallClock(tmp_path)
+    clock.synchronize()
+    gateway.environment |= clock.environment
+    with gateway:
         before_ms = time.time() * 1000
         publish5(gateway.mqtt_port, "plant/a", "2.4", message_expiry=1000, **PROPERTIES)
         stored_ms = time.time() * 1000
@@ -130,9 +134,11 @@ def test_the_time_is_corrected_or_left_out(tmp_path, make_mosquitto, request, is
         wait_for_counts(gateway, lag_records=1)
         time.sleep(1)
         if is_set:
-            clock.set(0)
+            clock.synchronize()
         link.mend()
-        times = [int(value) for _, value in reader.message().properties["user_property"]]
+        properties = dict(reader.message().properties["user_property"])
+        assert properties.pop(b"_clock", None) == (None if is_set else b"unverified")
+        times = [int(value) for value in properties.values()]
         errors = [abs(time_ms / 1000 - published_at) < TOLERANCE_SECONDS for time_ms in times]
         assert errors == [True] * is_set
 

@@ -5,7 +5,9 @@ import struct
 import time
 
 from . import Broker, wait_until
+from .forwarding import bridge_table
 from .kafka import Connection
+from .mqtt5_client import Client5
 from .producers import publish
 from .relay import Relay
 from .secure import Site, table
@@ -77,6 +79,25 @@ class Uplink:
             return header and hours(record, struct.unpack(">q", header)[0])
 
         return [(one.value, hours(one, one.timestamp), original(one)) for one in records]
+
+
+class BridgeTarget:
+    """A remote MQTT broker behind a link that starts cut. `table` is a bridge to it."""
+
+    def __init__(self, stack, directory):
+        remote = stack.enter_context(Broker(directory / "remote"))
+        self.reader = Client5(remote.mqtt_port, "reader")
+        self.reader.subscribe(1, ("#", 1))
+        self.link = stack.enter_context(contextlib.closing(Relay(f"127.0.0.1:{remote.mqtt_port}")))
+        self.link.cut()
+        self.table = bridge_table(self.link.port, **{"forward.time.property": "time"})
+
+    def next_reading(self, uplink):
+        """The error of the next message's time in hours, and whether the message is marked."""
+        message = self.reader.message()
+        properties = dict(message.properties["user_property"])
+        error = int(properties[b"time"]) / 1000 - uplink.written_at[message.payload]
+        return round(error / HOUR), b"_clock" in properties
 
 
 def clocked_gateway(directory, uplink, shift_seconds=0, settings=None):

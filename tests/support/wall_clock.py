@@ -26,10 +26,14 @@ class WallClock:
         self._boot_id.write_text(f"{uuid.uuid4()}\n")
         self.set(shift)
 
-    def set(self, shift):
+    def synchronize(self):
+        """A time service sets the true time, and keeps the clock."""
+        self.set(0, is_synchronized=True)
+
+    def set(self, shift, is_synchronized=False):
         self.shift = int(shift)
         fresh = self.path.with_suffix(".new")
-        fresh.write_text(str(self.shift))
+        fresh.write_text(f"{self.shift} synchronized" if is_synchronized else str(self.shift))
         fresh.rename(self.path)
 
     def now_ms(self):

@@ -1,14 +1,15 @@
 //! Connects a mirror to the node's clock: corrections go in, the centre's time comes out.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_lite::partitioner::murmur2;
+use node::clock::CentreReading;
 use node::losses::{self, Cause, Certainty, Recipient, RecipientKind};
-use runtime::task;
-use storage::disk::Clock;
 
 use super::connection::Host;
-use super::limits::{CENTRE_TIME_POLL_INTERVAL, CENTRE_TIME_WAIT, UNTIMED_WARNING_TIME};
+use super::limits::UNTIMED_WARNING_TIME;
 use super::runner::{Runner, now};
 
 /// What a runner remembers about the clock.
@@ -16,11 +17,10 @@ use super::runner::{Runner, now};
 pub(super) struct ClockState {
     /// The generation of the status that the mirror has.
     generation: Cell<u64>,
-    has_waited: Cell<bool>,
     untimed: RefCell<Option<Untimed>>,
 }
 
-/// The last topic whose records were sent without timestamps, because the centre refused them.
+/// The last topic of which the centre has refused a timestamp.
 struct Untimed {
     topic: String,
     /// The generation of the clock's status at the refusal.
@@ -32,17 +32,30 @@ impl Runner {
     /// Gives the mirror the node's corrections if they have changed.
     pub(super) fn follow_clock(&self, mirror: &mut mirror::Mirror) {
         let generation = self.shard().clock_generation();
-        if self.clock.generation.replace(generation) != generation {
+        if self.clock.generation.replace(generation) != generation || mirror.awaits_evidence() {
             let sends_status = self.config().status_interval.is_some();
             mirror.set_clock_status(self.shard().clock_status(), sends_status);
         }
+        mirror.set_reading_overdue(self.shard().is_centre_time_overdue());
     }
 
     /// Passes on what the last input has revealed about the centre's clock and its retention.
     pub(super) fn record_centre_findings(&self, mirror: &mut mirror::Mirror) {
-        if let Some(centre_ms) = mirror.poll_centre_time() {
-            self.shard().handle_centre_time(centre_ms);
+        if let Some(time_ms) = mirror.poll_centre_time() {
+            let reading = CentreReading {
+                centre_id: u32::from_be_bytes(murmur2(self.config().name.as_bytes()).to_be_bytes()),
+                time_ms,
+                is_authenticated: self
+                    .transport()
+                    .is_some_and(|transport| transport.route.tls.is_some()),
+            };
+            let interval = self
+                .config()
+                .status_interval
+                .filter(|_| mirror.is_timed_by_status());
+            self.shard().handle_centre_time(reading, interval);
         }
+        self.shard().count_marked(mirror.poll_marked());
         if let Some(topic) = mirror.poll_untimed_topic() {
             self.clock.untimed.replace(Some(Untimed {
                 topic,
@@ -64,7 +77,7 @@ impl Runner {
         }
     }
 
-    /// The topic that has recently been sent without timestamps, unless the clock has changed.
+    /// The topic of which a timestamp was refused recently, unless the clock has changed.
     pub(super) fn untimed_topic(&self) -> Option<String> {
         let (shard, untimed) = (self.shard(), self.clock.untimed.borrow());
         let untimed = untimed.as_ref()?;
@@ -73,17 +86,8 @@ impl Runner {
         is_current.then(|| untimed.topic.clone())
     }
 
-    /// Delays the first batches until the response to a status record has shown the centre's clock.
-    pub(super) async fn wait_for_centre_time(&self) {
-        let shard = self.shard();
-        let deadline = shard.clock().now() + CENTRE_TIME_WAIT;
-        while self.config().status_interval.is_some() && !self.clock.has_waited.get() {
-            let status = shard.clock_status();
-            let is_known = !status.is_in_doubt || status.ahead_of_centre_ms.is_some();
-            match is_known || shard.clock().now() >= deadline {
-                true => self.clock.has_waited.set(true),
-                false => task::sleep(CENTRE_TIME_POLL_INTERVAL).await,
-            }
-        }
+    /// From now on, the mirror reads the centre's clock even if it has nothing to send.
+    pub(super) fn request_centre_time(self: &Rc<Self>) {
+        self.input(mirror::Mirror::keep_reading_centre_time);
     }
 }

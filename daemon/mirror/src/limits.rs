@@ -117,17 +117,9 @@ pub(crate) const MIRROR_UNKNOWN_IDS_MAX: usize = 8;
 /// Ids of a downlink's records that a shard remembers. Above it they are looked up again.
 pub(crate) const MIRROR_FETCHED_IDS_MAX: usize = 1_000;
 
-/// How long the first batches of a mirror with `status.interval` wait for the centre's clock, while
-/// the own one is in doubt. After it they are sent with the times as they are known.
-pub(crate) const CENTRE_TIME_WAIT: Duration = Duration::from_secs(5);
-
-/// How long the verdict warns after records were sent without timestamps. Each further refusal of
+/// How long the verdict warns after timestamps were replaced. Each further refusal of
 /// the centre renews it, and a change of the clock ends it.
 pub(crate) const UNTIMED_WARNING_TIME: Duration = Duration::from_secs(3600);
-
-/// How often waiting batches check whether the centre's clock is known. Another shard sends the
-/// status record.
-pub(crate) const CENTRE_TIME_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Changes of the writer that are remembered for one dead-letter topic, about 60 bytes each. Later
 /// letters count for every mirror of that topic.

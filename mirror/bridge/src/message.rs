@@ -110,26 +110,39 @@ impl Message {
         }
         let pairs = &mut properties.user_properties;
         if let Some(time_name) = time_name
-            && pairs.iter().all(|(name, _)| name != time_name)
-            && let Some((time_ms, correction)) = self.true_time(corrections)
+            && let Some((time_ms, correction)) = self.added_time(selection, corrections)
         {
-            pairs.push((Arc::clone(time_name), time_ms.to_string().into()));
-            if correction == Correction::Unverified {
+            // The time of a clock that was never set says nothing.
+            if time_ms >= CLOCK_SET_MS {
+                pairs.push((Arc::clone(time_name), time_ms.to_string().into()));
+            }
+            if correction.is_marked() {
                 pairs.push((UNVERIFIED.0.into(), UNVERIFIED.1.into()));
             }
         }
         properties.boxed()
     }
 
-    /// The corrected time in ms since 1970; `None` if it is that of a clock that was never set.
-    fn true_time(&self, corrections: &Corrections) -> Option<(i64, Correction)> {
+    /// The corrected time in ms since 1970, if the bridge is to add it as a property.
+    pub(crate) fn added_time(
+        &self,
+        selection: &Selection,
+        corrections: &Corrections,
+    ) -> Option<(i64, Correction)> {
+        let time_name = selection.time_property.as_ref()?;
+        let mut pairs = self
+            .properties
+            .iter()
+            .flat_map(|properties| &properties.user_properties);
+        if pairs.any(|(name, _)| name == time_name) {
+            return None;
+        }
         let (tag, stored_ms) = self.stored_at?;
         let is_unset_producer = tag == ClockTag::NONE && (0..CLOCK_SET_MS).contains(&stored_ms);
         let correction = match is_unset_producer {
             true => Correction::Shift(corrections.unset_shift_ms),
             false => corrections.find(tag, stored_ms),
         };
-        let time_ms = correction.apply(stored_ms);
-        (time_ms >= CLOCK_SET_MS).then_some((time_ms, correction))
+        Some((correction.apply(stored_ms), correction))
     }
 }

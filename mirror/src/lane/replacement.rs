@@ -51,6 +51,7 @@ impl Lane {
         self.progress.next_sequence = sequence::advance(intent.first_sequence, intent.records);
         batch.version = self.durability.touch();
         batch.bytes = Some(built.batch.into());
+        batch.marked = built.marked;
         batch.is_replacement = true;
         self.handle_skipping();
         true

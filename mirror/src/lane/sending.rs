@@ -9,7 +9,7 @@ use kafka_lite::error_code::ErrorCode;
 
 use super::refusal::{Refused, verdict};
 use super::{Batch, BatchState, Lane, Phase, Probe, Verdict};
-use crate::batching::{Built, Timestamps};
+use crate::batching::Built;
 use crate::limits::{IN_FLIGHT_MAX, PRODUCER_SAFE_MS, PROVEN_TIME};
 use crate::outcomes::Outcome;
 use crate::progress::Intent;
@@ -65,13 +65,8 @@ impl Lane {
         }
     }
 
-    /// What becomes of the timestamps of a new batch.
-    pub(crate) fn timestamps(&self, now: &Now) -> Timestamps {
-        self.adaptations.timestamps(now)
-    }
-
     /// Takes a new batch: its intent, and its bytes to be sent once that is durable.
-    pub(crate) fn push(&mut self, intent: Intent, bytes: Bytes) {
+    pub(crate) fn push(&mut self, intent: Intent, bytes: Bytes, marked: u32) {
         if let Some(start) = intent.gap_start {
             self.count_gap(start, intent.first_offset);
         }
@@ -91,6 +86,7 @@ impl Lane {
             appended_at: None,
             is_counted: false,
             is_replacement: false,
+            marked,
             version,
         });
     }
@@ -220,6 +216,7 @@ impl Lane {
             .is_some_and(|batch| batch.state == BatchState::Acknowledged)
         {
             let batch = self.batches.pop_front();
+            self.marked_count += batch.as_ref().map_or(0, |batch| u64::from(batch.marked));
             let target_offset = batch.and_then(|batch| batch.target_offset);
             // Only of what is acknowledged without a gap: a scan begins behind it.
             let known = self.progress.acknowledged_offset;

@@ -2,7 +2,7 @@
 //!
 //! The centre's clock is in the response to a status record. While the own clock is in doubt, a
 //! mirror that sends no status reads it from DescribeQuorum, before it builds a batch. So does one
-//! whose status records fail, or whose status topic lacks `LogAppendTime`.
+//! whose status records fail or are late, or whose status topic lacks `LogAppendTime`.
 //!
 //! Invariants        1. a centre that does not respond to that request delays records only for a
 //!                      few attempts.
@@ -21,6 +21,7 @@ use kafka_lite::wall_clock::{CLOCK_TOLERANCE_MS, ClockStatus};
 
 use super::Mirror;
 use crate::lane::{BatchState, Lane};
+use crate::limits::STATUS_TIME_WAIT;
 use crate::link::{Purpose, SendFault};
 use crate::output::ConnectionId;
 use crate::progress::LaneKey;
@@ -33,6 +34,9 @@ const READ_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The same while the clocks disagree, or after the request was lost several times.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// The same across a lost connection: the machine may have been paused.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Lost requests in a row after which records no longer wait for the centre's clock.
 const LOST_REQUESTS_MAX: u32 = 3;
 
@@ -41,11 +45,15 @@ const LOST_REQUESTS_MAX: u32 = 3;
 pub(super) struct Clocks {
     pub(super) own: Arc<ClockStatus>,
     sends_status: bool,
+    /// The clock is read even if no lane has anything to send.
+    is_always_read: bool,
     /// The last status record has failed, or its response had no time.
     pub(super) is_status_untimed: bool,
     /// A topic whose timestamps the centre has refused, until the caller takes it.
     pub(super) untimed_topic: Option<String>,
     next_read_at: Duration,
+    /// When the last reading arrived, until a connection is lost.
+    read_at: Option<Duration>,
     /// When the request was sent whose response is outstanding.
     sent_at: Option<Duration>,
     lost_count: u32,
@@ -70,6 +78,28 @@ impl Clocks {
         is_wanted && self.sent_at.is_none() && now.monotonic >= self.next_read_at
     }
 
+    const fn is_timed_by_status(&self) -> bool {
+        self.sends_status && !self.is_status_untimed
+    }
+
+    /// Whether a status record or an outstanding request will show the centre's clock.
+    pub(super) const fn expects_reading(&self) -> bool {
+        self.is_timed_by_status() || self.sent_at.is_some()
+    }
+
+    pub(super) fn wants_link(&self, now: &Now) -> bool {
+        self.is_always_read
+            && !self.own.is_confirmed
+            && !self.is_timed_by_status()
+            && self.is_read_due(now)
+    }
+
+    pub(super) fn handle_disconnected(&mut self) {
+        if let Some(read_at) = self.read_at.take() {
+            self.next_read_at = self.next_read_at.min(read_at + RECONNECT_INTERVAL);
+        }
+    }
+
     pub(super) fn handle_lost(&mut self, now: &Now) {
         self.sent_at = None;
         self.lost_count += 1;
@@ -86,6 +116,7 @@ impl Clocks {
             return;
         }
         let delay_ms = i64::try_from((round_trip / 2).as_millis()).unwrap_or(0);
+        self.read_at = Some(now.monotonic);
         self.centre_ms = Some(centre_ms.saturating_add(delay_ms));
         self.next_read_at = match now.wall_ms.abs_diff(centre_ms) > CLOCK_TOLERANCE_MS {
             true => now.monotonic + RETRY_INTERVAL,
@@ -99,6 +130,11 @@ impl Mirror {
     /// `sends_status` says that some shard of the node sends this mirror's status records.
     pub fn set_clock_status(&mut self, status: Arc<ClockStatus>, sends_status: bool) {
         self.clocks.sends_status = sends_status;
+        if Arc::ptr_eq(&status, &self.clocks.own) {
+            return;
+        }
+        self.timing.wait.handle_status(&status);
+        self.due.append(&mut self.timing.held);
         if status.tag != self.clocks.own.tag {
             self.clocks.next_read_at = Duration::ZERO;
         }
@@ -108,7 +144,7 @@ impl Mirror {
                 self.due.insert(lane.key);
             }
             for lane in self.lanes.values_mut() {
-                lane.adaptations.restore_timestamps();
+                lane.adaptations.refused_times.handle_corrected();
             }
         }
         self.clocks.own = status;
@@ -119,7 +155,19 @@ impl Mirror {
         self.clocks.centre_ms.take()
     }
 
-    /// The topic whose records are sent without timestamps since the last input, if there is one.
+    /// Whether status records show the centre's clock, as far as this shard knows.
+    #[must_use]
+    pub const fn is_timed_by_status(&self) -> bool {
+        self.clocks.is_timed_by_status()
+    }
+
+    /// From now on, reads the centre's clock while the own is unconfirmed, even if no record waits.
+    pub fn keep_reading_centre_time(&mut self, now: &Now) {
+        self.clocks.is_always_read = true;
+        self.drive(now);
+    }
+
+    /// The topic of which the centre has refused a timestamp since the last call, if there is one.
     pub fn poll_untimed_topic(&mut self) -> Option<String> {
         self.clocks.untimed_topic.take()
     }
@@ -136,7 +184,7 @@ impl Mirror {
 
     /// Requests the centre's clock if that is due; returns whether the lane must wait for it.
     pub(super) fn awaits_centre_time(&mut self, now: &Now, key: LaneKey, id: ConnectionId) -> bool {
-        if !self.clocks.sends_status && self.clocks.is_read_due(now) {
+        if !self.clocks.is_timed_by_status() && self.clocks.is_read_due(now) {
             let is_busy = self.request_centre_time(now, id) == Err(SendFault::Busy);
             if is_busy {
                 self.blocked.push(Some(id), key);
@@ -148,7 +196,9 @@ impl Mirror {
 
     /// Requests the centre's clock if that is due and the status records do not reveal it.
     pub(super) fn pump_clock_request(&mut self, now: &Now) {
-        if self.clocks.is_status_untimed
+        let is_status_late =
+            self.awaits_evidence() && now.monotonic >= self.timing.held_since + STATUS_TIME_WAIT;
+        if (self.clocks.is_status_untimed || is_status_late || self.clocks.wants_link(now))
             && self.clocks.is_read_due(now)
             && self.gate(now) == Gate::Open
             && let Some(id) = self.link.any_ready()

@@ -33,6 +33,7 @@ impl Mirror {
     }
 
     pub(super) fn collect_outcomes(&mut self, lane: &mut Lane) {
+        self.timing.marked_count += std::mem::take(&mut lane.marked_count);
         for (outcome, offsets) in lane.outcomes.drain(..) {
             self.outcomes.push(lane.key.source, outcome, offsets);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kafka_lite::wall_clock::{ClockTag, Correction, Corrections, PeriodCorrection};
+use kafka_lite::wall_clock::{ClockStatus, ClockTag, Correction, Corrections, PeriodCorrection};
 use mqtt::forward::Selection;
 use mqtt::message::MessageProperties;
 
@@ -66,13 +66,18 @@ fn the_time_is_corrected_when_it_is_sent_and_is_never_that_of_an_unset_clock() {
         stored_ms: 0..=10,
         correction,
     };
-    world.forwarder.set_corrections(Corrections {
+    let corrections = Corrections {
         periods: vec![
-            period(2, Correction::Unverified),
             period(1, Correction::Shift(PRESENT_MS)),
+            period(2, Correction::Unverified),
         ],
         unset_shift_ms: 0,
-    });
+    };
+    let status = ClockStatus {
+        corrections,
+        ..ClockStatus::default()
+    };
+    world.forwarder.set_clock_status(status.into(), false);
     world.run(2);
     let sent = world
         .received
@@ -81,7 +86,11 @@ fn the_time_is_corrected_when_it_is_sent_and_is_never_that_of_an_unset_clock() {
     let corrected = with_pair("time", &(PRESENT_MS + 5).to_string());
     assert_eq!(
         Vec::from_iter(sent),
-        [corrected, None, with_pair("time", "first")]
+        [
+            corrected,
+            with_pair("_clock", "unverified"),
+            with_pair("time", "first")
+        ]
     );
 }
 

@@ -1,0 +1,67 @@
+//! Holds messages whose time property lacks evidence, and counts those that leave marked.
+
+use std::sync::Arc;
+
+use kafka_lite::wall_clock::{ClockStatus, Correction, EvidenceWait};
+use mirror::Now;
+
+use crate::Forwarder;
+
+/// What a bridge knows about the node's clock.
+#[derive(Debug, Default)]
+pub(crate) struct Timing {
+    pub(crate) clock: Arc<ClockStatus>,
+    wait: EvidenceWait,
+    marked_count: u64,
+}
+
+impl Forwarder {
+    /// Takes what the node now knows about its clock, and whether a mirror reads a centre's.
+    pub fn set_clock_status(&mut self, status: Arc<ClockStatus>, has_mirror: bool) {
+        if !Arc::ptr_eq(&status, &self.timing.clock) {
+            self.timing.wait.handle_status(&status);
+        }
+        self.timing
+            .wait
+            .set_centre_expected(has_mirror && !status.is_confirmed);
+        self.timing.clock = status;
+    }
+
+    /// Whether [`Self::set_clock_status`] and [`Self::poll_marked`] are due.
+    #[must_use]
+    pub fn needs_clock(&self, now: &Now) -> bool {
+        self.timing.wait.is_waiting(now.monotonic) || self.timing.marked_count > 0
+    }
+
+    /// Takes the number of messages that were sent with the mark since the last call.
+    pub fn poll_marked(&mut self) -> u64 {
+        std::mem::take(&mut self.timing.marked_count)
+    }
+
+    /// The last check before a message is sent. False if it waits for evidence.
+    pub(crate) fn admit_time(&mut self, now: &Now, number: u64) -> bool {
+        let clock = &self.timing.clock;
+        let entry = self
+            .entry(number)
+            .filter(|_| self.window.limits.takes_properties);
+        let added = entry.and_then(|entry| {
+            entry
+                .message
+                .added_time(&self.selection, &clock.corrections)
+        });
+        let Some((time_ms, correction)) = added else {
+            return true;
+        };
+        let age_ms = now
+            .wall_ms
+            .saturating_add(clock.shift_ms)
+            .saturating_sub(time_ms);
+        if matches!(correction, Correction::Pending(_))
+            && self.timing.wait.holds(now.monotonic, age_ms)
+        {
+            return false;
+        }
+        self.timing.marked_count += u64::from(correction.is_marked());
+        true
+    }
+}

@@ -1,0 +1,120 @@
+//! Holds lanes whose next records lack evidence for their time, and handles refused timestamps.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kafka_lite::wall_clock::EvidenceWait;
+
+use super::Mirror;
+use crate::batching::{Built, Timestamps};
+use crate::lane::Lane;
+use crate::limits::EVIDENCE_POLL_INTERVAL;
+use crate::progress::LaneKey;
+use crate::refused_times::{RefusedBatch, timestamps_of};
+use crate::time::Now;
+
+/// The lanes that wait for a time service or for the centre's clock.
+#[derive(Debug, Default)]
+pub(super) struct Timing {
+    pub(super) wait: EvidenceWait,
+    pub(super) held: BTreeSet<LaneKey>,
+    /// When the first of them began to wait.
+    pub(super) held_since: Duration,
+    /// A status record should have shown the centre's clock again by now. The machine may have been
+    /// paused since the last one, so even confirmed times wait.
+    is_reading_overdue: bool,
+    /// Marked records that the centre has stored, until the caller takes the count.
+    pub(super) marked_count: u64,
+}
+
+impl Mirror {
+    /// Whether records wait for evidence. The caller then checks the clock before each input.
+    #[must_use]
+    pub fn awaits_evidence(&self) -> bool {
+        !self.timing.held.is_empty()
+    }
+
+    /// Says whether the node has missed a regular reading of the centre's clock.
+    pub fn set_reading_overdue(&mut self, is_overdue: bool) {
+        let is_overdue = is_overdue && self.clocks.own.is_in_doubt && self.clocks.expects_reading();
+        if std::mem::replace(&mut self.timing.is_reading_overdue, is_overdue) && !is_overdue {
+            self.timing.wait.restart();
+        }
+    }
+
+    /// Takes the number of marked records that the centre has stored since the last call.
+    pub fn poll_marked(&mut self) -> u64 {
+        std::mem::take(&mut self.timing.marked_count)
+    }
+
+    /// Whether a batch that was just built must be discarded, because its lane waits for evidence.
+    pub(super) fn holds(&mut self, now: &Now, key: LaneKey, built: &Built) -> bool {
+        let overdue_ms = self
+            .timing
+            .is_reading_overdue
+            .then_some(built.max_timestamp);
+        let Some(time_ms) = built
+            .pending_ms
+            .or(overdue_ms)
+            .filter(|_| built.records > 0)
+        else {
+            return false;
+        };
+        let age_ms = self.clocks.corrected(now).wall_ms.saturating_sub(time_ms);
+        self.update_expectation();
+        if !self.timing.wait.holds(now.monotonic, age_ms) {
+            return false;
+        }
+        if self.timing.held.is_empty() {
+            self.timing.held_since = now.monotonic;
+        }
+        self.timing.held.insert(key);
+        true
+    }
+
+    fn update_expectation(&mut self) {
+        let is_needed = !self.clocks.own.is_confirmed || self.timing.is_reading_overdue;
+        self.timing
+            .wait
+            .set_centre_expected(is_needed && self.clocks.expects_reading());
+    }
+
+    /// Releases the held lanes once their wait has ended.
+    pub(super) fn review_held(&mut self, now: &Now) {
+        if !self.awaits_evidence() {
+            return;
+        }
+        self.progressed_at = now.monotonic;
+        self.update_expectation();
+        if !self.timing.wait.is_waiting(now.monotonic) {
+            self.due.append(&mut self.timing.held);
+        }
+    }
+
+    pub(super) fn evidence_timeout(&self) -> Option<Duration> {
+        self.awaits_evidence()
+            .then(|| self.last_now.monotonic + EVIDENCE_POLL_INTERVAL)
+    }
+
+    /// The centre refuses a timestamp of the lane's first batch, which the caller then cuts anew.
+    pub(super) fn handle_invalid_timestamp(&mut self, now: &Now, lane: &mut Lane, reason: &str) {
+        let bytes = lane.batches.front().and_then(|batch| batch.bytes.as_ref());
+        let timestamps = bytes
+            .and_then(|bytes| timestamps_of(bytes))
+            .unwrap_or_default();
+        let Some(intent) = lane.progress.in_flight.front().copied() else {
+            return;
+        };
+        let batch = RefusedBatch {
+            timestamps: &timestamps,
+            built_ms: Timestamps::from_built_ms(intent.built_ms).present_ms(),
+            is_clock_confirmed: self.clocks.own.is_confirmed,
+        };
+        let now = self.clocks.corrected(now);
+        match lane.adaptations.refused_times.handle_refusal(&now, batch) {
+            Some(count) => lane.adaptations.tighten_batches(count, intent.end_offset),
+            None => self.narrow(lane, reason),
+        }
+        self.clocks.untimed_topic = Some(lane.topic.clone());
+    }
+}
