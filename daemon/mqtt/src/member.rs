@@ -157,6 +157,7 @@ pub(super) async fn join(
         client_id: connection.client_id(),
         holder: connection.holder(shard),
         is_kept: connection.expiry_seconds.get() > 0,
+        live_bytes_max: connection.live_bytes_max(),
     };
     let membership = Rc::new(Membership {
         joining: joining.clone(),

@@ -12,7 +12,7 @@ use super::{Deliveries, outbox, pending};
 use crate::connection::MqttConnection;
 use crate::home;
 use crate::limits::MQTT_LIVE_CLOSING_WAIT;
-use crate::live::{Announcement, LiveSubscriber, Receiver};
+use crate::live::{Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::router::Registration;
 
 impl Receiver for Deliveries {
@@ -35,15 +35,7 @@ impl Receiver for Deliveries {
         {
             return Interest::None;
         }
-        // If a session cannot receive a message, the loss list needs its offset.
-        let bytes = message
-            .content
-            .get()
-            .map_or(message.size_bytes, |it| it.stored.size_bytes());
-        if connection.expiry_seconds.get() > 0 && !connection.core.borrow().takes_packet(bytes) {
-            return Interest::Committed;
-        }
-        Interest::Live
+        interest_within(message, connection.live_bytes_max())
     }
 
     fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {
@@ -59,6 +51,17 @@ impl Receiver for Deliveries {
             }
             messages.len()
         })
+    }
+}
+
+impl MqttConnection {
+    /// The size of the largest message that it takes live. If a persistent session cannot receive a
+    /// message, the loss list needs the offset.
+    pub(crate) fn live_bytes_max(&self) -> usize {
+        if self.expiry_seconds.get() == 0 {
+            return usize::MAX;
+        }
+        self.core.borrow().client_packet_bytes_max()
     }
 }
 

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use mqtt::live::{DEFAULT_KEY, Fingerprint, Mode, SPACE};
+use mqtt::live::{DEFAULT_KEY, Fingerprint, Interest, Mode, SPACE};
 use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
 use node::shard::Shard;
@@ -116,6 +116,15 @@ fn fall_back_all(shard: &Rc<Shard>) {
     for receiver in receivers {
         receiver.live().fall_back(shard);
     }
+}
+
+/// The interest of a subscriber that takes larger messages only from the log.
+pub(crate) fn interest_within(message: &Announcement, bytes_max: usize) -> Interest {
+    let bytes = message.content.get().map(|it| it.stored.size_bytes());
+    if bytes.unwrap_or(message.size_bytes) > bytes_max {
+        return Interest::Committed;
+    }
+    Interest::Live
 }
 
 fn fingerprint(stored: &StoredMessage) -> Fingerprint {

@@ -9,7 +9,7 @@ use mqtt::session::PartitionName;
 use node::shard::Shard;
 
 use super::{Given, Group};
-use crate::live::{Announcement, LiveSubscriber, Receiver};
+use crate::live::{Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::registry::Holder;
 use crate::router::Registration;
 
@@ -22,8 +22,8 @@ impl Receiver for Group {
         self.registration.get().filter(|_| !self.ended.get())
     }
 
-    fn interest(&self, _message: &Announcement) -> Interest {
-        Interest::Live
+    fn interest(&self, message: &Announcement) -> Interest {
+        interest_within(message, self.live_bytes_max.get())
     }
 
     fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {

@@ -70,6 +70,8 @@ struct Group {
     registration: OnceCell<Registration>,
     gate: Gate,
     live: LiveSubscriber,
+    /// The lowest [`Joining::live_bytes_max`] so far.
+    live_bytes_max: Cell<usize>,
     loans: RefCell<Loans<Arc<Deliverable>, Holder>>,
     /// What was made behind this version of the catalog, while the broker did not know the group,
     /// has no cursor and is read from its beginning; `u64::MAX` when that is done.
@@ -129,6 +131,8 @@ pub(super) struct Joining {
     pub(super) holder: Holder,
     /// Its session outlives the connection.
     pub(super) is_kept: bool,
+    /// The size of the largest message that it takes live.
+    pub(super) live_bytes_max: usize,
 }
 
 impl Shares {
@@ -200,6 +204,7 @@ impl Group {
             registration: OnceCell::new(),
             gate: Gate::default(),
             live: LiveSubscriber::default(),
+            live_bytes_max: Cell::new(usize::MAX),
             loans: RefCell::default(),
             made_behind: Cell::new(kept.catalog_version),
             ended: Cell::new(false),
@@ -292,6 +297,9 @@ pub(super) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), Reas
     let group = service.shares.enter(&joining.group, None);
     let group = group.ok_or(ReasonCode::QuotaExceeded)?;
     group.removal.set(None);
+    group
+        .live_bytes_max
+        .update(|bytes| bytes.min(joining.live_bytes_max));
     let was_idle = !group.has_connections();
     let member = Member {
         holder: Some(joining.holder),

@@ -376,10 +376,10 @@ impl Connection {
         }
     }
 
-    /// Whether the client's Maximum Packet Size allows this many bytes.
+    /// The client's Maximum Packet Size.
     #[must_use]
-    pub fn takes_packet(&self, bytes: usize) -> bool {
-        u32::try_from(bytes).is_ok_and(|bytes| bytes <= self.client_packet_bytes_max)
+    pub fn client_packet_bytes_max(&self) -> usize {
+        usize::try_from(self.client_packet_bytes_max).unwrap_or(usize::MAX)
     }
 
     /// Whether a frame that begins with this byte may be given now. A publish with QoS 1 or 2 waits
