@@ -19,6 +19,7 @@ fn world() -> World {
 
 /// Reads and acknowledges everything. Returns each topic with its QoS.
 fn drain(world: &mut World) -> Vec<String> {
+    world.forwarder.retry_reads();
     world.read();
     let mut sent = Vec::new();
     while let Some(publish) = world.forwarder.poll_publish(&world.now) {
@@ -42,6 +43,7 @@ fn a_message_leaves_only_on_the_connection_during_which_it_was_stored() {
     assert_eq!(drain(&mut world), ["W/first 0"]);
 
     world.append(0, "W/queued", 1);
+    world.forwarder.retry_reads();
     world.read();
     world.forwarder.handle_lost(&world.now, true);
     for topic in ["W/outage", "reading", "W/log"] {
