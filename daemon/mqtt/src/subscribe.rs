@@ -39,6 +39,7 @@ pub(super) async fn subscribe(
         return;
     }
     let deliveries = connection.deliveries(shard);
+    owed::hold_later_messages(&deliveries);
     let service = shard.service::<MqttService>();
     let mut request = Request {
         shard,
@@ -73,9 +74,9 @@ pub(super) async fn subscribe(
         return;
     }
     // Looked up before SUBACK leaves: what is published behind it comes once, and not as retained.
-    for filter in &request.retained_filters {
-        deliveries.owed.look_up(shard, filter, "").await;
-    }
+    let filters = request.retained_filters.iter();
+    let wanted: Vec<_> = filters.map(|filter| (Arc::clone(filter), "")).collect();
+    deliveries.owed.look_up(shard, &wanted).await;
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
     // Most clients repeat their subscriptions at each connect, and those are stored already.
     if request.is_changed && !save(shard, connection).await {
@@ -88,8 +89,8 @@ pub(super) async fn subscribe(
         .handle_subscribed(subscribe.packet_id, &reasons);
     connection.flush(shard);
     member::start(shard, connection, &deliveries);
-    owed::start(shard, connection, &deliveries);
     sys::start(shard, connection, &deliveries, &request.retained_filters);
+    owed::start(shard, connection, &deliveries);
 }
 
 /// Stores changed subscriptions. Of a large session that is only the change, and the whole session
@@ -234,10 +235,9 @@ pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     deliver::open_sources(shard, connection, &deliveries, Some(session)).await;
     sys::start(shard, connection, &deliveries, &[]);
     // Behind that, as for new filters: what is published in between comes as retained.
-    for (filter, from) in &session.retained {
-        let filter = filter.as_str().into();
-        deliveries.owed.look_up(shard, &filter, from).await;
-    }
+    let saved = session.retained.iter();
+    let wanted = Vec::from_iter(saved.map(|(filter, from)| (filter.as_str().into(), &**from)));
+    deliveries.owed.look_up(shard, &wanted).await;
     owed::start(shard, connection, &deliveries);
     for one in session.subscriptions.iter().filter(|one| one.is_shared()) {
         if !connection.may_subscribe(shard, &one.filter) {

@@ -8,6 +8,7 @@
 //! led.
 
 mod publisher;
+mod reader;
 mod writer;
 
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
@@ -22,21 +23,23 @@ use kafka_lite::record_batch::Record;
 use mqtt::message::Message;
 use mqtt::packed::PackedMessage;
 use mqtt::record::{RETAIN, StoredMessage};
-use mqtt::retained::{IndexFull, Located, Missing, Retained, RetainedLimits, Ticket, Tickets};
+use mqtt::retained::{IndexFull, Retained, RetainedLimits, Ticket, Tickets};
 use mqtt::view::MessageView;
 use node::append::Location;
 use node::controller;
 use node::shard::Shard;
 use node::state::StateLog;
+use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 
 pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
 pub(super) use self::publisher::{retain_member, write_accepted};
+pub use self::reader::{list_retained, read};
+pub(super) use self::reader::{page, reserve_page, snapshot};
 use self::writer::Report;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
-use super::limits::{MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PER_STEP};
-use super::messages::{self, Deliverable};
+use super::limits::{MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP};
 use super::{MqttService, home, leader_reads, refusals};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
@@ -55,6 +58,8 @@ pub(super) struct RetainedIndex {
     publishes: publisher::Publishes,
     /// Reports, writes or results are queued.
     has_work: Notify,
+    /// Counts the pages that this shard's subscribers hold, not bytes.
+    pages: Rc<MemoryBudget>,
 }
 
 /// The answer to a retained publish.
@@ -81,6 +86,7 @@ impl RetainedIndex {
             writer: writer::Writer::default(),
             publishes: publisher::Publishes::default(),
             has_work: Notify::default(),
+            pages: MemoryBudget::new("retained pages", MQTT_RETAINED_PAGES_MAX),
         }
     }
 
@@ -316,11 +322,7 @@ pub(super) async fn restore(
         return Err(ErrorCode::KafkaStorageError);
     }
     let topic = Arc::clone(&message.message.topic);
-    let everything = Missing {
-        from: "".into(),
-        end: i64::MAX,
-    };
-    if let Some(located) = next(shard, Arc::clone(&topic), everything).await
+    if let Some(located) = reader::current(shard, Arc::clone(&topic)).await
         && let Some(current) = read(shard, located).await
         && (current.stored.timestamp_ms > message.timestamp_ms
             || current.tail.is_none() && current.stored.message.payload == message.message.payload)
@@ -351,88 +353,12 @@ pub(super) async fn restore(
     .await
 }
 
-/// The [`Missing::end`] of a new subscription, after the publishes that are in progress for its
-/// filter; `None` when no retained message matches.
-pub(super) async fn end_for(shard: &Rc<Shard>, filter: Arc<str>) -> Option<i64> {
-    let end = shard.call_with(place(shard)?.shard, move |there, answer| {
-        let (there, barrier) = (Rc::clone(there), index(there).core().barrier());
-        task::spawn(async move {
-            let index = index(&there);
-            let term = home::term(&there);
-            let is_over = || !home::is_loaded(&there) || home::term(&there) != term;
-            let is_settled = || is_over() || index.core().is_settled(&filter, barrier);
-            index.finished.until(is_settled).await;
-            let end = index.core().end_for(&filter);
-            answer.send(&there, end);
-        });
-    });
-    end.await
-}
-
-/// Whether a topic has a retained message below an offset.
-pub(super) async fn has(shard: &Rc<Shard>, topic: Arc<str>, end: i64) -> bool {
-    ask(shard, move |core| core.has(&topic, end)).await
-}
-
-/// The next missing message of a filter, in the order of topics.
-pub(super) async fn next(shard: &Rc<Shard>, filter: Arc<str>, missing: Missing) -> Option<Located> {
-    ask(shard, move |core| core.next(&filter, &missing)).await
-}
-
-/// The first `count` messages of a filter whose topics sort after `after`. Small ones come with
-/// their content.
-pub async fn list_retained(
-    shard: &Rc<Shard>,
-    filter: &str,
-    after: &str,
-    count: usize,
-) -> Vec<Located> {
-    let (mut listed, mut after) = (Vec::new(), Some(after.to_owned()));
-    while let Some(last) = after.take().filter(|_| listed.len() < count) {
-        shard.yield_if_due().await;
-        let filter = filter.to_owned();
-        let (found, next) = ask(shard, move |core| {
-            core.list(&filter, &last, MQTT_RETAINED_PER_STEP)
-        })
-        .await;
-        listed.extend(found);
-        after = next;
-    }
-    listed.truncate(count);
-    listed
-}
-
-/// The message of an entry; `None` if compaction has replaced it meanwhile or it cannot be read.
-pub async fn read(shard: &Rc<Shard>, located: Located) -> Option<Arc<Deliverable>> {
-    if let Some(stored) = located.cached {
-        return Some(Arc::new(Deliverable { stored, tail: None }));
-    }
-    let found = messages::read_one(shard, place(shard)?, located.offset).await;
-    let found = found.ok().flatten();
-    if found.is_none() && has(shard, Arc::clone(&located.topic), located.offset + 1).await {
-        let topic = located.topic;
-        refusals::RETAINED_UNSERVED.reached(format_args!("topic {topic:?}: failed to read it"));
-    }
-    found
-}
-
 /// Frees the entries of expired messages, on any shard.
-pub(super) fn expire(shard: &Shard) {
-    index(shard).core().remove_expired(shard.expiry_clock());
-}
-
-/// Queries the index on its shard. Before the first retained message, and until it is loaded,
-/// there is none.
-async fn ask<T: Default + Send + 'static>(
-    shard: &Rc<Shard>,
-    query: impl FnOnce(&Retained) -> T + Send + 'static,
-) -> T {
-    let Some(place) = place(shard) else {
-        return T::default();
-    };
-    let answer = shard.call(place.shard, move |there| {
-        let index = index(there);
-        index.is_loaded.get().then(|| query(&index.core()))
-    });
-    answer.await.unwrap_or_default()
+pub(super) async fn expire(shard: &Shard) {
+    let mut next = Some(String::new());
+    while let Some(from) = next {
+        shard.yield_if_due().await;
+        let mut core = index(shard).core();
+        next = core.remove_expired(&from, MQTT_RETAINED_PER_STEP, shard.expiry_clock());
+    }
 }

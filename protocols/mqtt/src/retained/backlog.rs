@@ -4,22 +4,21 @@
 //! can take them, so a slow subscriber holds no memory.
 //!
 //! Invariants:
-//! 1. A topic's retained message is sent before later live messages of that topic.
+//! 1. Filters are served in the order of their subscription.
 //! 2. The saved position never passes a message that was not acknowledged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
 
 use super::Missing;
-use crate::filter::matches;
 
 /// The backlog of one subscriber.
 #[derive(Debug, Default)]
 pub struct Backlog {
-    /// By filter.
-    missing: BTreeMap<Arc<str>, Missing>,
+    /// Each filter at most once.
+    missing: VecDeque<(Arc<str>, Missing)>,
     /// Filter and topic of unacknowledged messages, by packet identifier.
     in_flight: BTreeMap<u16, (Arc<str>, Arc<str>)>,
 }
@@ -33,7 +32,7 @@ impl Backlog {
             (filter.as_str().into(), Missing { from, end: 0 })
         });
         Self {
-            missing: missing.collect_by_insert(),
+            missing: missing.collect(),
             in_flight: BTreeMap::new(),
         }
     }
@@ -55,37 +54,34 @@ impl Backlog {
 
     /// Sets what is missing for a filter; `None` when nothing is.
     pub fn set(&mut self, filter: &Arc<str>, missing: Option<Missing>) {
-        match missing {
-            Some(missing) => self.missing.insert(Arc::clone(filter), missing),
-            None => self.missing.remove(filter),
-        };
+        self.missing.retain(|(other, _)| other != filter);
+        if let Some(missing) = missing {
+            self.missing.push_back((Arc::clone(filter), missing));
+        }
     }
 
     /// The filter to serve next.
     #[must_use]
     pub fn first(&self) -> Option<(Arc<str>, Missing)> {
-        let first = self.missing.first_key_value();
-        first.map(|(filter, one)| (Arc::clone(filter), one.clone()))
+        self.missing.front().cloned()
     }
 
-    /// A live message of this topic waits while the index has the topic below the returned offset.
-    #[must_use]
-    pub fn end_for(&self, topic: &str) -> Option<i64> {
-        let missing = self.missing.iter();
-        let ahead = missing.filter(|(filter, one)| *one.from <= *topic && matches(filter, topic));
-        ahead.map(|(_, one)| one.end).max()
+    /// The messages of that filter before the topic `next` were sent or skipped; all with `None`.
+    pub fn advance(&mut self, next: Option<Arc<str>>) {
+        if let Some((from, (_, missing))) = next.zip(self.missing.front_mut()) {
+            missing.from = from;
+            return;
+        }
+        self.missing.pop_front();
+        if self.missing.is_empty() {
+            self.missing.shrink_to_fit();
+        }
     }
 
-    /// A topic's message was sent or skipped. With a packet identifier an acknowledgement follows.
-    pub fn handle_sent(&mut self, filter: &Arc<str>, topic: &Arc<str>, packet_id: Option<u16>) {
-        if let Some(packet_id) = packet_id {
-            let sent = (Arc::clone(filter), Arc::clone(topic));
-            self.in_flight.insert(packet_id, sent);
-        }
-        if let Some(one) = self.missing.get_mut(filter) {
-            // The next name in the order of the index, since no topic contains NUL.
-            one.from = format!("{topic}\0").into();
-        }
+    /// A topic's message was sent, and an acknowledgement follows.
+    pub fn handle_sent(&mut self, filter: &Arc<str>, topic: &Arc<str>, packet_id: u16) {
+        let sent = (Arc::clone(filter), Arc::clone(topic));
+        self.in_flight.insert(packet_id, sent);
     }
 
     /// The client acknowledged a message, which may be a retained one.
@@ -95,7 +91,7 @@ impl Backlog {
 
     /// The client unsubscribed from a filter.
     pub fn handle_unsubscribed(&mut self, filter: &str) {
-        self.missing.remove(filter);
+        self.missing.retain(|(other, _)| **other != *filter);
         self.in_flight.retain(|_, (other, _)| **other != *filter);
     }
 }

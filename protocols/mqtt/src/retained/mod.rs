@@ -25,13 +25,14 @@ mod ahead;
 mod backlog;
 mod entry;
 mod search;
+mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
 mod tickets;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::collections::{BTreeSet, VecDeque, btree_set};
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 pub use self::ahead::Undo;
@@ -41,6 +42,8 @@ use kafka_lite::wall_clock::ExpiryClock;
 use smallvec::SmallVec;
 
 use self::entry::{Entry, EntryPool};
+use self::snapshot::Replaced;
+pub use self::snapshot::Snapshot;
 pub use self::table::{Key, Table};
 use self::tickets::Reported;
 pub use self::tickets::{Ticket, Tickets};
@@ -97,11 +100,32 @@ pub struct Located {
     pub cached: Option<StoredMessage>,
 }
 
+/// Where one step of a search ends.
+#[derive(Clone, Copy, Debug)]
+pub struct PageLimits {
+    /// Entries to examine.
+    pub visits: usize,
+    /// Messages to return.
+    pub messages: usize,
+    /// Bytes of their topics and cached payloads, which the last message may exceed.
+    pub bytes: usize,
+}
+
+/// The result of one step of a search.
+#[derive(Debug, Default)]
+pub struct Page {
+    /// In the order of topics. There may be none although the search continues.
+    pub messages: Vec<Located>,
+    /// The [`Missing::from`] of the next step; `None` at the end.
+    pub next: Option<Arc<str>>,
+}
+
 /// The index of retained messages, and the updates in progress.
 #[derive(Debug)]
 pub struct Retained {
     limits: RetainedLimits,
     entries: BTreeSet<Entry>,
+    replaced: Replaced,
     /// Covers each topic that has an entry or a reservation, once.
     index_bytes: usize,
     cache_bytes: usize,
@@ -115,7 +139,7 @@ pub struct Retained {
     reported: Reported,
     /// Committed publishes, each with the barrier below which a ticket is still to be reported.
     lingering: VecDeque<(Ticket, Ticket)>,
-    /// When expired entries were last removed, in seconds since 1970.
+    /// When a full index was last searched for expired entries, in seconds since 1970.
     purged_second: Option<i64>,
 }
 
@@ -148,6 +172,7 @@ impl Retained {
         Self {
             limits,
             entries: BTreeSet::new(),
+            replaced: Replaced::default(),
             index_bytes: 0,
             cache_bytes: 0,
             end: 0,
@@ -245,7 +270,10 @@ impl Retained {
     ) -> Result<(), IndexFull> {
         self.reported.insert(ticket);
         if !clears && !self.fits(text(topic), self.limits.index_bytes) {
-            self.remove_expired(clock);
+            let second = Some(clock.now_ms().div_euclid(1000));
+            if std::mem::replace(&mut self.purged_second, second) != second {
+                self.remove_expired("", usize::MAX, clock);
+            }
             if !self.fits(text(topic), self.limits.index_bytes) {
                 self.finish_lingering();
                 return Err(IndexFull);
@@ -359,24 +387,28 @@ impl Retained {
         }
     }
 
-    /// Frees the entries of expired messages. Scans the index at most once per second.
-    pub fn remove_expired(&mut self, clock: impl ExpiryClock) {
-        let second = Some(clock.now_ms().div_euclid(1000));
-        if std::mem::replace(&mut self.purged_second, second) == second {
-            return;
+    /// Frees the expired messages among `count` entries from a topic on. Returns the next topic.
+    pub fn remove_expired(
+        &mut self,
+        from: &str,
+        count: usize,
+        clock: impl ExpiryClock,
+    ) -> Option<String> {
+        let mut next = Some(from.to_owned());
+        let mut left_count = count;
+        while left_count > 0 {
+            let mut entries = self.entries_from(&next?);
+            let expired = entries.by_ref().take(left_count).find(|entry| {
+                left_count -= 1;
+                entry.is_expired(&clock)
+            });
+            let expired = expired.map(|entry| entry.topic().to_owned());
+            next = entries.next().map(|entry| entry.topic().to_owned());
+            if let Some(topic) = expired {
+                self.apply(&topic, None, self.end - 1);
+            }
         }
-        self.entries.retain(|entry| {
-            if !entry.is_expired(&clock) {
-                return true;
-            }
-            self.cache_bytes -= entry.cache_bytes();
-            let updates = self.updates.get_mut(entry.topic().as_bytes());
-            if !updates.is_some_and(|updates| updates.set_entry(false)) {
-                self.index_bytes -= entry_bytes(entry.topic());
-            }
-            false
-        });
-        self.shared.set_index_bytes(self.index_bytes);
+        next
     }
 
     /// Separates the publishes that were admitted so far from later ones.
@@ -393,53 +425,58 @@ impl Retained {
             && !earlier.any(|(_, one)| matches(filter, text(&one.topic)))
     }
 
-    /// The [`Missing::end`] of a new subscription; `None` if no retained message matches.
-    #[must_use]
-    pub fn end_for(&self, filter: &str) -> Option<i64> {
-        self.find(filter, "", i64::MAX).map(|_| self.end)
+    /// The messages that a new subscription is due.
+    pub fn snapshot(&mut self) -> Snapshot {
+        self.replaced.snapshot(self.end)
     }
 
-    /// Whether the topic has a retained message below this offset.
+    /// The retained message of a topic.
     #[must_use]
-    pub fn has(&self, topic: &str, end: i64) -> bool {
-        let entry = self.entries.get(topic.as_bytes());
-        entry.is_some_and(|entry| entry.offset() < end)
+    pub fn get(&self, topic: &str) -> Option<Located> {
+        self.entries.get(topic.as_bytes()).map(Entry::located)
     }
 
-    /// The next missing message of a filter, in the order of topics.
+    /// False if examining `visits_max` entries shows that no message matches a filter.
     #[must_use]
-    pub fn next(&self, filter: &str, missing: &Missing) -> Option<Located> {
-        let entry = self.find(filter, &missing.from, missing.end);
-        entry.map(Entry::located)
+    pub fn may_match(&self, filter: &str, visits_max: usize) -> bool {
+        self.search(filter, ("", visits_max), |_| ControlFlow::Break(()))
+            .is_some()
     }
 
-    /// Examines `count` topics that sort after `after`. Returns the messages that match a filter,
-    /// and the last of those topics unless no more follow.
+    /// The next missing messages of a filter. A topic that was cleared meanwhile is left out.
     #[must_use]
-    pub fn list(&self, filter: &str, after: &str, count: usize) -> (Vec<Located>, Option<String>) {
-        let bounds = (Bound::Excluded(after.as_bytes()), Bound::Unbounded);
-        let mut entries = self.entries.range::<[u8], _>(bounds);
-        let (mut found, mut last) = (Vec::new(), None);
-        for entry in entries.by_ref().take(count) {
-            last = Some(entry.topic());
-            if matches(filter, entry.topic()) {
-                found.push(entry.located());
+    pub fn page(&self, filter: &str, missing: &Missing, limits: PageLimits) -> Page {
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        let next = self.search(filter, (&missing.from, limits.visits), |current| {
+            if messages.len() >= limits.messages || bytes >= limits.bytes {
+                return ControlFlow::Break(());
             }
+            if let Some(entry) = self.replaced.value_at(current, missing.end) {
+                bytes += entry.topic().len() + entry.cache_bytes();
+                messages.push(entry.located());
+            }
+            ControlFlow::Continue(())
+        });
+        Page {
+            messages,
+            next: next.map(Arc::from),
         }
-        (found, entries.next().and(last).map(str::to_owned))
     }
 
-    fn find(&self, filter: &str, from: &str, end: i64) -> Option<&Entry> {
-        if !filter.contains(['+', '#']) {
-            let entry = self.entries.get(filter.as_bytes());
-            return entry.filter(|entry| from <= filter && entry.offset() < end);
-        }
-        let seek = |first: &str| {
-            let bounds = (Bound::Included(first.as_bytes()), Bound::Unbounded);
-            let entries = self.entries.range::<[u8], _>(bounds);
-            entries.map(|entry| (entry.topic(), entry))
-        };
-        search::find(filter, from, seek, |entry| entry.offset() < end)
+    fn search<'a>(
+        &'a self,
+        filter: &str,
+        extent: (&str, usize),
+        take: impl FnMut(&'a Entry) -> ControlFlow<()>,
+    ) -> Option<String> {
+        let seek = |first: &str| self.entries_from(first).map(|entry| (entry.topic(), entry));
+        search::step(filter, extent, seek, take)
+    }
+
+    fn entries_from(&self, topic: &str) -> btree_set::Range<'_, Entry> {
+        let bounds = (Bound::Included(topic.as_bytes()), Bound::Unbounded);
+        self.entries.range::<[u8], _>(bounds)
     }
 
     fn apply(&mut self, topic: &str, message: Option<&PackedMessage>, offset: i64) {
@@ -462,7 +499,9 @@ impl Retained {
         }
         if let Some(previous) = previous {
             self.cache_bytes -= previous.cache_bytes();
-            self.pool.recycle(previous);
+            if let Some(unneeded) = self.replaced.keep(previous, offset) {
+                self.pool.recycle(unneeded);
+            }
         }
     }
 
