@@ -47,7 +47,10 @@ def test_a_sensor_writes_only_its_own_topics(site):
 
 def test_a_will_is_checked_at_the_connect_and_when_it_is_due(site):
     site.allow("ada", "write", "--mqtt", "will/a", "--mqtt", "will/b")
-    assert SecureMqtt(site, "ada", will=("will/c", "x", 1, {})).code == NOT_AUTHORIZED
+    denied = SecureMqtt(site, "ada", will=("will/c", "x", 1, {}))
+    assert denied.code == 0
+    site.audited(event="denied", request="CONNECT will", resource="Mqtt:will/c")
+    denied.socket.close()
     kept, revoked = (SecureMqtt(site, "ada", will=(f"will/{name}", "x", 1, {})) for name in "ab")
     site.cli("acl", "delete", "--mqtt", "will/b")
     revoked.socket.close()

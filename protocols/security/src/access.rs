@@ -22,8 +22,8 @@ use smallvec::SmallVec;
 
 pub use self::readable::ReadableTopics;
 use crate::acl::{
-    self, Acl, CLUSTER_NAME, MQTT_PREFIX, Operation, PatternType, Permission, ResourceType,
-    WILDCARD,
+    self, Acl, CLUSTER_NAME, DOLLAR_TOPICS, MQTT_PREFIX, Operation, PatternType, Permission,
+    ResourceType, WILDCARD,
 };
 
 /// The parts of an [`AclIndex`]: with 10,000 users, each has the rules of about ten.
@@ -361,7 +361,7 @@ impl Access {
     /// Whether an MQTT client may publish to a topic (`Write`) or receive from it (`Read`).
     #[must_use]
     pub fn allows_mqtt(&self, operation: Operation, client_id: &str, topic: &str) -> bool {
-        let is_match = |filter: &str| matches(filter, topic);
+        let is_match = |filter: &str| matches(filter, topic) || covers_dollar(filter, topic);
         self.decide_mqtt(operation, client_id, is_match, is_match)
     }
 
@@ -399,8 +399,8 @@ impl Access {
         let Ok((group, wanted)) = split_shared(filter) else {
             return false;
         };
-        let all = |rule: &str| contains(rule, wanted);
-        let some = |rule: &str| overlap(rule, wanted);
+        let all = |rule: &str| contains(rule, wanted) || covers_dollar(rule, wanted);
+        let some = |rule: &str| overlap(rule, wanted) || covers_dollar(rule, wanted);
         match group {
             Some(_) => self.decide_mqtt(Operation::Read, client_id, all, some),
             None => self.decide_mqtt(Operation::Read, client_id, some, all),
@@ -504,6 +504,11 @@ fn substitute<'a>(
         filter.extend_from_slice(rest.as_bytes());
     }
     std::str::from_utf8(filter).ok()
+}
+
+/// Whether a rule's filter is [`DOLLAR_TOPICS`], and a topic or filter is among these.
+fn covers_dollar(rule: &str, name: &str) -> bool {
+    rule == DOLLAR_TOPICS && name.starts_with('$')
 }
 
 /// Whether `outer` matches every topic that `inner` matches.

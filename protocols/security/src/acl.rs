@@ -19,6 +19,10 @@ pub const SPACE: &str = ACCESS_SPACES[1];
 /// Starts the resource name of a rule for MQTT.
 pub const MQTT_PREFIX: &str = "mqtt:";
 
+/// In place of the filter of a permission: all topics that begin with `$`. No MQTT filter matches
+/// them all, and `#` matches none. Release 0.4 matches nothing with it, so no denial may use it.
+pub const DOLLAR_TOPICS: &str = "$#";
+
 /// A rule for a subject of the schema registry is one for a topic of this prefix and the subject.
 pub const SUBJECT_PREFIX: &str = "subject:";
 
@@ -189,7 +193,11 @@ impl Acl {
         let Some(filter) = self.mqtt_filter() else {
             return Ok(());
         };
-        let is_valid = mqtt::filter::is_topic_filter(filter) && !mqtt::filter::is_shared(filter);
+        if filter == DOLLAR_TOPICS && self.permission == Permission::Deny {
+            return Err("$# can only be allowed; deny a filter such as $SYS/#".to_owned());
+        }
+        let is_valid = filter == DOLLAR_TOPICS
+            || (mqtt::filter::is_topic_filter(filter) && !mqtt::filter::is_shared(filter));
         if !is_valid || self.pattern_type != PatternType::Literal {
             return Err("An MQTT rule is literal and has a topic filter without $share".to_owned());
         }
@@ -341,6 +349,7 @@ pub(crate) mod tests {
             "deny ada read topic mqtt:a/~",
             "deny ada read topic mqtt:$share/g/a",
             "deny ada delete topic mqtt:a",
+            "deny ada read topic mqtt:$#",
         ] {
             acl(text).check().unwrap_err();
         }

@@ -418,9 +418,9 @@ impl MqttConnection {
 
     /// What is sent to this subscriber; made with its first subscription.
     pub(super) fn deliveries(&self, shard: &Shard) -> Rc<Deliveries> {
-        let maximum = self.core.borrow().client_receive_maximum();
+        let limits = self.core.borrow().receive_limits();
         let mut deliveries = self.deliveries.borrow_mut();
-        let made = || Deliveries::new(shard, maximum, &Session::default());
+        let made = || Deliveries::new(shard, limits, &Session::default());
         Rc::clone(deliveries.get_or_insert_with(made))
     }
 
@@ -477,8 +477,8 @@ impl MqttConnection {
             .borrow_mut()
             .handle_opened(now_ms(shard), connect, opened.opened);
         if session.has_deliveries() {
-            let maximum = self.core.borrow().client_receive_maximum();
-            let deliveries = Deliveries::new(shard, maximum, &session);
+            let limits = self.core.borrow().receive_limits();
+            let deliveries = Deliveries::new(shard, limits, &session);
             deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
             *self.deliveries.borrow_mut() = Some(deliveries);
             self.carry_out_later(shard, async move |shard, this| {

@@ -111,7 +111,13 @@ pub(super) async fn connect(
     connect: &Connect,
     resumes_session: bool,
 ) {
-    let will = last_will(shard, connection, connect).map(Arc::new);
+    // As with Mosquitto, a denied will does not keep its client out. It is dropped here, so that it
+    // takes no space and cannot cancel or expedite the will of another client.
+    let is_allowed = |will: &LastWill| {
+        connection.may_publish(shard, "CONNECT will", client_id, &will.message.topic)
+    };
+    let will = last_will(shard, connection, connect).filter(is_allowed);
+    let will = will.map(Arc::new);
     let topic = will.as_ref().map(|will| Arc::clone(&will.message.topic));
     connection.will_topic.replace(topic);
     let (name, user) = (Arc::clone(client_id), connection.proven_user(shard));

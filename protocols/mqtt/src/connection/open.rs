@@ -17,7 +17,7 @@ use crate::reason::ReasonCode;
 use crate::sys::is_reserved;
 
 impl Connection {
-    pub(super) fn handle_connect(&mut self, connect: Box<Connect>) {
+    pub(super) fn handle_connect(&mut self, mut connect: Box<Connect>) {
         self.client_packet_bytes_max = connect.packet_bytes_max.unwrap_or(u32::MAX);
         let is_empty = connect.client_id.is_empty();
         let needs_id = match self.version {
@@ -37,7 +37,8 @@ impl Connection {
         }
         let will = connect.will.as_ref();
         if will.is_some_and(|will| is_reserved(&will.message.topic)) {
-            return self.reject_connect("the will topic is in $SYS", ReasonCode::NotAuthorized);
+            self.note("ignoring a will for $SYS", ReasonCode::NotAuthorized);
+            connect.will = None;
         }
         // Checked now, so that a client that cannot be accepted takes no session over.
         let assigned = is_empty.then(|| "x".repeat(ASSIGNED_CLIENT_ID_BYTES).into());

@@ -523,7 +523,6 @@ fn a_malformed_connect_opens_no_session() {
         ("content type", will(&[&[0x03], &nul], "w")),
         ("will property", will(&[&[0x26], &string("\0"), &text], "w")),
         ("will topic", will(&[], "w\r")),
-        ("will in $SYS", will(&[], "$SYS/broker/uptime")),
     ] {
         let mut connection = new();
         connection.handle_frame(0, &frame);

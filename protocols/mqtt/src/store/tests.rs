@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{Change, Outcome, Registry, SessionStore};
 use crate::inbound::{Admission, Inbound, PublishToken};
 use crate::message::Qos;
-use crate::outbound::Outbound;
+use crate::outbound::{Outbound, ReceiveLimits};
 use crate::reason::ReasonCode;
 use crate::session::{Cursor, Intent, PartitionName, Session, SessionKey, Subscription};
 use crate::simulation::{Random, offset, partition};
@@ -327,7 +327,7 @@ impl Subscribing {
         let session = self.broker.open(CLIENT, false, 60, 0).session;
         let cursor = session.cursors.first().map_or(0, |cursor| cursor.offset);
         self.next = usize::try_from(cursor).unwrap();
-        self.outbound = Outbound::resume(4, &session);
+        self.outbound = Outbound::resume(ReceiveLimits::stated(4), &session);
         self.outbox.clear();
         self.responses.clear();
         for id in self.outbound.awaiting_pubcomp().to_vec() {
@@ -466,7 +466,7 @@ fn an_identifier_whose_message_has_left_the_log_is_released() {
     earlier.handle_send(partition(0), 8, Qos::AtLeastOnce);
     let mut session = Session::default();
     session.set_window(earlier.window());
-    let mut outbound = Outbound::resume(4, &session);
+    let mut outbound = Outbound::resume(ReceiveLimits::stated(4), &session);
     assert_eq!(outbound.handle_passed(partition(0), 9), [id]);
     assert_eq!(outbound.awaiting_pubcomp(), [id]);
 }

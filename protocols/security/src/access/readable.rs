@@ -4,7 +4,7 @@ use mqtt::filter_set::FilterSet;
 use smallvec::SmallVec;
 
 use super::{Access, applies, substitute};
-use crate::acl::{ANONYMOUS, Operation, PatternType, Permission, ResourceType};
+use crate::acl::{ANONYMOUS, DOLLAR_TOPICS, Operation, PatternType, Permission, ResourceType};
 
 /// The result of [`Access::allows_mqtt`] for `Read` without a client id. The rules are read once,
 /// so a list costs its topics plus the user's rules, and not their product.
@@ -18,6 +18,8 @@ pub enum ReadableTopics {
     Matching {
         /// The filters of the permissions.
         allowed: FilterSet,
+        /// One of them is [`DOLLAR_TOPICS`].
+        allows_dollar: bool,
         /// The filters of the denials.
         denied: FilterSet,
     },
@@ -37,6 +39,7 @@ impl ReadableTopics {
             } => (index, &**user, *address),
         };
         let (mut allowed, mut denied) = (FilterSet::default(), FilterSet::default());
+        let mut allows_dollar = false;
         let rules = index.rules(user, (ResourceType::Topic, PatternType::Literal));
         for acl in rules.into_iter().flatten() {
             let Some(pattern) = acl.mqtt_filter() else {
@@ -48,13 +51,18 @@ impl ReadableTopics {
             }
             let mut buffer = SmallVec::new();
             match (acl.permission, substitute(pattern, (user, ""), &mut buffer)) {
+                (Permission::Allow, Some(DOLLAR_TOPICS)) => allows_dollar = true,
                 (Permission::Allow, Some(filter)) => allowed.insert(filter),
                 (Permission::Allow, None) => {}
                 (Permission::Deny, Some(filter)) => denied.insert(filter),
                 (Permission::Deny, None) => return Self::Nothing,
             }
         }
-        Self::Matching { allowed, denied }
+        Self::Matching {
+            allowed,
+            allows_dollar,
+            denied,
+        }
     }
 
     /// Whether the user may read this topic.
@@ -63,7 +71,15 @@ impl ReadableTopics {
         match self {
             Self::All => true,
             Self::Nothing => false,
-            Self::Matching { allowed, denied } => allowed.matches(topic) && !denied.matches(topic),
+            Self::Matching {
+                allowed,
+                allows_dollar,
+                denied,
+            } => {
+                let is_allowed =
+                    allowed.matches(topic) || (*allows_dollar && topic.starts_with('$'));
+                is_allowed && !denied.matches(topic)
+            }
         }
     }
 }
@@ -82,6 +98,7 @@ mod tests {
             "allow ada read topic mqtt:%u/#",
             "allow ada read topic mqtt:%c/#",
             "allow ada write topic mqtt:b",
+            "allow ada read topic mqtt:$#",
             "allow bob read topic mqtt:b",
             "allow ada read topic mqtt:$x/y 10.0.0.7",
             "deny ada read topic mqtt:+/b/#",
