@@ -1,6 +1,8 @@
 """On flash, steady traffic shares its flushes, and nobody who waits is slowed down."""
 
 import random
+import select
+import socket
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -76,6 +78,23 @@ def test_a_streaming_kafka_producer_shares_flushes(site):
     stream()
     assert flush_rate(site, stream) <= 15
     assert producer.flush(30) == 0
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize("node", [0, -1])
+def test_a_publisher_with_the_window_of_paho_java_sends_200_messages_a_second(site, node):
+    client = Client(site.ports[node])
+    client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
+    publish(client)
+    sent_count = acknowledged_bytes = 0
+    for _ in range(1000):
+        time.sleep(0.005)
+        if select.select([client.socket], [], [], 0)[0]:
+            acknowledged_bytes += len(client.read())
+        if sent_count - acknowledged_bytes // 4 < 10:
+            sent_count += 1
+            client.publish("site/a", "1", 1, sent_count)
+    assert sent_count >= 970
 
 
 @pytest.mark.timed

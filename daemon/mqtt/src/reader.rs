@@ -94,6 +94,10 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         if !connection.handle_bytes(shard, &buffer) {
             break;
         }
+        if connection.cadence.take_held() {
+            // Most MQTT libraries leave Nagle's algorithm on.
+            connection.sender.acknowledge_now();
+        }
         if service.router.is_late() && service.metrics.received.get().publishes > publishes {
             Box::pin(service.router.pause_publisher()).await;
         }

@@ -146,14 +146,16 @@ async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<
     let (mut client_reader, mut client_writer) = client.split();
     let (mut home_reader, mut home_writer) = tunnel.stream.split();
     let upstream = async {
-        copy(&mut client_reader, &mut home_writer, None).await;
+        // On flash, the home may hold the response that would carry TCP's acknowledgement.
+        let acknowledged = shard.process().is_on_flash.then_some(to_client);
+        copy(&mut client_reader, &mut home_writer, None, acknowledged).await;
         report().await;
         // The home handles what it has received, then closes.
         drop(home_writer);
     };
     let downstream = async {
         let watched = Some((to_home, to_client));
-        copy(&mut home_reader, &mut client_writer, watched).await;
+        copy(&mut home_reader, &mut client_writer, watched, None).await;
         client_writer.send_close_notify();
         socket::shut_down(to_client);
         report().await;
@@ -179,8 +181,14 @@ async fn report_revocation(shard: &Shard, client: &Client) {
 }
 
 /// Copies until either side ends. With `watched`, the sockets of reader and writer, a write that
-/// blocks is given up when the reader's peer has closed.
-async fn copy(reader: &mut Reader, writer: &mut Writer, watched: Option<(RawFd, RawFd)>) {
+/// blocks is given up when the reader's peer has closed. With `acknowledged`, the reader's socket,
+/// TCP acknowledges each read at once.
+async fn copy(
+    reader: &mut Reader,
+    writer: &mut Writer,
+    watched: Option<(RawFd, RawFd)>,
+    acknowledged: Option<RawFd>,
+) {
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
     loop {
         let result;
@@ -197,6 +205,9 @@ async fn copy(reader: &mut Reader, writer: &mut Writer, watched: Option<(RawFd, 
             }
             let Ok(written @ 1..) = result else { return };
             buffer.drain(..written.min(buffer.len()));
+        }
+        if let Some(descriptor) = acknowledged {
+            socket::acknowledge_now(descriptor);
         }
         reader::resize(&mut buffer, is_full, count);
     }

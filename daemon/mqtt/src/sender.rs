@@ -86,6 +86,13 @@ impl Sender {
         task::spawn_unboxed(write_rest(shard, shared, half, rest, tail));
     }
 
+    /// See [`socket::acknowledge_now`].
+    pub(super) fn acknowledge_now(&self) {
+        if let Some(descriptor) = self.shared.descriptor.get() {
+            socket::acknowledge_now(descriptor);
+        }
+    }
+
     /// Whether the client has closed its side, however much of what it sent is unread.
     pub(super) fn has_peer_closed(&self) -> bool {
         let descriptor = self.shared.descriptor.get();

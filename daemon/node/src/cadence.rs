@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use storage::Urgency;
 use storage::disk::Clock;
-use storage::flush::{Cadence, POSITION_DELAY, Pump, Reactions};
+use storage::flush::{Cadence, POSITION_DELAY, Pump, Reactions, Window};
 
 use crate::shard::Shard;
 
@@ -29,6 +29,7 @@ thread_local! {
 pub struct WriteCadence {
     writes: RefCell<Option<Box<Writes>>>,
     has_connect: Cell<bool>,
+    is_held: Cell<bool>,
 }
 
 type Judge = fn(&mut Cadence, Duration) -> Urgency;
@@ -36,6 +37,7 @@ type Judge = fn(&mut Cadence, Duration) -> Urgency;
 #[derive(Debug, Default)]
 struct Writes {
     cadence: Cadence,
+    window: Window,
     address_hash: u8,
     first: Option<AddressWrite>,
 }
@@ -102,9 +104,21 @@ impl WriteCadence {
             (urgency, writes.address_hash) = (of_address, first.0);
             writes.first = Some(first);
         }
-        writes
+        // Only for MQTT: a Kafka producer with a full window sends larger batches.
+        if self.has_connect.get() {
+            urgency = writes.window.handle_write(now, urgency);
+        }
+        let urgency = writes
             .with_reactions(|one| one.handle_write(now, urgency, is_pipelined))
-            .unwrap_or(urgency)
+            .unwrap_or(urgency);
+        self.is_held
+            .set(shard.process().is_on_flash && urgency != Urgency::Awaited);
+        urgency
+    }
+
+    /// Whether the response to the last write may wait for the flush budget. True once per write.
+    pub fn take_held(&self) -> bool {
+        self.is_held.take()
     }
 
     /// A write has arrived that gets no acknowledgement.
@@ -122,7 +136,10 @@ impl WriteCadence {
     /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.
     pub fn resume(&self) -> Urgency {
         let mut writes = self.writes.borrow_mut();
-        (writes.as_mut()).map_or(Urgency::Prompt, |one| one.cadence.handle_step())
+        let Some(writes) = writes.as_mut() else {
+            return Urgency::Prompt;
+        };
+        writes.window.handle_step(writes.cadence.handle_step())
     }
 
     /// So many writes have been acknowledged or refused.
@@ -130,6 +147,7 @@ impl WriteCadence {
         if let Some(writes) = self.writes.borrow_mut().as_mut().filter(|_| count > 0) {
             let now = shard.clock().now();
             writes.cadence.handle_answered(now, count);
+            writes.window.handle_answered(now, count);
             writes.with_reactions(|one| one.handle_answered(now));
             writes.first = None;
         }

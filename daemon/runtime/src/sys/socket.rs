@@ -58,6 +58,16 @@ fn shut(descriptor: RawFd, how: Shutdown) {
     let _ignored: Result<(), rustix::io::Errno> = shutdown(socket, how);
 }
 
+/// Sends TCP's acknowledgement now instead of with the next response, for which it would wait
+/// 40 ms. A peer with Nagle's algorithm sends no further small packet until then.
+///
+/// The caller owns the socket. After an error the acknowledgement only comes later.
+pub fn acknowledge_now(descriptor: RawFd) {
+    // SAFETY: the caller owns the open socket and keeps it open during this call.
+    let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
+    let _ignored: Result<(), rustix::io::Errno> = sockopt::set_tcp_quickack(socket, true);
+}
+
 /// A second descriptor of a socket. The connection stays open until both are closed.
 ///
 /// The caller owns the socket.

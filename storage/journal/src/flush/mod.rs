@@ -11,6 +11,7 @@ mod reactions;
 mod rhythm;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ pub(crate) use self::budget::{FlushBudget, REPLICA_DELAY};
 pub use self::cadence::Cadence;
 pub use self::pump::Pump;
 pub use self::reactions::Reactions;
+pub use self::window::Window;
 
 /// Time between the commits of steady traffic. It leaves 10 ms of the promised 100 for a late
 /// timer, and is no divisor of the usual periods of sensors, which [`Cadence`] relies on.

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-use super::{Cadence, FlushBudget, Pump, Reactions, STEADY_INTERVAL, Urgency};
+use super::{Cadence, FlushBudget, Pump, Reactions, STEADY_INTERVAL, Urgency, Window};
 
 const MS: Duration = Duration::from_millis(1);
 const FLUSH_TIMES: [Duration; 3] = [
@@ -21,6 +21,10 @@ enum Client {
     Timer(Duration),
     /// The same with random pauses of this mean.
     Random(Duration),
+    /// A timer that drops its write while so many are unanswered, like Paho Java.
+    Refusing(Duration, usize),
+    /// Writes so many values 4 ms apart, with this period.
+    Poller(Duration, u32),
     /// Replaces each acknowledged write after a pause, on so many connections in turn.
     Waiting {
         window: usize,
@@ -34,6 +38,10 @@ enum Client {
 struct Figures {
     flushes: u32,
     writes: u32,
+    /// Of all clients, also during the warm-up.
+    refusals: usize,
+    /// Commits that a [`Window`] has asked for.
+    window_commits: u32,
     wait_max: Duration,
     wait_sum: Duration,
 }
@@ -41,11 +49,13 @@ struct Figures {
 struct Site<'a> {
     clients: &'a [Client],
     cadences: Vec<[Cadence; 8]>,
+    windows: Vec<[Window; 8]>,
     /// Time, client and connection of the next writes.
     planned: BinaryHeap<Reverse<(Duration, usize, usize)>>,
     reactions: Vec<Reactions>,
     has_one_address: bool,
     seed: u64,
+    window_commits: u32,
 }
 
 impl Site<'_> {
@@ -60,28 +70,45 @@ impl Site<'_> {
 
     fn start(&mut self, client: usize) {
         let (count, at) = match self.clients[client] {
-            Client::Timer(period) | Client::Random(period) => (1, period.mul_f64(self.random())),
+            Client::Timer(period) | Client::Random(period) | Client::Refusing(period, _) => {
+                (1, period.mul_f64(self.random()))
+            }
+            Client::Poller(period, count) => {
+                let start = period.mul_f64(self.random());
+                let values = (0..count).map(|index| Reverse((start + MS * 4 * index, client, 0)));
+                return self.planned.extend(values);
+            }
             Client::Waiting { window, .. } => (window, MS * 1000),
         };
         self.planned.extend(vec![Reverse((at, client, 0)); count]);
     }
 
-    fn write(&mut self, now: Duration, client: usize, connection: usize) -> Urgency {
+    fn plan_next(&mut self, now: Duration, client: usize) {
         let pause = match self.clients[client] {
-            Client::Timer(period) => Some(period + (MS / 2).mul_f64(self.random())),
+            Client::Poller(period, _) => Some(period),
+            Client::Timer(period) | Client::Refusing(period, _) => {
+                Some(period + (MS / 2).mul_f64(self.random()))
+            }
             Client::Random(mean) => Some(mean.mul_f64(self.random().ln().abs())),
             Client::Waiting { .. } => None,
         };
         self.planned
             .extend(pause.map(|pause| Reverse((now + pause, client, 0))));
+    }
+
+    fn write(&mut self, now: Duration, client: usize, connection: usize) -> Urgency {
         let cadence = &mut self.cadences[client][connection];
         let is_pipelined = cadence.is_pipelined();
         let address = if self.has_one_address { 0 } else { client };
-        self.reactions[address].handle_write(now, cadence.handle_write(now), is_pipelined)
+        let own = cadence.handle_write(now);
+        let urgency = self.windows[client][connection].handle_write(now, own);
+        self.window_commits += u32::from(urgency != own && now > WARM_UP);
+        self.reactions[address].handle_write(now, urgency, is_pipelined)
     }
 
     fn answer(&mut self, now: Duration, client: usize, connection: usize) {
         self.cadences[client][connection].handle_answered(now, 1);
+        self.windows[client][connection].handle_answered(now, 1);
         self.reactions[if self.has_one_address { 0 } else { client }].handle_answered(now);
         if let Client::Waiting {
             pause, connections, ..
@@ -107,10 +134,12 @@ fn run_with(
     let mut site = Site {
         clients,
         cadences: vec![Default::default(); clients.len()],
+        windows: vec![Default::default(); clients.len()],
         planned: BinaryHeap::new(),
         reactions: vec![Reactions::default(); clients.len()],
         has_one_address,
         seed: 1,
+        window_commits: 0,
     };
     (0..clients.len()).for_each(|client| site.start(client));
     let (mut budget, mut figures) = (FlushBudget::new(false), Figures::default());
@@ -121,6 +150,14 @@ fn run_with(
         if site.planned.peek().is_some_and(|next| next.0.0 <= disk_at) {
             let Reverse(write) = site.planned.pop().unwrap();
             now = write.0;
+            site.plan_next(now, write.1);
+            let is_own = |other: &&(Duration, usize, usize)| other.1 == write.1;
+            if let Client::Refusing(_, window) = clients[write.1]
+                && open.iter().chain(&flushing).filter(is_own).count() == window
+            {
+                figures.refusals += 1;
+                continue;
+            }
             let urgency = Some(site.write(now, write.1, write.2)).filter(|_| has_budget);
             due_at = Some(budget.due_at(now, urgency.unwrap_or_default(), due_at));
             open.push(write);
@@ -145,6 +182,7 @@ fn run_with(
             site.answer(now, client, connection);
         }
     }
+    figures.window_commits = site.window_commits;
     figures
 }
 
@@ -179,6 +217,48 @@ fn steady_traffic_stays_within_the_budget() {
                 if flushes > limit * SECONDS {
                     exceeded.push(format!("{count} of {client:?}, {flush_time:?}: {flushes}"));
                 }
+            }
+        }
+    }
+    assert!(exceeded.is_empty(), "{exceeded:#?}");
+}
+
+#[test]
+fn a_timer_is_stopped_at_its_window_only_until_that_is_known() {
+    let mut failed = Vec::new();
+    for (period_ms, window) in [(5, 10), (7, 10), (3, 10), (2, 10), (3, 20), (10, 5)] {
+        for flush_time in FLUSH_TIMES {
+            for sensors in [0, 100] {
+                let client = Client::Refusing(MS * period_ms, window);
+                let figures = run(&beside_sensors(client, sensors), flush_time, true);
+                let lost_time = MS * period_ms * u32::try_from(figures.refusals).unwrap();
+                let commits_max = (2 * figures.writes).div_ceil(window.try_into().unwrap()) + 1;
+                if lost_time > STEADY_INTERVAL || figures.window_commits > commits_max {
+                    failed.push(format!(
+                        "{client:?}, {flush_time:?}, {sensors}: {figures:?}"
+                    ));
+                }
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn a_client_that_its_window_does_not_stop_gets_no_commits_for_it() {
+    let mut exceeded = Vec::new();
+    for (client, count) in [
+        (Client::Refusing(MS * 5, 20), 1),
+        (Client::Refusing(MS * 20, 10), 10),
+        (Client::Timer(MS * 3), 3),
+        (Client::Poller(MS * 100, 8), 10),
+        (Client::Poller(MS * 120, 12), 10),
+        (Client::Poller(MS * 500, 10), 50),
+    ] {
+        for flush_time in FLUSH_TIMES {
+            let figures = run(&vec![client; count], flush_time, true);
+            if figures.window_commits > SECONDS {
+                exceeded.push(format!("{client:?}, {flush_time:?}: {figures:?}"));
             }
         }
     }
