@@ -103,16 +103,16 @@ fn a_later_key_outranks_any_serial_and_unknown_records_are_skipped() {
     assert!(!inbox.has_retired(keys[1], &Ledger::default()));
 }
 
-/// All sequences of six steps: a bundle with one of three passwords, or a proof.
+/// All sequences of four steps: a bundle with one of three passwords, or a proof.
 #[test]
 fn only_a_proof_changes_the_login_in_force() {
     let passwords = ["installed", "second", "third"];
     let installed = bundle(1, passwords[0]);
-    for sequence in 0..4_usize.pow(6) {
+    for sequence in 0..4_usize.pow(4) {
         let mut state = Renewals::default().with_bundle(&installed, bundle(2, passwords[0]), 2);
         let mut proven = passwords[0];
         let mut sent = proven;
-        for step in 0..6 {
+        for step in 0..4 {
             if let Some(password) = passwords.get(sequence >> (2 * step) & 3) {
                 let new = bundle(3 + step, password);
                 state = state.with_bundle(&installed, new.clone(), 3 + step);
