@@ -269,12 +269,13 @@ def test_the_last_release_goes_on_and_is_listed(operator):
         site.forwards()
 
 
-def test_init_keeps_each_secret_and_refuses_a_bad_user(operator):
+def test_init_keeps_each_secret_and_no_bad_or_outdated_users_are_sent(operator):
     site = new_site(operator, count=2)
     files = sorted(site.directory.glob("*.order.secret"))
     before = [file.read_text() for file in files]
     site.init("--nodes", "gw1")
     assert [file.read_text() for file in files] == before and len(set(before)) == 2
     (site.directory / "users").write_text("boiler:clear-text\n")
+    assert "users has changed" in operator.run("join", site.directory, check=False).stderr
     result = run_sluice("site", "init", site.directory, check=False)
     assert result.returncode == 2 and f"{site.directory}/users: line 1" in result.stderr

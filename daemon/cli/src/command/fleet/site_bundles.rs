@@ -12,7 +12,7 @@ use fleet::renewal::{Header, Secret, Target, record_key};
 use fleet::rollout::Stage;
 use fleet::{PublicKey, SigningKey};
 
-use crate::command::site::gateway_bundles;
+use crate::command::site::{check_current, gateway_bundles};
 
 /// The files are read again when they are sent, so that a large fleet takes little memory.
 pub(super) struct SiteBundles {
@@ -24,6 +24,7 @@ pub(super) struct SiteBundles {
 
 struct Loaded {
     archive: Vec<u8>,
+    bundle: Bundle,
     manifest: Manifest,
     secret: Secret,
     fleet: FleetConfig,
@@ -39,6 +40,7 @@ fn load(file: &Path) -> Result<Loaded, String> {
     let config = check_contents(&bundle.configuration(file)).map_err(|error| error.to_string())?;
     Ok(Loaded {
         archive,
+        bundle,
         manifest,
         secret: secret.ok_or_else(outdated)?,
         fleet: config.fleet,
@@ -56,8 +58,12 @@ impl SiteBundles {
         let nodes = names.collect();
         let no_gateway = || format!("{}: the site has no gateway", directory.display());
         let Loaded {
-            manifest, fleet, ..
+            bundle,
+            manifest,
+            fleet,
+            ..
         } = all.pop().ok_or_else(no_gateway)?;
+        check_current(directory, &bundle)?;
         let target = Target {
             site: fleet.site.unwrap_or(manifest.site),
             serial: manifest.serial,

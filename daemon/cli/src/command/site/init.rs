@@ -117,11 +117,8 @@ impl InitArguments {
         text
     }
 
-    /// Where the site's directory keeps a file of the bundles.
     fn stored(&self, name: &str) -> PathBuf {
-        let name = name.trim_start_matches("site/");
-        self.directory
-            .join(name.trim_start_matches("conf.d/10-site-"))
+        stored_in(&self.directory, name)
     }
 
     fn bundle_file(&self, node: &str) -> PathBuf {
@@ -162,10 +159,7 @@ impl InitArguments {
     /// What all gateways get.
     fn shared_files(&self) -> Result<Bundle, String> {
         let mut shared = Bundle::default();
-        for name in CENTRE_FILES
-            .into_iter()
-            .chain([SETTINGS, PROXY_PASSWORD, USERS, ACLS])
-        {
+        for name in shared_names() {
             if let Some(text) = read_if_present(&self.stored(name))? {
                 shared.0.insert(name, text);
             }
@@ -330,6 +324,33 @@ impl InitArguments {
         }
         lines.join("\n") + "\n"
     }
+}
+
+/// The files that all gateways get as they are in the site's directory.
+fn shared_names() -> impl Iterator<Item = &'static str> {
+    let others = [SETTINGS, PROXY_PASSWORD, USERS, ACLS];
+    CENTRE_FILES.into_iter().chain(others)
+}
+
+/// Where the site's directory keeps a file of the bundles.
+fn stored_in(directory: &Path, name: &str) -> PathBuf {
+    let name = name.trim_start_matches("site/");
+    directory.join(name.trim_start_matches("conf.d/10-site-"))
+}
+
+/// Refuses a bundle that lacks a later edit of the site's directory, such as a withdrawn user.
+pub(in crate::command) fn check_current(directory: &Path, bundle: &Bundle) -> Result<(), String> {
+    for name in shared_names() {
+        let file = stored_in(directory, name);
+        if read_if_present(&file)?.as_deref() != bundle.get(name) {
+            return Err(format!(
+                "{} has changed since the bundles were made; run `sluice site init {}`",
+                file.display(),
+                directory.display()
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The files with the bundles of the gateways in a site's directory.

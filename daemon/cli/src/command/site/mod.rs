@@ -15,7 +15,7 @@ mod used_image;
 use clap::Subcommand;
 
 use self::init::InitArguments;
-pub(super) use self::init::gateway_bundles;
+pub(super) use self::init::{check_current, gateway_bundles};
 use self::join::JoinArguments;
 pub(super) use self::routes::{routes_path, show_accepted, show_routes};
 pub(super) use self::settings::describe_outcome;
