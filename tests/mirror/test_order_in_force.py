@@ -16,7 +16,7 @@ from support.rules import findings
 from support.s3 import Bucket
 from support.secure import table
 from support.site_settings import apply
-from support.transforms import read, texts
+from support.transforms import module, read, texts
 
 SITE = "plant-7"
 TARGET = f"{SITE}.raw"
@@ -286,3 +286,32 @@ def test_those_records_are_held_back_from_the_bucket(operator):
             assert "held back from the bucket" in gateway.cli("tier", "flush", check=False).stderr
             assert "held back" in findings(gateway, "transform hide")[0]
             assert not any(b'"ada"' in body for body in bucket.objects.copy().values())
+
+
+@pytest.mark.parametrize("is_in_files", [False, True])
+def test_those_records_are_held_back_if_they_have_missed_a_module(operator, is_in_files):
+    files = operator.directory / "files"
+    files.mkdir()
+    keys = {"name": "hide", "file": shutil.copy(module("redact"), files), "input.topic": "raw"}
+    on_ingest = table("transform", keys | {"on": "ingest"})
+    gateway = operator.gateway(SITE, topics=["raw", "other"])
+    gateway.settings["site.files.dir"] = str(files)
+    leave_order(operator, gateway.tables + on_ingest)
+    if is_in_files:
+        gateway.tables += on_ingest
+    operator.centre.stop()
+    with gateway:
+        store(gateway, '{"ssn":1}')
+        gateway.cli("produce", "other", stdin="1\n")
+        operator.centre.start()
+        arrived(operator.centre, 1, f"{SITE}.other")
+        if not is_in_files:
+            gateway.kill()
+            gateway.start()
+            wait_until(lambda: "held back from" in gateway.admin("GET", "/mirrors")[1], "the hold")
+            assert "held back" in "".join(findings(gateway, "transform hide"))
+            store(gateway, '{"ssn":2}')
+            gateway.cli("topic", "trim", "raw", "--offset=1")
+            allowed = operator.mirror(SITE, topics=["raw", "other"], unredacted=["raw"])
+            assert operator.apply(SITE, allowed + on_ingest)[0] == "applied"
+        assert arrived(operator.centre, 1) == ['{"ssn":null}']

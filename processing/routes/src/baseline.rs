@@ -51,6 +51,9 @@ pub struct Baseline {
     pub(crate) gaps: BTreeSet<Gap>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) early_records: BTreeSet<EarlyRecords>,
+    /// See [`early::ingest_modules`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ingest_modules: Option<Vec<(String, String)>>,
     /// It stands for a run of an older release with destinations, which had the same transforms.
     #[serde(skip)]
     pub(crate) is_assumed: bool,
@@ -103,6 +106,7 @@ impl Baseline {
         let mut next = Self::outline(site, &site.settings.rules, is_stream);
         (next.protections, next.gaps) = (protection::after(self, site), gap::after(self, site));
         next.early_records = early::after(self, site);
+        next.ingest_modules = early::ingest_modules(site);
         for uplink in &site.settings.uplinks {
             (next.addresses).push((uplink.destination.clone(), uplink.addresses.clone()));
         }
@@ -292,6 +296,7 @@ impl Baseline {
         let mut destinations = self.selections.iter().map(|(destination, _)| destination);
         !self.protections.is_empty()
             || !self.gaps.is_empty()
+            || !self.early_records.is_empty()
             // The next start may add a redaction and a destination together.
             || !self.selections.is_empty() && catalog.user_topics_count() > 0
             || self.deliveries.iter().any(|delivery| !delivery.is_direct)

@@ -42,9 +42,15 @@ impl EarlyRecords {
         Vec::from_iter(site.transforms.definitions.iter().filter(is_missed))
     }
 
+    /// One of those that withholds data, as any module may.
     fn redaction<'a>(&self, site: &'a Site) -> Option<&'a Definition> {
         let mut missed = self.missed(site).into_iter();
-        missed.find(|transform| matches!(transform.builtin, Some(Builtin::Redact | Builtin::Keep)))
+        missed.find(|transform| {
+            matches!(
+                transform.builtin,
+                None | Some(Builtin::Redact | Builtin::Keep)
+            )
+        })
     }
 
     /// Whether the stored records have the form that the redactions expect, early or not.
@@ -77,13 +83,31 @@ pub(crate) fn after(previous: &Baseline, site: &Site) -> BTreeSet<EarlyRecords> 
     kept
 }
 
+/// The name and the input topic of each module on ingest, while the gateway is new.
+pub(crate) fn ingest_modules(site: &Site) -> Option<Vec<(String, String)>> {
+    let all = site.transforms.definitions.iter();
+    let modules =
+        all.filter(|transform| transform.on == Place::Ingest && transform.builtin.is_none());
+    let modules = modules.map(|module| (module.name.clone(), module.input_topic.clone()));
+    site.is_new.then(|| modules.collect())
+}
+
+/// Whether a transform on ingest may withhold something that `previous` has let in.
+fn is_added(transform: &Definition, previous: &Baseline) -> bool {
+    let input = &transform.input_topic;
+    if transform.builtin.is_none() {
+        let module = (transform.name.clone(), input.clone());
+        return (previous.ingest_modules.as_ref()).is_some_and(|known| !known.contains(&module));
+    }
+    let mut removed = Redacted::by(transform).into_iter();
+    removed.any(|redacted| of_input(&previous.protections, input, &redacted).is_none())
+}
+
 /// Adds the input of each new redaction on ingest, and the copies that were made of it before.
 fn add_inputs(all: &mut Vec<EarlyRecords>, previous: &Baseline, site: &Site) {
     for transform in &site.transforms.definitions {
         let input = &transform.input_topic;
-        let is_added =
-            |redacted: &Redacted| of_input(&previous.protections, input, redacted).is_none();
-        if transform.on != Place::Ingest || !Redacted::by(transform).iter().any(is_added) {
+        if transform.on != Place::Ingest || !is_added(transform, previous) {
             continue;
         }
         let early = EarlyRecords {
@@ -155,7 +179,7 @@ impl Routes {
                  records before it had transform {name}, and cannot redact them afterwards"
             ),
             advice: format!(
-                "delete those records with `sluice topic trim`, or accept that they leave; {}",
+                "if those records must not leave, first delete them with `sluice topic trim`; {}",
                 destination.permission(topic)
             ),
         })
