@@ -23,14 +23,14 @@ use crate::load::{Flags, Setting, parse_contents};
 use crate::mirror::MirrorConfig;
 use crate::redactor::cut_after_position;
 use crate::security::{Security, authorities, certificates};
-use crate::site::{confine, edits};
+use crate::site::{confine, edits, is_site_key};
 use crate::tls::ciphers;
 
 const NO_SECRET: &str = "this gateway has no usable site/order.secret; install one bundle there \
                          with `sluice site join`";
 
 /// Decrypts and checks the bundle of an order, and returns it as `sluice site join` would install
-/// it over `present`. `running` is the configuration of the start. Blocks.
+/// it over `present`. `running` has the settings in force. Blocks.
 ///
 /// # Errors
 /// Why the bundle is refused.
@@ -44,6 +44,7 @@ pub fn check(
     fit::adapt(&mut bundle, Path::new(DIRECTORY));
     keep_seeds(&mut bundle, present);
     let mirror = mirror_of(&bundle, running)?;
+    keep_applied_settings(&mut bundle, present, running, &mirror);
     let next = load(&bundle)?;
     let mut refused = fixed_keys(&load(present)?, &next, &mirror.name);
     refused.extend(fixed_files(present, &bundle).map(str::to_owned));
@@ -92,18 +93,39 @@ fn load(bundle: &Bundle) -> Result<(Config, Vec<Setting>), String> {
     })
 }
 
-/// Keeps the installed seeds if the bundle only lacks some, so that a site can be renewed after a
-/// stolen node has been removed from its directory.
+/// Keeps the installed seeds. A member needs no others when nodes are added, removed or stolen.
 fn keep_seeds(bundle: &mut Bundle, present: &Bundle) {
     let seeds_of = |files: &Bundle| {
         let (_, rest) = files.get(NODE)?.split_once("\ncluster.seeds = \"")?;
         Some(rest.split_once('"')?.0.to_owned())
     };
     if let Some((new, old)) = seeds_of(bundle).zip(seeds_of(present))
-        && (new.split(',')).all(|seed| old.split(',').any(|known| known == seed))
         && let Some(text) = bundle.0.get_mut(NODE)
     {
         *text = text.replace(&format!("seeds = \"{new}\""), &format!("seeds = \"{old}\""));
+    }
+}
+
+/// Keeps the installed settings file if the bundle's only repeats what was applied since, such as a
+/// redaction that new cards shall have from their start.
+fn keep_applied_settings(
+    bundle: &mut Bundle,
+    present: &Bundle,
+    running: &Config,
+    mirror: &MirrorConfig,
+) {
+    let mut kept = bundle.select(|name| name != SETTINGS);
+    kept.0.extend(present.select(|name| name == SETTINGS).0);
+    let (Ok((old, old_settings)), Ok((new, new_settings))) = (load(&kept), load(bundle)) else {
+        return;
+    };
+    let mut differences =
+        only_in(&old_settings, &new_settings).chain(only_in(&new_settings, &old_settings));
+    if old.mirrors.contains(mirror)
+        && differences.all(|setting| is_site_key(&setting.key))
+        && edits::are_in_force(&old.site_text, &new.site_text, &running.site_text)
+    {
+        *bundle = kept;
     }
 }
 

@@ -283,6 +283,14 @@ impl SiteText {
     }
 }
 
+/// Whether `in_force` already has all edits that lead from `old` to `new`.
+pub(crate) fn are_in_force(old: &SiteText, new: &SiteText, in_force: &SiteText) -> bool {
+    let [before, after, now] = [old, new, in_force].map(Fingerprint::of);
+    let mut parts = keys(old).chain(keys(new)).map(|(part, _)| part);
+    parts.all(|part| [before.get(part), now.get(part)].contains(&after.get(part)))
+        && (has_same_order(new, old) || has_same_order(new, in_force))
+}
+
 /// Replaces a part of `text` by that of `own`.
 fn take(part: Part<'_>, own: &SiteText, text: &mut SiteText) {
     let Some(source) = own.section(part.table, part.name) else {
