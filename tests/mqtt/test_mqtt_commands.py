@@ -77,8 +77,9 @@ def test_only_a_topic_that_differs_from_the_readings_overrides_the_rule(tmp_path
         assert receive(panel, 1) == [("plant/temperature", b"91")]
         [reading] = wait_until(lambda: read_messages(centre.bootstrap, "plant.mqtt"), "the reading")
         inherited = dict(reading.headers())
-        deliver(centre, TOPIC, [b"65"], key=b"set", headers=inherited)
-        assert panel.message()[:3] == ("plant/set", b"65", 1)
+        for copied in (inherited, sorted(inherited.items())):
+            deliver(centre, TOPIC, [b"65"], key=b"set", headers=copied)
+            assert panel.message()[:3] == ("plant/set", b"65", 1)
         deliver(centre, TOPIC, [b"on"], key=b"set", headers=inherited | {"mqtt.topic": b"horn"})
         assert receive(panel, 1) == [("horn", b"on")]
 

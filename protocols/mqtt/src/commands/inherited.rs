@@ -8,7 +8,7 @@ use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
 use crate::mapping::OutgoingRule;
-use crate::record::{CLIENT, ORIGIN, TOPIC};
+use crate::record::{CLIENT, ORIGIN, QOS, TOPIC};
 
 /// The header with the downlink's decision: `true` or `false`.
 pub const INHERITED: &[u8] = b"mqtt.inherited";
@@ -20,21 +20,27 @@ pub struct Publication {
     pub topic: String,
     /// The value of `mqtt.client`.
     pub client_id: Vec<u8>,
+    /// They and `mqtt.qos` are still in the broker's order, so no program has set the topic anew.
+    is_in_order: bool,
 }
 
 impl Publication {
-    /// `None` if a program has added `mqtt.topic`, or has removed it and set it again.
+    /// `None` if one of the headers is missing, or if a program has added a second `mqtt.topic`.
     #[must_use]
     pub fn of(record: &Record<'_>) -> Option<Self> {
-        let mut headers = record.headers.skip_while(|header| header.key != TOPIC);
-        let topic = std::str::from_utf8(headers.next()?.value?).ok()?;
-        let client = headers.next().filter(|header| header.key == CLIENT)?;
-        if headers.any(|header| header.key == TOPIC) {
+        let with_key = |key| record.headers.filter(move |header| header.key == key);
+        let mut topics = with_key(TOPIC);
+        let topic = std::str::from_utf8(topics.next()?.value?).ok()?;
+        let client = with_key(CLIENT).next()?;
+        if topics.next().is_some() {
             return None;
         }
+        let keys = record.headers.map(|header| header.key);
+        let from_topic = keys.skip_while(|key| *key != TOPIC);
         Some(Self {
             topic: topic.to_owned(),
             client_id: client.value.unwrap_or_default().to_vec(),
+            is_in_order: from_topic.take(3).eq([TOPIC, CLIENT, QOS]),
         })
     }
 
@@ -50,7 +56,7 @@ impl Publication {
         // After a restore, the offset may hold the message of another client.
         match reading.filter(|reading| reading.client_id == self.client_id) {
             Some(reading) => reading.topic == self.topic,
-            None => !rule.may_name(kafka_topic, &self.topic),
+            None => self.is_in_order && !rule.may_name(kafka_topic, &self.topic),
         }
     }
 }
@@ -68,5 +74,5 @@ pub fn is_inherited(record: &Record<'_>, rule: &OutgoingRule, kafka_topic: &str)
     }
     let has_default_key = record.key == Some(publication.topic.as_bytes());
     let is_exchanged = has_default_key && last_header(ORIGIN).is_some();
-    !is_exchanged && !rule.may_name(kafka_topic, &publication.topic)
+    !is_exchanged && publication.is_inherited_from(None, rule, kafka_topic)
 }

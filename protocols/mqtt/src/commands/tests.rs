@@ -51,23 +51,45 @@ fn decode(history: &History, key: &str, headers: &str) -> Option<StoredMessage> 
 fn the_rule_names_a_command_that_has_inherited_its_topic() {
     let history = History::unrecorded(rules("local/# -> to", "to -> cmd/{key}"));
     for (key, headers, expected) in [
-        ("b", "mqtt.topic=p/t mqtt.client=c", "cmd/b"),
-        ("b", "mqtt.topic=p/t mqtt.client=c _o=1", "cmd/b"),
-        ("p/t", "mqtt.topic=p/t mqtt.client=c", "cmd/p/t"),
+        ("b", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0", "cmd/b"),
+        ("b", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 _o=1", "cmd/b"),
+        ("p/t", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0", "cmd/p/t"),
         (
             "b",
-            "mqtt.topic=cmd/t mqtt.client=c mqtt.inherited=true",
+            "mqtt.topic=cmd/t mqtt.client=c mqtt.qos=0 mqtt.inherited=true",
+            "cmd/b",
+        ),
+        (
+            "b",
+            "mqtt.client=c mqtt.topic=p/t mqtt.inherited=true",
             "cmd/b",
         ),
         // Set on purpose.
+        ("b", "mqtt.topic=x mqtt.client=app _o=1", "x"),
         ("b", "mqtt.topic=p/t", "p/t"),
-        ("b", "mqtt.client=c mqtt.topic=p/t", "p/t"),
-        ("b", "mqtt.topic=p/t mqtt.client=c mqtt.topic=x", "x"),
-        ("b", "mqtt.topic=cmd/b/set mqtt.client=c", "cmd/b/set"),
-        ("b", "mqtt.topic=x mqtt.client=c mqtt.inherited=false", "x"),
+        ("b", "mqtt.client=c mqtt.qos=0 mqtt.topic=p/t", "p/t"),
+        (
+            "b",
+            "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 mqtt.topic=x",
+            "x",
+        ),
+        (
+            "b",
+            "mqtt.topic=cmd/b/set mqtt.client=c mqtt.qos=0",
+            "cmd/b/set",
+        ),
+        (
+            "b",
+            "mqtt.topic=x mqtt.client=c mqtt.qos=0 mqtt.inherited=false",
+            "x",
+        ),
         // The message of another site, and that of a local client.
-        ("p/t", "mqtt.topic=p/t mqtt.client=c _o=1", "p/t"),
-        ("b", "mqtt.topic=local/t mqtt.client=c", "local/t"),
+        ("p/t", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 _o=1", "p/t"),
+        (
+            "b",
+            "mqtt.topic=local/t mqtt.client=c mqtt.qos=0",
+            "local/t",
+        ),
     ] {
         let stored = decode(&history, key, headers).unwrap();
         assert_eq!(&*stored.message.topic, expected, "{key} {headers}");
