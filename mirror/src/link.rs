@@ -80,6 +80,8 @@ pub(crate) enum Purpose {
     Verify(u64),
     /// A request about the consumer group with the downlink's positions.
     Group,
+    /// A step of the search for the records of another copy of the data directory.
+    CopySearch,
     Downlink(Question),
 }
 
@@ -353,6 +355,7 @@ impl Link {
             | Purpose::Receipt(_)
             | Purpose::Verify(_)
             | Purpose::Group
+            | Purpose::CopySearch
             | Purpose::Downlink(_) => return Ok(Some(answer)),
         }
         Ok(None)

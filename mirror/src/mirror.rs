@@ -31,6 +31,7 @@ use crate::warnings::{Kind, Limit};
 
 mod answers;
 mod centre_clock;
+mod copy_search;
 mod deleted;
 mod destination;
 mod drive;
@@ -112,6 +113,7 @@ pub struct Mirror {
     unrecoverable: BTreeSet<LaneKey>,
     queries: verification::Queries,
     group: group::Group,
+    copy_search: copy_search::CopySearch,
     /// Missing records of topics that were deleted.
     deleted_records: u64,
     outcomes: crate::Outcomes,
@@ -164,6 +166,7 @@ impl Mirror {
             unrecoverable: BTreeSet::new(),
             queries: verification::Queries::default(),
             group: group::Group::default(),
+            copy_search: copy_search::CopySearch::default(),
             options,
             lanes: Indexed::new(),
             unplaced: BTreeMap::new(),
@@ -691,6 +694,7 @@ impl Mirror {
                 || self.idle_checks.is_open()
                 || self.queries.wants_link()
                 || self.group.wants_link()
+                || self.copy_search.wants_link()
                 || !self.unplaced_filled.is_empty())
     }
 
@@ -745,6 +749,7 @@ impl Mirror {
                         self.counters.retries += 1;
                     }
                 }
+                Purpose::CopySearch => self.copy_search.handle_lost(),
                 Purpose::Group => self.handle_group_lost(),
                 Purpose::Verify(id) => self.queries.handle_lost(id),
                 Purpose::Receipt(key) => {

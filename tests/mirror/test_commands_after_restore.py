@@ -20,6 +20,7 @@ from support.device_commands import (
     wait_until_copied,
 )
 from support.mirror import KafkaCentre, create_topic
+from support.producers import publish
 from support.relay import Relay
 from support.rules import findings, session
 from support.secure import PASSWORD, Site, secret_file
@@ -47,6 +48,7 @@ def restricted(tmp_path):
         centre.cli("topic", "create", TOPIC)
         centre.add_user("plant")
         centre.allow("plant", "read", "--topic", TOPIC)
+        centre.allow("plant", "create,write,read", "--topic", "plant.", "--prefixed")
         login = {
             "security.protocol": "SASL_SSL",
             "ssl.ca.location": centre.authority,
@@ -54,7 +56,7 @@ def restricted(tmp_path):
             "sasl.username": "plant",
             "sasl.password.file": secret_file(tmp_path / "password", PASSWORD),
         }
-        tables = mirror_table(centre.address("sasl"), topics=[], **login)
+        tables = mirror_table(centre.address("sasl"), **login)
         with Broker(tmp_path / "gateway", SETTINGS, tables) as gateway:
             yield centre, gateway
 
@@ -154,14 +156,49 @@ def test_without_a_position_at_the_centre_the_owner_decides(restricted, decision
     assert not findings(gateway, "commands hq")
 
 
-def test_a_command_that_waited_in_the_backup_is_held(tmp_path, centre):
+@pytest.mark.parametrize("shards", [1, 2])
+def test_without_a_position_the_old_gateways_readings_reveal_a_disk_image(restricted, shards):
+    centre, gateway = restricted
+    gateway.settings["shards"] = shards
+
+    def forward(reading):
+        publish(gateway.mqtt_port, [("plant/valve", reading)])
+        wait_until(
+            lambda: reading in centre.cli("consume", "plant.mqtt", "-e", check=False).stdout,
+            "the reading",
+        )
+
+    forward("before")
+    backup = run_past_a_backup(centre, gateway)
+    forward("after")
+    gateway.kill()
+    restore(gateway, backup, is_image=True)
+    gateway.start()
+    send(centre, "new")
+    assert commands_until(session(gateway, "valve"), "new") == ["new"]
+    assert held_count(gateway, "--discard") == 2
+    gateway.stop()
+    send(centre, "last")
+    gateway.start()
+    assert commands_until(session(gateway, "valve"), "last") == ["last"]
+
+
+@pytest.mark.parametrize("is_image", [False, True])
+def test_a_command_that_waited_in_the_backup_is_held(tmp_path, centre, is_image):
     with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
         session(gateway, "valve", "cmd/valve").disconnect()
         send(centre, "open")
         wait_until_copied(gateway, 1)
         gateway.stop()
-        restore(gateway, back_up(gateway))
+        backup = back_up(gateway)
         gateway.start()
+        send(centre, "close")
+        wait_for_position(centre, 2)
+        gateway.kill()
+        restore(gateway, backup, is_image)
+        gateway.start()
+        if is_image:
+            wait_until_copied(gateway, 2)
         valve = session(gateway, "valve")
         send(centre, "new")
         assert commands_until(valve, "new") == ["new"]

@@ -122,6 +122,7 @@ const HARMLESS_LIMITS: &[&str] = &[
     "connections_max_idle_ms",
     "fetch_sessions",
     "mqtt_bridge_skipped",
+    "mqtt_command_restored",
     "mqtt_shard_filters",
     "mqtt_subscription_start",
     "not_caught_up",

@@ -73,6 +73,8 @@ enum Evidence {
     /// The site has had exactly the records below this offset.
     Position(i64),
     Missing,
+    /// It is missing, and the uplink's records have been searched instead.
+    Searched,
 }
 
 /// The judgement of one partition's records during one leadership.
@@ -138,6 +140,26 @@ impl Repeats {
         };
     }
 
+    /// Whether the position at the centre shows that this directory is an earlier state.
+    #[must_use]
+    pub fn proves_restore(&self) -> bool {
+        let own_offset = self.backlog.map_or(0, |backlog| backlog.next_offset);
+        let is_ahead = matches!(self.evidence, Evidence::Position(end) if end > own_offset);
+        is_ahead && !self.has_caught_up()
+    }
+
+    /// Whether only the uplink's records at the centre could still reveal a restore.
+    #[must_use]
+    pub fn needs_search(&self) -> bool {
+        self.evidence == Evidence::Missing && !self.may_have_predecessor && !self.has_caught_up()
+    }
+
+    /// The search has ended, and has found another copy of the data directory or not.
+    pub fn handle_searched(&mut self, is_copy: bool) {
+        self.evidence = Evidence::Searched;
+        self.may_have_predecessor |= is_copy;
+    }
+
     /// `None` for a new record. `run_ms` is the time for which this process has run, by its wall
     /// clock: no predecessor has had a record from that time.
     #[must_use]
@@ -147,7 +169,7 @@ impl Repeats {
         }
         match self.evidence {
             Evidence::Position(end) => (offset < end).then_some(Repeat::Certain),
-            Evidence::Awaited | Evidence::Missing => {
+            Evidence::Awaited | Evidence::Missing | Evidence::Searched => {
                 let is_unknown = self.may_have_predecessor && !run_ms.contains(&timestamp_ms);
                 is_unknown.then_some(Repeat::Possible)
             }

@@ -32,6 +32,10 @@ pub(crate) struct Inheritance {
     is_skipping: bool,
     /// Batches that begin here may have been sent by another copy, and are not counted yet.
     copied: Range<i64>,
+    /// The offset at the target after what earlier leaderships are known to have sent.
+    pub(crate) target_end: i64,
+    /// The producer ids and epochs that this leadership has obtained.
+    own_producer_count: u32,
 }
 
 impl Lane {
@@ -39,6 +43,8 @@ impl Lane {
     /// are of the producer id's epoch or older.
     pub(crate) fn take_over(&mut self, own_offset: i64, shared_end: Option<i64>) {
         self.own_offset = own_offset;
+        let acknowledged = self.progress.acknowledged_offset;
+        self.inheritance.target_end = acknowledged.map_or(0, |offset| offset.saturating_add(1));
         if self.progress.producer.is_some() {
             self.inheritance.is_unverified = true;
             self.inheritance.producer_end = Some(shared_end.unwrap_or(i64::MIN));
@@ -59,6 +65,16 @@ impl Lane {
         self.progress.shared_epoch = is_shared.then_some(self.progress.leader_epoch);
         self.inheritance.producer_end = None;
         self.inheritance.is_unverified = false;
+        self.inheritance.own_producer_count = self.inheritance.own_producer_count.saturating_add(1);
+    }
+
+    /// Whether this leadership may have sent its own records under a producer id; -1 is unknown.
+    pub(crate) fn may_have_sent_under(&self, producer_id: i64) -> bool {
+        match (self.inheritance.own_producer_count, self.progress.producer) {
+            (0, _) => false,
+            (1, Some(producer)) => producer_id == producer.id || producer_id < 0,
+            _ => true,
+        }
     }
 
     /// No further batch begins under the present producer id, here or after a restart.

@@ -76,6 +76,7 @@ impl Mirror {
                 });
                 handled?;
             }
+            Purpose::CopySearch => self.handle_copy_response(now, answer),
             Purpose::Group => self.handle_group_response(now, answer),
             Purpose::Verify(id) => self.handle_verify_response(now, *id, answer)?,
             Purpose::Versions(_)

@@ -58,6 +58,7 @@ impl Mirror {
             self.refresh();
         }
         self.pump_group(now);
+        self.pump_copy_search(now);
         self.pump_verification(now);
         self.end_idle_checks();
         self.pump_status(now);

@@ -70,7 +70,7 @@ pub(crate) fn examine(facts: &Facts) -> Vec<Finding> {
     {
         let detail = format!(
             "the centre does not keep the downlink's position ({error}), so a restored disk image \
-             would repeat commands; allow the site to read the group {group}"
+             may repeat commands; allow the site to read the group {group}"
         );
         findings.push(Finding::skipped(&format!("position {mirror}"), detail));
     }

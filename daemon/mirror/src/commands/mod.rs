@@ -49,6 +49,7 @@ const PRODUCER_AHEAD_MS: i64 = 5000;
 struct Guard {
     /// The topic and the partition at the centre.
     centre: (String, i32),
+    start: Start,
     read: ReadId,
     repeats: RefCell<Repeats>,
 }
@@ -178,6 +179,7 @@ impl Commands {
         let repeats = Repeats::new(lineage(shard, source.key).may_have_predecessor);
         let guard = Guard {
             centre: (topic.to_owned(), source.key.partition),
+            start,
             read,
             repeats: RefCell::new(repeats),
         };
@@ -246,6 +248,8 @@ impl Commands {
         };
         guard.repeats.borrow_mut().handle_position(position);
         self.wait_for_position(source, &guard, position).await;
+        self.store_proven_restore(source, &guard).await?;
+        self.search_for_copy(source, &guard).await?;
         let settings = self.shard().settings();
         let local = source.partition.topic();
         let rule = settings.mqtt_publish_rules.rule(local);
@@ -278,6 +282,42 @@ impl Commands {
         let stored =
             uplink.inspect(|mirror, _| mirror.stored_position(&guard.centre, position.topic_id));
         guard.repeats.borrow_mut().handle_stored(stored.as_ref());
+    }
+
+    /// From then on, the commands that were waiting in a disk image are held too.
+    async fn store_proven_restore(&self, source: &Source, guard: &Guard) -> Result<(), String> {
+        let is_proven = guard.repeats.borrow().proves_restore();
+        if !is_proven || lineage(self.shard(), source.key).may_have_predecessor {
+            return Ok(());
+        }
+        let start = guard.start;
+        let change = move |entry: &mut Entry| entry.lineage.handle_restored(&start);
+        update_entry(self.shard(), source.key, change).await
+    }
+
+    /// A disk image looks like a restart, except for the readings that the old gateway has sent.
+    async fn search_for_copy(&self, source: &Source, guard: &Guard) -> Result<(), String> {
+        if !guard.repeats.borrow().needs_search() {
+            return Ok(());
+        }
+        let shard = self.shard();
+        let deadline = shard.clock().now() + POSITION_WAIT;
+        let mut found_ms = None;
+        for target in 0..shard.shard_count() {
+            let mirror = self.uplink.config().name.clone();
+            let wait = deadline.saturating_sub(shard.clock().now());
+            let searched = shard.call_async(target, move |there| search_shard(there, mirror, wait));
+            found_ms = found_ms.max(searched.await);
+        }
+        if let Some(timestamp_ms) = found_ms {
+            let start = guard.start;
+            let change =
+                move |entry: &mut Entry| entry.lineage.handle_copy_found(&start, timestamp_ms);
+            update_entry(shard, source.key, change).await?;
+        }
+        let is_copy = lineage(shard, source.key).may_have_predecessor;
+        guard.repeats.borrow_mut().handle_searched(is_copy);
+        Ok(())
     }
 
     /// After a boot, the link often brings the commands just before it brings the time.
@@ -369,6 +409,18 @@ impl Commands {
             });
         }
     }
+}
+
+/// The result of [`Mirror::search_for_copy`] on this shard, as far as it comes within `wait`.
+async fn search_shard(shard: Rc<Shard>, mirror: String, wait: Duration) -> Option<i64> {
+    let runner = shard.service::<MirrorService>().runner(&mirror)?;
+    runner.input(Mirror::search_for_copy);
+    let deadline = shard.clock().now() + wait;
+    let is_searching = || runner.inspect(|mirror, _| mirror.is_searching_for_copy());
+    while is_searching() && !runner.is_stopped() && shard.clock().now() < deadline {
+        task::sleep(POLL_INTERVAL).await;
+    }
+    runner.inspect(|mirror, _| mirror.found_copy_ms())
 }
 
 async fn store_caught_up(shard: Rc<Shard>, key: SourceKey) {

@@ -48,6 +48,8 @@ pub struct Lineage {
     restored_end: i64,
     /// The directory is new or a copy, and the downlink has not caught up since.
     pub may_have_predecessor: bool,
+    /// The latest timestamp among the records by which the centre has revealed another copy.
+    copy_found_ms: Option<i64>,
 }
 
 /// A downlink that begins to fill a partition.
@@ -87,15 +89,29 @@ impl Lineage {
         offset < self.restored_end || self.is_copy(node_id, directory)
     }
 
+    /// The centre has a record of another copy of the directory. It counts once, because later
+    /// starts can find it again.
+    pub fn handle_copy_found(&mut self, start: &Start, timestamp_ms: i64) {
+        if Some(timestamp_ms) > self.copy_found_ms {
+            self.copy_found_ms = Some(timestamp_ms);
+            self.handle_restored(start);
+        }
+    }
+
+    /// What the partition had at `start` has turned out to come from a backup.
+    pub fn handle_restored(&mut self, start: &Start) {
+        self.may_have_predecessor = true;
+        // One member's new directory says nothing about the sessions of its cluster.
+        if !start.is_clustered {
+            self.restored_end = start.end_offset;
+        }
+    }
+
     /// Must be stored before the downlink appends.
     pub fn handle_start(&mut self, start: &Start) {
         if self.is_copy(start.node_id, start.directory) {
             self.directories.clear();
-            self.may_have_predecessor = true;
-            // One member's new directory says nothing about the sessions of its cluster.
-            if !start.is_clustered {
-                self.restored_end = start.end_offset;
-            }
+            self.handle_restored(start);
         }
         self.restored_end = self.restored_end.min(start.end_offset);
         self.may_have_predecessor |= !start.has_cursor;
