@@ -99,6 +99,23 @@ def test_a_wrong_authority_or_address_is_corrected(site, operator, tmp_path):
     assert site.renew(*centre_flags(operator.centre)) == {"proven"}
 
 
+def test_a_login_with_fewer_rights_waits_while_the_old_one_works(site, operator):
+    centre = operator.centre
+    site.forwards()
+    set_password(centre, "new", SECOND)
+    centre.allow("new", "read,write", "--topic", f"{SITE}.sluice-orders")
+    centre.allow("new", "read", "--topic", f"{SITE}.raw")
+    site.init("--centre-username", "new", *password_flags(operator, SECOND))
+    states, details = site.send()
+    assert states == {"stored"} and "lacks the right Write" in details
+    site.forwards()
+    centre.allow("new", "write", "--topic", f"{SITE}.", "--prefixed")
+    wait_until(lambda: "topic sluice-fleet" in site.send()[1], "the next missing right")
+    centre.cli("user", "delete", SITE)
+    wait_until(lambda: site.send()[0] == {"proven"}, "the only login that is left")
+    site.forwards()
+
+
 def test_any_other_difference_is_refused_by_name(site):
     for file, line, name in [
         ("settings.toml", 'storage.bytes.max = "9G"', "storage.bytes.max"),
@@ -117,6 +134,20 @@ def test_any_other_difference_is_refused_by_name(site):
     site.edit("mirror.toml", "site/order.secret", "site/centre.password")
     assert "another site/order.secret" in site.send()[1]
     site.forwards()
+
+
+def test_an_added_node_and_a_copy_of_applied_settings_prevent_no_renewal(operator):
+    redaction = (
+        '[[transform]]\nname = "private"\nbuiltin = "redact"\nvar.FIELDS = "who"\n'
+        'on = "ingest"\ninput.topic = "people"\n'
+    )
+    with new_site(operator, count=3) as site:
+        site.edit("settings.toml", "\n", "\n" + redaction)
+        assert site.send()[0] == {"refused"}
+        applied = operator.run("get", "site", SITE).stdout + redaction
+        assert operator.apply(SITE, applied)[0] == "applied"
+        site.init("--witness", "panel=127.19.51.3")
+        assert site.send() == ({"proven"}, "")
 
 
 def test_the_certificate_and_the_fleet_keys_change_without_a_restart(site, operator, tmp_path):

@@ -47,3 +47,7 @@ pub(crate) const WARNINGS_MAX: usize = 200;
 
 /// Characters of each, so that all fit the result of an order. The rest is cut off.
 pub(crate) const WARNING_CHARACTERS_MAX: usize = 500;
+
+/// Topics on which the rights of a new login are checked, over a link that may be metered. Further
+/// ones are not checked.
+pub(crate) const TRIAL_TOPICS_MAX: usize = 100;

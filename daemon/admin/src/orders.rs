@@ -4,6 +4,7 @@
 //! and ignores that mirror's pause, windows, rate and cap, so no order can keep the next one away.
 
 mod in_force;
+mod login_trial;
 mod pacing;
 mod renewal;
 

@@ -3,6 +3,7 @@
 //! While nothing happens, each read costs one small Fetch request on a kept connection, also if
 //! the topic does not exist yet.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use config::HostPort;
@@ -160,6 +161,32 @@ impl OrderTopic {
         if self.mirror != *mirror {
             (self.mirror, self.connection) = (mirror.clone(), None);
         }
+    }
+
+    /// The operations that this login may perform on other topics, as the bits of KIP-430, after a
+    /// successful [`Self::read`]. A topic is left out if the centre does not say.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn authorized_operations(
+        &mut self,
+        names: &[String],
+    ) -> Result<BTreeMap<String, i32>, Problem> {
+        let mut connection = self.connection.take().ok_or_else(|| self.incomplete())?;
+        let mut request = metadata::request(Some(names), false);
+        request.include_topic_authorized_operations = true;
+        let frame = connection.call(&request)?;
+        let mut operations = BTreeMap::new();
+        for topic in frame.decode::<MetadataResponse<'_>>()?.topics {
+            let name = topic.name.as_deref().unwrap_or_default().to_owned();
+            if topic.error_code == ErrorCode::TopicAuthorizationFailed {
+                operations.insert(name, 0);
+            } else if topic.error_code.is_none() && topic.topic_authorized_operations > 0 {
+                operations.insert(name, topic.topic_authorized_operations);
+            }
+        }
+        self.connection = Some(connection);
+        Ok(operations)
     }
 
     /// Makes the next read log in again.
@@ -330,6 +357,7 @@ impl OrderTopic {
         self.next_offset = offset;
         self.result_offset = None;
         inbox.handle_topic_reset();
+        inbox.handle_log_start(offset);
     }
 
     /// Reads to the end, and keeps the connection if that succeeds.
@@ -355,6 +383,9 @@ impl OrderTopic {
                 has_restarted = true;
                 self.restart_at(self.log_start(&mut connection)?, inbox);
                 continue;
+            }
+            if let Some(partition) = partition {
+                inbox.handle_log_start(partition.log_start_offset);
             }
             match outcome {
                 FetchOutcome::Refused(ErrorCode::UnknownTopicOrPartition)

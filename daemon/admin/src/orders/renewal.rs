@@ -7,24 +7,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use config::Config;
-use config::bundle::renewal::{check, mirror_of};
+use config::bundle::renewal::check;
 use config::bundle::{self, installed_files, overlay};
-use config::fleet::order_topic;
-use config::redactor::{Redactor, cut_after_position};
+use config::redactor::cut_after_position;
 use config::site::edits::login_fingerprint;
 use fleet::renewal::{BundleOrder, Decision, Outcome, Phase, Renewals, Status, result_key};
-use fleet::{Inbox, Order, OrderResult, Rejection};
+use fleet::{Order, OrderResult, Rejection};
 use futures_util::future::BoxFuture;
 use health::Finding;
 use node::site::ledger;
-use outbound::Meter;
-use outbound::order_topic::OrderTopic;
 use runtime::data_directory::write_renewal;
 use runtime::lock::lock;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::Task;
+use super::login_trial::{Trial, needed_rights};
 use crate::access::Caller;
 use crate::{Admin, bundle_users};
 
@@ -72,7 +70,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// A result that a later one will replace.
-fn retrying(serial: u64, reason: &str) -> OrderResult {
+pub(super) fn retrying(serial: u64, reason: &str) -> OrderResult {
     OrderResult {
         retrying: true,
         ..OrderResult::new(serial, 503, reason)
@@ -155,7 +153,7 @@ impl Renewer {
         let order = order.clone();
         let checked = blocking(move || {
             let installed = installed_files();
-            let bundle = check(&order, &installed, &process.config, &ledger)?;
+            let bundle = check(&order, &installed, &process.settings(), &ledger)?;
             Ok(state.with_bundle(&installed, bundle, serial))
         });
         let next = (checked.await).map_err(|reason| OrderResult::new(serial, 400, &reason))?;
@@ -168,7 +166,9 @@ impl Renewer {
         if !self.state.has_next_login() {
             return false;
         }
+        let needed = self.admin.control.execute(0, |shard| needed_rights(shard));
         let trial = Trial {
+            needed: needed.await.unwrap_or_default(),
             own: self.files.loaded().await,
             state: self.state.clone(),
             status: self.status.clone(),
@@ -297,46 +297,5 @@ impl Renewer {
             None => return None,
         };
         Some(Finding::warning(CHECK, detail).advise(advice))
-    }
-}
-
-/// An attempt with the next login.
-struct Trial {
-    own: Arc<Config>,
-    state: Renewals,
-    status: Status,
-    meter: Meter,
-}
-
-impl Trial {
-    /// Returns the state with that login in force, if it works. Blocks.
-    fn run(&self) -> Result<Renewals, String> {
-        let mut files = installed_files();
-        let next = (self.state.with_next_login(&files)).ok_or("there is no next login")?;
-        files.0.extend(next.files().0.clone());
-        let mirror = mirror_of(&files, &self.own)?;
-        overlay::try_with(next.files(), || {
-            let redactor = Redactor::of_files(mirror.password_files()).unwrap_or_default();
-            let site = self.own.fleet.site.as_deref().unwrap_or_default();
-            let topic = OrderTopic::new(order_topic(site), mirror, self.meter.clone());
-            let proven = self.read_and_write(topic, site);
-            proven.map_err(|reason| redactor.text(&reason))
-        })?;
-        Ok(next)
-    }
-
-    /// The order shows that this is the operator's centre, and the result that the node may write.
-    fn read_and_write(&self, mut topic: OrderTopic, site: &str) -> Result<(), String> {
-        let mut inbox = Inbox::new(site, &self.own.fleet.keys, 0, self.own.fleet.interval);
-        inbox.bundles.node.clone_from(&self.status.name);
-        topic.read(&mut inbox).map_err(|problem| problem.detail)?;
-        let header = inbox.bundle_order().map(|order| &order.header);
-        let header = header.filter(|header| Some(header.bundle) >= self.status.bundle);
-        let header = header
-            .ok_or("the cluster at that address lacks this order; to move, add --new-centre")?;
-        let key = result_key(self.status.name.as_deref().unwrap_or_default());
-        let result = retrying(header.serial, "the gateway is changing to the new login");
-        let written = topic.write(&key, &result.encode());
-        written.map_err(|problem| problem.detail)
     }
 }
