@@ -245,7 +245,30 @@ fn a_timer_is_stopped_at_its_window_only_until_that_is_known() {
 }
 
 #[test]
-fn a_client_that_its_window_does_not_stop_gets_no_commits_for_it() {
+fn a_window_is_found_although_its_client_has_stalled_and_often_responds_late() {
+    let mut window = Window::default();
+    let mut now = Duration::ZERO;
+    let mut stalls_left = 2;
+    for round in 0..30 {
+        let is_awaited = (0..10).any(|_| {
+            now += MS * 5;
+            window.handle_write(now, Urgency::Steady) == Urgency::Awaited
+        });
+        if is_awaited && stalls_left == 0 {
+            return;
+        }
+        stalls_left -= u8::from(is_awaited);
+        now += MS * 40;
+        window.handle_answered(now, 10);
+        if round % 3 == 2 {
+            now += MS * 20;
+        }
+    }
+    panic!("{window:?}");
+}
+
+#[test]
+fn a_client_that_its_window_does_not_stop_gets_hardly_any_commits_for_it() {
     let mut exceeded = Vec::new();
     for (client, count) in [
         (Client::Refusing(MS * 5, 20), 1),
@@ -257,7 +280,8 @@ fn a_client_that_its_window_does_not_stop_gets_no_commits_for_it() {
     ] {
         for flush_time in FLUSH_TIMES {
             let figures = run(&vec![client; count], flush_time, true);
-            if figures.window_commits > SECONDS {
+            // Refuting a pause takes two, and is needed ever more rarely.
+            if figures.window_commits as usize > 2 * count {
                 exceeded.push(format!("{client:?}, {flush_time:?}: {figures:?}"));
             }
         }

@@ -19,11 +19,11 @@ const SPACING_MIN: Duration = Duration::from_micros(500);
 /// A stopped client continues within this time after the acknowledgement, and its own spacing.
 const RESPONSE_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// Writes that a client must miss at its window, in one pause or in consecutive ones.
+/// Writes that a client must miss at its window, less one for each round without a stop.
 const MISSED_WRITES_MIN: f64 = 3.0;
 
 /// Windows of writes without such a pause which confirm that the pause was not the client's own.
-const CONFIRMING_WINDOWS: u32 = 3;
+const CONFIRMING_WINDOWS: u32 = 2;
 
 /// The unanswered writes of one connection.
 #[derive(Clone, Debug, Default)]
@@ -112,12 +112,13 @@ impl Window {
             && spacing >= SPACING_MIN
             && now <= answered_at + spacing + RESPONSE_TIME_MAX;
         if !was_stopped || self.limit.is_some() {
-            self.missed_writes = 0.0;
+            self.missed_writes = (self.missed_writes - 1.0).max(0.0);
             return;
         }
         let pause = now.saturating_sub(self.written_at);
         self.missed_writes += pause.div_duration_f64(spacing) - 1.0;
         if self.missed_writes >= MISSED_WRITES_MIN * 4_f64.powi(self.refuted_count.into()) {
+            self.missed_writes = 0.0;
             self.limit = Some(Limit {
                 pause,
                 unconfirmed_writes: CONFIRMING_WINDOWS * self.size,
