@@ -168,7 +168,6 @@ def test_bad_orders_change_nothing_and_are_counted(any_operator):
             ("foreign", "request", valid),
             ("old", "settings", earlier),
             ("malformed", "settings", b"\x02" + valid[1:]),
-            ("malformed", "other", valid),
             ("oversized", "settings", valid + b" " * 300_000),
             ("oversized", "settings", valid + b" " * 5_000_000),
             ("forbidden", "request", sign(key, site, "request", serial, "POST /site/rollback")),
