@@ -179,6 +179,64 @@ def test_a_waiting_order_comes_before_the_backlog(operator, event):
     relay.close()
 
 
+@pytest.mark.parametrize("old_card", ["dead", "running", "without an order"])
+def test_an_expired_topic_is_no_proof_that_there_was_no_order(operator, old_card):
+    centre = operator.centre
+    centre.cli("topic", "create", TOPIC)
+    with operator.gateway(SITE) as gateway:
+        operator.run("get", "site", SITE)
+        if old_card != "without an order":
+            assert operator.apply(SITE, gateway.tables + ON_MIRROR)[0] == "applied"
+        operator.run("get", "site", SITE)
+        if old_card == "dead":
+            gateway.kill()
+        centre.cli("topic", "trim", TOPIC, "--offset=end")
+        if old_card != "dead":
+            wait_until(lambda: "in_force" in centre.cli("consume", TOPIC, "-e").stdout, "a report")
+        replace_card(gateway)
+        store(gateway, ORIGINAL)
+        if old_card == "dead":
+            wait_until(
+                lambda: "lacks the order" in "".join(findings(gateway, "orders")), "the hold"
+            )
+            invalid = gateway.tables + ON_MIRROR.replace('"hq"', '"missing"')
+            assert operator.apply(SITE, invalid)[0] == "refused"
+            assert "held back" in operator.run("get", "status", SITE).stdout
+            assert operator.apply(SITE, gateway.tables + ON_MIRROR)[0] == "applied"
+        assert arrived(centre, 1) == [ORIGINAL if old_card == "without an order" else REDACTED]
+
+
+@pytest.mark.parametrize("redaction", [ON_MIRROR, ON_INGEST], ids=["mirror", "ingest"])
+def test_an_empty_card_refuses_a_waiting_order_that_ends_a_redaction(operator, redaction):
+    with operator.gateway(SITE) as gateway:
+        assert operator.apply(SITE, gateway.tables + redaction)[0] == "applied"
+        gateway.kill()
+        leave_order(operator, gateway.tables)
+        replace_card(gateway)
+        operator.run("get", "site", SITE)
+        store(gateway, ORIGINAL)
+        assert arrived(operator.centre, 1) == [REDACTED]
+
+
+def test_a_restored_gateway_redacts_what_it_has_stored_before_it_had_the_order(operator):
+    backup = operator.directory / "backup"
+    with operator.gateway(SITE) as gateway:
+        store(gateway, "{}")
+        arrived(operator.centre, 1)
+        gateway.stop()
+        shutil.copytree(gateway.data_dir, backup)
+        gateway.start()
+        assert operator.apply(SITE, gateway.tables + ON_INGEST)[0] == "applied"
+        gateway.stop()
+        operator.centre.stop()
+        shutil.rmtree(gateway.data_dir)
+        backup.rename(gateway.data_dir)
+        gateway.start()
+        store(gateway, ORIGINAL)
+        operator.centre.start()
+        assert arrived(operator.centre, 2) == ["{}", REDACTED]
+
+
 def test_a_bridge_waits_for_the_order_that_narrows_it(operator):
     with LimitedBroker() as hub, operator.gateway(SITE) as gateway:
         relay = Relay(f"127.0.0.1:{hub.port}")

@@ -27,7 +27,8 @@ impl Runner {
     pub(super) async fn wait_for_orders(&self) -> bool {
         let site = &self.shard().process().site;
         let destination = self.destination();
-        while site.must_wait_for_orders(&destination) {
+        // The read of a new node fails at once, with the reason.
+        while !site.is_awaiting_orders() && site.must_wait_for_orders(&destination) {
             if self.is_stopped() || !self.inspect(|mirror, _| mirror.is_connected()) {
                 return false;
             }

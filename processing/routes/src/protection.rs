@@ -237,7 +237,7 @@ impl Protection {
                     .definitions
                     .iter()
                     .any(|transform| transform.output_topics.contains(&self.topic));
-                (exists || is_fed || is_written) && !may_end
+                (exists || is_fed || is_written || site.expects_topics) && !may_end
             }
             Origin::Moved(filters) => {
                 let mut targets = filters.iter().flat_map(|filter| rules.targets(filter));

@@ -134,6 +134,8 @@ pub struct Site {
     pub(crate) left_out: Vec<(String, String)>,
     /// The gateway has sent nothing yet, and waits for its ordered settings.
     pub(crate) is_new: bool,
+    /// See [`Site::expecting_topics`].
+    pub(crate) expects_topics: bool,
 }
 
 impl Site {
@@ -157,6 +159,7 @@ impl Site {
             recent_protections: Vec::new(),
             left_out: Vec::new(),
             is_new: false,
+            expects_topics: false,
         }
     }
 
@@ -190,6 +193,15 @@ impl Site {
     #[must_use]
     pub fn on_new_gateway(self, is_new: bool) -> Self {
         Self { is_new, ..self }
+    }
+
+    /// Judges a change as if the redacted topics existed, as they did on the previous card.
+    #[must_use]
+    pub fn expecting_topics(self, expects_topics: bool) -> Self {
+        Self {
+            expects_topics,
+            ..self
+        }
     }
 
     pub(crate) fn uplink(&self, destination: &Destination) -> Option<&Uplink> {

@@ -42,6 +42,15 @@ impl Task {
         claim: Claim,
         local: LocalChanges,
     ) {
+        // What a restored gateway has stored since has missed the order, as on a new one. A member
+        // of a cluster may only be late with its catalog.
+        let process = Arc::clone(&self.admin.process);
+        if process.config.cluster.is_none() && !process.site.is_awaiting_orders() {
+            let marked = spawn_blocking(move || process.site.begin_wait_for_orders());
+            if let Err(error) = marked.await {
+                warn!(%error, "failed to hold the records back");
+            }
+        }
         if local.has_own_connection
             && let Some(body) = self.with_own_connection(&order.body)
         {
@@ -82,10 +91,9 @@ impl Task {
     /// Gives the catalog and the centres the order in force, where they lack it. A failure delays
     /// no order.
     pub(super) async fn keep_copies(&mut self, ledger: Ledger) {
-        let Some(in_force) = ledger.in_force() else {
-            return;
-        };
-        self.copy_to_catalog(&ledger, in_force.serial).await;
+        if let Some(in_force) = ledger.in_force() {
+            self.copy_to_catalog(&ledger, in_force.serial).await;
+        }
         let retry_at = Instant::now() + lock(&self.link).inbox.backoff_max();
         if lock(&self.link).inbox.poll_correction(&ledger).is_none() {
             self.progress.copy_problem = None;
@@ -95,6 +103,7 @@ impl Task {
             self.progress.copy_problem = corrected.err();
         }
         if is_due(self.copies.retry_mirrored_at)
+            && let Some(in_force) = ledger.in_force()
             && let Err(problem) = self.copy_to_mirrored_centre(ledger, in_force).await
         {
             warn!(reason = ?problem.detail, "failed to give the mirror's centre the order in force");

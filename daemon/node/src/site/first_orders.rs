@@ -52,6 +52,12 @@ impl SiteState {
         }
     }
 
+    /// Makes the node wait like a new one, also after later starts. Blocks.
+    pub fn begin_wait_for_orders(&self) {
+        self.is_awaiting_orders.store(true, Ordering::Release);
+        self.store_wait(true);
+    }
+
     /// Ends the wait, also for later starts. Blocks.
     pub fn end_wait_for_orders(&self) {
         self.is_awaiting_orders.store(false, Ordering::Release);

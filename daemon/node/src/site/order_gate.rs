@@ -38,14 +38,13 @@ impl SiteState {
         now.is_some_and(|now| lock(&orders.gate).handle_connected(now, destination))
     }
 
-    /// Whether a connected destination must wait for [`POLL_INTERVAL`] before it asks again. A new
-    /// node does not wait here, because [`Self::admit_sending`] refuses it with a reason.
+    /// Whether a connected destination must wait for [`POLL_INTERVAL`] before it asks again.
     pub fn must_wait_for_orders(&self, destination: &Destination) -> bool {
         let orders = &self.order_gate;
         let Some(now) = orders.now() else {
             return false;
         };
-        if self.is_awaiting_orders() || lock(&orders.gate).poll(now, destination) {
+        if lock(&orders.gate).poll(now, destination) {
             return false;
         }
         orders.polled.notify_one();

@@ -223,7 +223,10 @@ pub fn settings_check(
     next: &Arc<Config>,
 ) -> impl FnOnce() -> Result<Review, String> + Send + use<> {
     let (routes, site) = (shown_routes(shard), shown_site(shard, next));
-    move || routes.check(site)
+    let process = shard.process();
+    let follows_restore =
+        process.site.is_awaiting_orders() && process.site_source().applied.is_some();
+    move || routes.check(site.expecting_topics(follows_restore))
 }
 
 /// Judges a change of the deployed transforms, after which there are `transforms`.

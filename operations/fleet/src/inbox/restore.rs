@@ -27,6 +27,8 @@ pub enum Readiness {
 #[derive(Debug, Default)]
 pub(super) struct Restore {
     evidence: Evidence,
+    /// The topic has lost its first records.
+    is_truncated: bool,
     backoff: Backoff,
     pub(super) retry_at: Duration,
     refusal: Option<String>,
@@ -39,6 +41,16 @@ impl Inbox {
     /// Takes the state that belongs to the ledger of the following calls.
     pub fn set_local_state(&mut self, local: LocalState) {
         self.local = local;
+    }
+
+    /// Takes the first offset that the topic still has.
+    pub const fn handle_log_start(&mut self, offset: i64) {
+        self.restore.is_truncated |= offset > 0;
+    }
+
+    /// Whether an order in force may have expired with its result.
+    const fn may_have_expired(&self) -> bool {
+        self.restore.is_truncated && self.settings.published.is_none()
     }
 
     pub(super) fn take_evidence(&mut self, result: &OrderResult) {
@@ -75,6 +87,9 @@ impl Inbox {
         let (signed, local) = match &self.restore.evidence {
             Evidence::Order(signed, local) => (&**signed, *local),
             Evidence::Unusable(cause, _) if is_new => return Err(cause.clone()),
+            Evidence::None if is_new && self.may_have_expired() => {
+                return Err(MissingSettings::NoOrder);
+            }
             Evidence::Unusable(..) | Evidence::None => return Ok(None),
         };
         match ledger.standing(&self.keys, Slot::Settings, &signed.claim) {
@@ -152,7 +167,9 @@ impl Inbox {
     pub(super) fn add_report(&self, ledger: &Ledger, slot: Slot, result: &mut OrderResult) {
         if slot == Slot::Settings {
             let own = self.own_report(ledger);
-            result.in_force = own.or_else(|| self.restore.evidence.report());
+            let is_unknown = self.local.is_new && self.may_have_expired();
+            result.in_force =
+                own.or_else(|| self.restore.evidence.report().filter(|_| !is_unknown));
         }
     }
 
@@ -160,6 +177,16 @@ impl Inbox {
     /// restored, release 0.4.0 has written it, or the settings were changed at the site.
     pub fn poll_correction(&mut self, ledger: &Ledger) -> Option<OrderResult> {
         let awaits_result = self.settings.order.is_some() && !self.settings.has_result();
+        if self.may_have_expired()
+            && !awaits_result
+            && !self.local.is_new
+            && ledger.in_force().is_none()
+        {
+            // The next card must not wait for settings that never existed.
+            let mut result = OrderResult::new(0, 200, "");
+            result.in_force = Some(SettingsReport::default());
+            return Some(result);
+        }
         if awaits_result || self.local.changes.is_none() {
             return None;
         }
@@ -181,6 +208,10 @@ impl Inbox {
     }
 
     pub(super) fn note_own_report(&mut self, result: &OrderResult) {
+        // Without a report it says that the settings are unknown, even before it is read back.
+        if result.in_force.is_none() {
+            self.take_evidence(result);
+        }
         self.restore.agreed.clone_from(&result.in_force);
     }
 }
