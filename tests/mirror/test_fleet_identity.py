@@ -34,13 +34,13 @@ def test_a_clone_shows_for_as_long_as_it_runs_and_a_restart_does_not(tmp_path):
             wait_until(lambda: not has_twin(), "the end of the warning")
 
 
-@pytest.mark.default
-def test_join_takes_the_records_of_a_used_image_only_if_it_is_told_to(tmp_path):
+@pytest.mark.parametrize("end", ["stop", pytest.param("kill", marks=pytest.mark.default)])
+def test_join_takes_the_records_of_a_used_image_only_if_it_is_told_to(tmp_path, end):
     root = tmp_path / "root"
     (root / "etc").mkdir(parents=True)
     with Broker(tmp_path / "bench") as bench:
         bench.cli("produce", "level", stdin="1\n")
-        bench.stop()
+        getattr(bench, end)()
     shutil.copytree(bench.data_dir, root / "var/lib/sluice")
     (root / "etc/sluice").mkdir()
     (root / "etc/sluice/sluice.toml").write_text('data.dir = "/var/lib/sluice"\n')
@@ -48,7 +48,7 @@ def test_join_takes_the_records_of_a_used_image_only_if_it_is_told_to(tmp_path):
         run_sluice("site", "init", tmp_path / site, "--nodes=a", "--centre=127.0.0.1:9")
         join = ("site", "join", tmp_path / site / "a.tar", "--root", root, "--force")
         refused = run_sluice(*join, check=False)
-        assert refused.returncode == 2 and f"from {origin}, such as level" in refused.stderr
+        assert refused.returncode == 2 and f"has data from {origin}" in refused.stderr
         run_sluice(*join, "--keep-records")
         # A later bundle of the same site needs no flag.
         run_sluice(*join)

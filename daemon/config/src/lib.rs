@@ -29,7 +29,7 @@ pub mod mirror_text;
 pub mod mqtt_bridge;
 pub mod mqtt_forward;
 pub mod oauth;
-mod own_data;
+pub mod own_data;
 pub mod passwords;
 pub mod plan;
 pub mod profile;

@@ -8,7 +8,8 @@ use runtime::data_directory::OwnData;
 
 use crate::Config;
 
-const OWN_DATA: OwnData = OwnData {
+/// The topics and records that no client has written.
+pub const OWN_DATA: OwnData = OwnData {
     is_own_topic: |topic| topic == METADATA_TOPIC || is_internal(topic),
     is_own_record,
 };
