@@ -109,7 +109,7 @@ def test_a_site_where_the_file_changes_nothing_is_not_among_the_first(make_fleet
     assert (result.returncode, states) == (0, {"applied": list(fleet.gateways)})
 
 
-@pytest.mark.parametrize("change", ["rate", "second mirror", "windows", "linger"])
+@pytest.mark.parametrize("change", ["rate", "half the rate", "second mirror", "windows", "linger"])
 def test_a_rollout_stops_on_a_growing_backlog_that_the_settings_do_not_explain(make_fleet, change):
     fleet = make_fleet(2)
     hour = (time.gmtime().tm_hour + 12) % 24
@@ -118,6 +118,7 @@ def test_a_rollout_stops_on_a_growing_backlog_that_the_settings_do_not_explain(m
     )
     files = {
         "rate": fleet.files(rate_bytes_per_second=200, status_interval="10s"),
+        "half the rate": fleet.files(rate_bytes_per_second=700, status_interval="5s"),
         "second mirror": lambda site: fleet.files()(site) + second(site),
         "windows": fleet.files(windows=[f"{hour:02}:00-{hour:02}:30"]),
         "linger": fleet.files(linger_ms=60_000),

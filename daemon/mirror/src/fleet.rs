@@ -193,7 +193,7 @@ impl Facts {
             "renewal": self.renewal,
             "expiry": self.numbers(EXPIRY_METRIC).min(),
             "overdue": self.overdue.as_ref().map(|lag| lag.records),
-            "overdue_age": self.overdue.as_ref().map(|lag| lag.waited_seconds),
+            "overdue_age": self.overdue.as_ref().map(|lag| lag.age_seconds),
             "ttl": SILENT_INTERVALS * interval.as_secs() + closed_seconds(config),
             "uptime": uptime.as_secs(),
             "lag": self.of_mirror("lag_records"),
@@ -227,12 +227,14 @@ async fn overdue(shard: &Rc<Shard>) -> Option<Lag> {
             ReaderKind::Bridge => Some(BRIDGE_DELAY_SECONDS),
             ReaderKind::Transform | ReaderKind::Upload => None,
         };
+        // The wait starts anew as a reader advances, and the age is 0 for a sensor's fast clock.
+        let age_seconds = summary.lag.age_seconds.max(summary.lag.waited_seconds);
         // Orphaned topics have their own warning, and would age for ever.
-        let is_late = allowed_seconds.is_some_and(|allowed| summary.lag.waited_seconds > allowed);
+        let is_late = allowed_seconds.is_some_and(|allowed| age_seconds > allowed);
         if is_late && summary.orphaned_records == 0 {
             let sum = sum.get_or_insert_default();
             sum.records += summary.lag.records;
-            sum.waited_seconds = sum.waited_seconds.max(summary.lag.waited_seconds);
+            sum.age_seconds = sum.age_seconds.max(age_seconds);
         }
     }
     sum
