@@ -91,7 +91,7 @@ pub(crate) struct ReceiptCheck {
     probed_from: i64,
     /// The part of the bounds that is being scanned.
     window: Range<i64>,
-    survivor: Option<Receipt>,
+    pub(crate) survivor: Option<Receipt>,
     scanned_bytes: usize,
 }
 

@@ -197,6 +197,11 @@ impl Mirror {
             };
             return self.finish_receipt_check(now, lane, outcome);
         }
+        let target = check.target.fingerprint();
+        if matches!(check.step, Step::Scan(_)) && !self.scan_budget.allows(target, 0, false) {
+            let outcome = check.conclude(&lane.receipts);
+            return self.finish_receipt_check(now, lane, outcome);
+        }
         let (to, purpose) = ((id, &check.target), Purpose::Receipt(lane.key));
         let before = self.link.sent_bytes;
         let sent = match check.step {
@@ -239,6 +244,8 @@ impl Mirror {
             Some(_) => check.count_withheld(&answer.read()?),
             None => None,
         };
+        let is_scan = matches!(check.step, Step::Scan(_)) && pause.is_none();
+        let survivor_before = check.survivor;
         let result = match pause {
             Some(pause) => {
                 self.handle_withheld(now, lane, pause);
@@ -246,6 +253,11 @@ impl Mirror {
             }
             None => self.read_receipt_response(lane, &mut check, answer)?,
         };
+        if is_scan && result.is_ok() && check.survivor == survivor_before {
+            let target = check.target.fingerprint();
+            let bytes = answer.frame.len() as u64;
+            self.scan_budget.handle_fetched(target, bytes);
+        }
         if result.is_ok() {
             self.progressed_at = now.monotonic;
             if self.idle_checks.is_open() {

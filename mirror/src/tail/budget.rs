@@ -1,4 +1,5 @@
-//! How much the tail checks of a mirror may download of what others have written to its targets.
+//! How much a mirror may download of what others have written to its targets, when it searches
+//! them for a batch in flight, or for the start of a loss.
 //!
 //! All lanes of a shard share one balance, which outlasts their connections and grows only by the
 //! bytes that they forward. So neither many partitions nor many outages multiply the cost.
@@ -31,8 +32,8 @@ impl ScanBudget {
         }
     }
 
-    /// Whether a scan of `target` that has cost `spent_bytes` may fetch again. A scan without a
-    /// batch in flight is a precaution, and gets only the upper half of the budget.
+    /// Whether a scan of `target` that has cost `spent_bytes` may fetch again. A scan that
+    /// looks for no batch in flight gets only the upper half of the budget.
     pub(crate) fn allows(&self, target: u64, spent_bytes: u64, has_batches: bool) -> bool {
         let reserved_bytes = if has_batches { 0 } else { self.bytes_max >> 1 };
         let is_affordable =

@@ -100,3 +100,31 @@ fn a_search_ends_at_its_budget_and_counts_a_possible_duplicate() {
         assert_eq!(status.lanes[0].possible_duplicates, 1);
     }
 }
+
+#[test]
+fn the_searches_for_the_start_of_a_loss_share_the_budget() {
+    let mut world = World::new(1, 6, Weather::CALM, |_| {});
+    for batches_after in [100, 0] {
+        for partition in 0..6 {
+            world.append(partition, 1);
+        }
+        // Long enough for the cursors to be stored.
+        world.run_until(world.now_ms + 10_000);
+        for partition in 0..6 {
+            world
+                .centre
+                .append_foreign(TOPIC, partition, batches_after, 20_000);
+        }
+    }
+    for partition in 0..6 {
+        world.centre.lose_end(TOPIC, partition, 1);
+    }
+    world.restart();
+    world.run_until(world.now_ms + 600_000);
+    let status = world.mirror.status();
+    assert!(
+        status.lanes.iter().all(|lane| lane.centre_lost.is_some()),
+        "{status:#?}"
+    );
+    assert!(status.counters.received_bytes < 2_500_000, "{status:#?}");
+}

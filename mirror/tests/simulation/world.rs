@@ -147,6 +147,20 @@ pub(crate) struct World {
     pub(crate) fails_write: fn(&[u8]) -> bool,
 }
 
+fn default_options() -> Options {
+    let address = mirror::Address {
+        host: "centre".to_owned(),
+        port: 9092,
+    };
+    let site = Site::new("gateway", [7; 8]).expect("a site");
+    let mut options = Options::new("m", site, vec![address]);
+    options.linger = Duration::from_millis(20);
+    options.cluster_id = "own".to_owned();
+    // gzip would take most of the time of a simulation.
+    options.compression = kafka_lite::record_batch::Compression::Zstd;
+    options
+}
+
 impl World {
     pub(crate) fn new(
         seed: u64,
@@ -154,14 +168,7 @@ impl World {
         weather: Weather,
         change: impl FnOnce(&mut Options),
     ) -> Self {
-        let address = mirror::Address {
-            host: "centre".to_owned(),
-            port: 9092,
-        };
-        let site = Site::new("gateway", [7; 8]).expect("a site");
-        let mut options = Options::new("m", site, vec![address]);
-        options.linger = Duration::from_millis(20);
-        options.cluster_id = "own".to_owned();
+        let mut options = default_options();
         change(&mut options);
         let centre = Centre::new(Random::new(seed, 1), partitions);
         let now = Now {
