@@ -106,10 +106,12 @@ def test_two_sites_with_the_same_keys_in_a_compacted_target(centre, start_site):
     for gateway, keys in ((first, range(2000)), (second, range(2000, 4000))):
         gateway.cli("topic", "create", "t", "-c", "cleanup.policy=compact")
         send(gateway, keys)
-    assert finding(first, "keys") is None
+    assert finding(first, "keys")["status"] == "skipped"
     send(second, [0])
     warning = finding(first, "keys")
     assert "the sites plant-2 and plant-1 write the same keys to t," in warning["detail"]
+    assert "SITE.t with cleanup.policy=compact" in warning["advice"]
+    centre.cli("topic", "create", "plant-1.t", "-c", "cleanup.policy=compact")
     follow(first, warning, 2000)
     assert counts(centre, "plant-1.t", 1) == [2000]
     assert finding(first, "keys") is None

@@ -16,6 +16,9 @@ use mirror::options::sticky_partition;
 /// Topics that a warning names; it counts the others.
 const NAMED_TOPICS_MAX: usize = 10;
 
+/// Ends the advice to change `target`.
+const RENAMED: &str = "; every target gets a new name, to which its consumers must move";
+
 /// Where the partitions of one topic go.
 #[derive(Default)]
 struct Placement<'a> {
@@ -126,6 +129,7 @@ fn broken_joins(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<Fi
     if !mirror.create_topics {
         advice.push_str(", which you must create with the partition counts that they have here");
     }
+    advice.push_str(RENAMED);
     Some(Finding::warning(&format!("joins {}", mirror.name), detail).advise(advice))
 }
 
@@ -159,6 +163,7 @@ fn grown_targets(mirror: &MirrorConfig, placements: &Placements<'_>) -> Option<F
         advice += &format!(" and name = \"{name}.v2\", and run `sluice mirror forget {name}`");
     }
     advice.push_str("; all stored records are sent again");
+    advice.push_str(RENAMED);
     Some(Finding::warning(&format!("partitions {name}"), detail).advise(advice))
 }
 

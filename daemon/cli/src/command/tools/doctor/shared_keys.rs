@@ -123,8 +123,9 @@ fn name_of(subject: &Subject<'_>) -> String {
 fn judge(subject: &Subject<'_>, topic: &str, policy: Policy, writers: &Writers) -> Option<Finding> {
     let name = name_of(subject);
     let remedy = format!(
-        "set the mirror's target = \"{{site}}.{}\" at each site, which then sends all stored \
-         records to topics of its own",
+        "for each site, create the topic SITE.{topic} with cleanup.policy=compact, and set its \
+         mirror's target = \"{{site}}.{}\"; all its topics are then sent again under new names, \
+         to which the consumers must move",
         subject.mirror.target.pattern()
     );
     if let Some((first, second)) = &writers.collision {
@@ -154,14 +155,25 @@ fn judge(subject: &Subject<'_>, topic: &str, policy: Policy, writers: &Writers) 
         return Some(Finding::skipped(&name, detail));
     }
     // Compaction may have removed the evidence.
-    let other = writers.sites.first()?;
-    let mut lanes = subject.status?.lanes.iter();
+    let site = subject.mirror.site_name();
+    let other = writers.sites.iter().find(|other| **other != site)?;
+    let evidence = format!("the compacted topic {topic} has records of the site {other}");
+    let mut lanes = subject.status.into_iter().flat_map(|status| &status.lanes);
     let has_sent = lanes.any(|lane| lane.target_topic == topic && lane.mirrored_records > 0);
+    if has_sent && !writers.has_own {
+        let detail = format!(
+            "{evidence}, and none of this site's are left: records with the same keys may have \
+             overwritten them"
+        );
+        return Some(Finding::warning(&name, detail).advise(remedy));
+    }
     let detail = format!(
-        "the compacted topic {topic} has records of the site {other}, and none of this site's are \
-         left: records with the same keys may have overwritten them"
+        "{evidence}; no key has records of two sites now, but it is unknown whether compaction \
+         has removed such records"
     );
-    (has_sent && !writers.has_own).then(|| Finding::warning(&name, detail).advise(remedy))
+    Some(
+        Finding::skipped(&name, detail).advise(format!("if sites can have the same key: {remedy}")),
+    )
 }
 
 /// The policies that the centre describes.
