@@ -142,6 +142,13 @@ impl Evidence {
         true
     }
 
+    /// Whether any source has shown this origin.
+    pub(crate) fn has_shown(&self, origin_ms: i64) -> bool {
+        self.confirmations
+            .iter()
+            .any(|known| known.origin_ms.abs_diff(origin_ms) < CENTRE_JITTER_MS)
+    }
+
     /// The origin of the centre's clock that was read last.
     pub(crate) fn centre_origin_ms(&self) -> Option<i64> {
         let centres = self
@@ -213,6 +220,20 @@ impl Evidence {
     /// The confirmations that bear on a time.
     fn relevant(&self, stretch: &Stretch, boot_ms: i64) -> Vec<Confirmation> {
         let mut relevant = self.nearest_of_each_source(boot_ms);
+        // A centre whose clock has jumped cannot move a time against its own earlier readings.
+        for known in relevant.clone() {
+            if known.source != Source::TimeService && known.shift_ms(stretch.origin_ms) != 0 {
+                let first = self
+                    .confirmations
+                    .iter()
+                    .find(|first| first.source == known.source && first.is_fresh_at(boot_ms));
+                relevant.extend(
+                    first.filter(|first| {
+                        first.last_ms < known.first_ms && first.contradicts(&known)
+                    }),
+                );
+            }
+        }
         // While a time service keeps the clock, only a reading during that time can dispute it.
         let service = relevant
             .iter()

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::evidence::{Confirmation, Evidence, Source, Stretch};
 pub use crate::legacy::LegacyTimeline;
 use crate::limits::{
-    LEASE_MS, RELAYED_AGE_MAX_MS, REVIEW_INTERVAL_MS, TIME_MAX_MS, UNSAVED_MAX_MS,
+    LEASE_MS, POWER_OFF_MAX_MS, RELAYED_AGE_MAX_MS, REVIEW_INTERVAL_MS, TIME_MAX_MS, UNSAVED_MAX_MS,
 };
 use crate::period::Period;
 use crate::table::Table;
@@ -277,10 +277,17 @@ impl Timeline {
         self.marked_count
     }
 
-    /// With the boot clock added, a time that an authenticated centre's clock has reached.
+    /// With the boot clock added, the latest time that an authenticated centre's clock may show. A
+    /// certificate that is valid then has not expired.
     #[must_use]
-    pub const fn authenticated_origin_ms(&self) -> Option<i64> {
-        self.authenticated_origin_ms
+    pub fn authenticated_origin_ms(&self) -> Option<i64> {
+        let origin_ms = self.authenticated_origin_ms?;
+        if self.evidence.has_shown(origin_ms) {
+            return Some(origin_ms);
+        }
+        // The reading is from an earlier boot. A time service knows better how long ago that was.
+        let latest_ms = origin_ms.saturating_add(POWER_OFF_MAX_MS);
+        Some(self.synchronized_origin_ms.unwrap_or(latest_ms))
     }
 
     /// The present state.

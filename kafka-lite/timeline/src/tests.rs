@@ -2,7 +2,7 @@
 
 use kafka_lite::wall_clock::{ClockTag, Correction};
 
-use crate::limits::{CONFIRMATIONS_MAX, PERIODS_MAX};
+use crate::limits::{CONFIRMATIONS_MAX, PERIODS_MAX, POWER_OFF_MAX_MS};
 use crate::{CentreReading, LegacyTimeline, Sample, Timeline};
 
 const START: i64 = 1_800_000_000_000;
@@ -89,6 +89,21 @@ fn two_centres_that_disagree_move_nothing_and_mark() {
 }
 
 #[test]
+fn a_centre_whose_clock_jumps_moves_nothing_and_marks_until_it_returns() {
+    for jump_ms in [-3 * HOUR, 3 * HOUR] {
+        let mut node = Node::new(0, 1);
+        node.read_centre(1, 0, false);
+        node.run();
+        node.read_centre(1, jump_ms, false);
+        let during = node.run();
+        assert_eq!(node.find(during), Correction::Pending(0));
+        node.read_centre(1, 0, false);
+        let after = node.run();
+        assert_eq!(node.find(after), Correction::None);
+    }
+}
+
+#[test]
 fn a_survivor_corrects_the_period_of_a_dead_node_and_tells_it_later() {
     let mut dead = Node::new(HOUR, 1);
     let mut survivor = Node::new(HOUR, 77_000);
@@ -133,7 +148,7 @@ fn a_clock_that_keeps_stepping_uses_bounded_space() {
 }
 
 #[test]
-fn only_an_authenticated_time_is_kept_and_a_boot_does_not_advance_it() {
+fn only_an_authenticated_time_is_kept_and_a_boot_allows_for_a_power_cut() {
     let mut node = Node::new(-240 * HOUR, 1);
     node.read_centre(1, 0, true);
     node.read_centre(2, HOUR, false);
@@ -143,7 +158,7 @@ fn only_an_authenticated_time_is_kept_and_a_boot_does_not_advance_it() {
     node.timeline.handle_start(2, node.now(), 500);
     assert_eq!(
         node.timeline.authenticated_origin_ms(),
-        Some(START + 2 * HOUR)
+        Some(START + 2 * HOUR + POWER_OFF_MAX_MS)
     );
 }
 

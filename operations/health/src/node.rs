@@ -203,7 +203,7 @@ fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
              or set the clock with `timedatectl set-time`",
         ),
         false => (
-            "a time service keeps this clock, so its times are forwarded unchanged, and marked",
+            "other evidence confirms this clock, so its times are forwarded unchanged, and marked",
             "check the centre's clock, and this machine's NTP server (`timedatectl`)",
         ),
     };

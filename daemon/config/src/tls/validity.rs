@@ -17,7 +17,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 /// The centre's clock minus the boot clock. Like the system's clock, it holds for the process.
 static CENTRE_ORIGIN_MS: AtomicI64 = AtomicI64::new(i64::MIN);
 
-/// An authenticated centre's clock shows at least the boot clock plus this many milliseconds.
+/// An authenticated centre's clock shows at most the boot clock plus this many milliseconds.
 pub fn set_centre_origin(origin_ms: i64) {
     CENTRE_ORIGIN_MS.store(origin_ms, Ordering::Relaxed);
 }
