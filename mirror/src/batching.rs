@@ -12,7 +12,7 @@ use kafka_lite::record_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BatchProducer, BatchReadError, BatchView, BuildError,
     Compression, DecompressLimits, Record, RecordHeader,
 };
-use kafka_lite::wall_clock::{CLOCK_SET_MS, Correction, Corrections};
+use kafka_lite::wall_clock::{CLOCK_SET_MS, ClockTag, Correction, Corrections};
 use thiserror::Error;
 
 use crate::limits::{CLOCK_SLOW_MAX_MS, FUTURE_MAX_MS};
@@ -208,6 +208,23 @@ pub fn build(pieces: &[impl AsRef<[u8]>], batching: &Batching<'_>) -> Result<Bui
     building.finish()
 }
 
+/// [`Corrections::find`], but a producer's time from before 2001 shares the doubt about the
+/// gateway's own unset clock, by whose error the caller shifts it.
+#[must_use]
+pub fn correction_of(corrections: &Corrections, tag: ClockTag, timestamp_ms: i64) -> Correction {
+    if tag != ClockTag::NONE || !(0..CLOCK_SET_MS).contains(&timestamp_ms) {
+        return corrections.find(tag, timestamp_ms);
+    }
+    let pending = Correction::Pending(corrections.unset_shift_ms);
+    let mut periods = corrections.periods.iter();
+    if periods
+        .any(|period| *period.stored_ms.start() < CLOCK_SET_MS && period.correction == pending)
+    {
+        return Correction::Pending(0);
+    }
+    Correction::None
+}
+
 /// Writes producer id, epoch and sequence into a built batch; its CRC follows.
 pub(crate) fn stamp(batch: &mut [u8], producer: Producer, intent: &Intent) {
     let fields = BatchProducer {
@@ -309,10 +326,11 @@ impl<'a> Building<'a> {
             .batching
             .bytes_max
             .is_some_and(|most| self.bytes.saturating_add(size) > most);
-        let correction = self
-            .batching
-            .corrections
-            .find(batch.clock_tag(), record.timestamp);
+        let correction = correction_of(
+            self.batching.corrections,
+            batch.clock_tag(),
+            record.timestamp,
+        );
         let would_wait = self.batching.ends_before_pending
             && self.built.pending_ms.is_none()
             && matches!(correction, Correction::Pending(_));

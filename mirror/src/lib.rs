@@ -34,6 +34,7 @@ pub mod downlink;
 mod expiry;
 pub mod fetched;
 mod indexed;
+mod interruptions;
 mod lane;
 mod link;
 mod link_pool;
@@ -63,9 +64,10 @@ mod warnings;
 
 use kafka_lite::{backoff, random};
 
-pub use batching::{Batching, BuildFault, Built, Timestamps};
+pub use batching::{Batching, BuildFault, Built, Timestamps, correction_of};
 pub use dead_letter::{BRIDGE_HEADER, DEAD_LETTER_SUFFIX, ERROR_HEADER, LetterWriter};
 pub use downlink::{Downlink, DownlinkOptions, DownlinkOutput, DownlinkStatus, DownlinkTopics};
+pub use interruptions::Interruptions;
 pub use link::creation::TopicSettings;
 pub use link_pool::LinkPool;
 pub use mirror::{CLOCK_HEADER, Expired, Mirror, STATUS_TOPIC, SourceStart, StatusRecord};

@@ -10,7 +10,7 @@ import pytest
 
 from support import Broker, free_port, wait_until
 from support.kafka import Connection, Record, batch
-from support.producers import publish
+from support.producers import produce_at, publish
 from support.secure import table
 from support.true_time import DAY, HOUR, BridgeTarget, Uplink, clocked_gateway, is_marked
 from support.wall_clock import WallClock
@@ -74,6 +74,16 @@ def test_a_backlog_waits_a_while_for_the_time_service(stack, tmp_path, is_set):
     record = uplink.received(2)[1]
     assert (uplink.errors([record])[0][1], is_marked(record)) == expected
     assert target.next_reading(uplink) == expected
+
+
+def test_a_producers_time_from_an_unset_clock_is_marked(stack, tmp_path):
+    uplink = Uplink(stack, tmp_path)
+    gateway, clock = clocked_gateway(tmp_path, uplink, HOUR - time.time())
+    stack.enter_context(gateway)
+    gateway.cli("topic", "create", "mqtt")
+    produce_at(gateway, "mqtt", b"own", clock.now_ms())
+    uplink.mend(gateway)
+    assert is_marked(uplink.received(1)[0])
 
 
 def test_the_status_counts_marked_readings_across_restarts(stack, tmp_path):
@@ -155,7 +165,14 @@ class CertifiedCentre(Broker):
 
 @pytest.mark.parametrize(
     ("is_authenticated", "validity", "refusal"),
-    [(True, (-1, 90), None), (True, (-5, 2), "has expired"), (False, (-1, 90), "not valid yet")],
+    [
+        (True, (-1, 90), None),
+        # These two may have been issued, or have expired, while the gateway had no power.
+        (True, (5, 90), None),
+        (True, (-1, 5), "has expired"),
+        (True, (-5, 2), "has expired"),
+        (False, (-1, 90), "not valid yet"),
+    ],
 )
 def test_a_slow_clock_takes_a_renewed_certificate_by_an_authenticated_time(
     stack, tmp_path, is_authenticated, validity, refusal

@@ -216,7 +216,7 @@ public final class MirrorJudge {
 
     private static List<String> ownHeaders(ConsumerRecord<byte[], byte[]> record) {
         return StreamSupport.stream(record.headers().spliterator(), false)
-            .filter(header -> !Set.of("_o", "_ots", "_gap").contains(header.key()))
+            .filter(header -> !Set.of("_o", "_ots", "_clock", "_gap").contains(header.key()))
             .map(header -> header.key() + "=" + Arrays.toString(header.value()))
             .toList();
     }

@@ -139,10 +139,13 @@ impl Message {
         }
         let (tag, stored_ms) = self.stored_at?;
         let is_unset_producer = tag == ClockTag::NONE && (0..CLOCK_SET_MS).contains(&stored_ms);
-        let correction = match is_unset_producer {
-            true => Correction::Shift(corrections.unset_shift_ms),
-            false => corrections.find(tag, stored_ms),
-        };
+        let correction = mirror::correction_of(corrections, tag, stored_ms);
+        if is_unset_producer {
+            return Some((
+                stored_ms.saturating_add(corrections.unset_shift_ms),
+                correction,
+            ));
+        }
         Some((correction.apply(stored_ms), correction))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kafka_lite::wall_clock::{ClockStatus, Correction, EvidenceWait};
-use mirror::Now;
+use mirror::{Interruptions, Now};
 
 use crate::Forwarder;
 
@@ -12,7 +12,14 @@ use crate::Forwarder;
 pub(crate) struct Timing {
     pub(crate) clock: Arc<ClockStatus>,
     wait: EvidenceWait,
+    interruptions: Interruptions,
     marked_count: u64,
+}
+
+impl Timing {
+    pub(crate) fn handle_lost(&mut self, now: &Now) {
+        self.interruptions.handle_lost(now, &mut self.wait);
+    }
 }
 
 impl Forwarder {
@@ -56,7 +63,9 @@ impl Forwarder {
             .wall_ms
             .saturating_add(clock.shift_ms)
             .saturating_sub(time_ms);
+        // A wait would drop a live-only message.
         if matches!(correction, Correction::Pending(_))
+            && !entry.is_some_and(|entry| self.is_live_only(entry))
             && self.timing.wait.holds(now.monotonic, age_ms)
         {
             return false;

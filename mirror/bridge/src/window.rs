@@ -313,6 +313,7 @@ impl Forwarder {
     /// The connection has ended. `has_other_cause`: that says nothing about the message in flight.
     /// Returns whether it counts as a refusal, so that the next connection sends something else.
     pub fn handle_lost(&mut self, now: &Now, has_other_cause: bool) -> bool {
+        self.timing.handle_lost(now);
         if self.is_overdue(now) {
             self.window.timeout = (self.window.timeout * 2).min(ANSWER_TIMEOUT);
         }

@@ -7,6 +7,7 @@ use kafka_lite::wall_clock::EvidenceWait;
 
 use super::Mirror;
 use crate::batching::{Built, Timestamps};
+use crate::interruptions::Interruptions;
 use crate::lane::Lane;
 use crate::limits::EVIDENCE_POLL_INTERVAL;
 use crate::progress::LaneKey;
@@ -17,6 +18,7 @@ use crate::time::Now;
 #[derive(Debug, Default)]
 pub(super) struct Timing {
     pub(super) wait: EvidenceWait,
+    interruptions: Interruptions,
     pub(super) held: BTreeSet<LaneKey>,
     /// When the first of them began to wait.
     pub(super) held_since: Duration,
@@ -86,6 +88,11 @@ impl Mirror {
         }
         self.progressed_at = now.monotonic;
         self.update_expectation();
+        if !self.link.is_up() {
+            self.timing
+                .interruptions
+                .handle_lost(now, &mut self.timing.wait);
+        }
         if !self.timing.wait.is_waiting(now.monotonic) {
             self.due.append(&mut self.timing.held);
         }
