@@ -201,7 +201,7 @@ const _: () = assert!(WAITING_PUBLISHES_MAX <= RECEIVED_IDS_MAX);
 /// above the flushes of a slow card. After it, only the message's own topic waits.
 pub const LIVE_ORDER_WAIT_MS: u64 = 2_000;
 
-/// Time that a live message may wait for its client. Then the subscriber changes to the log.
+/// Time for which a client may take none of its live messages. Then it changes to the log.
 pub const LIVE_LAG_MS_MAX: u64 = 5_000;
 
 /// Live messages that are selected for a subscriber at once.

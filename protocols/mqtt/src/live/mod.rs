@@ -73,6 +73,32 @@ pub struct LiveQueue<M> {
     entries: VecDeque<Entry<M>>,
     entry_bytes: usize,
     claims: Claims,
+    /// When the first entry last left, or waited only for the client.
+    front: LastEvent,
+    /// When a message was last sent.
+    sent: LastEvent,
+}
+
+/// The time of an event, as of the poll that has followed it.
+#[derive(Debug, Default)]
+struct LastEvent {
+    has_happened: bool,
+    time_ms: u64,
+}
+
+impl LastEvent {
+    const fn time_ms(&self, now_ms: u64) -> u64 {
+        if self.has_happened {
+            now_ms
+        } else {
+            self.time_ms
+        }
+    }
+
+    fn handle_poll(&mut self, now_ms: u64) {
+        self.time_ms = self.time_ms(now_ms);
+        self.has_happened = false;
+    }
 }
 
 #[derive(Debug)]
@@ -89,6 +115,8 @@ impl<M> Default for LiveQueue<M> {
             entries: VecDeque::new(),
             entry_bytes: 0,
             claims: Claims::default(),
+            front: LastEvent::default(),
+            sent: LastEvent::default(),
         }
     }
 }
@@ -103,18 +131,19 @@ impl<M> Entry<M> {
         mode == Mode::Live && self.has_content()
     }
 
-    fn is_overdue(&self, now_ms: u64) -> bool {
-        now_ms >= self.queued_ms + LIVE_ORDER_WAIT_MS
+    /// `cutoff_ms` is from [`LiveQueue::cutoff_ms`].
+    fn is_overdue(&self, cutoff_ms: Option<u64>) -> bool {
+        Some(self.queued_ms) <= cutoff_ms
     }
 
     /// Whether a later message has to wait for this one. The last retained message that a
     /// subscriber gets should be the one that stays.
-    fn precedes(&self, now_ms: u64, later: &Announcement<M>) -> bool {
+    fn precedes(&self, cutoff_ms: Option<u64>, later: &Announcement<M>) -> bool {
         let is_same_publisher = self.message.publisher == later.publisher;
         if self.message.topic == later.topic {
             return is_same_publisher || later.is_retained;
         }
-        is_same_publisher && !self.is_overdue(now_ms)
+        is_same_publisher && !self.is_overdue(cutoff_ms)
     }
 
     /// Whether it will never be sent from its place in the queue.
@@ -190,6 +219,13 @@ impl<M> LiveQueue<M> {
         now_ms: u64,
         cursor: impl Fn(PartitionName) -> Option<i64>,
     ) -> Vec<Arc<Announcement<M>>> {
+        self.front.has_happened |= self
+            .entries
+            .front()
+            .is_some_and(|it| it.is_ready(self.mode));
+        self.front.handle_poll(now_ms);
+        self.sent.handle_poll(now_ms);
+        let cutoff_ms = self.cutoff_ms(now_ms);
         let mut sendable = Vec::new();
         let mut obsolete = Vec::new();
         let mut waiting: Vec<&Entry<M>> = Vec::new();
@@ -199,11 +235,11 @@ impl<M> LiveQueue<M> {
                 obsolete.push(position);
             } else if !entry.is_ready(self.mode) {
                 // Its publisher has the acknowledgement, which may have caused any later message.
-                if matches!(message.fate(), Fate::StoredAt(_)) && !entry.is_overdue(now_ms) {
+                if matches!(message.fate(), Fate::StoredAt(_)) && !entry.is_overdue(cutoff_ms) {
                     break;
                 }
                 waiting.push(entry);
-            } else if waiting.iter().any(|it| it.precedes(now_ms, message)) {
+            } else if waiting.iter().any(|it| it.precedes(cutoff_ms, message)) {
                 waiting.push(entry);
             } else if sendable.len() < LIVE_RUN_MAX {
                 sendable.push(Arc::clone(message));
@@ -220,6 +256,7 @@ impl<M> LiveQueue<M> {
     /// A message was sent from the queue or the log, or skipped for good.
     pub fn handle_sent(&mut self, id: MessageId) {
         self.claims.handle_done(id);
+        self.sent.has_happened = true;
         let Some(position) = self.position(id) else {
             return;
         };
@@ -259,6 +296,7 @@ impl<M> LiveQueue<M> {
         let Some((position, own)) = numbered.find(|(_, it)| it.message.id() == id) else {
             return false;
         };
+        let cutoff_ms = self.cutoff_ms(now_ms);
         let mut must_wait = false;
         for earlier in self.entries.range(..position) {
             if !earlier.is_ready(self.mode) {
@@ -271,8 +309,8 @@ impl<M> LiveQueue<M> {
                     Fate::StoredAt(_) | Fate::InFlight | Fate::Unknown => {}
                 }
             }
-            must_wait |= earlier.precedes(now_ms, &own.message)
-                || (earlier.is_ready(self.mode) && !earlier.is_overdue(now_ms));
+            must_wait |= earlier.precedes(cutoff_ms, &own.message)
+                || (earlier.is_ready(self.mode) && !earlier.is_overdue(cutoff_ms));
         }
         must_wait
     }
@@ -287,11 +325,13 @@ impl<M> LiveQueue<M> {
         self.claims.are_passed(is_passed)
     }
 
-    /// Whether a message that the client could not take has waited too long.
+    /// Whether a message that the client could not take has waited too long without any progress.
     #[must_use]
     pub fn is_late(&self, now_ms: u64, id: MessageId) -> bool {
         let entry = self.entries.iter().find(|it| it.message.id() == id);
-        entry.is_some_and(|it| now_ms >= it.queued_ms + LIVE_LAG_MS_MAX)
+        entry.is_some_and(|it| {
+            now_ms >= it.queued_ms.max(self.sent.time_ms(now_ms)) + LIVE_LAG_MS_MAX
+        })
     }
 
     /// The number of queued messages.
@@ -306,12 +346,19 @@ impl<M> LiveQueue<M> {
         self.entry_bytes + self.claims.size_bytes()
     }
 
+    /// Messages that were queued by this time are overdue. None is while the queue moves.
+    fn cutoff_ms(&self, now_ms: u64) -> Option<u64> {
+        let cutoff_ms = now_ms.checked_sub(LIVE_ORDER_WAIT_MS)?;
+        (self.front.time_ms(now_ms) <= cutoff_ms).then_some(cutoff_ms)
+    }
+
     fn position(&self, id: MessageId) -> Option<usize> {
         self.entries.iter().position(|it| it.message.id() == id)
     }
 
     fn remove(&mut self, position: usize) -> Option<Arc<Announcement<M>>> {
         let message = self.entries.remove(position)?.message;
+        self.front.has_happened |= position == 0;
         self.entry_bytes -= message.size_bytes;
         if self.entries.is_empty() {
             self.entries.shrink_to(LIVE_IDLE_CAPACITY);

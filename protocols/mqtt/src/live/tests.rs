@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use super::{
     Announcement, Fingerprint, Interest, LiveQueue, Loans, Mode, Outcome, Ticket, Verdict,
 };
-use crate::limits::LIVE_ORDER_WAIT_MS;
+use crate::limits::{LIVE_LAG_MS_MAX, LIVE_ORDER_WAIT_MS};
 use crate::simulation::{Random, offset, partition};
 
 const PARTITIONS: usize = 3;
@@ -431,6 +431,24 @@ fn a_message_that_is_not_stored_outlasts_a_catch_up() {
     assert!(sendable(&mut queue, 0).is_empty());
     queue.set_mode(Mode::Live);
     assert_eq!(sendable(&mut queue, 0), [1]);
+}
+
+#[test]
+fn a_slow_client_keeps_its_order_and_is_late_only_without_progress() {
+    let mut queue = stalled_queue(&[(0, 0), (1, 0), (1, 1)]);
+    queue.handle_sent(0);
+    let now_ms = 2 * LIVE_LAG_MS_MAX;
+    let messages = queue.poll_sendable(now_ms, |_| None);
+    messages[1].ticket.resolve(Outcome::Stored {
+        offsets: 0..1,
+        withdrawn: Vec::new(),
+    });
+    assert_eq!(
+        queue.verdict(now_ms, (partition(1), 0), || fingerprint(2)),
+        Verdict::Wait
+    );
+    assert!(!queue.is_late(now_ms, messages[0].id()));
+    assert!(queue.is_late(now_ms + LIVE_LAG_MS_MAX, messages[0].id()));
 }
 
 #[test]
