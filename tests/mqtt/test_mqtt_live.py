@@ -111,6 +111,20 @@ def test_only_subscribers_get_a_message_before_its_flush(tmp_path, on_faulty_dis
             assert payloads(lamp, 1) == ["exact"]
 
 
+def test_a_large_payload_does_not_wait_either(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker:
+        camera = publisher(broker, "first")
+        viewer = subscriber(broker, "#")
+        with stalled(broker):
+            # Large batches bypass the journal, but are committed after this one.
+            sent = ["motion", "x" * 500_000, "still"]
+            for payload in sent:
+                camera.publish("door", payload)
+            assert payloads(viewer, 3) == sent
+        camera.publish("door", "last", 2, 1)
+        assert payloads(viewer, 1) == ["last"]
+
+
 def check_order(broker, seeded, qualities, areas):
     topics = ["other", *(f"plant/{area}/value" for area in range(areas))]
     hub = publisher(broker)
@@ -185,6 +199,35 @@ def test_a_session_gets_again_only_what_it_has_not_acknowledged(tmp_path, areas)
         lamp = Client5(broker.mqtt_port, "lamp", **session)
         assert lamp.message() == unacknowledged._replace(dup=True)
         assert lamp.is_quiet()
+
+
+@pytest.mark.parametrize("topic_filter", ["lamp", "$share/lamps/lamp"])
+def test_a_restart_repeats_no_acknowledged_message(tmp_path, topic_filter):
+    with Broker(tmp_path, SLOW | {"storage.commit.interval.ms": 500}) as broker:
+        switch = publisher(broker, "first")
+        session = {"clean": False, "session_expiry": 600}
+        lamp = subscriber(broker, topic_filter, 1, "lamp", **session)
+        switch.publish("lamp", "toggle", 1, 1)
+        lamp.message()
+        lamp.ping()
+        lamp.receive()
+        broker.stop()
+        broker.start()
+        lamp = Client5(broker.mqtt_port, "lamp", **session)
+        store(publisher(broker), "lamp", "next")
+        assert payloads(lamp, 1) == ["next"]
+
+
+def test_a_new_topic_does_not_block_its_client_on_a_stalled_disk(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path, RULES)) as broker:
+        hub = publisher(broker, "first")
+        client = subscriber(broker, "#")
+        with stalled(broker):
+            hub.publish("plant/new/value", "1")
+            hub.publish("lamp", "2")
+            assert payloads(client, 2) == ["1", "2"]
+        store(hub, "plant/new/value", "3")
+        assert payloads(client, 1) == ["3"] and not_stored(broker) == 1
 
 
 def test_a_new_subscription_gets_no_message_that_is_still_in_flight(tmp_path):

@@ -304,6 +304,9 @@ pub(crate) const MQTT_LIVE_OFFERS_MAX: usize = 4 * MQTT_FEED_WORK_PER_TURN;
 /// See [`MQTT_LIVE_OFFERS_MAX`].
 pub(crate) const MQTT_LIVE_OWN_OFFERS: usize = 8;
 
+/// Time without a commit after which QoS 0 no longer waits for the creation of its Kafka topic.
+pub(crate) const MQTT_LIVE_STALL_TIME: Duration = Duration::from_secs(3);
+
 /// Time between two checks of a live queue that waits.
 pub(crate) const MQTT_LIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -35,6 +35,7 @@ use tracing::warn;
 use super::batcher::Member;
 use super::connection::MqttConnection;
 use super::exact;
+use super::live::stall;
 use super::retained::{self, Admission, Retaining};
 use super::topics::{self, Found};
 use super::unstorable::drop_message;
@@ -115,9 +116,13 @@ impl<'a> Intake<'a> {
         let routed = self.route(&mut cache, &message);
         let stored =
             routed.and_then(|place| self.store((token, exact_id), message, (place, &cache.target)));
+        if matches!(stored, Err(Obstacle::DiskStalls)) {
+            self.service.metrics.count_not_stored();
+            self.deliver_unstored(message, stall::NO_PARTITION, &cache.target);
+        }
         self.cache = Some(cache);
         match stored {
-            Ok(()) => {}
+            Ok(()) | Err(Obstacle::DiskStalls) => {}
             Err(Obstacle::Wait) => return Taken::MustWait,
             Err(Obstacle::Refused(reason)) => {
                 self.service.metrics.count_refused();
@@ -256,7 +261,7 @@ impl<'a> Intake<'a> {
         })
     }
 
-    /// A stalled disk holds all memory for appends, and must not stop live subscribers.
+    /// A stalled disk must not stop live subscribers.
     fn deliver_unstored(&self, message: MessageView<'_>, place: Location, target: &Target) {
         let record = RecordParts {
             message,
@@ -326,6 +331,8 @@ fn admission(
 enum Obstacle {
     /// The connection tries again by itself.
     Wait,
+    /// It has QoS 0, and its topic cannot be created for now.
+    DiskStalls,
     /// With this response, which is a success for a message that is dropped.
     Refused(ReasonCode),
 }
@@ -377,7 +384,13 @@ fn route(
     match found {
         Found::Place(place) => Ok(place),
         Found::Missing => {
-            make_topic(shard, connection, target.topic.clone());
+            let may_skip =
+                message.qos == Qos::AtMostOnce && stall::may_skip_log(shard, &target.topic);
+            if may_skip && stall::is_creation_stalled(shard) {
+                refusals::APPEND.reached(format_args!("topic {}: the disk stalls", target.topic));
+                return Err(Obstacle::DiskStalls);
+            }
+            make_topic(shard, connection, target.topic.clone(), may_skip);
             Err(Obstacle::Wait)
         }
         Found::Refused => Err(Obstacle::Refused(ReasonCode::QuotaExceeded)),
@@ -490,12 +503,18 @@ pub(super) fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
     shard.is_clustered() && matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut)
 }
 
-/// Makes a topic and goes on; what cannot be made goes to the catch-all.
-fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
+/// Makes a topic and goes on; what cannot be made goes to the catch-all. With `may_skip`, it also
+/// goes on when the disk stalls.
+fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String, may_skip: bool) {
     connection.wait();
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
-        if let Err(code) = topics::make(&shard, name.clone()).await {
+        let made = if may_skip {
+            stall::make_topic(&shard, name.clone()).await
+        } else {
+            Some(topics::make(&shard, name.clone()).await)
+        };
+        if let Some(Err(code)) = made {
             refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
             if is_without_controller(&shard, code) {
                 return connection.give_up(&shard);

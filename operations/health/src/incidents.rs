@@ -170,6 +170,8 @@ const TOTALS: &[Counter] = counters! {
         "MQTT messages were refused {count}", "time", "the broker's log has the reason";
     "sluice_mqtt_publishes_dropped_total" => Refusal,
         "the broker dropped {count}", "MQTT message", "publish with QoS 1, or raise `memory`";
+    "sluice_mqtt_publishes_not_stored_total" => Refusal,
+        "the broker did not store {count}", "QoS 0 message", "the broker's log has the reason";
     "sluice_connections_refused_total" => Refusal,
         "the broker refused {count}", "connection", "raise max.connections or `memory`";
     LOGINS_METRIC => Login,

@@ -11,8 +11,8 @@ use runtime::task;
 use super::{Deliveries, outbox, pending};
 use crate::connection::MqttConnection;
 use crate::home;
-use crate::limits::MQTT_LIVE_CLOSING_WAIT;
-use crate::live::{Announcement, LiveSubscriber, Receiver, interest_within};
+use crate::limits::{MQTT_LIVE_CLOSING_WAIT, MQTT_STREAMED_PAYLOAD_BYTES};
+use crate::live::{self, Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::router::Registration;
 
 impl Receiver for Deliveries {
@@ -43,14 +43,23 @@ impl Receiver for Deliveries {
         let Some(connection) = connection.filter(|_| !self.owed.is_pending()) else {
             return 0;
         };
-        outbox::coalesce(shard, &connection, &self, || {
+        let sent_count = outbox::coalesce(shard, &connection, &self, || {
             for (count, message) in messages.iter().enumerate() {
                 if !send_message(shard, &connection, &self, message) {
                     return count;
                 }
             }
             messages.len()
-        })
+        });
+        let is_socket_full = sent_count < messages.len() && connection.sender.is_behind();
+        if is_socket_full && !self.awaits_socket.replace(true) {
+            task::spawn(async move {
+                connection.sender.written().await;
+                self.awaits_socket.set(false);
+                self.live.changed.notify();
+            });
+        }
+        sent_count
     }
 }
 
@@ -83,7 +92,21 @@ fn send_message(
         return true;
     };
     let options = (found, expiry_seconds);
-    pending::send_matched(shard, connection, deliveries, (place, content), options).is_ok()
+    let bytes = content.stored.message.payload.len();
+    let is_large = bytes > MQTT_STREAMED_PAYLOAD_BYTES;
+    if is_large && (deliveries.outbox.is_draining() || !live::may_copy(shard, bytes)) {
+        return false;
+    }
+    let sent = pending::send_matched(shard, connection, deliveries, (place, content), options);
+    if is_large && sent.is_ok() && connection.sender.is_behind() {
+        let connection = Rc::clone(connection);
+        live::count_until(
+            shard,
+            bytes,
+            async move { connection.sender.written().await },
+        );
+    }
+    sent.is_ok()
 }
 
 /// Waits until the cursors of a closed connection have passed the messages that it got live. Its

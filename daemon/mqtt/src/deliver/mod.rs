@@ -70,6 +70,8 @@ pub(super) struct Deliveries {
     room: Notify,
     gate: Gate,
     live: LiveSubscriber,
+    /// A task wakes the live queue when the socket has taken everything.
+    awaits_socket: Cell<bool>,
     /// The connection is closed, and its partitions are still read: see [`settle`].
     is_settling: Cell<bool>,
     /// Where the session goes on in partitions that are not read yet, or not any more.
@@ -113,6 +115,7 @@ impl Deliveries {
             room: Notify::default(),
             gate: Gate::default(),
             live: LiveSubscriber::default(),
+            awaits_socket: Cell::new(false),
             is_settling: Cell::new(false),
             cursors: RefCell::new(session.cursors.clone()),
             made_behind: Cell::new(if is_new {

@@ -38,6 +38,11 @@ enum Packet {
 }
 
 impl Outbox {
+    /// Whether a further packet would have to wait here.
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.get()
+    }
+
     /// Whether another message may be added.
     pub(super) fn has_capacity(&self) -> bool {
         self.bytes.get() < MQTT_HELD_BYTES_MAX

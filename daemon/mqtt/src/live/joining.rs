@@ -34,10 +34,7 @@ pub(crate) async fn subscribe(
         live.set_listening(true);
         live.queue.borrow_mut().set_mode(Mode::Live);
     }
-    if live.mode() == Mode::CatchingUp {
-        // It would not wait for the batches in flight that the new filters match.
-        live.fall_back(shard);
-    }
+    live.has_new_filters.set(true);
     if !live.is_listening() {
         return;
     }
@@ -93,13 +90,32 @@ async fn attempt(shard: &Rc<Shard>, live: &LiveSubscriber, registration: &Regist
         return;
     }
     live.queue.borrow_mut().set_mode(Mode::CatchingUp);
+    loop {
+        live.has_new_filters.set(false);
+        if !pass_earlier_messages(shard, live, registration).await {
+            return;
+        }
+        // Otherwise it has not waited for the batches that those match.
+        if !live.has_new_filters.get() {
+            live.queue.borrow_mut().set_mode(Mode::Live);
+            return live.changed.notify();
+        }
+    }
+}
+
+/// Waits until the subscriber has read all that was published by now. False if it has not.
+async fn pass_earlier_messages(
+    shard: &Rc<Shard>,
+    live: &LiveSubscriber,
+    registration: &Registration,
+) -> bool {
     let is_catching_up = || live.mode() == Mode::CatchingUp;
     for ticket in batches_in_flight(shard, &registration.filters()).await {
         live.wait_while(shard, || is_catching_up() && ticket.outcome().is_none())
             .await;
     }
     if registration.is_member() && !scanner::has_found_all(shard).await {
-        return;
+        return false;
     }
     for name in registration.partitions() {
         let Some(place) = membership::locate(shard, name).filter(|_| is_catching_up()) else {
@@ -108,7 +124,7 @@ async fn attempt(shard: &Rc<Shard>, live: &LiveSubscriber, registration: &Regist
         let end = match start_offset(shard, place).await {
             Ok(end) => end,
             // It may get a leader again, and then has older messages.
-            Err(Unreadable) if shard.is_clustered() => return,
+            Err(Unreadable) if shard.is_clustered() => return false,
             Err(Unreadable) => continue,
         };
         let mut pause = DownloadPause::default();
@@ -116,10 +132,7 @@ async fn attempt(shard: &Rc<Shard>, live: &LiveSubscriber, registration: &Regist
             pause.wait().await;
         }
     }
-    if is_catching_up() {
-        live.queue.borrow_mut().set_mode(Mode::Live);
-        live.changed.notify();
-    }
+    is_catching_up()
 }
 
 /// Gives all publishers this shard's filters, and receives what they have announced so far. Returns

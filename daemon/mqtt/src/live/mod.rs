@@ -9,6 +9,7 @@
 
 pub(crate) mod joining;
 pub(crate) mod publisher;
+pub(crate) mod stall;
 mod subscriber;
 
 use std::cell::{Cell, RefCell};
@@ -23,10 +24,14 @@ use mqtt::routing::SubscriberId;
 use node::shard::Shard;
 use runtime::lock::lock;
 use runtime::notify::Notify;
+use runtime::task;
 
 use self::publisher::Publisher;
 pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
-use crate::limits::{MQTT_LIVE_INBOX_BYTES_MAX, MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS};
+use crate::limits::{
+    MQTT_LIVE_INBOX_BYTES_MAX, MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS, MQTT_LIVE_PLAN_DIVISOR,
+    MQTT_STREAMED_PAYLOAD_BYTES,
+};
 use crate::messages::Deliverable;
 use crate::{MqttService, now_ms};
 
@@ -40,8 +45,10 @@ pub(crate) struct LiveState {
     inbox: Arc<Inbox>,
     /// All connected subscribers, in any mode.
     receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
-    /// Of their queues and claims.
+    /// Of their queues, claims and copies of large payloads.
     used_bytes: Cell<usize>,
+    /// See [`stall`].
+    stalled_creation_count: Cell<usize>,
     /// A ticket has its outcome, or an announcement its content.
     resolved: Notify,
     /// The catalog or the site settings have changed.
@@ -118,6 +125,41 @@ fn fall_back_all(shard: &Rc<Shard>) {
     }
 }
 
+/// The memory that the live subscribers of a shard share.
+fn shared_bytes(shard: &Shard) -> usize {
+    let plan_bytes = shard.budgets().plan.mqtt_bytes;
+    usize::try_from(plan_bytes.div_euclid(MQTT_LIVE_PLAN_DIVISOR)).unwrap_or(usize::MAX)
+}
+
+/// A larger payload is streamed from the log.
+fn payload_bytes_max(shard: &Shard) -> usize {
+    (shared_bytes(shard) >> 2).clamp(MQTT_STREAMED_PAYLOAD_BYTES, MQTT_LIVE_INBOX_BYTES_MAX >> 1)
+}
+
+/// Counts a connection's copy of a large payload in the shared memory, until `written` ends.
+pub(crate) fn count_until(
+    shard: &Rc<Shard>,
+    bytes: usize,
+    written: impl Future<Output = ()> + 'static,
+) {
+    state(shard).used_bytes.update(|used| used + bytes);
+    let shard = Rc::clone(shard);
+    task::spawn(async move {
+        written.await;
+        state(&shard).used_bytes.update(|used| used - bytes);
+    });
+}
+
+/// Whether the shared memory allows such a copy. Clients that read nothing keep theirs, so half
+/// stays free for the queues.
+pub(crate) fn may_copy(shard: &Shard, bytes: usize) -> bool {
+    has_memory(shard, bytes + (shared_bytes(shard) >> 1))
+}
+
+fn has_memory(shard: &Shard, bytes: usize) -> bool {
+    state(shard).used_bytes.get() + bytes <= shared_bytes(shard)
+}
+
 /// The interest of a subscriber that takes larger messages only from the log.
 pub(crate) fn interest_within(message: &Announcement, bytes_max: usize) -> Interest {
     let bytes = message.content.get().map(|it| it.stored.size_bytes());
@@ -129,10 +171,13 @@ pub(crate) fn interest_within(message: &Announcement, bytes_max: usize) -> Inter
 
 fn fingerprint(stored: &StoredMessage) -> Fingerprint {
     let client_id = stored.client_id.as_deref().unwrap_or_default();
+    // A message from the log lacks its streamed payload.
+    let payload =
+        Some(&*stored.message.payload).filter(|it| it.len() <= MQTT_STREAMED_PAYLOAD_BYTES);
     let parts = [
         client_id.as_bytes(),
         stored.message.topic.as_bytes(),
-        &stored.message.payload,
+        payload.unwrap_or_default(),
     ];
     Fingerprint {
         timestamp_ms: stored.timestamp_ms,

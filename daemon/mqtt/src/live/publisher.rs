@@ -24,10 +24,10 @@ use node::ingest::{DISCARDED_OFFSET, judges_records};
 use node::partition::AppendResult;
 use node::shard::{Shard, ShardId};
 
-use super::{Announcement, Inbox, fingerprint, is_wanted, receive, state};
+use super::{Announcement, Inbox, fingerprint, is_wanted, payload_bytes_max, receive, state};
 use crate::batcher::{self, Spares};
 use crate::fetch::for_each_record;
-use crate::limits::{MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX, MQTT_STREAMED_PAYLOAD_BYTES};
+use crate::limits::{MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX};
 use crate::messages::Deliverable;
 use crate::sessions::name_of;
 use crate::{MqttService, topics};
@@ -118,7 +118,7 @@ impl Batch {
         !would_repeat
             && !candidate.needs_commit
             && message.qos != Qos::ExactlyOnce
-            && message.payload.len() <= MQTT_STREAMED_PAYLOAD_BYTES
+            && message.payload.len() <= payload_bytes_max(shard)
             && candidate.batch_bytes <= topics::accepted_bytes_max(shard, self.place)
     }
 }
@@ -404,7 +404,7 @@ pub(crate) fn handle_accepted(shard: &Rc<Shard>, id: BatchId, bytes: &Bytes) {
     };
     match first_message(bytes.clone()).filter(|stored| stored.message.topic == message.topic) {
         Some(stored) => {
-            let fits = stored.message.payload.len() <= MQTT_STREAMED_PAYLOAD_BYTES
+            let fits = stored.message.payload.len() <= payload_bytes_max(shard)
                 && bytes.len() <= topics::accepted_bytes_max(shard, *place);
             if fits && stored.message.qos != Qos::ExactlyOnce {
                 announced.set_content(shard, &message, stored);

@@ -13,8 +13,8 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
 
-use super::{Announcement, LiveState, fingerprint, joining, state};
-use crate::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES, MQTT_LIVE_PLAN_DIVISOR};
+use super::{Announcement, LiveState, fingerprint, has_memory, joining, state};
+use crate::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES};
 use crate::messages::Deliverable;
 use crate::router::Registration;
 use crate::{MqttService, now_ms};
@@ -44,6 +44,8 @@ pub(crate) struct LiveSubscriber {
     is_listening: Cell<bool>,
     is_draining: Cell<bool>,
     pub(super) is_joining: Cell<bool>,
+    /// It has subscribed since its catch-up began.
+    pub(super) has_new_filters: Cell<bool>,
     /// Its queue is shorter, or its client may take more.
     pub(crate) changed: Notify,
 }
@@ -215,13 +217,7 @@ impl LiveSubscriber {
     fn fits_memory(&self, shard: &Shard) -> bool {
         let bytes = self.queue.borrow().size_bytes();
         self.count_memory(bytes);
-        let shared_bytes = shard
-            .budgets()
-            .plan
-            .mqtt_bytes
-            .div_euclid(MQTT_LIVE_PLAN_DIVISOR);
-        let shared_bytes = usize::try_from(shared_bytes).unwrap_or(usize::MAX);
-        bytes <= MQTT_LIVE_OWN_BYTES || state(shard).used_bytes.get() + bytes <= shared_bytes
+        bytes <= MQTT_LIVE_OWN_BYTES || has_memory(shard, bytes)
     }
 }
 

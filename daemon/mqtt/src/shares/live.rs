@@ -7,8 +7,11 @@ use mqtt::live::{Interest, Verdict};
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
 use node::shard::Shard;
+use runtime::task;
 
 use super::{Given, Group};
+use crate::home;
+use crate::limits::MQTT_LIVE_CLOSING_WAIT;
 use crate::live::{Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::registry::Holder;
 use crate::router::Registration;
@@ -37,6 +40,30 @@ impl Receiver for Group {
 }
 
 impl Group {
+    /// The last connection has left. A stored group waits until its cursors have passed the
+    /// messages that it gave away live, or it would repeat them after a restart.
+    pub(super) async fn end_live_delivery(&self, shard: &Shard) {
+        self.live.end();
+        let Some(registration) = self.registration().filter(|_| self.is_kept.get()) else {
+            return;
+        };
+        let is_passed = |name, end| {
+            let sources = self.sources.borrow();
+            registration.cursor(name) >= Some(end)
+                || sources.get(&name).is_some_and(|it| it.needs_member.get())
+        };
+        let is_unsettled = || {
+            home::is_loaded(shard) && !self.has_connections() && !self.live.is_settled(is_passed)
+        };
+        if is_unsettled() {
+            self.is_settling.set(true);
+            self.wake();
+            let settled = self.live.wait_while(shard, is_unsettled);
+            let _late: Result<(), _> = task::timeout(MQTT_LIVE_CLOSING_WAIT, settled).await;
+            self.is_settling.set(false);
+        }
+    }
+
     /// Gives a message to the member whose turn it is, or skips it. `None` if no member waits.
     fn give_live(&self, shard: &Rc<Shard>, message: &Arc<Announcement>) -> Option<()> {
         let content = message.content.get()?;

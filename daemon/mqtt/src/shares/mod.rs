@@ -46,7 +46,7 @@ use super::router::Registration;
 use super::rules::order::Gate;
 use super::sessions;
 use super::{home, refusals};
-use crate::limits::MQTT_GROUPS_MAX;
+use crate::limits::{MQTT_GROUPS_MAX, MQTT_STREAMED_PAYLOAD_BYTES};
 
 /// The groups of one owner shard, by filter.
 #[derive(Default)]
@@ -70,7 +70,9 @@ struct Group {
     registration: OnceCell<Registration>,
     gate: Gate,
     live: LiveSubscriber,
-    /// The lowest [`Joining::live_bytes_max`] so far.
+    /// It reads without a member: see [`Group::end_live_delivery`].
+    is_settling: Cell<bool>,
+    /// The lowest [`Joining::live_bytes_max`] so far. Members get large payloads as streams.
     live_bytes_max: Cell<usize>,
     loans: RefCell<Loans<Arc<Deliverable>, Holder>>,
     /// What was made behind this version of the catalog, while the broker did not know the group,
@@ -204,7 +206,8 @@ impl Group {
             registration: OnceCell::new(),
             gate: Gate::default(),
             live: LiveSubscriber::default(),
-            live_bytes_max: Cell::new(usize::MAX),
+            live_bytes_max: Cell::new(MQTT_STREAMED_PAYLOAD_BYTES),
+            is_settling: Cell::new(false),
             loans: RefCell::default(),
             made_behind: Cell::new(kept.catalog_version),
             ended: Cell::new(false),
@@ -418,7 +421,7 @@ pub(super) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
         }
     }
     if !group.has_connections() {
-        group.live.end();
+        group.end_live_delivery(shard).await;
     }
     reading::give_returned(shard, &group);
     kept::settle(shard, &group).await;

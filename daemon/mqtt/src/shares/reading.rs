@@ -42,6 +42,8 @@ pub(super) struct Source {
     pub(super) room: Notify,
     /// That task runs.
     is_reading: Cell<bool>,
+    /// It has reached a message that no member can take now.
+    pub(super) needs_member: Cell<bool>,
 }
 
 /// Reads the partitions that may hold messages of the group: from its cursors where it has some,
@@ -151,6 +153,7 @@ fn add_source(
         live_from: Cell::new(live_from),
         room: Notify::default(),
         is_reading: Cell::new(false),
+        needs_member: Cell::new(false),
     });
     sources.insert(name, source);
     drop(sources);
@@ -320,7 +323,7 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
     lagging::watch(shard, registration.id);
     let mut pause = DownloadPause::default();
     while registration.pending(name).is_some()
-        && wait_for_question(group, &source.room, false).await
+        && wait_for_demand(group, source).await
         && let Some(pending) = registration.pending(name)
     {
         let pending = match admit(shard, (group, registration), (name, pending)) {
@@ -358,16 +361,33 @@ async fn give_one(
     source: &Source,
     message: (i64, &Arc<Deliverable>),
 ) -> bool {
-    while wait_for_question(group, &source.room, false).await {
+    let name = name_of(source.place);
+    let verdict = || group.verdict(shard, (name, message.0), &message.1.stored);
+    let waits = || !group.ended.get() && verdict() == Verdict::Wait;
+    while !group.ended.get() {
         if offer(shard, group, source, message) {
             return true;
         }
-        let place = (name_of(source.place), message.0);
-        let verdict = || group.verdict(shard, place, &message.1.stored);
-        let waits = || !group.ended.get() && verdict() == Verdict::Wait;
-        Box::pin(group.live.wait_while(shard, waits)).await;
+        match verdict() {
+            Verdict::Wait => Box::pin(group.live.wait_while(shard, waits)).await,
+            Verdict::Skip(_) => return true,
+            Verdict::Send(_) => {
+                group.rules.borrow_mut().handle_passed(name, message.0);
+                source.needs_member.set(true);
+                group.live.changed.notify();
+                wait_for_question(group, &source.room, false).await;
+                source.needs_member.set(false);
+            }
+        }
     }
     false
+}
+
+/// Waits until a read is of use; false when the group has ended.
+async fn wait_for_demand(group: &Group, source: &Source) -> bool {
+    let is_due = || group.ended.get() || group.can_give(false) || group.is_settling.get();
+    source.room.until(is_due).await;
+    !group.ended.get()
 }
 
 /// Waits until a member asks, and until what came back is given away, unless that `is_returned`
