@@ -106,7 +106,7 @@ impl Task {
             && let Some(in_force) = ledger.in_force()
             && let Err(problem) = self.copy_to_mirrored_centre(ledger, in_force).await
         {
-            warn!(reason = ?problem.detail, "failed to give the mirror's centre the order in force");
+            warn!(reason = ?problem.detail, "failed to copy the order to the mirror's centre");
             self.copies.retry_mirrored_at = Some(retry_at);
         }
     }
