@@ -1,8 +1,8 @@
 //! Lets a gateway with a slow clock accept a certificate that was issued after that clock's time.
 //!
 //! Invariants        1. only the time of a centre that TLS has authenticated is used.
-//!                   2. it is used only if it is later than the system's, so it never makes an
-//!                      expired certificate valid.
+//!                   2. it is used only if it is later than the system's, so a certificate that has
+//!                      expired by either time is refused.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
