@@ -148,7 +148,7 @@ async fn batches_in_flight(shard: &Rc<Shard>, filters: &[Arc<str>]) -> Vec<Arc<T
         if target != shard.id() {
             remote::announce(shard, target);
         }
-        let listener = (shard.id(), Arc::clone(&state(shard).inbox));
+        let listener = (shard.id(), Arc::clone(&state(shard).inbox.shared));
         let wanted = Arc::clone(&wanted);
         responses.push(shard.call(target, move |there| {
             publisher::handle_listener(there, listener, &wanted)

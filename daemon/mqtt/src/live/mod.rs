@@ -7,6 +7,7 @@
 //!
 //! Source: docs/internals/decisions/live-delivery.md.
 
+mod inbox;
 pub(crate) mod joining;
 pub(crate) mod publisher;
 pub(crate) mod stall;
@@ -15,17 +16,16 @@ mod subscriber;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mqtt::live::{DEFAULT_KEY, Fingerprint, Interest, Mode, SPACE};
 use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
 use node::shard::Shard;
-use runtime::lock::lock;
 use runtime::notify::Notify;
 use runtime::task;
 
+use self::inbox::{Inbox, InboxReader};
 use self::publisher::Publisher;
 pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
 use crate::limits::{
@@ -42,7 +42,7 @@ pub(crate) type Announcement = mqtt::live::Announcement<Arc<Deliverable>>;
 #[derive(Default)]
 pub(crate) struct LiveState {
     publisher: RefCell<Publisher>,
-    inbox: Arc<Inbox>,
+    inbox: InboxReader,
     /// All connected subscribers, in any mode.
     receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
     /// Of their queues, claims and copies of large payloads.
@@ -53,44 +53,6 @@ pub(crate) struct LiveState {
     resolved: Notify,
     /// The catalog or the site settings have changed.
     pub(crate) settings_changed: Notify,
-}
-
-/// What a shard with subscribers shares with all publishers.
-#[derive(Default)]
-struct Inbox {
-    unread: Mutex<Unread>,
-    /// The subscribers that take announcements, or are about to.
-    listening_count: AtomicUsize,
-    /// The tasks that wait for [`LiveState::resolved`].
-    waiting_count: AtomicUsize,
-}
-
-#[derive(Default)]
-struct Unread {
-    messages: Vec<Arc<Announcement>>,
-    size_bytes: usize,
-    /// Later messages were left out.
-    has_overflowed: bool,
-}
-
-impl Inbox {
-    /// Takes the messages of whole batches. Returns whether its shard has to be woken.
-    fn push(&self, messages: Vec<Arc<Announcement>>) -> bool {
-        let size_bytes: usize = messages.iter().map(|message| message.size_bytes).sum();
-        let mut unread = lock(&self.unread);
-        let was_empty = unread.messages.is_empty();
-        if unread.size_bytes > MQTT_LIVE_INBOX_BYTES_MAX {
-            unread.has_overflowed = true;
-        } else {
-            unread.size_bytes += size_bytes;
-            unread.messages.extend(messages);
-        }
-        was_empty
-    }
-
-    fn has_listeners(&self) -> bool {
-        self.listening_count.load(Ordering::Relaxed) > 0
-    }
 }
 
 fn state(shard: &Shard) -> &LiveState {
@@ -203,14 +165,13 @@ fn is_wanted(shard: &Shard, topic: &str) -> bool {
 
 /// Offers the announcements in this shard's inbox to its subscribers, and sends what they can take.
 pub(crate) fn receive(shard: &Rc<Shard>) {
-    let unread = std::mem::take(&mut *lock(&state(shard).inbox.unread));
-    if unread.has_overflowed {
+    let Some(unread) = state(shard).inbox.take() else {
         return fall_back_all(shard);
-    }
-    if unread.messages.is_empty() {
+    };
+    if unread.is_empty() {
         return;
     }
-    let offers = match_subscribers(shard, &unread.messages);
+    let offers = match_subscribers(shard, &unread);
     let now_ms = now_ms(shard);
     for Offer { receiver, messages } in offers.values() {
         let mut queue = receiver.live().queue.borrow_mut();
@@ -261,7 +222,7 @@ fn match_subscribers<'a>(
         }
     };
     for message in messages {
-        if !state(shard).inbox.has_listeners() {
+        if !state(shard).inbox.shared.has_listeners() {
             break;
         }
         router.visit_subscribers(&message.topic, &mut |ids| {

@@ -137,7 +137,7 @@ impl Announced {
 impl Publisher {
     fn find_targets(&mut self, shard: &Shard, topic: &str) {
         self.targets.clear();
-        if state(shard).inbox.has_listeners() && is_wanted(shard, topic) {
+        if state(shard).inbox.shared.has_listeners() && is_wanted(shard, topic) {
             self.targets.push(shard.id());
         }
         let router = &shard.service::<MqttService>().router;
@@ -361,7 +361,7 @@ pub(crate) fn release(shard: &Rc<Shard>) -> bool {
     let mut publisher = state(shard).publisher.borrow_mut();
     while let Some((target, messages)) = publisher.unreleased.pop_first() {
         if target == shard.id() {
-            state(shard).inbox.push(messages);
+            state(shard).inbox.shared.push(messages);
             has_own = true;
         } else if publisher
             .inboxes

@@ -56,7 +56,11 @@ struct Waiting<'a>(&'a LiveState);
 impl<'a> Waiting<'a> {
     /// Examine the tickets after this call. The fence pairs with that of the publisher.
     fn begin(state: &'a LiveState) -> Self {
-        state.inbox.waiting_count.fetch_add(1, Ordering::Relaxed);
+        state
+            .inbox
+            .shared
+            .waiting_count
+            .fetch_add(1, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         Self(state)
     }
@@ -64,7 +68,11 @@ impl<'a> Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.inbox.waiting_count.fetch_sub(1, Ordering::Relaxed);
+        self.0
+            .inbox
+            .shared
+            .waiting_count
+            .fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -104,7 +112,7 @@ impl LiveSubscriber {
         if let Some((service, _)) = &*self.entry.borrow()
             && self.is_listening.replace(is_listening) != is_listening
         {
-            let count = &service.live.inbox.listening_count;
+            let count = &service.live.inbox.shared.listening_count;
             if is_listening {
                 count.fetch_add(1, Ordering::Relaxed);
             } else {
