@@ -154,8 +154,7 @@ def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
 
 def test_a_site_is_renewed_from_the_centre(site, centre):
     change_by_orders(site, centre)
-    parts = ("The password at the centre", "Sensors and the gateways' certificates")
-    renew_by_orders(site, centre, *parts, "If a gateway is stolen")
+    renew_by_orders(site, centre, with_password=True)
     site.run("""
         systemctl restart sluice
         mosquitto_pub -h gw1 -p 8883 --cafile /etc/sluice/site/ca.pem \

@@ -65,7 +65,7 @@ def operate(site, centre):
     ):
         site.follow("data-does-not-arrive", heading, replace={"-10m": "-2h"})
     change_by_orders(site, centre)
-    renew_by_orders(site, centre, "Sensors and the gateways' certificates")
+    renew_by_orders(site, centre, with_password=False)
 
 
 def maintain(site):

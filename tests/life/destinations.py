@@ -55,6 +55,13 @@ class Consumer(Destination):
                     raise Violation(f"falsified: {reading} is now at {record.offset} of {place}")
 
 
+def source_position(header):
+    """The partition and offset in an `_o` header, binary or text."""
+    if header.startswith(b"\x01"):
+        return struct.unpack(">iq", header[-12:])
+    return tuple(int(number) for number in header.split(b"/")[-2:])
+
+
 class Centre(Destination):
     subject = rf"\b{MIRROR}\b"
 
@@ -67,7 +74,7 @@ class Centre(Destination):
     def poll(self, topic):
         for place in places([topic]):
             for record in self.cursors[place].read([self.plant.centre]):
-                origin = struct.unpack(">iq", dict(record.headers)["_o"][-12:])
+                origin = source_position(dict(record.headers)["_o"])
                 reading = self.take(record.value)
                 if reading and reading[1:4] != (topic, *origin):
                     raise Violation(f"falsified: {reading} has the origin {origin} in {topic}")

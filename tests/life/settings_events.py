@@ -61,7 +61,7 @@ def variants(files):
     forward = {"retain": False, "message.max.bytes": "1M", "in.flight.max": 7, "keep.ms": 60_000}
     forward |= {"rate.messages.per.second": 9000, "rate.bytes.per.second": "9M"}
     forward |= {"properties": False, "time.property": "time"}
-    tuning |= {"unredacted": [ALARMS]}
+    tuning |= {"unredacted": [ALARMS], "headers": "text"}
     session = {"client.id": "other", "keep.alive.seconds": 20, "protocol.version": "3.1.1"}
     session |= {"unredacted": [ALARMS]}
     remote = {"address": f"mqtts://{closed}", "ssl.alpn": "mqtt", "filters": ["in/#"]}

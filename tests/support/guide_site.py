@@ -87,8 +87,11 @@ def replay_and_retire_the_key(site: Machine, centre: Machine) -> None:
     site.wait_for("sluice status", "retired")
 
 
-def renew_by_orders(site: Machine, centre: Machine, *headings: str) -> None:
-    """Follows parts of the guide to renewal, on a single gateway that takes orders."""
+def renew_by_orders(site: Machine, centre: Machine, *, with_password: bool) -> None:
+    """Follows the guide to renewal, on a single gateway that takes orders."""
+    headings = ["Sensors and the gateways' certificates"]
+    if with_password:
+        headings = ["The password at the centre", *headings, "If a gateway is stolen"]
     (centre.home / "plant-7").symlink_to(site.home / "plant-7")
     centre.run("echo RENEWED > new.password")
     for heading in headings:
