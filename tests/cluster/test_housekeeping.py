@@ -32,8 +32,8 @@ def log_start(cluster):
 
 def delete_records(cluster, offset):
     topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": offset}]}]
-    leader = cluster.leader(TOPIC)
-    response = cluster.ask("DeleteRecords", 1, leader, topics=topics, timeout_ms=60_000)
+    with Connection(cluster.leader(TOPIC).bootstrap) as connection:
+        response = connection.ask("DeleteRecords", 1, topics=topics, timeout_ms=60_000)
     assert checked(response.topics[0].partitions[0]).low_watermark == offset
 
 
