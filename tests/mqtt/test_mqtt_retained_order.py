@@ -63,7 +63,7 @@ def test_other_clients_are_served_during_a_search(tmp_path):
         values = [(f"plant/{n}/value", "1") for n in range(10_000)]
         retain_all(Client5(broker.mqtt_port), [*values, ("plant/last/alarm199", "1")])
         other = Client(broker.mqtt_port)
-        searcher = Client5(broker.mqtt_port)
+        searcher = Client5(broker.mqtt_port, keep_alive=0)
         filters = b"".join(string(f"plant/+/alarm{n}") + b"\0" for n in range(200))
         searcher.send(packet(0x82, struct.pack(">H", 1) + properties() + filters))
         assert searcher.receive()[0] == SUBACK
