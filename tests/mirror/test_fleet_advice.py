@@ -70,6 +70,17 @@ def test_the_log_has_the_last_warnings_of_each_site_that_responds(operator):
     assert "304" in first["response"]["lines"][-1]["text"]
 
 
+def test_the_response_of_a_site_without_recent_status_records_is_shown(operator):
+    with operator.gateway(SITE) as gateway:
+        wait_until(operator.status, "a status record")
+        body = json.dumps({"text": operator.mirror(SITE, status_topic="elsewhere")})
+        assert gateway.admin("POST", "/site/apply", body.encode())[0] == 200
+        wait_until(lambda: operator.status()[0]["state"] == "silent", "a silent site")
+        sites = (SITE, "absent")
+        result = operator.run("get", "log", *sites, "--output=json", "--timeout=20s", check=False)
+    assert [json.loads(line)["site"] for line in result.stdout.splitlines()] == [SITE]
+
+
 @pytest.mark.parametrize("config", ["segment.ms", "message.timestamp.type", "cleanup.policy"])
 def test_the_topic_of_orders_needs_no_config_but_compaction(tmp_path, config):
     with HostedCentre() as proxy, Broker(tmp_path, {"kafka.advertise": proxy.address}) as centre:

@@ -263,7 +263,8 @@ impl Centre {
         loop {
             let waiting = awaited(&all, &self.sites, Slot::Request);
             if waiting.is_empty() || started.elapsed() >= timeout {
-                return Ok(());
+                // A silent site is not awaited, but may have responded meanwhile.
+                return Ok(self.read(&all)?);
             }
             std::thread::sleep(POLL_INTERVAL);
             self.read(&waiting)?;
