@@ -145,7 +145,7 @@ fn a_waiting_command_has_the_shorter_of_its_own_and_the_present_expiry() {
         };
         history.change(rules("", after), 1, &[ends]);
         let entries = history.encode();
-        let entries = entries.iter().map(|(key, value)| (&key[..], &value[..]));
+        let entries = entries.iter().map(|(key, value)| (&**key, &value[..]));
         let stored = History::decode(1, entries).unwrap();
         assert_eq!(stored, history);
         let left = decode(&stored, "b", "").unwrap().expiry_left(SENT_MS);
