@@ -59,7 +59,7 @@ def test_commands_are_turned_off_again(site):
 
 
 def test_the_finished_site_file(site, centre):
-    site.step(*blocks("docs/start/site.md", "sh", "See the reading at the centre"))
+    arrives(centre, "21.5")
     centre.follow("send-commands", "At the centre")
     [file] = blocks("docs/start/site-file.md", "toml")
     (site.home / "site.toml").write_text(file.text)
@@ -149,7 +149,7 @@ def test_the_fleet_lists_serves_and_forgets_a_gateway(site, centre):
     centre.follow("watch-a-fleet", "Remove a retired gateway")
     assert "plant-7" not in centre.attempt("sluice fleet status --profile centre.toml").stdout
     centre.follow("watch-a-fleet", "Undo it")
-    centre.wait_for("curl -sS 127.0.0.1:9645/metrics", "Failed to connect")
+    centre.wait_for("curl -sS 127.0.0.1:9646/metrics", "Failed to connect")
 
 
 def test_a_site_is_renewed_from_the_centre(site, centre):
