@@ -500,7 +500,7 @@ pub static FEATURES: &[Feature] = &[
             condition: Condition::SiteKeys(&["headers"]),
         }),
         rollback: "0.4.0 does not start until the key is \
-            [removed](../reference/mirror.md#text-headers-and-release-040)",
+            [removed](../reference/releases.md#text-headers-and-release-040)",
         fixtures: &["text-headers.tar.xz"],
     },
     Feature {
