@@ -390,6 +390,7 @@ impl Mirror {
     /// A connection is open.
     pub fn handle_connected(&mut self, now: &Now, connection: ConnectionId) {
         self.link.handle_connected(now, connection);
+        self.review_clock_on_connect();
         self.drive(now);
     }
 

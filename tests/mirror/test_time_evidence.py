@@ -49,6 +49,32 @@ def test_neither_a_pause_nor_a_wrong_step_moves_a_confirmed_time(stack, tmp_path
     assert marked_check(gateway) == []
 
 
+@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize("source", ["status", "request"])
+def test_a_reconnect_after_a_pause_reads_the_centres_clock_first(stack, tmp_path, source, shards):
+    keys = {"status.interval": "1h"} if source == "status" else {}
+    uplink = Uplink(stack, tmp_path, shows_clock=source == "request", keys=keys)
+    (tmp_path / "centre-clock").mkdir()
+    centre_clock = WallClock(tmp_path / "centre-clock")
+    centre_clock.set(-3 * HOUR, is_synchronized=True)
+    uplink.centre.stop()
+    uplink.centre.environment |= centre_clock.environment
+    uplink.centre.start()
+    uplink.link.mend()
+    gateway, _ = clocked_gateway(tmp_path, uplink, -3 * HOUR, {"shards": shards})
+    stack.enter_context(gateway)
+    uplink.publish(gateway, b"before the pause")
+    assert not is_marked(uplink.received(1)[0])
+
+    # For a paused gateway, the rest of the world has jumped ahead.
+    uplink.link.cut()
+    centre_clock.synchronize()
+    uplink.publish(gateway, b"after the pause")
+    uplink.link.mend()
+    record = uplink.received(2)[1]
+    assert is_marked(record) or uplink.errors([record])[0][1] == 0
+
+
 @pytest.mark.parametrize("is_set", [True, False])
 def test_a_backlog_waits_a_while_for_the_time_service(stack, tmp_path, is_set):
     uplink = Uplink(stack, tmp_path)

@@ -7,7 +7,9 @@ use std::time::Duration;
 use kafka_lite::partitioner::murmur2;
 use node::clock::CentreReading;
 use node::losses::{self, Cause, Certainty, Recipient, RecipientKind};
+use runtime::notify::Notify;
 
+use super::MirrorService;
 use super::connection::Host;
 use super::limits::UNTIMED_WARNING_TIME;
 use super::runner::{Runner, now};
@@ -18,6 +20,10 @@ pub(super) struct ClockState {
     /// The generation of the status that the mirror has.
     generation: Cell<u64>,
     untimed: RefCell<Option<Untimed>>,
+    /// This shard has requested a status record for the records that wait.
+    has_requested_status: Cell<bool>,
+    /// On shard 0: records of some shard wait for the centre's time.
+    pub(super) status_requests: Notify,
 }
 
 /// The last topic of which the centre has refused a timestamp.
@@ -55,6 +61,14 @@ impl Runner {
                 .filter(|_| mirror.is_timed_by_status());
             self.shard().handle_centre_time(reading, interval);
         }
+        if mirror.poll_stale_reading() {
+            self.shard().expire_centre_time();
+        }
+        let needs_status = mirror.needs_status_record() && self.shard().is_centre_time_overdue();
+        let has_requested = self.clock.has_requested_status.replace(needs_status);
+        if needs_status && !has_requested {
+            self.request_status_record();
+        }
         self.shard().count_marked(mirror.poll_marked());
         if let Some(topic) = mirror.poll_untimed_topic() {
             self.clock.untimed.replace(Some(Untimed {
@@ -75,6 +89,15 @@ impl Runner {
             };
             losses::record(self.shard(), loss.with_certainty(certainty));
         }
+    }
+
+    fn request_status_record(&self) {
+        let name = self.config().name.clone();
+        self.shard().send(0, move |shard| {
+            if let Some(runner) = shard.service::<MirrorService>().runner(&name) {
+                runner.clock.status_requests.notify();
+            }
+        });
     }
 
     /// The topic of which a timestamp was refused recently, unless the clock has changed.

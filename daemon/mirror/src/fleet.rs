@@ -91,7 +91,14 @@ pub(super) async fn run(shard: Rc<Shard>, runner: Rc<Runner>, interval: Duration
             };
             runner.input(|mirror, now| mirror.send_status(now, record));
         }
-        task::sleep(due_at.saturating_sub(now).min(CHECK_INTERVAL)).await;
+        task::select! {
+            () = task::sleep(due_at.saturating_sub(now).min(CHECK_INTERVAL)) => {}
+            () = runner.clock.status_requests.wait() => {
+                if shard.is_centre_time_overdue() {
+                    due_at = now;
+                }
+            }
+        }
     }
 }
 

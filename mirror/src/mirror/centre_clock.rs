@@ -34,11 +34,19 @@ const READ_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The same while the clocks disagree, or after the request was lost several times.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The same across a lost connection: the machine may have been paused.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
-
 /// Lost requests in a row after which records no longer wait for the centre's clock.
 const LOST_REQUESTS_MAX: u32 = 3;
+
+/// How the last reading of the centre's clock relates to the connections.
+#[derive(Debug, Default)]
+struct Reconnects {
+    /// A reading has arrived since the last reconnect.
+    has_reading: bool,
+    /// A connection was lost, and none has been opened since.
+    has_lost_connection: bool,
+    /// A reconnect has made the last reading stale, until the caller takes that.
+    is_reading_stale: bool,
+}
 
 /// What a mirror knows about the clocks.
 #[derive(Debug, Default)]
@@ -52,8 +60,7 @@ pub(super) struct Clocks {
     /// A topic whose timestamps the centre has refused, until the caller takes it.
     pub(super) untimed_topic: Option<String>,
     next_read_at: Duration,
-    /// When the last reading arrived, until a connection is lost.
-    read_at: Option<Duration>,
+    reconnects: Reconnects,
     /// When the request was sent whose response is outstanding.
     sent_at: Option<Duration>,
     lost_count: u32,
@@ -95,9 +102,7 @@ impl Clocks {
     }
 
     pub(super) fn handle_disconnected(&mut self) {
-        if let Some(read_at) = self.read_at.take() {
-            self.next_read_at = self.next_read_at.min(read_at + RECONNECT_INTERVAL);
-        }
+        self.reconnects.has_lost_connection = true;
     }
 
     pub(super) fn handle_lost(&mut self, now: &Now) {
@@ -116,7 +121,7 @@ impl Clocks {
             return;
         }
         let delay_ms = i64::try_from((round_trip / 2).as_millis()).unwrap_or(0);
-        self.read_at = Some(now.monotonic);
+        self.reconnects.has_reading = true;
         self.centre_ms = Some(centre_ms.saturating_add(delay_ms));
         self.next_read_at = match now.wall_ms.abs_diff(centre_ms) > CLOCK_TOLERANCE_MS {
             true => now.monotonic + RETRY_INTERVAL,
@@ -139,15 +144,40 @@ impl Mirror {
             self.clocks.next_read_at = Duration::ZERO;
         }
         if status.corrections != self.clocks.own.corrections {
-            for lane in self.lanes.values().filter(|lane| !lane.batches.is_empty()) {
-                self.clocks.outdated.insert(lane.key);
-                self.due.insert(lane.key);
-            }
+            self.mark_batches_outdated();
             for lane in self.lanes.values_mut() {
                 lane.adaptations.refused_times.handle_corrected();
             }
         }
         self.clocks.own = status;
+    }
+
+    fn mark_batches_outdated(&mut self) {
+        for lane in self.lanes.values().filter(|lane| !lane.batches.is_empty()) {
+            self.clocks.outdated.insert(lane.key);
+            self.due.insert(lane.key);
+        }
+    }
+
+    /// A connection is open. If one was lost before, the machine may have been paused, so a time
+    /// that only the centre has confirmed needs a new reading. That includes the batches that were
+    /// sent on the lost connection.
+    pub(super) fn review_clock_on_connect(&mut self) {
+        if !std::mem::take(&mut self.clocks.reconnects.has_lost_connection) {
+            return;
+        }
+        if std::mem::take(&mut self.clocks.reconnects.has_reading) {
+            self.clocks.next_read_at = Duration::ZERO;
+        }
+        if self.clocks.own.is_in_doubt && self.clocks.own.is_confirmed {
+            self.clocks.reconnects.is_reading_stale = true;
+            self.mark_batches_outdated();
+        }
+    }
+
+    /// Whether the last input has made the node's reading of the centre's clock stale.
+    pub fn poll_stale_reading(&mut self) -> bool {
+        std::mem::take(&mut self.clocks.reconnects.is_reading_stale)
     }
 
     /// The time that the centre's clock showed at the last input, if that input revealed it.

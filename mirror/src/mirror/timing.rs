@@ -22,8 +22,8 @@ pub(super) struct Timing {
     pub(super) held: BTreeSet<LaneKey>,
     /// When the first of them began to wait.
     pub(super) held_since: Duration,
-    /// A status record should have shown the centre's clock again by now. The machine may have been
-    /// paused since the last one, so even confirmed times wait.
+    /// The last status record is too old, or from before a reconnect. The machine may have been
+    /// paused since, so even confirmed times wait.
     is_reading_overdue: bool,
     /// Marked records that the centre has stored, until the caller takes the count.
     pub(super) marked_count: u64,
@@ -36,7 +36,13 @@ impl Mirror {
         !self.timing.held.is_empty()
     }
 
-    /// Says whether the node has missed a regular reading of the centre's clock.
+    /// Whether records wait for a status record that this shard is not sending already.
+    #[must_use]
+    pub fn needs_status_record(&self) -> bool {
+        self.awaits_evidence() && self.timing.is_reading_overdue && !self.heartbeat.is_pending()
+    }
+
+    /// Says whether the node needs a new reading of the centre's clock.
     pub fn set_reading_overdue(&mut self, is_overdue: bool) {
         let is_overdue = is_overdue && self.clocks.own.is_in_doubt && self.clocks.expects_reading();
         if std::mem::replace(&mut self.timing.is_reading_overdue, is_overdue) && !is_overdue {

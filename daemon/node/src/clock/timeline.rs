@@ -57,6 +57,11 @@ impl Shard {
             .store(due_seconds, SeqCst);
     }
 
+    /// Makes a centre's time overdue at once, if it is from a status record.
+    pub fn expire_centre_time(&self) {
+        self.process().clock.centre_due_seconds.fetch_min(1, SeqCst);
+    }
+
     /// Whether a status record should have shown a centre's clock again by now.
     pub fn is_centre_time_overdue(&self) -> bool {
         let due_seconds = self.process().clock.centre_due_seconds.load(SeqCst);
