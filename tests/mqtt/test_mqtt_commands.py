@@ -84,15 +84,32 @@ def test_only_a_topic_that_differs_from_the_readings_overrides_the_rule(tmp_path
         assert receive(panel, 1) == [("horn", b"on")]
 
 
-def test_the_messages_of_another_site_keep_their_topics(tmp_path, centre):
-    centre.cli("topic", "create", "north.meters")
+@pytest.mark.default
+@pytest.mark.parametrize("prefix", ["cmd/", ""])
+def test_a_local_program_may_inherit_the_topic_or_replace_it(tmp_path, prefix):
+    settings = {"mqtt.publish.rules": f"out -> {prefix}{{key}}", "shards": 2}
+    with Broker(tmp_path, settings) as gateway:
+        gateway.cli("topic", "create", "out")
+        publish(gateway.mqtt_port, [("plant/temperature", b"91")])
+        panel = session(gateway, "panel", "#")
+        [reading] = read_messages(gateway.bootstrap, "mqtt")
+        inherited = dict(reading.headers())
+        deliver(gateway, "out", [b"65"], key=b"set", headers=inherited)
+        deliver(gateway, "out", [b"on"], key=b"set", headers=inherited | {"mqtt.topic": b"horn"})
+        assert receive(panel, 2) == [(f"{prefix}set", b"65"), ("horn", b"on")]
+
+
+@pytest.mark.parametrize(("target", "expiry"), [("north.meters", "expiry=1h"), ("exchange", "")])
+def test_the_messages_of_another_site_keep_their_topics(tmp_path, centre, target, expiry):
+    centre.cli("topic", "create", target)
     north = Broker(
         tmp_path / "north",
         {"mqtt.rules": "meters/+ -> meters key={1}"},
-        mirror_table(centre.bootstrap, site="north"),
+        mirror_table(centre.bootstrap, site="north", target=target, topics=["meters"]),
     )
-    keys = {"downlink.topics": ["north.meters"]}
-    with gateway_of(tmp_path, centre, "north.* -> remote/{key}", **keys) as gateway, north:
+    keys = {"downlink.topics": [target]}
+    rule = f"{target} -> remote/{{key}} {expiry}"
+    with gateway_of(tmp_path, centre, rule, **keys) as gateway, north:
         panel = session(gateway, "panel", "#")
         publish(north.mqtt_port, [("meters/gas", b"7")])
         assert receive(panel, 1) == [("meters/gas", b"7")]

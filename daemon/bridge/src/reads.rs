@@ -244,7 +244,7 @@ pub(super) async fn read(
     let topic: &str = &topic.ok_or("it was deleted")?.name;
     let pieces = node::site::routes::redact_early(&shard, topic, pieces)?;
     let (history, clock) = (rules::history(&shard), shard.expiry_clock());
-    let decoder = history.decoder(topic, name_of(key)).for_bridge();
+    let decoder = rules::decoder(&history, topic, name_of(key)).for_bridge();
     let first_offset = offset.max(bounds.log_start_offset);
     let (mut chunk, mut bytes) = (Chunk::default(), 0);
     let mut unnamed = Vec::new();

@@ -374,12 +374,11 @@ async fn fetch_all(
     let gone = Gone::of(&fetched);
     misses::handle_read(shard, name_of(place), &gone);
     let service = shard.service::<MqttService>();
-    let topic = topic_of(shard, place);
-    let (history, name) = (
-        rules::history(shard),
-        topic.as_ref().map_or("", |one| &one.name),
-    );
-    let decoder = history.decoder(name, name_of(place));
+    // A new topic may not have reached this shard's catalog, and its records must not be skipped.
+    let topic = topic_of(shard, place).ok_or(Unreadable)?;
+    let name = &*topic.name;
+    let history = rules::history(shard);
+    let decoder = rules::decoder(&history, name, name_of(place));
     let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
     let mut payloads = Vec::new();
     // The first batch comes whole, and a small read should not decode all of a large one.

@@ -47,7 +47,7 @@ pub async fn refresh(shard: &Rc<Shard>) -> Freshness {
         let places = (0..).map_while(|index| home::locate(shard, topic, index));
         leaderless_partitions += places
             .filter(|place| route::leader(shard, topic, place.index).is_none())
-            .filter(|place| history.decoder(&topic.name, name_of(*place)).has_messages())
+            .filter(|place| rules::decoder(&history, &topic.name, name_of(*place)).has_messages())
             .count();
     }
     Freshness {
@@ -109,7 +109,7 @@ pub async fn read_last_messages(
             wanted.remove(&(name, offset));
             continue;
         };
-        let decoder = history.decoder(&topic.name, name);
+        let decoder = rules::decoder(&history, &topic.name, name);
         scan::visit_records(shard, &join_parts(fetched.pieces), &mut |batch, record| {
             if let Some(index) = wanted.remove(&(name, record.offset)) {
                 // The reader's rights were checked for the name, and a restore reuses offsets.

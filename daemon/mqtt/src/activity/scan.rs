@@ -82,7 +82,7 @@ async fn extents(shard: Rc<Shard>) -> Vec<(PartitionName, Extent)> {
             partition: partition.index(),
         };
         let has_records = partition.is_ready() && partition.high_watermark() > 0;
-        if has_records && history.decoder(partition.topic(), name).has_messages() {
+        if has_records && rules::decoder(&history, partition.topic(), name).has_messages() {
             let extent = Extent {
                 start: partition.first_offset(),
                 local_start: partition.first_local_offset(),
@@ -105,7 +105,7 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
         .call_async(owner, move |there| read(there, name, offsets))
         .await?;
     let (catalog, history) = (shard.catalog(), rules::history(shard));
-    let decoder = history.decoder(&catalog.topic_by_id(&name.topic_id)?.name, name);
+    let decoder = rules::decoder(&history, &catalog.topic_by_id(&name.topic_id)?.name, name);
     let (mut tables, now_ms) = (state.tables.borrow_mut(), shard.wall_clock_ms());
     let end = visit_records(shard, &pieces, &mut |batch, record| {
         if window.contains(&record.offset)

@@ -15,11 +15,12 @@ mod upgrade;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use config::Config;
 use kafka_lite::catalog::Topic;
-use mqtt::history::{Bypassed, History, Rules, SPACE};
+use mqtt::commands::published::PublishedTopics;
+use mqtt::history::{Bypassed, Decoder, History, Rules, SPACE};
 use mqtt::mapping::{Publisher, Target};
 use mqtt::session::PartitionName;
 use node::ingest::{deployment, topic_transforms};
@@ -35,6 +36,9 @@ pub use self::order::{check_cut, is_fed};
 use crate::limits::MQTT_COMMIT_WAIT;
 use crate::turn::UnderWay;
 use crate::{MqttService, deliver, home, shares};
+
+/// Shared by all shards. Only a site with a publish rule has it.
+static PUBLISHED: OnceLock<PublishedTopics> = OnceLock::new();
 
 /// One shard's part.
 #[derive(Default)]
@@ -93,6 +97,11 @@ fn wanted(settings: &Config) -> Rules {
 /// The rules in force, and their predecessors.
 pub fn history(shard: &Shard) -> Arc<History> {
     Arc::clone(&refreshed(shard).history.borrow())
+}
+
+/// Reads the messages of a partition of the topic with this name.
+pub fn decoder<'a>(history: &'a History, topic: &'a str, name: PartitionName) -> Decoder<'a> {
+    history.decoder(topic, name, PUBLISHED.get())
 }
 
 fn refreshed(shard: &Shard) -> &RuleState {
@@ -181,6 +190,10 @@ pub(crate) fn fill_target(
         .rules()
         .incoming
         .fill(target, topic, publisher);
+    if !state.history.borrow().rules().outgoing.is_empty() {
+        let published = PUBLISHED.get_or_init(PublishedTopics::default);
+        published.insert(publisher.client_id.as_bytes(), topic);
+    }
     if state.is_due.get() && deployment(shard, &target.topic).is_none() {
         let wanted = shard.settings().mqtt_rules.target(topic, publisher);
         return deployment(shard, &wanted.topic).is_none();

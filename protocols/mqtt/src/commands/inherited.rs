@@ -2,11 +2,13 @@
 //!
 //! Kafka Streams keeps a record's headers, so a command that is computed from a reading still has
 //! that reading's topic. The downlink decides where it has evidence, and stores its decision in
-//! [`INHERITED`]. Otherwise the record and its publish rule decide.
+//! [`INHERITED`]. For a local producer, the evidence is in [`PublishedTopics`]. Without evidence,
+//! the header names the topic, unless the rule's expiry declares its records to be commands.
 
 use kafka_lite::record_batch::Record;
 use serde::{Deserialize, Serialize};
 
+use super::published::PublishedTopics;
 use crate::mapping::OutgoingRule;
 use crate::record::{CLIENT, ORIGIN, QOS, TOPIC};
 
@@ -64,7 +66,12 @@ impl Publication {
 /// Whether the publish rule names the message of a record although it has `mqtt.topic`. The record
 /// is not that of a local MQTT client.
 #[must_use]
-pub fn is_inherited(record: &Record<'_>, rule: &OutgoingRule, kafka_topic: &str) -> bool {
+pub fn is_inherited(
+    record: &Record<'_>,
+    rule: &OutgoingRule,
+    kafka_topic: &str,
+    published: Option<&PublishedTopics>,
+) -> bool {
     let Some(publication) = Publication::of(record) else {
         return false;
     };
@@ -72,7 +79,14 @@ pub fn is_inherited(record: &Record<'_>, rule: &OutgoingRule, kafka_topic: &str)
     if let Some(decision) = last_header(INHERITED) {
         return decision.value == Some(b"true");
     }
-    let has_default_key = record.key == Some(publication.topic.as_bytes());
-    let is_exchanged = has_default_key && last_header(ORIGIN).is_some();
-    !is_exchanged && publication.is_inherited_from(None, rule, kafka_topic)
+    let is_local = last_header(ORIGIN).is_none();
+    if is_local
+        && let Some(published) = published
+        && published.contains(&publication.client_id, &publication.topic)
+    {
+        return true;
+    }
+    let is_exchanged = !is_local && record.key == Some(publication.topic.as_bytes());
+    let is_command = rule.expiry_seconds().is_some() && !is_exchanged;
+    is_command && publication.is_inherited_from(None, rule, kafka_topic)
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod expiry;
 pub mod inherited;
+pub mod published;
 pub mod restore;
 #[cfg(test)]
 mod tests;

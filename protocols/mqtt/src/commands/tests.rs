@@ -5,6 +5,7 @@ use kafka_lite::record_batch::{
 };
 use kafka_lite::wall_clock::ExpiryClock;
 
+use super::published::PublishedTopics;
 use super::restore::{Entry, Lineage, Start};
 use crate::history::{History, Rules, TopicEnds};
 use crate::mapping::{Mapping, Outgoing};
@@ -25,7 +26,8 @@ fn rules(incoming: &str, outgoing: &str) -> Rules {
     }
 }
 
-/// The message of the first record of the topic `to`. `headers` is like `a=1 b=2`.
+/// The message of the first record of the topic `to`. `headers` is like `a=1 b=2`. The client
+/// `boiler` has published under `p/t`.
 fn decode(history: &History, key: &str, headers: &str) -> Option<StoredMessage> {
     let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
     let headers = Vec::from_iter(pairs.map(|(key, value)| RecordHeader {
@@ -41,15 +43,32 @@ fn decode(history: &History, key: &str, headers: &str) -> Option<StoredMessage> 
     let mut scratch = Vec::new();
     let records = view.records(&DecompressLimits::default(), &mut scratch);
     let record = records.unwrap().next().unwrap().unwrap();
+    let published = PublishedTopics::default();
+    published.insert(b"boiler", "p/t");
     history
-        .decoder("to", PARTITION)
+        .decoder("to", PARTITION, Some(&published))
         .message(view.header(), &record)
         .unwrap()
 }
 
 #[test]
+fn a_rule_without_expiry_overrides_the_header_only_on_evidence() {
+    let history = History::unrecorded(rules("", "to -> cmd/{key}"));
+    for (headers, expected) in [
+        ("mqtt.topic=p/t mqtt.client=boiler mqtt.qos=0", "cmd/b"),
+        ("mqtt.client=boiler mqtt.qos=0 mqtt.topic=p/t", "cmd/b"),
+        ("mqtt.topic=horn mqtt.client=boiler mqtt.qos=0", "horn"),
+        ("mqtt.topic=p/t mqtt.client=app mqtt.qos=0", "p/t"),
+        ("mqtt.topic=p/t mqtt.client=boiler mqtt.qos=0 _o=1", "p/t"),
+    ] {
+        let stored = decode(&history, "b", headers).unwrap();
+        assert_eq!(&*stored.message.topic, expected, "{headers}");
+    }
+}
+
+#[test]
 fn the_rule_names_a_command_that_has_inherited_its_topic() {
-    let history = History::unrecorded(rules("local/# -> to", "to -> cmd/{key}"));
+    let history = History::unrecorded(rules("local/# -> to", "to -> cmd/{key} expiry=1h"));
     for (key, headers, expected) in [
         ("b", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0", "cmd/b"),
         ("b", "mqtt.topic=p/t mqtt.client=c mqtt.qos=0 _o=1", "cmd/b"),

@@ -13,6 +13,7 @@ use kafka_lite::record_batch::{BatchHeader, Record};
 use super::{ANY_TOPIC, Basis, History, Span, span_at};
 use crate::commands::expiry::shorter;
 use crate::commands::inherited::is_inherited;
+use crate::commands::published::PublishedTopics;
 use crate::filter::{is_topic_name, matches};
 use crate::mapping::{Mapping, OutgoingRule};
 use crate::record::{Provenance, StoredMessage, TOPIC};
@@ -30,6 +31,7 @@ pub struct Decoder<'a> {
     /// messages are read from an internal topic.
     has_publishers: bool,
     is_for_bridge: bool,
+    published: Option<&'a PublishedTopics>,
 }
 
 /// A publish rule applies to a record, but cannot name its message.
@@ -47,13 +49,19 @@ pub fn is_dead_letter(topic: &str, record: &Record<'_>) -> bool {
 impl History {
     /// The decoder for a partition of the topic with this name.
     #[must_use]
-    pub fn decoder<'a>(&'a self, topic: &'a str, name: PartitionName) -> Decoder<'a> {
+    pub fn decoder<'a>(
+        &'a self,
+        topic: &'a str,
+        name: PartitionName,
+        published: Option<&'a PublishedTopics>,
+    ) -> Decoder<'a> {
         let spans = self.spans(&name.topic_id);
         Decoder {
             topic,
             partition: name.partition,
             spans,
             is_for_bridge: false,
+            published,
             incoming: &self.rules.incoming,
             present_rule: self.rules.outgoing.rule(topic),
             has_publishers: is_internal(topic)
@@ -164,7 +172,7 @@ impl Decoder<'_> {
     ) -> Result<StoredMessage, UnnamedRecord> {
         let by_rule = || rule.message(self.topic, record).ok_or(UnnamedRecord);
         let mut stored = match named {
-            Some(named) if !is_inherited(record, rule, self.topic) => named,
+            Some(named) if !is_inherited(record, rule, self.topic, self.published) => named,
             Some(_) => without_reading(by_rule()?, rule),
             None => by_rule()?,
         };

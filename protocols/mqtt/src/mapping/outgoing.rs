@@ -92,10 +92,22 @@ impl Outgoing {
         self.rules.iter().map(OutgoingRule::expiry_seconds)
     }
 
+    /// Whether there is no rule.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.rules.is_empty()
+    }
+
     pub(crate) fn set_expiries(&mut self, expiries: &[Option<u32>]) {
         for (rule, seconds) in self.rules.iter_mut().zip(expiries) {
             rule.expiry_seconds = *seconds;
         }
+    }
+
+    /// The rules in their order.
+    #[must_use]
+    pub fn rules(&self) -> &[OutgoingRule] {
+        &self.rules
     }
 
     /// The rule for a Kafka topic.
@@ -131,6 +143,12 @@ impl TryFrom<String> for OutgoingRule {
 impl OutgoingRule {
     pub(crate) fn qos(&self) -> Qos {
         self.qos
+    }
+
+    /// Whether it matches every Kafka topic that `other` does.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        self.takes(&other.kafka_topic) && (self.is_prefix || !other.is_prefix)
     }
 
     /// How long after its timestamp a record is still delivered.

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use kafka_lite::record_batch::{BatchReadError, BatchView, DecompressLimits, Record};
-use mqtt::commands::inherited::is_inherited;
+use mqtt::commands::inherited::Publication;
 use mqtt::mapping::OutgoingRule;
 use mqtt::record::StoredMessage;
 
@@ -71,8 +71,8 @@ impl<'a> SubscribedTopic<'a> {
             Some(topic) if !access.allows_mqtt(Operation::Write, NO_CLIENT_ID, &topic) => {
                 Some(topic)
             }
-            // With an inherited header, the MQTT rules decide which of the two topics is used.
-            Some(_) if !rule.is_some_and(|rule| is_inherited(&record, rule, self.name)) => None,
+            // The headers of a reading may be inherited, so either topic can be used.
+            Some(_) if Publication::of(&record).is_none() => None,
             Some(_) | None => {
                 by_rule.filter(|one| access.denies_mqtt(Operation::Write, NO_CLIENT_ID, one))
             }
