@@ -19,6 +19,9 @@ use super::varint::{put_varlong, varlong_bytes};
 use super::view::BatchError;
 use crate::wall_clock::ClockTag;
 
+/// The format defines no attribute of a record.
+const RECORD_ATTRIBUTES: u8 = 0;
+
 /// Header fields that do not follow from the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchOptions {
@@ -88,6 +91,16 @@ pub struct BatchBuilder {
     last_offset_delta: i32,
     last_offset_delta_min: i32,
     clock_tag: ClockTag,
+}
+
+/// What decides the bytes of a record before its headers.
+struct RecordStart<'a> {
+    offset_delta: i32,
+    timestamp: i64,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    headers_count: usize,
+    headers_bytes: usize,
 }
 
 impl BatchBuilder {
@@ -170,12 +183,23 @@ impl BatchBuilder {
             .last_offset_delta
             .checked_add(1)
             .ok_or(BuildError::TooLarge)?;
-        self.append_record(
+        let mut headers_bytes = 0;
+        for header in headers {
+            headers_bytes += nullable_bytes(Some(header.key)) + nullable_bytes(header.value);
+        }
+        self.begin_record(&RecordStart {
             offset_delta,
             timestamp,
-            (key, value),
-            headers.iter().copied(),
-        )
+            key,
+            value,
+            headers_count: headers.len(),
+            headers_bytes,
+        })?;
+        for header in headers {
+            put_nullable(&mut self.records, Some(header.key));
+            put_nullable(&mut self.records, header.value);
+        }
+        Ok(())
     }
 
     /// Appends a record read from another batch with its own offset delta: compaction's copy.
@@ -183,56 +207,54 @@ impl BatchBuilder {
     /// # Errors
     /// [`BuildError::OffsetDelta`] when deltas do not rise, [`BuildError::TooLarge`].
     pub fn append_copy(&mut self, record: &Record<'_>) -> Result<(), BuildError> {
-        let payload = (record.key, record.value);
-        self.append_record(
-            record.offset_delta,
-            record.timestamp,
-            payload,
-            record.headers,
-        )
+        let headers = record.headers.encoded();
+        self.begin_record(&RecordStart {
+            offset_delta: record.offset_delta,
+            timestamp: record.timestamp,
+            key: record.key,
+            value: record.value,
+            headers_count: record.headers.count_left(),
+            headers_bytes: headers.len(),
+        })?;
+        self.records.extend_from_slice(headers);
+        Ok(())
     }
 
-    fn append_record<'a>(
-        &mut self,
-        offset_delta: i32,
-        timestamp: i64,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
-        headers: impl Iterator<Item = RecordHeader<'a>> + Clone,
-    ) -> Result<(), BuildError> {
-        if offset_delta <= self.last_offset_delta {
-            let (got, last) = (offset_delta, self.last_offset_delta);
-            return Err(BuildError::OffsetDelta { got, last });
+    /// Writes a record up to its headers, which the caller appends.
+    fn begin_record(&mut self, record: &RecordStart<'_>) -> Result<(), BuildError> {
+        if record.offset_delta <= self.last_offset_delta {
+            return Err(BuildError::OffsetDelta {
+                got: record.offset_delta,
+                last: self.last_offset_delta,
+            });
         }
-        let base_timestamp = *self.base_timestamp.get_or_insert(timestamp);
-        let deltas = [
-            timestamp.wrapping_sub(base_timestamp),
-            i64::from(offset_delta),
-        ];
-        let (mut count, mut length) = (0, 1 + nullable_bytes(key)? + nullable_bytes(value)?);
-        for header in headers.clone() {
-            count += 1;
-            length += nullable_bytes(Some(header.key))? + nullable_bytes(header.value)?;
-        }
-        length += varlong_bytes(deltas[0]) + varlong_bytes(deltas[1]) + varlong_bytes(count);
+        let base_timestamp = *self.base_timestamp.get_or_insert(record.timestamp);
+        let timestamp_delta = record.timestamp.wrapping_sub(base_timestamp);
+        let offset_delta = i64::from(record.offset_delta);
+        let length = size_of_val(&RECORD_ATTRIBUTES)
+            + varlong_bytes(timestamp_delta)
+            + varlong_bytes(offset_delta)
+            + nullable_bytes(record.key)
+            + nullable_bytes(record.value)
+            + varlong_bytes(signed(record.headers_count))
+            + record.headers_bytes;
+        // This also bounds the length of each field.
         let prefix = i64::from(i32::try_from(length).map_err(|_| BuildError::TooLarge)?);
         let out = &mut self.records;
         out.reserve(varlong_bytes(prefix) + length);
-        for number in [prefix, 0, deltas[0], deltas[1]] {
-            put_varlong(out, number);
-        }
-        put_nullable(out, key)?;
-        put_nullable(out, value)?;
-        put_varlong(out, count);
-        for header in headers {
-            put_nullable(out, Some(header.key))?;
-            put_nullable(out, header.value)?;
-        }
-        self.max_timestamp = self.max_timestamp.max(timestamp);
+        put_varlong(out, prefix);
+        out.push(RECORD_ATTRIBUTES);
+        put_varlong(out, timestamp_delta);
+        put_varlong(out, offset_delta);
+        put_nullable(out, record.key);
+        put_nullable(out, record.value);
+        put_varlong(out, signed(record.headers_count));
+        self.max_timestamp = self.max_timestamp.max(record.timestamp);
         self.records_count = self
             .records_count
             .checked_add(1)
             .ok_or(BuildError::TooLarge)?;
-        self.last_offset_delta = offset_delta;
+        self.last_offset_delta = record.offset_delta;
         Ok(())
     }
 
@@ -351,25 +373,23 @@ fn seal(batch: &mut [u8]) -> Result<(), BuildError> {
 }
 
 #[inline]
-fn nullable_bytes(slice: Option<&[u8]>) -> Result<usize, BuildError> {
-    slice.map_or(Ok(1), |slice| {
-        Ok(varlong_bytes(length_of(slice)?) + slice.len())
-    })
+fn nullable_bytes(slice: Option<&[u8]>) -> usize {
+    slice.map_or(1, |slice| varlong_bytes(signed(slice.len())) + slice.len())
 }
 
+#[inline(always)]
+fn put_nullable(out: &mut Vec<u8>, slice: Option<&[u8]>) {
+    match slice {
+        Some(slice) => {
+            put_varlong(out, signed(slice.len()));
+            out.extend_from_slice(slice);
+        }
+        None => put_varlong(out, -1),
+    }
+}
+
+/// The length of a slice, which never exceeds `isize::MAX`.
 #[inline]
-fn put_nullable(out: &mut Vec<u8>, slice: Option<&[u8]>) -> Result<(), BuildError> {
-    let Some(slice) = slice else {
-        put_varlong(out, -1);
-        return Ok(());
-    };
-    put_varlong(out, length_of(slice)?);
-    out.extend_from_slice(slice);
-    Ok(())
-}
-
-fn length_of(slice: &[u8]) -> Result<i64, BuildError> {
-    i32::try_from(slice.len())
-        .map(i64::from)
-        .map_err(|_| BuildError::TooLarge)
+fn signed(length: usize) -> i64 {
+    i64::try_from(length).unwrap_or(i64::MAX)
 }

@@ -62,6 +62,11 @@ impl RecordHeaders<'_> {
     pub fn count_left(&self) -> usize {
         usize::try_from(self.count).unwrap_or(0)
     }
+
+    /// The bytes of those headers, without their count.
+    pub(super) const fn encoded(&self) -> &[u8] {
+        self.bytes
+    }
 }
 
 impl<'a> Iterator for RecordHeaders<'a> {
