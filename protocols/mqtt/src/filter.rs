@@ -11,14 +11,9 @@ use crate::limits::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX};
 #[must_use]
 pub fn is_topic_name(name: &str) -> bool {
     // One pass decides for printable ASCII.
-    let (mut levels, mut is_plain) = (1_usize, true);
-    for byte in name.bytes() {
-        levels = levels.wrapping_add(usize::from(byte == b'/'));
-        is_plain &= matches!(byte, b' '..=b'~') && byte != b'+' && byte != b'#';
-    }
-    (1..=TOPIC_BYTES_MAX).contains(&name.len())
-        && levels <= TOPIC_LEVELS_MAX
-        && (is_plain || (!name.contains(['+', '#']) && is_clean(name)))
+    let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'+' && byte != b'#';
+    is_measured(name)
+        && (name.bytes().all(is_plain) || (!name.contains(['+', '#']) && is_clean(name)))
 }
 
 /// Whether a string is free of control characters and Unicode noncharacters (MQTT 5.0 §1.5.4).
@@ -99,13 +94,16 @@ pub fn matches(filter: &str, name: &str) -> bool {
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
-    let mut names = name.split('/');
-    for level in filter.split('/') {
-        if level == "#" {
+    if filter == name {
+        return true;
+    }
+    let mut names = levels(name);
+    for level in levels(filter) {
+        if level == b"#" {
             return true;
         }
         match names.next() {
-            Some(found) if level == "+" || level == found => {}
+            Some(found) if level == b"+" || level == found => {}
             _ => return false,
         }
     }
@@ -188,7 +186,14 @@ pub fn overlap(left: &str, right: &str) -> bool {
 }
 
 fn is_measured(text: &str) -> bool {
-    !text.is_empty() && text.len() <= TOPIC_BYTES_MAX && text.split('/').count() <= TOPIC_LEVELS_MAX
+    // A short text cannot have too many levels.
+    (1..=TOPIC_BYTES_MAX).contains(&text.len())
+        && (text.len() < TOPIC_LEVELS_MAX || levels(text).count() <= TOPIC_LEVELS_MAX)
+}
+
+/// Splits bytes, because a search for a character costs more than a whole level.
+fn levels(text: &str) -> impl Iterator<Item = &[u8]> {
+    text.as_bytes().split(|byte| *byte == b'/')
 }
 
 #[cfg(test)]
@@ -264,6 +269,12 @@ mod tests {
             assert!(!is_topic_filter(bad), "{bad}");
             assert!(!is_topic_name(bad), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_limit_of_levels_holds_for_the_shortest_name() {
+        assert!(is_topic_name(&"/".repeat(200)));
+        assert!(!is_topic_name(&"/".repeat(201)));
     }
 
     #[test]
