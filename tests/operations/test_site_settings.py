@@ -310,3 +310,18 @@ def test_companion_files_of_macos_and_emacs_are_no_configuration(tmp_path):
     (parts / ".#mirror.toml").symlink_to("root@gw1.123")
     run_sluice("site", "init", tmp_path / "plant", "--nodes", "gw1")
     run_sluice("site", "join", tmp_path / "plant/gw1.tar", "--root", tmp_path)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        '{}rules = ["a/# -> a"]\n',
+        '{}\n[mqtt]\nrules = ["a/# -> a"]\n',
+        'mqtt.rules = ["a/# -> a"]\n{}',
+    ],
+)
+def test_a_first_rule_can_be_added_in_or_beside_the_empty_table_of_an_export(tmp_path, edit):
+    with Broker(tmp_path) as gateway:
+        assert export(gateway).endswith("\n[mqtt]\n")
+        apply(gateway, edit.format(export(gateway)))
+        assert "a/# -> a" in export(gateway) and export(gateway).count("[mqtt]") == 1

@@ -15,13 +15,9 @@ def edited(text: str, block: str) -> str:
     if instruction == "remove the table that begins with":
         [table] = [table for table in tables if table.startswith(lines)]
         return text.replace(table, "")
-    header = re.fullmatch(
-        r"set in the table (\[\S+\])(, which you add if it is missing)?", instruction
-    )
+    header = re.fullmatch(r"set in the table (\[\S+\])", instruction)
     if not header:
         raise AssertionError(f"unknown instruction: {first}")
-    if header[2] and f"{header[1]}\n" not in text:
-        return f"{text}\n{header[1]}\n{lines}"
     [table] = [table for table in tables if table.startswith(f"{header[1]}\n")]
     keys = {line.split(" = ")[0] for line in lines.splitlines()}
     kept = [line for line in table.splitlines(keepends=True) if line.split(" = ")[0] not in keys]

@@ -1,8 +1,9 @@
 //! From the bytes of a configuration file to valid TOML, or to the reason why it is not.
 //!
-//! A file that is valid TOML is never changed. Two faults that cannot change the meaning are
-//! repaired: invisible spaces, and a dotted key that extends another key (`memory.lock` beside
-//! `memory`). Other syntax errors get a message in terms of what the user probably did.
+//! A file that is valid TOML is never changed. Three faults that cannot change the meaning are
+//! repaired: invisible spaces, a dotted key that extends another key (`memory.lock` beside
+//! `memory`), and an empty `[mqtt]` beside another. Other syntax errors get a message in terms of
+//! what the user probably did.
 
 use toml::de::{DeTable, DeValue};
 
@@ -19,13 +20,22 @@ pub(super) fn valid_toml(bytes: &[u8]) -> Result<String, (usize, String)> {
     let mut text = decode_lossy(bytes);
     if DeTable::parse(&text).is_err() {
         text = text.lines().map(|line| repair(line) + "\n").collect();
+        text = without_empty_mqtt_table(&text);
     }
     let table = DeTable::parse(&text).map_err(|error| {
         let number = error.span().map_or(1, |span| line_of(&text, &span));
         let line = text.lines().nth(number - 1).unwrap_or_default();
         // The parser has no type for this error.
         let is_duplicate = error.message().contains("duplicate key");
-        let duplicate = explain_duplicate(&text, number).filter(|_| is_duplicate);
+        let name_only = || {
+            let key = text.get(error.span()?)?;
+            Some(format!(
+                "duplicate key: `{key}` is already defined; merge the two definitions"
+            ))
+        };
+        let duplicate = explain_duplicate(&text, number)
+            .or_else(name_only)
+            .filter(|_| is_duplicate);
         let cause = explain(line.trim()).or(duplicate);
         (
             number,
@@ -49,6 +59,21 @@ pub(super) fn valid_toml(bytes: &[u8]) -> Result<String, (usize, String)> {
     }
     drop(table);
     Ok(text)
+}
+
+/// An export always has this table, and a script may add its rules above or below the export.
+fn without_empty_mqtt_table(text: &str) -> String {
+    let mut lines = Vec::from_iter(text.lines());
+    let mut has_keys_below = false;
+    for line in lines.iter_mut().rev() {
+        let code = line.trim();
+        if code == "[mqtt]" && !has_keys_below {
+            *line = "";
+        } else if !code.is_empty() && !code.starts_with('#') {
+            has_keys_below = !code.starts_with('[');
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 fn repair(line: &str) -> String {
@@ -180,6 +205,8 @@ mod tests {
                 "line 1 sets `mqtt.rules` outside",
             ),
             ("[[mirror]]\nname = 'a'\nname = 'b'", "line 2; keep one"),
+            ("[kafka]\n\n[kafka]", "`kafka` is already defined"),
+            ("shards = 1\n\n'shards' = 2", "shards"),
         ] {
             let (number, error) = valid_toml(text.as_bytes()).unwrap_err();
             assert!(number == 3 && error.contains(cause), "{number}: {error}");

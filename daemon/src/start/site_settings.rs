@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{Admin, process_info};
-use config::Config;
 use config::site::history::History;
 use config::site::{changes, edits};
+use config::{Config, ineffective};
 use kafka_lite::catalog::{CatalogSnapshot, SITE_SPACE};
 use node::shard::Process;
 use node::shard::control::NoAnswer;
@@ -58,6 +58,7 @@ impl SiteSettings {
                 revision,
                 "applied site settings take the place of those in the files"
             );
+            warn_of_ineffective(&admin.process.settings());
         }
         let own = Arc::new(files.at_start.clone());
         note_overridden(&admin.process).unwrap_or_else(|line| warn!("{line}"));
@@ -174,6 +175,9 @@ impl SiteSettings {
         }
         let (shared, own) = (Arc::clone(process), Arc::clone(&state.own));
         let (next, source) = blocking(move || Ok(shared.settings_of(&catalog, &own))).await?;
+        if next != process.settings() {
+            warn_of_ineffective(&next);
+        }
         self.put_in_force(state, next, source).await?;
         note_overridden(process).unwrap_or_else(|line| warn!("{line}"));
         Ok(())
@@ -333,6 +337,13 @@ impl SiteSettings {
     }
 }
 
+/// Logs the settings without effect on each node, whoever has applied them.
+fn warn_of_ineffective(settings: &Config) {
+    for line in ineffective::of_site(settings) {
+        warn!("{line}");
+    }
+}
+
 /// Reports the edits of the files that the applied settings override.
 fn note_overridden(process: &Process) -> Result<(), String> {
     let ignored = process.site_source().ignored_edits.join(", ");
@@ -348,7 +359,7 @@ fn export(current: &Config, applied: Option<u64>) -> Response {
         Some(revision) => format!("revision {revision}"),
         None => format!("from the configuration of node {}", current.node_id),
     };
-    let settings = current.site_text.to_exported();
+    let settings = current.site_text.to_editable();
     Response {
         text: format!("# Site settings, {origin}.\n{settings}"),
         ..Response::default()

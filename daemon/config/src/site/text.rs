@@ -12,6 +12,7 @@ pub(super) const MIRROR: &str = "mirror";
 pub(super) const BRIDGE: &str = "mqtt.bridge";
 pub(super) const TRANSFORM: &str = "transform";
 const TABLES: [&str; 3] = [MIRROR, BRIDGE, TRANSFORM];
+const MQTT_HEADER: &str = "\n[mqtt]\n";
 
 /// The site settings as they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -155,10 +156,20 @@ impl SiteText {
         self.render(Section::shown)
     }
 
+    /// The export as a file to edit: it has the table `[mqtt]` even if that is empty.
+    pub fn to_editable(&self) -> String {
+        let header = if self.rules.is_empty() {
+            MQTT_HEADER
+        } else {
+            ""
+        };
+        format!("{header}{}", self.to_exported())
+    }
+
     fn render(&self, value: impl Fn(&Section, &Entry) -> String) -> String {
         let mut lines = Vec::new();
         if !self.rules.is_empty() {
-            lines.push("\n[mqtt]\n".to_owned());
+            lines.push(MQTT_HEADER.to_owned());
         }
         for entry in self.rules.iter().filter(|one| one.rules().next().is_some()) {
             let key = entry.key.trim_start_matches("mqtt.");
@@ -302,7 +313,7 @@ impl Entry {
 }
 
 /// A basic string of TOML. It is always one line, so it also serves as a key.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let is_visible = |one: char| !one.is_control() && printable(&one.to_string()).starts_with(one);
     let escape = |character: char| match character {
         '"' | '\\' => format!("\\{character}"),
