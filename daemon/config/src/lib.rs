@@ -17,6 +17,7 @@ pub mod environment;
 pub mod fleet;
 pub mod hint;
 mod in_force;
+pub mod ineffective;
 pub mod keys;
 pub mod last_run;
 pub mod limits;
@@ -28,6 +29,7 @@ pub mod mirror_change;
 pub mod mirror_text;
 pub mod mqtt_bridge;
 pub mod mqtt_forward;
+pub mod new_mirror;
 pub mod oauth;
 pub mod own_data;
 pub mod passwords;
@@ -107,6 +109,8 @@ pub enum PackMode {
 pub struct Config {
     /// The configuration files that were read, in order.
     pub files: Vec<PathBuf>,
+    /// The keys that [`ineffective`] checks and that differ from their defaults, with their texts.
+    pub written_values: Vec<(&'static str, String)>,
     /// `data.dir`
     pub data_dir: PathBuf,
     /// `node.id`
@@ -199,6 +203,8 @@ pub struct Config {
     pub storage_scrub_interval: Option<Duration>,
     /// `log.segment.bytes` was not chosen: the size of the disk decides.
     pub segment_bytes_automatic: bool,
+    /// `offsets.commit.early`
+    pub offsets_commit_early: bool,
     /// `storage.discard`: acknowledge and keep nothing.
     pub storage_discard: bool,
     /// See [`test_timeouts`].
@@ -211,6 +217,8 @@ pub struct Config {
     pub listeners: Vec<listener::ListenerConfig>,
     /// The `[[mirror]]` tables.
     pub mirrors: Vec<mirror::MirrorConfig>,
+    /// `mirror.to`; its table is among `mirrors`.
+    pub mirror_to: Option<new_mirror::Centre>,
     /// The `[[mqtt.bridge]]` tables.
     pub mqtt_bridges: Vec<mqtt_bridge::BridgeConfig>,
     /// The `[[transform]]` tables.

@@ -24,8 +24,9 @@ use super::keys::{self, Key, find};
 use super::listener::{ListenerConfig, check_listeners};
 use super::mirror::MirrorConfig;
 use super::mqtt_bridge::{BridgeConfig, check_bridges};
+use super::new_mirror::{self, Centre, LISTEN_BESIDE_CENTRE};
 use super::site::{SiteText, TEXT_BYTES_MAX};
-use super::tables::{Source, Table as _};
+use super::tables::{self, Origin, Source, Table as _};
 use super::toml_text::valid_toml;
 use super::transform::{TransformConfig, check_declared};
 use super::{Config, ConfigError, cluster, hint, test_timeouts, text_file};
@@ -182,6 +183,7 @@ pub(crate) fn parse_contents(
             values.add(key, value.clone(), format!("flag --{}", key.flag()));
         }
     }
+    values.expand_mirror_to()?;
     let setting = |key: &Key| match values.by_key.get(key.name) {
         Some((value, place)) => Setting::new(key.name, value, place),
         None => Setting::new(key.name, key.default, "default"),
@@ -202,6 +204,7 @@ pub(crate) fn parse_contents(
 pub fn check_file(file: &Path) -> Result<Config, ConfigError> {
     let mut values = Values::default();
     values.add_file(file)?;
+    values.expand_mirror_to()?;
     values.into_config()
 }
 
@@ -214,6 +217,7 @@ pub fn check_contents(files: &[(PathBuf, Vec<u8>)]) -> Result<Config, ConfigErro
     for (file, bytes) in files {
         values.add_text(file, &text_of(file, bytes)?)?;
     }
+    values.expand_mirror_to()?;
     values.into_config()
 }
 
@@ -353,10 +357,13 @@ impl Values {
             DeTable::parse(text).map_err(|error| ConfigError(format!("{name}: {error}")))?;
         self.files.push(file.to_owned());
         let source = Source {
-            file: &name.to_string(),
+            origin: Origin::File(&name.to_string()),
             text,
         };
-        source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
+        // With that key, `mirror` is a plain table in TOML.
+        if tables::find(table.get_ref(), new_mirror::KEY).is_none() {
+            source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
+        }
         source.add_tables(table.get_ref(), &mut self.bridges, &mut self.table_settings)?;
         source.add_tables(
             table.get_ref(),
@@ -427,6 +434,36 @@ impl Values {
         }
     }
 
+    /// Adds the table that `mirror.to` stands for, after all sources have been read.
+    fn expand_mirror_to(&mut self) -> Result<(), ConfigError> {
+        let Some((value, place)) = self.by_key.get(new_mirror::KEY).cloned() else {
+            return Ok(());
+        };
+        let refused = |reason| ConfigError(format!("{} in {place}: {reason}", new_mirror::KEY));
+        let Some(centre) = Centre::parse(&value).map_err(refused)? else {
+            return Ok(());
+        };
+        let name = new_mirror::NAME;
+        if self.mirrors.iter().any(|mirror| mirror.name == name) {
+            let reason =
+                format!("there already is a mirror {name}; change its `bootstrap` instead");
+            return Err(refused(self.site_text.locate(reason)));
+        }
+        let text = centre.mirror_table(None);
+        let table = DeTable::parse(&text).map_err(|error| refused(error.to_string()))?;
+        let source = Source {
+            origin: Origin::Key(&place),
+            text: &text,
+        };
+        source.add_tables(table.get_ref(), &mut self.mirrors, &mut self.table_settings)?;
+        self.site_text.add_tables(&source, table.get_ref());
+        if centre.has_default_listener() && !self.by_key.contains_key("cluster.seeds") {
+            let listen = (LISTEN_BESIDE_CENTRE.to_owned(), place);
+            self.by_key.entry("kafka.listen").or_insert(listen);
+        }
+        Ok(())
+    }
+
     fn apply_keys(
         &self,
         keys: impl Iterator<Item = &'static Key>,
@@ -440,6 +477,9 @@ impl Values {
             });
             key.apply(config, value)
                 .map_err(|reason| ConfigError(format!("{} in {place}: {reason}", key.name)))?;
+            if value != key.default && crate::ineffective::is_checked(key.name) {
+                config.written_values.push((key.name, value.to_owned()));
+            }
             if given.is_some() && key.is_of_site() {
                 config.site_text.add_rules(key.name, value, place);
             }

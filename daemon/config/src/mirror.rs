@@ -183,7 +183,7 @@ const FOREIGN_KEYS: [(&str, &str); 18] = [
 ];
 
 /// Schemes of a bootstrap address: Kafka's security protocols, and two that say nothing about it.
-const SCHEMES: [&str; 6] = [
+pub(super) const SCHEMES: [&str; 6] = [
     "plaintext",
     "ssl",
     "sasl_plaintext",

@@ -68,9 +68,17 @@ pub(super) trait Table: Default + 'static {
     }
 }
 
-/// A file with its text.
+/// Where a text with tables comes from.
+pub(super) enum Origin<'a> {
+    /// The file of this name.
+    File(&'a str),
+    /// The key at this place, which stands for the text.
+    Key(&'a str),
+}
+
+/// A text with its origin.
 pub(super) struct Source<'a> {
-    pub(super) file: &'a str,
+    pub(super) origin: Origin<'a>,
     pub(super) text: &'a str,
 }
 
@@ -154,7 +162,10 @@ impl Source<'_> {
     }
 
     pub(super) fn place(&self, span: &Range<usize>) -> String {
-        format!("file {} line {}", self.file, line_of(self.text, span))
+        match self.origin {
+            Origin::File(name) => format!("file {name} line {}", line_of(self.text, span)),
+            Origin::Key(place) => place.to_owned(),
+        }
     }
 }
 

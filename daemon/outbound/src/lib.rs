@@ -31,7 +31,7 @@ pub use self::dial::connect_directly;
 pub use self::meter::Meter;
 pub use self::order::Unconfirmed;
 pub use self::packet_size::StallMonitor;
-pub use self::probe::probe;
+pub use self::probe::{probe, probe_centre};
 pub use self::tls::explain;
 
 /// Jitter for a back-off, which differs between gateways.

@@ -22,30 +22,39 @@ use crate::{Meter, registry};
 pub fn probe(uplink: &Uplink) -> Result<(), String> {
     let deadline = Instant::now() + PROBE_TIMEOUT;
     match uplink.clone() {
-        Uplink::Mirror(mirror) => probe_brokers(&mirror, deadline),
+        Uplink::Mirror(mirror) => probe_brokers(&mirror, None, deadline),
         Uplink::Registry(mirror) => first_success([move || probe_registry(&mirror)], deadline),
         Uplink::Token(_) | Uplink::Bridge(_) | Uplink::Bucket(_) => uplink.check(),
     }
 }
 
+/// As [`probe`] for a mirror's brokers, of which those with the gateway's cluster id do not count.
+///
+/// # Errors
+/// One line for the operator.
+pub fn probe_centre(mirror: &MirrorConfig, own_cluster: &str) -> Result<(), String> {
+    probe_brokers(mirror, Some(own_cluster), Instant::now() + PROBE_TIMEOUT)
+}
+
 /// One bootstrap address must work, and one of the addresses that it advertises.
-fn probe_brokers(mirror: &MirrorConfig, deadline: Instant) -> Result<(), String> {
+fn probe_brokers(
+    mirror: &MirrorConfig,
+    own_cluster: Option<&str>,
+    deadline: Instant,
+) -> Result<(), String> {
     let security = Arc::new(Security::load(mirror)?);
     let ask = |addresses: Vec<HostPort>| {
         let jobs = addresses.into_iter().map(|address| {
             let security = Arc::clone(&security);
+            let own_cluster = own_cluster.map(str::to_owned);
             move || {
-                list_brokers(&address, &security)
+                list_brokers(&address, &security, own_cluster.as_deref())
                     .map_err(|one| format!("{}; {}", one.detail, one.advice))
             }
         });
         first_success(jobs.take(PROBED_BROKERS_MAX), deadline)
     };
-    let bootstrap = mirror.bootstrap.iter().map(|one| HostPort {
-        host: one.host.clone(),
-        port: one.port,
-    });
-    let (asked, advertised) = ask(bootstrap.collect())?;
+    let (asked, advertised) = ask(mirror.bootstrap_addresses())?;
     if !advertised.contains(&asked) {
         ask(advertised)
             .map_err(|reason| format!("no broker that {asked} advertises works: {reason}"))?;
@@ -56,6 +65,7 @@ fn probe_brokers(mirror: &MirrorConfig, deadline: Instant) -> Result<(), String>
 fn list_brokers(
     address: &HostPort,
     security: &Security,
+    own_cluster: Option<&str>,
 ) -> Result<(HostPort, Vec<HostPort>), Problem> {
     let frame = Connection::open(address, security, &Meter::default())?.call(&MetadataRequest {
         topics: Some(Vec::new()),
@@ -64,6 +74,12 @@ fn list_brokers(
         include_topic_authorized_operations: false,
     })?;
     let metadata: MetadataResponse<'_> = frame.decode()?;
+    if own_cluster.is_some() && metadata.cluster_id.as_deref() == own_cluster {
+        return Err(Problem::new(
+            format!("{address} is this gateway itself"),
+            "check the centre's address, and its advertised.listeners",
+        ));
+    }
     let brokers = metadata.brokers.iter().map(|broker| HostPort {
         host: broker.host.to_string(),
         port: u16::try_from(broker.port).unwrap_or(0),

@@ -3,13 +3,18 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use cli::command::show;
+use config::mirror::MirrorConfig;
 use config::{Config, HostPort};
 use node::shard::Process;
 use runtime::io::disk::FileDriver;
 use tracing::{info, warn};
 
+use super::centre_report::{brokers, requested_mirror};
 use super::listeners::Bound;
 use super::prepare::{Listeners, Sizes};
+
+/// The MQTT topic of the commands to try.
+const EXAMPLE_TOPIC: &str = "boiler/temperature";
 
 /// Says on standard output where the broker listens and what to try.
 pub(super) fn announce(
@@ -65,21 +70,18 @@ pub(super) fn announce(
     text.extend(listeners.tables.iter().map(Bound::line));
     text.push_str(&cluster_lines(process));
     text.push_str(&configuration_lines(config));
-    let kafka = dialable(kafka);
     text.push_str(&format!(
-        "  Data    {}\n  Driver  {driver}, {} shard(s), {} MB of memory\nTry:\n  \
-         echo hello | kcat -b {kafka} -P -t greetings\n  kcat -b {kafka} -C -t greetings -e\n",
+        "  Data    {}\n  Driver  {driver}, {} shard(s), {} MB of memory\nTry:\n",
         config.data_dir.display(),
         sizes.shards,
         sizes.memory_bytes.div_euclid(1_000_000),
     ));
-    if let Some(mqtt) = mqtt.map(dialable) {
-        let (host, port) = (mqtt.ip(), mqtt.port());
-        text.push_str(&format!(
-            "  mosquitto_pub -h {host} -p {port} -q 1 -t boiler/temperature -m 21.5\n  \
-             kcat -b {kafka} -C -t mqtt -e -K ' '\n"
-        ));
-    }
+    let kafka = dialable(kafka);
+    let mqtt = mqtt.map(dialable);
+    text.push_str(&match requested_mirror(config) {
+        Some(mirror) => mirror_examples(config, mirror, kafka, mqtt),
+        None => local_examples(kafka, mqtt),
+    });
     if let Some(note) = unused_processors(config, sizes) {
         warn!("{note}");
         text.push_str(&format!("NOTE: {note}.\n"));
@@ -89,6 +91,51 @@ pub(super) fn announce(
         text.push_str(&format!("WARNING: {DISCARD}.\n"));
     }
     show(text);
+}
+
+fn local_examples(kafka: SocketAddr, mqtt: Option<SocketAddr>) -> String {
+    let mut text = produce_example(kafka);
+    text.push_str(&format!("  kcat -b {kafka} -C -t greetings -e\n"));
+    if let Some(mqtt) = mqtt {
+        text.push_str(&publish_example(mqtt));
+        text.push_str(&format!("  kcat -b {kafka} -C -t mqtt -e -K ' '\n"));
+    }
+    text
+}
+
+/// Commands that write a record here, and read it at the centre.
+fn mirror_examples(
+    config: &Config,
+    mirror: &MirrorConfig,
+    kafka: SocketAddr,
+    mqtt: Option<SocketAddr>,
+) -> String {
+    let target = config.mirrored_mqtt_topics(mirror, EXAMPLE_TOPIC).pop();
+    let (write, topic) = match mqtt.zip(target.filter(|topic| !topic.contains('*'))) {
+        Some((mqtt, topic)) => (publish_example(mqtt), topic),
+        None => (produce_example(kafka), mirror.target_of("greetings")),
+    };
+    let tls = if mirror.security_protocol.has_tls() {
+        " --tls"
+    } else {
+        ""
+    };
+    format!(
+        "{write}  sluice consume {topic} -e --brokers {}{tls}\n",
+        brokers(mirror)
+    )
+}
+
+fn produce_example(kafka: SocketAddr) -> String {
+    format!("  echo hello | kcat -b {kafka} -P -t greetings\n")
+}
+
+fn publish_example(mqtt: SocketAddr) -> String {
+    format!(
+        "  mosquitto_pub -h {} -p {} -q 1 -t {EXAMPLE_TOPIC} -m 21.5\n",
+        mqtt.ip(),
+        mqtt.port()
+    )
 }
 
 fn unused_processors(config: &Config, sizes: &Sizes) -> Option<String> {
@@ -147,12 +194,14 @@ fn cluster_lines(process: &Process) -> String {
 fn configuration_lines(config: &Config) -> String {
     let mut text = String::new();
     for mirror in &config.mirrors {
-        let addresses = mirror.bootstrap.iter().map(|one| {
-            let (host, port) = (one.host.clone(), one.port);
-            HostPort { host, port }.to_string()
-        });
-        let addresses = addresses.collect::<Vec<_>>().join(",");
-        text.push_str(&format!("  Mirror  {} to {addresses}\n", mirror.name));
+        text.push_str(&format!(
+            "  Mirror  {} to {}\n",
+            mirror.name,
+            brokers(mirror)
+        ));
+        if Some(mirror) == requested_mirror(config) {
+            text.push_str(&destination_line(config, mirror));
+        }
     }
     for bridge in &config.mqtt_bridges {
         let way = match (bridge.filters.is_empty(), bridge.forward.is_enabled()) {
@@ -176,6 +225,20 @@ fn configuration_lines(config: &Config) -> String {
         text.push_str("  Config  no file\n");
     }
     text
+}
+
+/// Where the centre gets the MQTT messages; nothing if the mirror leaves them out.
+fn destination_line(config: &Config, mirror: &MirrorConfig) -> String {
+    let topics = config.mirrored_mqtt_topics(mirror, "#");
+    let noun = match topics.len() {
+        0 => return String::new(),
+        1 => "topic",
+        _ => "topics",
+    };
+    format!(
+        "          readings go to the {noun} {}\n",
+        topics.join(", ")
+    )
 }
 
 /// The address for an example command on this machine; nobody connects to 0.0.0.0.

@@ -8,6 +8,7 @@
 //!                      flushed.
 
 mod announce;
+mod centre_report;
 mod disk_limit;
 mod disk_speed;
 mod effective;
@@ -422,6 +423,7 @@ async fn serve(
     }
     listeners::serve(tables, &admin, &process.config).await?;
     site.start_bridges().await;
+    centre_report::start(&process.settings(), &process.identity.cluster_id);
     let serving = admin::serve_mqtt_status(&admin).await;
     serving.map_err(no_answer)?;
     if let Some(listener) = admin_listener {

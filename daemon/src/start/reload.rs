@@ -15,7 +15,8 @@ use config::load::{self, Flags, Setting};
 use config::mirror::MirrorConfig;
 use config::security::Security;
 use config::uplink::Uplink;
-use config::{Config, environment, last_run, passwords};
+use config::warnings::ignored_files;
+use config::{Config, environment, ineffective, last_run, passwords};
 use mirror_service::MirrorService;
 use mqtt_server::MqttService;
 use node::shard::Shard;
@@ -127,10 +128,19 @@ impl Reloader {
         let Some((config, settings)) = self.site.files.load()? else {
             return Ok(());
         };
+        let mut warnings = ineffective::of_node(&config);
+        if self.site.files.flags.file.is_none() {
+            warnings.extend(ignored_files(&config));
+        }
+        for line in warnings {
+            warn!("{line}");
+        }
         let at_start = &self.site.files.at_start;
         let mut fixed = Box::new(config.with_site_of(at_start));
         let level = std::mem::replace(&mut fixed.log_level, at_start.log_level.clone());
         fixed.files.clone_from(&at_start.files);
+        fixed.written_values.clone_from(&at_start.written_values);
+        fixed.mirror_to.clone_from(&at_start.mirror_to);
         // Only turning orders on or off needs a restart.
         let reloads_keys = fixed.fleet.is_enabled() && at_start.fleet.is_enabled();
         self.site.reload(Arc::new(config)).await?;
@@ -146,8 +156,11 @@ impl Reloader {
         blocking(remember).await?;
         log::set_level(&level)?;
         let keys = process_info::keys_needing_restart(&settings).join(", ");
-        let level = settings.into_iter().filter(|one| one.key == "log.level");
-        level.for_each(process_info::replace_setting);
+        for setting in settings {
+            if ["log.level", config::new_mirror::KEY].contains(&setting.key.as_str()) {
+                process_info::replace_setting(setting);
+            }
+        }
         if *fixed != *at_start {
             warn!(
                 keys,

@@ -28,7 +28,8 @@ use crate::tables::Table;
 use crate::transform::TransformConfig;
 
 /// The keys that most installations set, in the order in which the help shows them first.
-pub const COMMON: [&str; 8] = [
+pub const COMMON: [&str; 9] = [
+    "mirror.to",
     "data.dir",
     "memory",
     "kafka.listen",

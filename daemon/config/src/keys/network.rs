@@ -2,8 +2,9 @@
 
 use kafka_lite::limits::{FRAME_BYTES_MAX_BEFORE_FIRST_REQUEST, FRAME_BYTES_MAX_DEFAULT};
 
-use super::Key;
 use super::values::{milliseconds, number, reachable, set, size, unless};
+use super::{Change, Key};
+use crate::new_mirror::{self, Centre};
 use crate::value::{ADMIN, KAFKA, listen_address, users};
 
 /// In the order of the help.
@@ -28,6 +29,10 @@ pub(super) static KEYS: &[Key] = &[
             let parsed = unless("off", text, |text| listen_address(text, ADMIN));
             set(&mut config.admin_listen, parsed)
         }),
+    Key::new(new_mirror::KEY, "off", "ADDRESSES|off",
+        "Mirror all topics to the Kafka cluster at HOST:PORT or SSL://HOST:PORT, as HOSTNAME.TOPIC",
+        |config, text| set(&mut config.mirror_to, Centre::parse(text)))
+        .with_change(Change::Reload),
     Key::new("super.users", "none", "USERS|none",
         "Users to whom no ACL applies, as in User:ada;User:bob",
         |config, text| {

@@ -14,6 +14,7 @@ mod text;
 
 use transform::ModuleHash;
 
+pub(crate) use self::text::quoted;
 use self::text::{BRIDGE, MIRROR, Section};
 pub use self::text::{SiteText, is_site_key};
 use crate::downlink::settle_directions;
