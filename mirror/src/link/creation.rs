@@ -22,7 +22,7 @@ const UNLIMITED_RETENTION_MS: i64 = 100 * 365 * 86_400_000;
 /// The configs of the topic of status records. The centre's clock tells which gateways are silent,
 /// and small segments are compacted soon, so that a reader finds little more than the last records.
 /// Confluent Cloud allows no smaller ones.
-const STATUS_CONFIGS: [(&str, &str); 3] = [
+pub const STATUS_CONFIGS: [(&str, &str); 3] = [
     ("cleanup.policy", "compact"),
     ("message.timestamp.type", "LogAppendTime"),
     ("segment.bytes", "52428800"),

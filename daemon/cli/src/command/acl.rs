@@ -359,7 +359,7 @@ fn check_result(code: ErrorCode, message: Option<&str>) -> Result<(), ClientErro
     check(code, message, || "ACLs".to_owned())
 }
 
-fn create(cluster: &mut Cluster, rules: &[Acl]) -> Result<(), ClientError> {
+pub(super) fn create(cluster: &mut Cluster, rules: &[Acl]) -> Result<(), ClientError> {
     // Denials first: if this is interrupted, no permission stands without its restrictions.
     let ordered: BTreeSet<(Permission, &Acl)> = rules
         .iter()

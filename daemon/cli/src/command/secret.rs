@@ -10,6 +10,22 @@ use rustix::termios::{LocalModes, OptionalActions, isatty, tcgetattr, tcsetattr}
 
 /// Reads a line. On a terminal it is asked for twice, and both must be the same.
 pub(super) fn read(prompt: &str) -> io::Result<String> {
+    read_hidden(|| {
+        let password = ask(prompt)?;
+        if password == ask("Again: ")? {
+            Ok(password)
+        } else {
+            Err(io::Error::other("the passwords do not match"))
+        }
+    })
+}
+
+/// Reads a password that a login checks at once, so that it is asked for only once.
+pub(super) fn read_existing(prompt: &str) -> io::Result<String> {
+    read_hidden(|| ask(prompt))
+}
+
+fn read_hidden(dialogue: impl FnOnce() -> io::Result<String>) -> io::Result<String> {
     let input = io::stdin();
     if !isatty(&input) {
         return read_line();
@@ -18,14 +34,9 @@ pub(super) fn read(prompt: &str) -> io::Result<String> {
     let mut hidden = shown.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     tcsetattr(&input, OptionalActions::Flush, &hidden)?;
-    let twice = ask(prompt).and_then(|first| Ok((first, ask("Again: ")?)));
+    let password = dialogue();
     tcsetattr(&input, OptionalActions::Flush, &shown)?;
-    let (first, second) = twice?;
-    if first == second {
-        Ok(first)
-    } else {
-        Err(io::Error::other("the passwords do not match"))
-    }
+    password
 }
 
 fn ask(prompt: &str) -> io::Result<String> {

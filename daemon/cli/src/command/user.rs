@@ -150,7 +150,7 @@ impl CreateArguments {
         }
         let mut cluster = self.options.connect()?;
         let existed = exists(&mut cluster, name);
-        let result = self.set_password(&mut cluster, &password);
+        let result = set_password(&mut cluster, name, &password, self.iterations);
         let status = match (&result, existed) {
             (Err(_), _) => "failed",
             (Ok(()), false) => "created",
@@ -166,27 +166,42 @@ impl CreateArguments {
         self.options.output().table(&table)?;
         finish(Vec::from_iter(result.err()))
     }
+}
 
-    fn set_password(&self, cluster: &mut Cluster, password: &str) -> Result<(), ClientError> {
-        let mut request = AlterUserScramCredentialsRequest::default();
-        for hash in Hash::ALL {
-            let salt = random_bytes().map_err(ClientError::Other)?;
-            let salted = hash.salt_password(password.as_bytes(), &salt, self.iterations);
-            request.upsertions.push(ScramCredentialUpsertion {
-                name: self.name.as_str().into(),
-                mechanism: hash.code(),
-                iterations: self.iterations.cast_signed(),
-                salt: salt.to_vec().into(),
-                salted_password: salted.into(),
-            });
-        }
-        alter_user(cluster, request)
+/// Creates the user, or replaces its password.
+pub(super) fn set_password(
+    cluster: &mut Cluster,
+    name: &str,
+    password: &str,
+    iterations: u32,
+) -> Result<(), ClientError> {
+    let mut request = AlterUserScramCredentialsRequest::default();
+    for hash in Hash::ALL {
+        let salt = random_bytes().map_err(ClientError::Other)?;
+        let salted = hash.salt_password(password.as_bytes(), &salt, iterations);
+        request.upsertions.push(ScramCredentialUpsertion {
+            name: name.into(),
+            mechanism: hash.code(),
+            iterations: iterations.cast_signed(),
+            salt: salt.to_vec().into(),
+            salted_password: salted.into(),
+        });
+    }
+    alter_user(cluster, request)
+}
+
+/// Whether the user has a password.
+pub(super) fn has_password(cluster: &mut Cluster, name: &str) -> Result<bool, ClientError> {
+    match describe(cluster, Some(name)) {
+        Ok(users) => Ok(!users.is_empty()),
+        Err(error) if error.code() == Some(ErrorCode::ResourceNotFound) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 
 /// Whether the user has a password. False also if the broker does not say.
 fn exists(cluster: &mut Cluster, name: &str) -> bool {
-    describe(cluster, Some(name)).is_ok_and(|users| !users.is_empty())
+    has_password(cluster, name).unwrap_or(false)
 }
 
 impl ImportArguments {

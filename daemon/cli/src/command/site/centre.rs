@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use config::load::check_contents;
 use config::mirror_text::MirrorText;
-use config::security::{client_tls, read_password};
+use config::new_mirror::{Centre, NAME};
+use config::security::{client_tls, random_bytes, read_password};
 use config::text_file;
 use config::tls_files::TlsFiles;
 use config::value::broker_addresses;
@@ -14,6 +16,8 @@ use fleet::bundle::{
 };
 use serde_json::json;
 
+use super::account::{Account, Creation};
+use crate::command::client::CommandError;
 use crate::command::{complain, path_parser, secret};
 
 /// The files of a bundle that these flags decide.
@@ -33,8 +37,7 @@ const FILE_KEYS: [(&str, &str); 4] = [
     ("ssl.key.location", CENTRE_KEY),
 ];
 
-/// The name of the mirror.
-const NAME: &str = "headquarters";
+const TLS_FLAGS: [&str; 3] = ["--centre-ca", "--centre-certificate", "--centre-key"];
 
 #[derive(Debug, Default, PartialEq, Args)]
 #[command(next_help_heading = "Remote cluster")]
@@ -45,10 +48,14 @@ pub(super) struct CentreArguments {
     /// The authority of its certificate [default: those of the gateway's system]
     #[arg(long, value_name = "FILE", value_parser = path_parser())]
     centre_ca: Option<PathBuf>,
-    /// Log in there as this user
+    /// Create the site's user and rights there, as this administrator. It asks for the
+    /// administrator's password, and does not store it
+    #[arg(long, value_name = "NAME")]
+    centre_admin: Option<String>,
+    /// Log in there as this user [default with --centre-admin: the site's name]
     #[arg(long, value_name = "NAME")]
     centre_username: Option<String>,
-    /// File with that user's password [default: ask for it]
+    /// File with that user's password [default: ask for it; with --centre-admin, a random one]
     #[arg(long, value_name = "FILE", value_parser = path_parser())]
     centre_password_file: Option<PathBuf>,
     /// SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN [default: the one that a hosted service needs, or
@@ -98,19 +105,13 @@ fn quoted(text: &str) -> String {
     json!(text).to_string()
 }
 
+/// It has TLS and no address, until the flags are applied to it.
 fn new_mirror(site: &str) -> String {
-    format!(
-        r#"[[mirror]]
-name = "{NAME}"
-bootstrap = []
-site = {}
-target = "{{site}}.{{topic}}"
-headers = "text"
-status.interval = "5m"
-security.protocol = "SSL"
-"#,
-        quoted(site)
-    )
+    let centre = Centre {
+        bootstrap: Vec::new(),
+        has_tls: true,
+    };
+    centre.mirror_table(Some(site))
 }
 
 impl CentreArguments {
@@ -137,7 +138,10 @@ impl CentreArguments {
         let mut named = self.tls_files()?;
         self.set_protocol(&mut mirror, !named.0.is_empty());
         let mechanism = default_mechanism(self.centre.as_deref().unwrap_or(&text));
-        self.set_login(&mut mirror, &mut named, mechanism)?;
+        self.set_login(&mut mirror, site, mechanism)?;
+        if let Some(password) = self.new_password(files)? {
+            named.0.insert(CENTRE_PASSWORD, password);
+        }
         for (key, name) in FILE_KEYS {
             if let Some(text) = named.0.remove(name) {
                 mirror.set(key, &quoted(&installed(name)));
@@ -156,7 +160,7 @@ impl CentreArguments {
             .unwrap_or_default()
             .to_ascii_uppercase();
         let before = (stored.contains("SASL"), stored.contains("SSL"));
-        let has_sasl = before.0 || self.centre_username.is_some();
+        let has_sasl = before.0 || self.centre_username.is_some() || self.centre_admin.is_some();
         let has_tls = (before.1 || names_tls_files) && !self.centre_plaintext;
         let protocol = match (has_sasl, has_tls) {
             (true, false) => "SASL_PLAINTEXT",
@@ -177,11 +181,13 @@ impl CentreArguments {
     fn set_login(
         &self,
         mirror: &mut MirrorText,
-        files: &mut Bundle,
+        site: &str,
         default_mechanism: &str,
     ) -> Result<(), String> {
         let mut mechanism = self.centre_sasl_mechanism.as_deref();
-        if let Some(username) = &self.centre_username {
+        let needs_user = self.centre_admin.is_some() && mirror.get("sasl.username").is_none();
+        let default_username = needs_user.then_some(site);
+        if let Some(username) = self.centre_username.as_deref().or(default_username) {
             mirror.set("sasl.username", &quoted(username));
             if mirror.get("sasl.mechanism").is_none() {
                 mechanism = mechanism.or(Some(default_mechanism));
@@ -194,10 +200,76 @@ impl CentreArguments {
         if let Some(mechanism) = mechanism {
             mirror.set("sasl.mechanism", &quoted(mechanism));
         }
-        if has_password {
-            files.0.insert(CENTRE_PASSWORD, self.password()? + "\n");
-        }
         Ok(())
+    }
+
+    /// The text of the site's password file, unless the stored one stays.
+    fn new_password(&self, stored: &Bundle) -> Result<Option<String>, String> {
+        if self.centre_admin.is_some() && self.centre_password_file.is_none() {
+            return match stored.get(CENTRE_PASSWORD) {
+                Some(_) => Ok(None),
+                None => random_secret().map(Some),
+            };
+        }
+        if self.centre_username.is_none() && self.centre_password_file.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(self.password()? + "\n"))
+    }
+
+    /// With `--centre-admin`, logs in at the centre of the mirror in `files`. `stored` says where
+    /// the site's directory keeps a file.
+    pub(super) fn log_in(
+        &self,
+        files: &Bundle,
+        stored: impl Fn(&str) -> PathBuf,
+    ) -> Result<Option<Creation>, CommandError> {
+        let Some(administrator) = &self.centre_admin else {
+            return Ok(None);
+        };
+        let account = self
+            .account(files, stored)
+            .map_err(|reason| CommandError::Usage(format!("--centre-admin: {reason}")))?;
+        account.log_in(administrator).map(Some)
+    }
+
+    fn account(&self, files: &Bundle, stored: impl Fn(&str) -> PathBuf) -> Result<Account, String> {
+        let text = files.get(MIRROR).unwrap_or_default();
+        let config = check_contents(&[(stored(MIRROR), text.into())]);
+        let mirrors = config.map_err(|error| error.to_string())?.mirrors;
+        let named = mirrors.iter().find(|mirror| mirror.name == NAME);
+        let mirror = named
+            .or_else(|| mirrors.first())
+            .ok_or("the site has no mirror")?;
+        // The mirror has the paths of a gateway, and the files of flags are not stored yet.
+        let here = |flag: &Option<PathBuf>, on_gateway: &Option<PathBuf>, name: &str| {
+            if *on_gateway != Some(installed(name).into()) {
+                return on_gateway.clone();
+            }
+            flag.clone().or_else(|| Some(stored(name)))
+        };
+        let on_gateway = &mirror.tls_files;
+        let tls_files = TlsFiles {
+            server_name: None,
+            authorities: here(&self.centre_ca, &on_gateway.authorities, CENTRE_AUTHORITY),
+            certificate: here(
+                &self.centre_certificate,
+                &on_gateway.certificate,
+                CENTRE_CERTIFICATE,
+            ),
+            key: here(&self.centre_key, &on_gateway.key, CENTRE_KEY),
+        };
+        let has_tls = mirror.security_protocol.has_tls();
+        let tls = has_tls
+            .then(|| client_tls(&tls_files, TLS_FLAGS))
+            .transpose()?;
+        let password = files.get(CENTRE_PASSWORD).map(text_file::password);
+        let password = password.filter(|password| !password.is_empty());
+        Account::new(
+            mirror.clone(),
+            tls,
+            password.ok_or("centre.password is empty")?,
+        )
     }
 
     fn tls_files(&self) -> Result<Bundle, String> {
@@ -208,8 +280,7 @@ impl CentreArguments {
             key: self.centre_key.clone(),
         };
         if named != TlsFiles::default() {
-            let flags = ["--centre-ca", "--centre-certificate", "--centre-key"];
-            drop(client_tls(&named, flags)?);
+            drop(client_tls(&named, TLS_FLAGS)?);
         }
         let mut files = Bundle::default();
         for (name, file) in [
@@ -235,6 +306,11 @@ impl CentreArguments {
             false => Ok(password),
         }
     }
+}
+
+/// A line with 32 random bytes in hexadecimal.
+pub(super) fn random_secret() -> Result<String, String> {
+    Ok(random_bytes()?.map(|byte| format!("{byte:02x}")).concat() + "\n")
 }
 
 /// A text file for a bundle.

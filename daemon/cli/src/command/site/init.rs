@@ -12,7 +12,6 @@ use clap::Args;
 use config::bundle::fit::sets_disk_limit;
 use config::fleet::public_keys;
 use config::load::check_contents;
-use config::security::random_bytes;
 use config::site::edits::login_fingerprint;
 use config::value::unless;
 use fleet::bundle::{
@@ -22,7 +21,7 @@ use fleet::bundle::{
 use fleet::renewal::Secret;
 use security::kafka::management::bundle::Import;
 
-use super::centre::{CENTRE_FILES, CentreArguments, read_text};
+use super::centre::{CENTRE_FILES, CentreArguments, random_secret, read_text};
 use super::failed;
 use super::plan::{self, Node, Plan};
 use crate::command::client::CommandError;
@@ -40,6 +39,7 @@ Keep the directory, and keep it secret. A later run changes only what its flags 
 flags to renew the certificates, or after a change of mirror.toml, settings.toml, users or acls.
 
 Examples:
+  sluice site init pump-2 --nodes gw1 --centre kafka.example.com:9093 --centre-admin admin
   sluice site init plant-7 --nodes gw1,gw2,gw3 --centre kafka.example.com:9093
   sluice site init plant-8 --nodes gw1=10.0.0.1,gw2=10.0.0.2 --witness panel=10.0.0.9
   sluice site init plant-7 --nodes gw4
@@ -87,8 +87,12 @@ impl InitArguments {
         let has_disk_limit = self
             .check(&mut plan, &shared)
             .map_err(CommandError::Usage)?;
+        let account = self.centre.log_in(&shared, |name| self.stored(name))?;
         plan.serial = now_ms().unsigned_abs().max(plan.serial.saturating_add(1));
         self.write(&plan, &shared, has_disk_limit).map_err(failed)?;
+        if let Some(account) = account {
+            account.run()?;
+        }
         show(self.summary(&plan, &shared, is_new));
         show(self.next_steps(&plan));
         Ok(())
@@ -369,7 +373,7 @@ fn kept_secret(file: &Path) -> Result<String, String> {
     if let Some(secret) = read_if_present(file)? {
         return Ok(secret);
     }
-    let secret = random_bytes()?.map(|byte| format!("{byte:02x}")).concat() + "\n";
+    let secret = random_secret()?;
     tls::write(file, &secret, 0o600).map(|()| secret)
 }
 

@@ -1,8 +1,9 @@
 //! `sluice site`: the files of a secured site, made once and installed on each of its machines.
 //!
-//! Reading order     `plan` (the nodes and their configuration), `centre`, `init`,
+//! Reading order     `plan` (the nodes and their configuration), `centre`, `account`, `init`,
 //!                   `join`, `service`.
 
+mod account;
 mod centre;
 mod init;
 mod join;

@@ -1,0 +1,239 @@
+//! `sluice site init --centre-admin`: the site's user, rights and status topic at the centre.
+//!
+//! Invariants        1. the password of an existing user is never replaced: a running site may
+//!                      depend on it.
+//!                   2. every step can be repeated, so a second run completes an interrupted one.
+//!                   3. the administrator's password is not stored.
+
+use std::sync::Arc;
+
+use config::mirror::MirrorConfig;
+use kafka_lite::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
+};
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::sasl::{Credentials, Mechanism};
+use mirror::limits::STATUS_PARTITIONS;
+use mirror::{STATUS_CONFIGS, SiteSpelling};
+use rustls::ClientConfig;
+use security::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use security::limits::ITERATIONS;
+
+use super::failed;
+use crate::client::connection::start_advice;
+use crate::client::error::check;
+use crate::client::limits::REQUEST_TIMEOUT;
+use crate::client::login::Login;
+use crate::client::{ClientError, Cluster};
+use crate::command::client::CommandError;
+use crate::command::{acl, complain, secret, show, user};
+
+/// What a site's mirror needs at the centre.
+pub(super) struct Account {
+    mirror: MirrorConfig,
+    tls: Option<Arc<ClientConfig>>,
+    mechanism: Mechanism,
+    username: String,
+    password: String,
+    /// How the names of the site's topics begin.
+    prefix: String,
+}
+
+/// An account that can be created, with the administrator's connection.
+pub(super) struct Creation {
+    account: Account,
+    cluster: Cluster,
+    has_user: bool,
+}
+
+impl Account {
+    /// The error says why this command cannot create the account of such a mirror.
+    pub(super) fn new(
+        mirror: MirrorConfig,
+        tls: Option<ClientConfig>,
+        password: &str,
+    ) -> Result<Self, String> {
+        let is_scram =
+            |mechanism: &Mechanism| !matches!(mechanism, Mechanism::Plain | Mechanism::OAuthBearer);
+        let mechanism = mirror.sasl_mechanism.filter(is_scram).ok_or(
+            "only SCRAM users can be created; create the login with the centre's own tools, and \
+             name it with --centre-username",
+        )?;
+        let prefix = SiteSpelling::default().label(&mirror.site_name()) + ".";
+        if !mirror.target_of("").starts_with(&prefix) {
+            return Err(format!(
+                "the mirror's target does not begin with `{prefix}`; grant its rights with `sluice \
+                 acl create`"
+            ));
+        }
+        let username = mirror.sasl_username.clone().unwrap_or_default();
+        if username == WILDCARD {
+            return Err(format!("in an ACL, the name {WILDCARD} means every user"));
+        }
+        Ok(Self {
+            mirror,
+            tls: tls.map(Arc::new),
+            mechanism,
+            username,
+            password: password.to_owned(),
+            prefix,
+        })
+    }
+
+    /// Asks for the administrator's password, and logs in. It changes nothing.
+    pub(super) fn log_in(self, administrator: &str) -> Result<Creation, CommandError> {
+        let password =
+            secret::read_existing(&format!("Password of {administrator} at the centre: "))
+                .map_err(|error| CommandError::Usage(error.to_string()))?;
+        let unchanged = |error: ClientError| {
+            let reason = with_own_flags(&error);
+            failed(format!(
+                "--centre-admin {administrator}: {reason}; nothing was changed"
+            ))
+        };
+        let mut cluster = self.connect(administrator, &password).map_err(unchanged)?;
+        let has_user = user::has_password(&mut cluster, &self.username).map_err(unchanged)?;
+        if has_user && let Err(error) = self.connect(&self.username, &self.password) {
+            return Err(failed(format!(
+                "the centre already has a user {}, and this site cannot log in as it ({error}); \
+                 give its password with --centre-password-file, or choose another name for the \
+                 site; nothing was changed",
+                self.username
+            )));
+        }
+        Ok(Creation {
+            account: self,
+            cluster,
+            has_user,
+        })
+    }
+
+    fn connect(&self, username: &str, password: &str) -> Result<Cluster, ClientError> {
+        let credentials = Credentials::new(self.mechanism, username, password)
+            .map_err(|reason| ClientError::Other(reason.to_owned()))?;
+        let login = Login {
+            tls: self.tls.clone(),
+            credentials: Some(credentials),
+            ..Login::default()
+        };
+        Cluster::connect_as(&self.mirror.bootstrap_addresses(), Arc::new(login))
+    }
+
+    /// After a broken connection, the mirror reads its topic to learn what has arrived.
+    fn rules(&self) -> [Acl; 4] {
+        let allow = |operation, pattern_type, name: &str| Acl {
+            user: self.username.as_str().into(),
+            resource_type: ResourceType::Topic,
+            pattern_type,
+            name: name.into(),
+            host: WILDCARD.into(),
+            operation,
+            permission: Permission::Allow,
+        };
+        [
+            allow(Operation::Create, PatternType::Prefixed, &self.prefix),
+            allow(Operation::Write, PatternType::Prefixed, &self.prefix),
+            allow(Operation::Read, PatternType::Prefixed, &self.prefix),
+            allow(
+                Operation::Write,
+                PatternType::Literal,
+                &self.mirror.status_topic,
+            ),
+        ]
+    }
+}
+
+impl Creation {
+    /// Must be called after the site's password has been stored, which exists nowhere else.
+    pub(super) fn run(mut self) -> Result<(), CommandError> {
+        show("\nAt the centre:\n");
+        self.create_all().map_err(|error| {
+            failed(format!(
+                "the bundles are made, but the centre is not ready for them: {error}; correct \
+                 that, and run this command again"
+            ))
+        })
+    }
+
+    fn create_all(&mut self) -> Result<(), ClientError> {
+        self.create_user()?;
+        self.create_rules()?;
+        self.create_status_topic()
+    }
+
+    fn create_user(&mut self) -> Result<(), ClientError> {
+        let Account {
+            username, password, ..
+        } = &self.account;
+        if self.has_user {
+            show(format_args!("exists   user {username}\n"));
+            return Ok(());
+        }
+        user::set_password(&mut self.cluster, username, password, *ITERATIONS.start())?;
+        show(format_args!("created  user {username}\n"));
+        Ok(())
+    }
+
+    fn create_rules(&mut self) -> Result<(), ClientError> {
+        let account = &self.account;
+        match acl::create(&mut self.cluster, &account.rules()) {
+            Ok(()) => show(format_args!(
+                "allowed  create, write and read on {}*, and write on {}\n",
+                account.prefix, account.mirror.status_topic
+            )),
+            Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {
+                complain("the centre has no authorizer, so the site's user has all rights there");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn create_status_topic(&mut self) -> Result<(), ClientError> {
+        let name = &self.account.mirror.status_topic;
+        let created = self.cluster.at_controller(|controller| {
+            let answer = controller.call(&status_topic_request(name))?;
+            for topic in answer.read::<CreateTopicsResponse<'_>>()?.topics {
+                let message = topic.error_message.as_deref();
+                check(topic.error_code, message, || format!("topic {name}"))?;
+            }
+            Ok(())
+        });
+        match created {
+            Ok(()) => show(format_args!("created  topic {name}\n")),
+            Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
+                show(format_args!("exists   topic {name}\n"));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// The client's advice is for a local broker, and names the login flags of other commands.
+fn with_own_flags(error: &ClientError) -> String {
+    error
+        .to_string()
+        .replace(start_advice(), "; check --centre")
+        .replace("add --tls or --tls-ca", "leave out --centre-plaintext")
+        .replace("--tls-", "--centre-")
+        .replace("--username", "--centre-admin")
+}
+
+fn status_topic_request(name: &str) -> CreateTopicsRequest<'_> {
+    let configs = STATUS_CONFIGS.map(|(name, value)| CreatableTopicConfig {
+        name: name.into(),
+        value: Some(value.into()),
+    });
+    CreateTopicsRequest {
+        topics: vec![CreatableTopic {
+            name: name.into(),
+            num_partitions: Some(STATUS_PARTITIONS),
+            replication_factor: None,
+            configs: configs.into(),
+            ..CreatableTopic::default()
+        }],
+        timeout_ms: i32::try_from(REQUEST_TIMEOUT.as_millis()).unwrap_or(i32::MAX),
+        validate_only: false,
+    }
+}
