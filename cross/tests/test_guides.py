@@ -32,7 +32,16 @@ def guide(page, heading=None):
     return [block.text for block in blocks(f"docs/{page}", "sh", heading)]
 
 
-INSTALL, INIT, JOIN, LET_IN, PUBLISH = guide("start/site.md", "Three gateways")
+def init_of(heading, site):
+    """The centre of these tests already has the sites' users."""
+    [init] = [text for text in guide("start/site.md", heading) if "site init" in text]
+    init = init.replace("--centre-admin admin", f"--centre-username {site}")
+    return init.replace("plant-7", site)
+
+
+INSTALL, _, JOIN, CREATE_USER, ALLOW, PUBLISH_TO_GW1, _ = guide("start/site.md", "One gateway")
+LET_IN = CREATE_USER + ALLOW
+PUBLISH = PUBLISH_TO_GW1.replace("gw1", "gw2")
 
 
 class Machine(Container):
@@ -158,7 +167,7 @@ def use_local_commands(gateways):
 
 def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
     gw1, gw2, gw3 = gateways = [gateway(name) for name in ("gw1", "gw2", "gw3")]
-    gw1.type(INIT)
+    gw1.type(init_of("Three gateways", "plant-7"))
     wrong = gw1.try_typing(JOIN.replace("gw1", "gw2"))
     assert wrong.returncode == 2 and "it is for gw2, but this machine is gw1" in wrong.stderr
 
@@ -198,7 +207,7 @@ def test_three_gateways_then_a_replacement_and_a_fourth(gateway, centre):
 
 def test_two_gateways_and_a_witness_survive_the_loss_of_a_gateway(gateway, centre):
     gw1, gw2, panel = (gateway(name) for name in ("gw1", "gw2", "panel"))
-    gw1.type(*guide("start/site.md", "Two gateways and a witness"))
+    gw1.type(init_of("Two gateways and a witness", "plant-8"))
     for one in (panel, gw2, gw1):
         one.join(gw1, "plant-8")
     expect_members(gw1, 3)
@@ -220,7 +229,7 @@ def test_two_gateways_and_a_witness_survive_the_loss_of_a_gateway(gateway, centr
 
 def test_a_single_gateway_grows_and_keeps_its_records_and_users(gateway, centre):
     gw1 = gateway("gw1")
-    gw1.type(*guide("start/site.md", "A single gateway"))
+    gw1.type(init_of("One gateway", "pump-2"))
     assert "The node is running" in gw1.join(gw1, "pump-2")
     publish = PUBLISH.replace("plant-7", "pump-2")
     gw1.type(LET_IN + publish.replace("gw2", "gw1"))

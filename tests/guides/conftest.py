@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from support import router
-from support.guide import blocks
+from support.guide_start import ALLOW, CREATE_USER, INIT, JOIN, PUBLISH, with_given_login
 from support.installed import require
 from support.machine import Machine
 from support.network import Network
@@ -109,16 +109,16 @@ def make_site(new_gateway):
     """Follows docs/start/site.md. Every gateway sees the site's directory, as if it were copied."""
 
     def make(*names):
-        _, init, join, let_in, publish = blocks("docs/start/site.md", "sh", "Three gateways")
         first, *others = gateways = [new_gateway(name) for name in names]
-        first.step(init.replaced({"gw1,gw2,gw3": ",".join(names)}))
+        first.step(with_given_login(INIT).replaced({"gw1": ",".join(names)}))
         for other in others:
             (other.home / "plant-7").symlink_to(first.home / "plant-7")
         for one in gateways:
-            one.step(join.replaced({"gw1": one.name}))
+            one.step(JOIN.replaced({"gw1": one.name}))
         first.run("sluice doctor --ready --wait 1m")
-        first.step(let_in)
-        first.step(publish.replaced({"gw2": first.name}))
+        first.step(CREATE_USER)
+        first.step(ALLOW)
+        first.step(PUBLISH.replaced({"gw1": first.name}))
         return gateways
 
     return make

@@ -20,14 +20,6 @@ def test_the_check_after_installing(gateway):
     gateway.step(doctor)
 
 
-def test_the_tour_of_the_readme(gateway):
-    _, tour = blocks("README.md", "sh", "A short tour")
-    # The verdict depends on the disk of this machine.
-    printed = gateway.attempt(tour.text).stdout
-    for expected in ("temperature=21.5\n", '"value":"21.8"', "ready and accepting records"):
-        assert expected in printed
-
-
 @pytest.mark.parametrize(
     ("has_mirror", "claim"), [(False, r"Partitions \| ([\d,]+)"), (True, r"([\d,]+) with a mirror")]
 )

@@ -1,6 +1,7 @@
 """The guides for the centre work with Apache Kafka, and the rights that they grant suffice."""
 
 import re
+import shlex
 import shutil
 import time
 from datetime import datetime
@@ -16,6 +17,7 @@ from support.guide_site import (
     publish,
     replay_and_retire_the_key,
 )
+from support.guide_start import INIT, set_up_one_gateway, take_the_tour
 from support.installed import TESTS, require
 
 LISTENERS = "PLAINTEXT://127.0.0.1:9092,SASL_SSL://kafka.example.com:9093"
@@ -35,19 +37,48 @@ SETTINGS = [
 ]
 
 
+def start_kafka(booted, settings):
+    booted.provide("java", f'exec {Path(shutil.which("java")).resolve()} "$@"')
+    start = f"{ROOT}/tests/kafka-broker start --port 9092 --data-dir data"
+    booted.run(f"{start} {shlex.join(settings)} > log 2>&1 &")
+    booted.wait_for("sleep 1; cat log", "ready 127")
+
+
 @pytest.fixture
 def empty_centre(machine):
     booted = machine("kafka.example.com")
-    booted.provide("java", f'exec {Path(shutil.which("java")).resolve()} "$@"')
-    settings = " ".join(f"'{one}'" for one in SETTINGS)
-    booted.run(f"""
+    booted.run("""
         sluice tls init tls
         cat tls/gateway.key tls/gateway.pem > keystore.pem
         cp tls/ca.pem /etc/ssl/certs/ca-certificates.crt
-        {ROOT}/tests/kafka-broker start --port 9092 --data-dir data {settings} > log 2>&1 &
     """)
-    booted.wait_for("sleep 1; cat log", "ready 127")
+    start_kafka(booted, SETTINGS)
     return booted
+
+
+def test_the_tour_of_the_readme_on_the_machine_of_apache_kafka(empty_centre):
+    take_the_tour(empty_centre, "localhost:9092")
+
+
+def test_the_tour_of_the_readme_reaches_apache_kafka_with_its_defaults(machine):
+    centre = machine("kafka.example.com")
+    listener = "PLAINTEXT://kafka.example.com:9092"
+    settings = [
+        "listeners=PLAINTEXT://:9092,CONTROLLER://127.0.0.1:9094",
+        f"advertised.listeners={listener}",
+        "controller.quorum.voters=1@127.0.0.1:9094",
+    ]
+    start_kafka(centre, settings)
+    take_the_tour(machine("gw1"))
+    assert centre.run("kcat -C -b kafka.example.com -t gw1.mqtt -e -q") == "21.5\n"
+
+
+def test_one_gateway_is_set_up_at_an_empty_apache_kafka(machine, empty_centre):
+    gateway = machine("gw1")
+    set_up_one_gateway(gateway, empty_centre)
+    assert "exists   user plant-7" in gateway.run(INIT.text)
+    second = gateway.attempt(f"mkdir other; cd other; {INIT.text}")
+    assert "already has a user plant-7" in second.stderr
 
 
 def test_readings_commands_and_status_pass_through_apache_kafka(site, centre):

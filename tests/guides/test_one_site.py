@@ -13,6 +13,7 @@ from support.guide_site import (
     publish,
     renew_by_orders,
 )
+from support.guide_start import ALLOW, CREATE_USER, INIT, JOIN, PUBLISH, with_given_login
 from support.machine import Machine
 
 # This guide is another way to install a gateway, and tests/containers follows it.
@@ -21,8 +22,7 @@ LEFT_OUT = {"run-in-a-container"}
 
 def begin_with_mosquitto(gateway, centre):
     """Mosquitto gets a certificate of the site's authority, so that `ca.pem` suits every guide."""
-    _, init, join, let_in, first_reading = blocks("docs/start/site.md", "sh", "Three gateways")
-    gateway.step(init.replaced({"gw1,gw2,gw3": "gw1"}))
+    gateway.step(with_given_login(INIT))
     gateway.run("""
         mkdir tls; cp plant-7/ca.{pem,key} tls
         sluice tls init tls --host gw1 --host 10.0.7.1
@@ -30,10 +30,11 @@ def begin_with_mosquitto(gateway, centre):
     start_mosquitto(gateway, centre)
     gateway.run("mosquitto_pub -u scada -P PASSWORD -q 1 -r -t public/shift -m 1")
     gateway.follow("from-mosquitto")
-    gateway.step(join)
+    gateway.step(JOIN)
     # The user has come from Mosquitto.
-    gateway.step(let_in.replaced({"USER    STATUS\nboiler  created": "...\nboiler  replaced"}))
-    gateway.step(first_reading.replaced({"gw2": "gw1"}))
+    gateway.step(CREATE_USER.replaced({"USER    STATUS\nboiler  created": "...\nboiler  replaced"}))
+    gateway.step(ALLOW)
+    gateway.step(PUBLISH)
 
 
 def connect_things(site, centre):

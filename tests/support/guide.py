@@ -26,6 +26,10 @@ class Block:
     text: str
     output: str | None = None
 
+    def commands(self) -> list[str]:
+        """The lines of the block, with continued lines joined."""
+        return self.text.replace("\\\n", "").splitlines()
+
     def replaced(self, words: Mapping[str, str]) -> "Block":
         """The block with other words in its commands and in its output."""
         text, output = self.text, self.output

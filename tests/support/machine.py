@@ -140,7 +140,7 @@ class Machine:
         text = f"exec 2>&1\n{block.text}"
         if block.output is None:
             return self.run(text, answer)
-        if not all(_ONLY_READS.match(line) for line in block.text.splitlines()):
+        if not all(_ONLY_READS.match(command) for command in block.commands()):
             printed = self.run(text, answer)
             compare(block.text, block.output, printed)
             return printed
