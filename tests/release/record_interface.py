@@ -211,8 +211,11 @@ def commands(command: str = "") -> dict[str, Any]:
             values = FLAG_VALUES.get(f"{command} {spellings[0]}", general)
         flags |= dict.fromkeys(spellings, values)
     found = {command: flags}
-    listing = run_sluice(*command.split(), "-h").stdout.partition("Commands:\n")[2]
-    for name in re.findall(r"^  (\w[\w-]*)", listing.partition("\n\n")[0], re.MULTILINE):
+    listing = run_sluice(*command.split(), "-h").stdout.partition("\nOptions:")[0]
+    # The top command has a heading for each group.
+    if command:
+        listing = listing.partition("Commands:\n")[2].partition("\n\n")[0]
+    for name in re.findall(r"^  (\w[\w-]*)", listing, re.MULTILINE):
         if name != "help":
             found |= commands(f"{command} {name}".strip())
     return found

@@ -1,11 +1,22 @@
 //! The index of all commands, and a page for each group of them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
+use cli::command::overview::GROUPS;
 
 use crate::{files, header, keep_current, root, row};
 
 const DIRECTORY: &str = "docs/reference/commands";
+
+/// The flags that only the index describes, each with a group whose `list` command has it.
+const COMMON_FLAGS: [(&str, &str); 4] = [
+    ("brokers", "topic"),
+    ("admin", "transform"),
+    ("registry", "schema"),
+    ("output", "topic"),
+];
 
 fn one_line(text: Option<&StyledStr>) -> String {
     let text = text.map(ToString::to_string).unwrap_or_default();
@@ -65,54 +76,173 @@ fn table<'a>(lines: &mut Vec<String>, arguments: impl Iterator<Item = &'a Arg>) 
     }
 }
 
-fn describe(lines: &mut Vec<String>, parent: &str, command: &Command) {
-    let name = format!("{parent} {}", command.get_name());
-    let about = one_line(command.get_long_about().or_else(|| command.get_about()));
-    assert!(!about.is_empty(), "{name} has no description");
-    let level = "#".repeat(parent.split(' ').count());
-    lines.push(format!(
-        "\n{level} {name}\n\n{}.",
-        about.trim_end_matches('.')
-    ));
-    let aliases = Vec::from_iter(command.get_all_aliases());
-    if !aliases.is_empty() {
-        lines.push(format!("Also `{}`.", aliases.join("`, `")));
+fn common_flags(tree: &Command) -> impl Iterator<Item = &Arg> {
+    COMMON_FLAGS.into_iter().map(|(name, group)| {
+        let list = tree
+            .find_subcommand(group)
+            .and_then(|group| group.find_subcommand("list"));
+        let mut flags = list.expect(group).get_arguments();
+        flags
+            .find(|flag| flag.get_long() == Some(name))
+            .expect(name)
+    })
+}
+
+/// The page of one command, which describes each flag and shows each example only once.
+struct Page {
+    lines: Vec<String>,
+    /// The latest row of each flag, on this page or else in the index.
+    flag_rows: BTreeMap<String, String>,
+    /// The command under which each closing text of the help is shown.
+    examples: BTreeMap<String, String>,
+}
+
+impl Page {
+    fn new(tree: &Command) -> Self {
+        let rows = common_flags(tree).map(|flag| (flag_name(flag), argument_row(flag)));
+        Self {
+            lines: Vec::new(),
+            flag_rows: rows.collect(),
+            examples: BTreeMap::new(),
+        }
     }
-    if command.get_arguments().any(is_for_login) {
-        lines.push("Takes the [login flags](../commands.md#login-flags).".to_owned());
+
+    fn add_command(&mut self, parent: &str, command: &Command) {
+        let name = format!("{parent} {}", command.get_name());
+        let about = one_line(command.get_long_about().or_else(|| command.get_about()));
+        assert!(!about.is_empty(), "{name} has no description");
+        let level = "#".repeat(parent.split(' ').count());
+        self.lines.push(format!(
+            "\n{level} {name}\n\n{}.",
+            about.trim_end_matches('.')
+        ));
+        let aliases = Vec::from_iter(command.get_all_aliases());
+        if !aliases.is_empty() {
+            self.lines.push(format!("Also `{}`.", aliases.join("`, `")));
+        }
+        if parent == "sluice" && connects(command) {
+            self.lines
+                .push("See also the [common flags](../commands.md#common-flags).".to_owned());
+        }
+        let is_start = name == "sluice start";
+        if is_start {
+            self.lines
+                .push("Each [key of the broker](../keys.md#broker) is also a flag.".to_owned());
+        }
+        let is_key = |flag: &Arg| is_start && config::keys::find(flag.get_id().as_str()).is_some();
+        let is_listed =
+            |flag: &&Arg| !(is_for_login(flag) || is_key(flag) || flag.get_id() == "help");
+        self.add_arguments(command.get_arguments().filter(is_listed));
+        self.add_examples(&name, command);
+        for subcommand in subcommands(command) {
+            self.add_command(&name, subcommand);
+        }
     }
-    let is_start = name == "sluice start";
-    if is_start {
-        lines.push("Each [key of the broker](../keys.md#broker) is also a flag.".to_owned());
+
+    fn add_arguments<'a>(&mut self, arguments: impl Iterator<Item = &'a Arg>) {
+        let mut described = Vec::new();
+        let mut new = Vec::new();
+        for argument in arguments {
+            let name = flag_name(argument);
+            let row = argument_row(argument);
+            if argument.is_positional() || self.flag_rows.get(&name) != Some(&row) {
+                self.flag_rows.insert(name, row);
+                new.push(argument);
+            } else {
+                described.push(name);
+            }
+        }
+        let verb = if new.is_empty() {
+            "Takes"
+        } else {
+            "Also takes"
+        };
+        table(&mut self.lines, new.into_iter());
+        if !described.is_empty() {
+            self.lines
+                .push(format!("\n{verb} `{}`.", described.join("`, `")));
+        }
     }
-    let is_key = |one: &Arg| is_start && config::keys::find(one.get_id().as_str()).is_some();
-    let is_listed = |one: &&Arg| !(is_for_login(one) || is_key(one) || one.get_id() == "help");
-    table(lines, command.get_arguments().filter(is_listed));
-    if let Some(text) = command
-        .get_after_help()
-        .or_else(|| command.get_after_long_help())
-    {
-        lines.push(format!("\n```text\n{text}\n```"));
+
+    fn add_examples(&mut self, name: &str, command: &Command) {
+        let Some(text) = command
+            .get_after_help()
+            .or_else(|| command.get_after_long_help())
+        else {
+            return;
+        };
+        let text = text.to_string();
+        if let Some(first) = self.examples.get(&text) {
+            let anchor = first.replace(' ', "-");
+            self.lines
+                .push(format!("\nSee the [examples above](#{anchor})."));
+        } else if text != format!("Examples:\n  {name}") {
+            self.lines.push(format!("\n```text\n{text}\n```"));
+            self.examples.insert(text, name.to_owned());
+        }
     }
-    subcommands(command).for_each(|one| describe(lines, &name, one));
+}
+
+fn flag_name(flag: &Arg) -> String {
+    flag.get_long()
+        .map_or_else(|| flag.to_string(), |name| format!("--{name}"))
+}
+
+fn connects(command: &Command) -> bool {
+    command.get_arguments().any(is_for_login) || subcommands(command).any(connects)
+}
+
+fn index(tree: &Command) -> Vec<String> {
+    let mut lines = header(&["Job", "Command", "Purpose"]).to_vec();
+    let hidden = subcommands(tree).filter(|command| command.is_hide_set());
+    let hidden = Vec::from_iter(hidden.map(Command::get_name));
+    let mut groups = GROUPS.to_vec();
+    groups.push(("", hidden.as_slice()));
+    for (heading, names) in groups {
+        for (position, name) in names.iter().enumerate() {
+            let job = if position == 0 { heading } else { "" };
+            let about = one_line(tree.find_subcommand(name).expect(name).get_about());
+            lines.push(row(&[
+                job,
+                &format!("[`{name}`](commands/{name}.md)"),
+                &about,
+            ]));
+        }
+    }
+    lines.push("\n## Common flags".to_owned());
+    table(&mut lines, common_flags(tree));
+    lines.push("\n## Login flags\n".to_owned());
+    lines.push(
+        "Every command with `--brokers`, `--admin` or `--registry` takes these too.".to_owned(),
+    );
+    let status = tree.find_subcommand("status").expect("sluice status");
+    table(
+        &mut lines,
+        status.get_arguments().filter(|flag| is_for_login(flag)),
+    );
+    lines
+}
+
+#[test]
+fn the_help_lists_every_command_once_and_the_daily_ones_first() {
+    let mut tree = cli::command::tree();
+    let help = tree.render_long_help().to_string();
+    let (groups, _) = help.split_once("\nOptions:").expect("the options");
+    let rows = groups.lines().filter_map(|line| line.strip_prefix("  "));
+    let listed = Vec::from_iter(rows.filter_map(|row| row.split(' ').next()));
+    assert!(listed.starts_with(&["start", "status", "doctor"]), "{help}");
+    let visible = subcommands(&tree).filter(|command| !command.is_hide_set());
+    let visible = BTreeSet::from_iter(visible.map(Command::get_name));
+    assert_eq!(listed.len(), visible.len(), "{help}");
+    assert_eq!(BTreeSet::from_iter(listed), visible);
+    assert!(help.lines().all(|line| line.len() <= 100), "{help}");
 }
 
 #[test]
 fn the_pages_of_commands_are_current() {
     let mut tree = cli::command::tree();
     tree.build();
-    let mut lines = header(&["Command", "Purpose"]).to_vec();
-    for command in subcommands(&tree) {
-        let link = format!("[`{0}`](commands/{0}.md)", command.get_name());
-        lines.push(row(&[&link, &one_line(command.get_about())]));
-    }
-    lines.push("\n## Login flags".to_owned());
-    let status = tree.find_subcommand("status").expect("sluice status");
-    table(
-        &mut lines,
-        status.get_arguments().filter(|one| is_for_login(one)),
-    );
-    keep_current("docs/reference/commands.md", "commands", &lines);
+    keep_current("docs/reference/commands.md", "commands", &index(&tree));
     let mut pages = Vec::new();
     for command in subcommands(&tree) {
         let page = format!("{DIRECTORY}/{}.md", command.get_name());
@@ -120,9 +250,9 @@ fn the_pages_of_commands_are_current() {
             let markers = "<!-- begin generated: commands -->\n<!-- end generated: commands -->\n";
             std::fs::write(root().join(&page), markers).expect(&page);
         }
-        let mut lines = Vec::new();
-        describe(&mut lines, "sluice", command);
-        keep_current(&page, "commands", &lines);
+        let mut generated = Page::new(&tree);
+        generated.add_command("sluice", command);
+        keep_current(&page, "commands", &generated.lines);
         pages.push(page);
     }
     for page in files(DIRECTORY, ".md") {

@@ -5,7 +5,7 @@ use kafka_lite::topic_config::{
     ConfigDefinition, ConfigKind, ConfigRule, TOPIC_CONFIGS, broker_config,
 };
 
-use crate::{header, keep_current, row};
+use crate::{header, keep_current, read, row};
 
 fn section(lines: &mut Vec<String>, heading: &str) {
     lines.push(format!("\n{heading}\n"));
@@ -89,4 +89,31 @@ fn the_page_of_keys_is_current() {
     section(&mut lines, "## Topic");
     lines.extend(TOPIC_CONFIGS.iter().map(topic_row));
     keep_current("docs/reference/keys.md", "keys", &lines);
+}
+
+#[test]
+fn the_page_opens_with_twenty_keys_that_are_in_the_sections_that_they_link_to() {
+    let page = read("docs/reference/keys.md");
+    let opening = page.split("\n## ").nth(1).expect("a first section");
+    let links = opening.lines().filter_map(|line| {
+        let (link, _) = line.strip_prefix("| [`")?.split_once(')')?;
+        link.split_once("`](#")
+    });
+    let links = Vec::from_iter(links);
+    assert_eq!(links.len(), 20);
+    for (name, anchor) in links {
+        let has_anchor = |section: &&str| {
+            let heading = section.lines().next().unwrap_or_default().to_lowercase();
+            heading
+                .replace(['#', '`', '[', ']'], "")
+                .trim()
+                .replace(' ', "-")
+                == anchor
+        };
+        let section = page.split("\n##").find(has_anchor).expect(anchor);
+        assert!(
+            section.contains(&format!("\n| `{name}` |")),
+            "{name} is not in {anchor}"
+        );
+    }
 }

@@ -33,6 +33,7 @@ mod mqtt_resend;
 mod mqtt_topics;
 mod names;
 mod output;
+pub mod overview;
 pub mod produce;
 mod progress;
 mod recover;
@@ -189,12 +190,10 @@ fn tree_with(profile: &login::Profile) -> clap::Command {
                 )
                 .subcommand(show),
         );
+    let sluice = login::add_flags(ClientCommand::augment_subcommands(sluice), profile);
     // What is below brings a description of its own.
-    ignore_case(login::add_flags(
-        ClientCommand::augment_subcommands(sluice),
-        profile,
-    ))
-    .about("A Kafka-compatible durable event broker for the edge")
+    overview::group_commands(ignore_case(sluice))
+        .about("An MQTT and Kafka broker for edge gateways that delivers each reading to your Kafka cluster")
 }
 
 /// Lets every flag that takes one of a few words take them in any letter case.
@@ -210,6 +209,7 @@ const START_SUMMARY: &str = "\
 `sluice start --help` lists all flags and keys.
 
 Examples:
+  sluice start --mirror-to kafka.example.com:9092
   sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
   sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092";
 
@@ -224,6 +224,7 @@ Values:
 
 Examples:
   sluice start
+  sluice start --mirror-to kafka.example.com:9092
   sluice start --data-dir /var/lib/sluice --memory 130M --log-retention-ms 30d
   sluice start --kafka-listen 0.0.0.0:9092 --advertise gateway.example:9092
   sluice start -c /etc/sluice/sluice.toml";

@@ -103,7 +103,7 @@ pub(super) static KEYS: &[Key] = &[
         .with_change(Change::Site),
     Key::new("mqtt.live.delivery", "auto", "auto|true|false",
         "Whether connected subscribers get QoS 0 and 1 messages before they are flushed; auto is \
-         yes unless a release before 0.5.0 created the cluster",
+         yes in a new cluster, and no upgrade changes it",
         |config, text| set(&mut config.mqtt_live_delivery, unless("auto", text, boolean)))
         .with_change(Change::Site),
     Key::new("mqtt.topics.max", "1000", "N",

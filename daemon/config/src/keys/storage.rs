@@ -68,7 +68,7 @@ pub(super) static KEYS: &[Key] = &[
         }),
     Key::new("storage.pack", "auto", "auto|always|off",
         "Compress closed segments; auto does so while records take half of storage.bytes.max or of \
-         the disk. The first one ends rollback to 0.1.0",
+         the disk",
         |config, text| {
             let modes = [
                 ("auto", PackMode::Auto),

@@ -38,7 +38,7 @@ use super::terminal;
 pub enum ToolCommand {
     /// Show on one screen whether the broker is well
     Status(StatusArguments),
-    /// Check this machine, the configuration and the remote clusters, and say what to change
+    /// Check this machine, the configuration and the centre, and say what to change
     Doctor(DoctorArguments),
     /// Write an archive for a bug report, without secrets or records
     SupportBundle(BundleArguments),
