@@ -45,7 +45,9 @@ def test_the_package_has_the_binary_its_manual_and_completions(target, tmp_path)
     run("dpkg-deb", "--raw-extract", package, tmp_path / "tree")
     usr = tmp_path / "tree/usr"
     assert (usr / "bin/sluice").read_bytes() == binary_of(target)
-    assert (tmp_path / "tree/DEBIAN/conffiles").read_text() == "/etc/sluice/sluice.toml\n"
+    # A conffile can stop an unattended upgrade with a question.
+    assert not (tmp_path / "tree/etc").exists()
+    assert 'memory = "130M"' in (usr / "share/sluice/sluice.toml").read_text()
     assert "memory" in run("zcat", usr / "share/man/man1/sluice-start.1.gz")
     assert "Permission is hereby" in run("zcat", usr / "share/doc/sluice/third-party-licenses.gz")
     for name in ("sluice-alerts.yml", "sluice-dashboard.json"):
