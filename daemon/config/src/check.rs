@@ -65,22 +65,13 @@ pub fn check_together(config: &Config) -> Result<(), Fault> {
 }
 
 fn check_schemas(config: &Config) -> Result<(), Fault> {
-    let translating = config
-        .mirrors
-        .iter()
-        .find(|one| one.schemas.options().is_some());
-    let reason = match (config.serves_schemas(), translating) {
-        (true, _) if !schema::IS_BUILT => {
-            "this binary was built without the Cargo feature `schemas`".to_owned()
-        }
-        (false, Some(mirror)) => format!(
-            "mirror {} has a schemas.url, which needs this node's own registry; set schemas.listen",
-            mirror.name
-        ),
-        _ => return Ok(()),
-    };
-    let key = "schemas.listen";
-    Err(Fault { key, reason })
+    if config.serves_schemas() && !schema::IS_BUILT {
+        return Err(Fault {
+            key: "schemas.listen",
+            reason: "this binary was built without the Cargo feature `schemas`".to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// Each listener has an address of its own; port 0 lets the system choose.

@@ -7,7 +7,7 @@
 use kafka_lite::topic_config::{TOPIC_CONFIGS, broker_config, topic_config};
 
 use super::keys;
-use super::value::TimeUnit;
+use super::value::{TimeUnit, milliseconds, size};
 
 /// Keys of other brokers, with ours of the same meaning and unit.
 const FOREIGN_KEYS: [(&str, &str); 22] = [
@@ -88,6 +88,20 @@ fn sorted_words(name: &str) -> Vec<&str> {
     words
 }
 
+/// Orders keys that differ only in their unit: one whose unit fits the value comes first, and a
+/// time comes before a size.
+fn unit_rank(key: &str, value: Option<&str>) -> u8 {
+    let is_size = value.is_some_and(|value| {
+        size(value, 0, u64::MAX).is_ok()
+            && (value.ends_with('M') || milliseconds(value, 0, u64::MAX).is_err())
+    });
+    match split_unit(key).1 {
+        Some(Unit::Size(_)) => u8::from(!is_size),
+        Some(Unit::Time(_)) => u8::from(is_size),
+        None => 0,
+    }
+}
+
 /// The one of `known` that `name` may stand for. `foreign` maps names of other programs to known
 /// ones; `value` is what the user gave.
 pub fn suggest(
@@ -119,7 +133,7 @@ pub fn suggest(
             (distance <= 4 && distance * 2 < key_stem.len()).then_some((distance, key))
         });
         scored
-            .min_by_key(|(distance, _)| *distance)
+            .min_by_key(|(distance, key)| (*distance, unit_rank(key, value)))
             .map(|(_, key)| key)
     })?;
     let count = value

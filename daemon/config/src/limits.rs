@@ -56,3 +56,6 @@ pub const SEEDS_MAX: usize = 16;
 /// Characters of a cluster's secret. Whoever reaches the RPC port can test guesses offline, so a
 /// shorter one is refused.
 pub const CLUSTER_SECRET_CHARS_MIN: usize = 16;
+
+/// The partition with which `sluice doctor` tries its rights on a topic. No topic can have it.
+pub const TRIAL_PARTITION: i32 = i32::MAX;

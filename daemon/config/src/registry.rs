@@ -86,6 +86,11 @@ impl Url {
 }
 
 impl RegistryConfig {
+    /// Whether it names TLS files although its URL is plain HTTP.
+    pub(crate) fn has_unused_tls_files(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| !url.has_tls) && self.tls_files != TlsFiles::default()
+    }
+
     pub(crate) fn check(&self) -> Result<(), String> {
         let reason = match &self.url {
             None if *self != Self::default() => "schemas.url is missing",

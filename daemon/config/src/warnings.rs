@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::Config;
-use super::downlink::idle_patterns;
+use super::ineffective;
 use super::load::DEFAULT_FILE;
 use super::mirror::MirrorConfig;
 use super::security::read_password;
@@ -13,7 +13,7 @@ use super::value::is_blank;
 
 /// One line for each finding.
 pub fn warnings(config: &Config) -> Vec<String> {
-    let mut lines = idle_patterns(&config.mirrors);
+    let mut lines = [ineffective::of_node(config), ineffective::of_site(config)].concat();
     let of_mirrors = config.mirrors.iter().flat_map(MirrorConfig::password_files);
     let of_bridges = config
         .mqtt_bridges
@@ -21,16 +21,6 @@ pub fn warnings(config: &Config) -> Vec<String> {
         .flat_map(|one| &one.password_file);
     let files = of_mirrors.chain(of_bridges);
     lines.extend(files.filter_map(|file| stray_characters(file)));
-    for bridge in &config.mqtt_bridges {
-        let filters = bridge.filters.iter().map(|one| &one.filter);
-        lines.extend(filters.filter(|filter| filter.contains(',')).map(|filter| {
-            format!(
-                "mqtt.bridge.filters of bridge {}: `{filter}` is one filter that contains a comma; \
-                 write several as [\"a\", \"b\"]",
-                bridge.name
-            )
-        }));
-    }
     lines.extend(FileSet::all(config).flat_map(|files| files.unusable_authorities()));
     lines.extend(
         config
@@ -51,6 +41,16 @@ fn doubtful_super_user(name: &str) -> Option<String> {
         _ => return None,
     };
     Some(format!("super.users: `{name}` {cause}"))
+}
+
+/// The findings for a change of the site settings: those that are new, and every site setting
+/// without effect, because it is being applied again.
+pub fn warnings_of_change(current: &Config, next: &Config) -> Vec<String> {
+    let known = warnings(current);
+    let repeated = ineffective::of_site(next);
+    let mut lines = warnings(next);
+    lines.retain(|line| !known.contains(line) || repeated.contains(line));
+    lines
 }
 
 /// Files that look like configuration but are not read by a start without `--config`.

@@ -9,7 +9,7 @@ use config::site::changes::changed_uplinks;
 use config::site::{confine, edits};
 use config::transform::check_modules;
 use config::uplink::Uplink;
-use config::warnings::warnings;
+use config::warnings::warnings_of_change;
 use config::{Config, load};
 use kafka_lite::order::StableSort;
 use node::shard::{Process, Shard};
@@ -92,8 +92,7 @@ fn check_on_disk(
         let uplinks = changed_uplinks(&current, &next);
         uplinks.iter().try_for_each(Uplink::check).map_err(locate)?;
     }
-    let (known, mut lines) = (warnings(&current), warnings(&next));
-    lines.retain(|line| !known.contains(line));
+    let lines = warnings_of_change(&current, &next);
     Ok((Arc::new(next), lines))
 }
 

@@ -68,6 +68,18 @@ impl PrivateTopic {
         Self::of_streams(name, topic).or_else(|| Self::of_connect(name, topic, find))
     }
 
+    /// Whether a topic of this name is private if it has the right settings.
+    #[must_use]
+    pub fn may_have_name(name: &str) -> bool {
+        let roles = [CONFIG_WORDS, OFFSET_WORDS, STATUS_WORDS].concat();
+        let is_role = |word: &str| roles.iter().any(|role| word.eq_ignore_ascii_case(role));
+        name.ends_with("-changelog")
+            || REPARTITION_SUFFIXES
+                .iter()
+                .any(|suffix| name.ends_with(suffix))
+            || name.split(['-', '_', '.']).any(is_role)
+    }
+
     /// A description for the operator.
     #[must_use]
     pub const fn description(self) -> &'static str {

@@ -86,6 +86,10 @@ impl AlterArguments {
                         self.check_deleted(controller, name)?;
                         self.alter_configs(controller, name, &set)
                             .map_err(|error| setting::with_hint(error, &set))?;
+                        // Kafka may still describe the old values, so the new ones come first.
+                        let described = describe_settings(controller, name).unwrap_or_default();
+                        let in_force = [set.clone(), described].concat();
+                        setting::warn_of_ineffective(name, &self.set, &in_force);
                     }
                     self.partitions
                         .map_or(Ok(()), |count| create_partitions(controller, name, count))
@@ -98,22 +102,8 @@ impl AlterArguments {
         if self.delete.is_empty() {
             return Ok(());
         }
-        let request = DescribeConfigsRequest {
-            resources: vec![DescribeConfigsResource {
-                resource_type: RESOURCE_TOPIC,
-                resource_name: name.into(),
-                configuration_keys: None,
-            }],
-            ..DescribeConfigsRequest::default()
-        };
-        let answer = controller.call(&request)?;
-        let response: DescribeConfigsResponse<'_> = answer.read()?;
-        let result = response.results.first();
-        let result = result.ok_or_else(|| missing_topic(name))?;
-        check(result.error_code, result.error_message.as_deref(), || {
-            format!("topic {name}")
-        })?;
-        let is_known = |key: &str| result.configs.iter().any(|config| &*config.name == key);
+        let settings = describe_settings(controller, name)?;
+        let is_known = |key: &str| settings.iter().any(|(known, _)| known == key);
         let unknown = self.delete.iter().find(|key| !is_known(key));
         unknown.map_or(Ok(()), |key| {
             Err(ClientError::Other(format!(
@@ -177,4 +167,31 @@ fn create_partitions(
     check(result.error_code, result.error_message.as_deref(), || {
         format!("topic {name}")
     })
+}
+
+/// The names and values of all settings of a topic.
+fn describe_settings(
+    controller: &mut Connection,
+    name: &str,
+) -> Result<Vec<(String, String)>, ClientError> {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: RESOURCE_TOPIC,
+            resource_name: name.into(),
+            configuration_keys: None,
+        }],
+        ..DescribeConfigsRequest::default()
+    };
+    let answer = controller.call(&request)?;
+    let response: DescribeConfigsResponse<'_> = answer.read()?;
+    let result = response.results.first();
+    let result = result.ok_or_else(|| missing_topic(name))?;
+    check(result.error_code, result.error_message.as_deref(), || {
+        format!("topic {name}")
+    })?;
+    let settings = result.configs.iter().map(|config| {
+        let value = config.value.as_deref().unwrap_or_default();
+        (config.name.to_string(), value.to_owned())
+    });
+    Ok(settings.collect())
 }

@@ -101,6 +101,13 @@ impl CreateArguments {
             let error = check(topic.error_code, topic.error_message.as_deref(), || {
                 format!("topic {}", topic.name)
             });
+            if error.is_ok() {
+                let in_force = topic.configs.iter().flatten().map(|config| {
+                    let value = config.value.as_deref().unwrap_or_default();
+                    (config.name.to_string(), value.to_owned())
+                });
+                setting::warn_of_ineffective(&topic.name, &self.configs, &Vec::from_iter(in_force));
+            }
             Created {
                 name: topic.name.to_string(),
                 error: error.err(),

@@ -6,6 +6,7 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::topic_config::{TOPIC_CONFIGS, topic_config};
 
 use crate::client::ClientError;
+use crate::command::complain;
 
 /// The settings of one `--config` or `--set`, as typed.
 #[derive(Clone, Debug)]
@@ -60,6 +61,15 @@ pub(super) fn for_broker(all: &[Settings]) -> Result<Vec<(String, String)>, Clie
         .flat_map(|settings| &settings.0)
         .map(convert)
         .collect()
+}
+
+/// Warns of those of `all` that have no effect on a topic with the settings `in_force`.
+pub(super) fn warn_of_ineffective(topic: &str, all: &[Settings], in_force: &[(String, String)]) {
+    for settings in all {
+        for line in config::ineffective::of_topic(&settings.0, in_force) {
+            complain(format_args!("warning: topic {topic}: {line}"));
+        }
+    }
 }
 
 /// The broker's refusal, with the setting that an unknown name may stand for.

@@ -186,7 +186,7 @@ pub fn doctor_in_process(
     verdict: Vec<Finding>,
 ) -> Vec<Finding> {
     let target = Target {
-        config: config.files.first().cloned(),
+        config: process.config_file.as_ref().map(Into::into),
         admin: None,
     };
     let broker = Snapshot {
@@ -205,7 +205,7 @@ pub(super) fn examine(
     broker: &Result<Snapshot, String>,
 ) -> Vec<Finding> {
     let config = loaded.as_ref().ok();
-    let mut checks = vec![configuration(loaded), running(broker, config)];
+    let mut checks = vec![configuration(target, loaded), running(broker, config)];
     if let Ok(broker) = broker {
         checks.extend(verdict(broker));
         checks.extend(layout::bottleneck(broker));
@@ -250,7 +250,7 @@ fn verdict(broker: &Snapshot) -> Vec<Finding> {
     std::iter::once(summary).chain(shown).collect()
 }
 
-fn configuration(loaded: &Result<Config, String>) -> Finding {
+fn configuration(target: &Target, loaded: &Result<Config, String>) -> Finding {
     const NAME: &str = "configuration";
     let config = match loaded {
         Ok(config) => config,
@@ -258,7 +258,11 @@ fn configuration(loaded: &Result<Config, String>) -> Finding {
             return Finding::failed(NAME, error).advise("correct it; some checks need it");
         }
     };
-    if let Some(warning) = config::warnings::warnings(config).into_iter().next() {
+    let mut warnings = config::warnings::warnings(config);
+    if target.config.is_none() {
+        warnings.extend(config::warnings::ignored_files(config));
+    }
+    if let Some(warning) = warnings.first() {
         return Finding::warning(NAME, warning).advise("`sluice config check` lists all warnings");
     }
     let files = config.files.iter().map(|file| file.display().to_string());

@@ -1,0 +1,94 @@
+//! MQTT rules that no message can reach. In both directions, the first matching rule wins.
+
+use mqtt::filter::{matches, overlap};
+use mqtt::mapping::{OutgoingRule, Rule};
+
+use super::{literal_asterisk, may_have_mqtt_messages};
+use crate::Config;
+
+pub(super) fn examine(config: &Config) -> Vec<String> {
+    let incoming = config.mqtt_rules.rules();
+    let outgoing = config.mqtt_publish_rules.rules();
+    let mut lines = [of_incoming(incoming), of_outgoing(outgoing)].concat();
+    for (key, count) in [
+        ("mqtt.rules", incoming.len()),
+        ("mqtt.publish.rules", outgoing.len()),
+    ] {
+        if count > 0 && !may_have_mqtt_messages(config) {
+            lines.push(format!(
+                "{key} has no effect without an MQTT listener or a bridge; set mqtt.listen"
+            ));
+        }
+    }
+    lines
+}
+
+fn of_incoming(rules: &[Rule]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (index, rule) in rules.iter().enumerate() {
+        lines.extend(literal_asterisk("mqtt.rules", rule.filter()));
+        if let Some(earlier) = shadowing_rule(rules.split_at(index).0, rule.filter()) {
+            lines.push(unreachable("mqtt.rules", rule.text(), earlier.text()));
+        }
+    }
+    lines
+}
+
+fn of_outgoing(rules: &[OutgoingRule]) -> Vec<String> {
+    const KEY: &str = "mqtt.publish.rules";
+    let mut lines = Vec::new();
+    for (index, rule) in rules.iter().enumerate() {
+        let text = String::from(rule.clone());
+        if let Some(earlier) = rules
+            .iter()
+            .take(index)
+            .find(|earlier| earlier.covers(rule))
+        {
+            lines.push(unreachable(KEY, &text, &String::from(earlier.clone())));
+        }
+        if text
+            .split_once("->")
+            .is_some_and(|(_, target)| target.contains('*'))
+        {
+            lines.push(format!(
+                "{KEY}: `*` in the MQTT topic of `{text}` is not replaced; use {{topic}} or {{key}}"
+            ));
+        }
+    }
+    lines
+}
+
+fn unreachable(key: &str, rule: &str, earlier: &str) -> String {
+    format!(
+        "{key}: `{rule}` has no effect, because the first matching rule wins; move it above \
+         `{earlier}`, or remove it"
+    )
+}
+
+/// If the `earlier` rules together match every topic that `filter` does, the one to move it above.
+///
+/// Read as a topic, a filter stands for all its topics of that depth, because only a wildcard
+/// matches the level `+`. So `#` is tried at each depth, up to one that no earlier filter has.
+fn shadowing_rule<'a>(earlier: &'a [Rule], filter: &str) -> Option<&'a Rule> {
+    let overlapping = Vec::from_iter(earlier.iter().filter(|rule| overlap(rule.filter(), filter)));
+    let first_match = |topic: &str| {
+        overlapping
+            .iter()
+            .position(|rule| matches(rule.filter(), topic))
+    };
+    let mut topic = match filter {
+        "#" => "+".to_owned(),
+        _ => filter.strip_suffix("/#").unwrap_or(filter).to_owned(),
+    };
+    let mut first = first_match(&topic)?;
+    if filter.ends_with('#') {
+        let depths = overlapping
+            .iter()
+            .map(|rule| rule.filter().split('/').count());
+        for _ in 0..depths.max()? {
+            topic.push_str("/+");
+            first = first.min(first_match(&topic)?);
+        }
+    }
+    overlapping.get(first).copied()
+}
