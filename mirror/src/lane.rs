@@ -20,6 +20,7 @@ use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::batch_headers;
 
+use crate::fault::Fault;
 use crate::outcomes::Outcome;
 use crate::progress::{LaneKey, Marks, Progress, Receipts};
 use crate::selection::SourceKind;
@@ -191,7 +192,7 @@ pub(crate) struct Lane {
     /// An InitProducerId is under way.
     pub(crate) is_asking: bool,
     pub(crate) durability: durability::Durability,
-    pub(crate) last_fault: Option<String>,
+    pub(crate) last_fault: Option<Fault>,
     pub(crate) acknowledged_at: Option<Now>,
 }
 

@@ -18,6 +18,7 @@ use kafka_lite::header::decode_response_header;
 use kafka_lite::order::CollectByInsert;
 
 use crate::backoff::Backoff;
+use crate::fault::FailedStep;
 use crate::limits::{
     CONNECT_TIMEOUT, FETCH_HALVINGS_MAX, RECONNECT_PAUSE, REQUESTS_PER_CONNECTION_MAX,
     SLOWEST_LINK_BYTES, SMALL_FETCH_BYTES, SMALL_REQUESTS_PER_CONNECTION_MAX,
@@ -176,6 +177,8 @@ pub(crate) struct Link {
     pub(crate) connects: u64,
     /// What is wrong; nothing once a broker has answered a question again.
     pub(crate) last_fault: Option<String>,
+    /// The step of that fault, if the centre was reached.
+    pub(crate) failed_step: Option<FailedStep>,
 }
 
 impl Link {
@@ -201,6 +204,7 @@ impl Link {
             received_bytes: 0,
             connects: 0,
             last_fault: None,
+            failed_step: None,
         }
     }
 
@@ -261,6 +265,11 @@ impl Link {
             }
         }
         if let Some(fault) = &fault {
+            self.failed_step = if connection.session.is_refused {
+                Some(FailedStep::Login)
+            } else {
+                (cause == CloseCause::Tls).then_some(FailedStep::Tls)
+            };
             self.pause_refused(now, &connection, cause);
             let text = format!("connection to the centre failed: {fault}");
             self.warnings.warn(now, Kind::Connection, &text);
@@ -319,6 +328,7 @@ impl Link {
         let is_login = matches!(answer.purpose, Purpose::Handshake | Purpose::Token);
         if !is_login && !matches!(answer.purpose, Purpose::Versions(_) | Purpose::Identity) {
             self.last_fault = None;
+            self.failed_step = None;
         }
         if matches!(answer.purpose, Purpose::Produce(..) | Purpose::Status) {
             self.handle_produce_response(id);

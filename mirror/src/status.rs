@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use crate::fault::{FailedStep, Right};
 use crate::progress::LaneKey;
 use crate::warnings::Limit;
 
@@ -97,6 +98,8 @@ pub struct LaneStatus {
     pub possible_duplicates: u64,
     /// What keeps it, if something does.
     pub fault: Option<String>,
+    /// The right that the centre has denied, if that is the fault.
+    pub missing_right: Option<Right>,
     /// A replay that is not complete.
     pub replay: Option<ReplayStatus>,
     /// Offsets that the centre has acknowledged and lost, and that [`resend_command`] sends again.
@@ -141,6 +144,8 @@ pub struct MirrorStatus {
     pub link: LinkState,
     /// The last failure of a connection, or else why some partition does not advance.
     pub link_fault: Option<String>,
+    /// Where the last connection has failed, if it reached the centre.
+    pub failed_step: Option<FailedStep>,
     /// How often each limit was reached.
     pub limits_reached: BTreeMap<Limit, u64>,
     /// Counters.

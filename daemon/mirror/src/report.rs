@@ -7,7 +7,7 @@ use std::rc::Rc;
 use admin_api::mirror_status as api;
 use kafka_lite::order::StableSort;
 use mirror::downlink::{DownlinkStatus, InletStatus};
-use mirror::{LaneStatus, LinkState, MirrorStatus};
+use mirror::{FailedStep, LaneStatus, LinkState, MirrorStatus, Right};
 use node::shard::Shard;
 use serde_json::{Value, json};
 
@@ -60,11 +60,15 @@ pub async fn of_node_within(shard: &Rc<Shard>, lanes_max: usize) -> Vec<Value> {
     let mut all = Vec::new();
     for (name, parts) in &by_name {
         shard.yield_if_due().await;
-        let mut described = describe_mirror(name, parts, lanes_max);
+        let settings = shard.settings();
+        let config = settings.mirrors.iter().find(|config| config.name == *name);
+        let user = config.and_then(|config| config.sasl_username.as_deref());
+        let mut described = describe_mirror(name, user, parts, lanes_max);
         shard.yield_if_due().await;
         described.left_out = left_out(shard, name);
         described.left_out.truncate(lanes_max);
-        described.downlink = (downlinks.get(name)).map(|parts| describe_downlink(parts, lanes_max));
+        described.downlink =
+            (downlinks.get(name)).map(|parts| describe_downlink(user, parts, lanes_max));
         let mut lanes = Vec::with_capacity(described.lanes.len());
         for lane in std::mem::take(&mut described.lanes) {
             shard.yield_if_due().await;
@@ -182,7 +186,12 @@ fn worst(links: impl Iterator<Item = LinkState>) -> Option<&'static str> {
     links.map(LinkState::name).min_by_key(|link| rank(link))
 }
 
-fn describe_mirror(name: &str, parts: &[MirrorReport], lanes_max: usize) -> api::Mirror {
+fn describe_mirror(
+    name: &str,
+    user: Option<&str>,
+    parts: &[MirrorReport],
+    lanes_max: usize,
+) -> api::Mirror {
     let statuses = || parts.iter().map(|report| &report.status);
     let sum = |of: fn(&MirrorStatus) -> u64| -> u64 { statuses().map(of).sum() };
     let lanes = statuses().flat_map(|status| &status.lanes);
@@ -190,7 +199,7 @@ fn describe_mirror(name: &str, parts: &[MirrorReport], lanes_max: usize) -> api:
     let link = worst(statuses().map(|status| status.link));
     let age = parts.iter().map(|report| report.lag.age_seconds).max();
     let last = statuses().map(last_success_seconds).max();
-    let fault = statuses().find_map(|status| status.link_fault.clone());
+    let failing = statuses().find(|status| status.link_fault.is_some());
     let kept: u64 = parts.iter().map(|report| report.kept_bytes).sum();
     let lag_bytes: u64 = parts.iter().map(|report| report.lag.bytes).sum();
     let held_back = || parts.iter().map(|report| &report.held_back);
@@ -206,7 +215,8 @@ fn describe_mirror(name: &str, parts: &[MirrorReport], lanes_max: usize) -> api:
     }
     let totals = api::Totals {
         link: link.map(str::to_owned),
-        link_fault: fault,
+        link_fault: failing.and_then(|status| status.link_fault.clone()),
+        link_refusal: failing.and_then(|status| describe_refusal(user, status.failed_step)),
         lag_records: Some(parts.iter().map(|report| report.lag.records).sum::<u64>()),
         lag_bytes: Some(lag_bytes),
         oldest_unmirrored_age_seconds: age,
@@ -232,7 +242,7 @@ fn describe_mirror(name: &str, parts: &[MirrorReport], lanes_max: usize) -> api:
         totals,
         lanes: listed
             .into_iter()
-            .map(|lane| describe_lane(name, lane))
+            .map(|lane| describe_lane(name, user, lane))
             .collect(),
         open_transactions: held_back()
             .filter_map(HeldBack::oldest_transaction)
@@ -250,7 +260,11 @@ pub(super) fn with_list(mut object: Value, field: &str, list: Vec<Value>) -> Val
     object
 }
 
-fn describe_downlink(parts: &[DownlinkStatus], lanes_max: usize) -> api::Downlink {
+fn describe_downlink(
+    user: Option<&str>,
+    parts: &[DownlinkStatus],
+    lanes_max: usize,
+) -> api::Downlink {
     let sum = |of: fn(&DownlinkStatus) -> u64| -> u64 { parts.iter().map(of).sum() };
     let lanes = parts.iter().flat_map(|status| &status.lanes);
     let of_lanes = |of: fn(&InletStatus) -> u64| -> u64 { lanes.clone().map(of).sum() };
@@ -262,9 +276,11 @@ fn describe_downlink(parts: &[DownlinkStatus], lanes_max: usize) -> api::Downlin
         });
         listed.truncate(lanes_max);
     }
+    let failing = parts.iter().find(|status| status.link_fault.is_some());
     api::Downlink {
         link: worst(parts.iter().map(|status| status.link)).map(str::to_owned),
-        link_fault: parts.iter().find_map(|status| status.link_fault.clone()),
+        link_fault: failing.and_then(|status| status.link_fault.clone()),
+        link_refusal: failing.and_then(|status| describe_refusal(user, status.failed_step)),
         lag_records: of_lanes(InletStatus::lag_records),
         last_success_time_seconds: last_ms.unwrap_or(0).div_euclid(1000),
         records: sum(|status| status.counters.records),
@@ -275,11 +291,40 @@ fn describe_downlink(parts: &[DownlinkStatus], lanes_max: usize) -> api::Downlin
         gaps: of_lanes(|lane| lane.gaps),
         dead_letters: of_lanes(|lane| lane.dead_letters),
         recreations: of_lanes(|lane| lane.recreations),
-        lanes: listed.into_iter().map(describe_inlet).collect(),
+        lanes: listed
+            .into_iter()
+            .map(|lane| describe_inlet(user, lane))
+            .collect(),
     }
 }
 
-fn describe_inlet(lane: &InletStatus) -> api::DownlinkLane {
+fn describe_refusal(user: Option<&str>, step: Option<FailedStep>) -> Option<api::LinkRefusal> {
+    let step = match step? {
+        FailedStep::Tls => "tls",
+        FailedStep::Login => "login",
+    };
+    Some(api::LinkRefusal {
+        step: step.to_owned(),
+        user: user.map(str::to_owned),
+    })
+}
+
+fn describe_denial(user: Option<&str>, right: Right, topic: &str) -> api::Denial {
+    let rights = match right {
+        // A user who may not even see the target lacks all that a mirror needs.
+        Right::Describe => "write,read,create",
+        Right::Create => "create",
+        Right::Write => "write",
+        Right::Read => "read",
+    };
+    api::Denial {
+        user: user.map(str::to_owned),
+        rights: rights.to_owned(),
+        topic: topic.to_owned(),
+    }
+}
+
+fn describe_inlet(user: Option<&str>, lane: &InletStatus) -> api::DownlinkLane {
     api::DownlinkLane {
         topic: lane.topic.clone(),
         partition: lane.key.partition,
@@ -292,11 +337,14 @@ fn describe_inlet(lane: &InletStatus) -> api::DownlinkLane {
         gaps: lane.gaps,
         dead_letters: lane.dead_letters,
         recreations: lane.recreations,
+        denial: lane
+            .missing_right
+            .map(|_| describe_denial(user, Right::Read, &lane.topic)),
         fault: lane.fault.clone(),
     }
 }
 
-fn describe_lane(mirror: &str, lane: &LaneStatus) -> api::Lane {
+fn describe_lane(mirror: &str, user: Option<&str>, lane: &LaneStatus) -> api::Lane {
     api::Lane {
         node: None,
         topic: lane.topic.clone(),
@@ -310,6 +358,9 @@ fn describe_lane(mirror: &str, lane: &LaneStatus) -> api::Lane {
         mirrored_records: lane.mirrored_records,
         missing_records: lane.missing_records,
         fault: lane.fault.clone(),
+        denial: lane
+            .missing_right
+            .map(|right| describe_denial(user, right, &lane.target_topic)),
         centre_lost: lane.centre_lost.as_ref().map(|lost| api::CentreLoss {
             first_offset: lost.start,
             end_offset: lost.end,

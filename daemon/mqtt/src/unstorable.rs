@@ -27,7 +27,11 @@ pub(super) fn drop_message(shard: &Shard, connection: &MqttConnection, why: impl
 
 /// Names the client of a discarded message in the log and in the verdict.
 pub(super) fn report(shard: &Shard, connection: &MqttConnection, why: impl Display) {
-    let (client_id, why) = (connection.client_id(), why.to_string());
+    let client_id = connection.client_id();
+    let why = match connection.proven_user(shard) {
+        Some(user) => format!("user {user:?}, {why}"),
+        None => why.to_string(),
+    };
     refusals::REJECTED.reached(format_args!("client {client_id:?}, {why}"));
     let mut drops = shard.service::<MqttService>().drops.borrow_mut();
     drops.handle_dropped(shard.clock().now(), &client_id, &why);

@@ -34,9 +34,21 @@ pub(super) fn report(shard: &Shard, transforms: &[Rc<Running>], facts: &mut Forw
         }
     }
     for definition in definitions().filter(|one| one.on != Place::Ingest) {
+        facts
+            .transforms_with_dead_letters
+            .push(definition.name.clone());
         for partition in led_partitions(shard, &definition.dead_letter_topic()) {
+            let name = definition.name.clone();
+            let by = match definition.mirror.clone() {
+                Some(mirror) => Rejecter::MirrorTransform {
+                    name,
+                    mirror,
+                    input_topic: definition.input_topic.clone(),
+                },
+                None => Rejecter::Transform(name),
+            };
             facts.rejected.push(Rejected {
-                by: Rejecter::Transform(definition.name.clone()),
+                by,
                 topic: definition.dead_letter_topic(),
                 offsets: partition.first_offset()..partition.high_watermark(),
             });

@@ -11,6 +11,7 @@ use kafka_lite::primitive::{RecordData, Uuid};
 use super::inlet::{Inlet, Locating, Phase};
 use super::records::Fetched;
 use super::{Downlink, Question};
+use crate::fault::{Fault, Right};
 use crate::fetched::WITHHELD;
 use crate::limits::{EXCHANGE_BYTES, FETCH_PARTITION_BYTES};
 use crate::link::{Answer, Purpose};
@@ -68,7 +69,8 @@ impl Downlink {
         let offset = found.and_then(|found| found.offset);
         let Some(offset) = offset.filter(|_| code.is_none()) else {
             self.link.metadata.mark_stale();
-            let fault = format!("ListOffsets failed: {}", code.name());
+            let text = format!("ListOffsets failed: {}", code.name());
+            let fault = Fault::of_response(text, code, Right::Read);
             return self.pause_refused(now, inlet, fault);
         };
         inlet.succeed();
@@ -201,12 +203,13 @@ impl Downlink {
         inlet.doubt_centre();
         self.counters.retries += 1;
         self.link.metadata.mark_stale();
-        let fault = format!("Fetch failed: {}", code.name());
+        let text = format!("Fetch failed: {}", code.name());
+        let fault = Fault::of_response(text, code, Right::Read);
         self.pause_refused(now, inlet, fault);
     }
 
     /// Pauses a partition that the centre has refused. Such partitions soon share their attempts.
-    fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, fault: String) {
+    fn pause_refused(&mut self, now: &Now, inlet: &mut Inlet, fault: Fault) {
         inlet.retry_later(now, &mut self.random, fault);
         let bytes = 2 * EXCHANGE_BYTES + self.link.metadata.exchange_bytes;
         self.refresh();

@@ -12,6 +12,7 @@ use super::InletStart;
 use super::divergence::Check;
 use super::records::{Fetched, Taken};
 use crate::backoff::Backoff;
+use crate::fault::Fault;
 use crate::limits::{CURSOR_DELAY, RETRY_PAUSE, SPARSE_RECORDS, WRITE_PAUSE};
 use crate::output::SourceKey;
 use crate::progress::{Cursor, Identity};
@@ -99,7 +100,7 @@ pub(super) struct Inlet {
     /// Committed end at the centre for a reader of committed records, as far as it was said.
     pub(super) centre_end: Option<i64>,
     pub(super) last_success_ms: Option<i64>,
-    pub(super) fault: Option<String>,
+    pub(super) fault: Option<Fault>,
     retry: Backoff,
     pub(super) refused: Streak,
     pub(super) retry_at: Option<Duration>,
@@ -256,9 +257,9 @@ impl Inlet {
     }
 
     /// Something went wrong; it is tried again a little later.
-    pub(super) fn retry_later(&mut self, now: &Now, random: &mut Random, fault: String) {
+    pub(super) fn retry_later(&mut self, now: &Now, random: &mut Random, fault: impl Into<Fault>) {
         let (first, longest) = RETRY_PAUSE;
-        self.fault = Some(fault);
+        self.fault = Some(fault.into());
         self.retry_at = Some(now.monotonic + self.retry.fail(random, first, longest));
     }
 

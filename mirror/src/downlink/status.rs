@@ -1,6 +1,7 @@
 //! What a downlink says of itself.
 
 use super::{Downlink, Inlet};
+use crate::fault::{FailedStep, Right};
 use crate::output::SourceKey;
 use crate::status::LinkState;
 
@@ -52,6 +53,8 @@ pub struct InletStatus {
     pub recreations: u64,
     /// What keeps it, if something does.
     pub fault: Option<String>,
+    /// The right that the centre has denied, if that is the fault.
+    pub missing_right: Option<Right>,
 }
 
 /// The downlink of a mirror on one shard.
@@ -63,6 +66,8 @@ pub struct DownlinkStatus {
     pub link: LinkState,
     /// The last failure of a connection, or of the creation of a topic.
     pub link_fault: Option<String>,
+    /// Where the last connection has failed, if it reached the centre.
+    pub failed_step: Option<FailedStep>,
     /// Counters.
     pub counters: DownlinkCounters,
     /// Its partitions.
@@ -96,6 +101,7 @@ impl Downlink {
         DownlinkStatus {
             name: self.options.name.clone(),
             link: self.link_state(),
+            failed_step: self.link.failed_step.filter(|_| self.last_fault.is_none()),
             link_fault: self
                 .last_fault
                 .as_ref()
@@ -131,6 +137,7 @@ fn inlet_status(inlet: &Inlet) -> InletStatus {
         gaps: cursor.gaps,
         dead_letters: cursor.dead_letters,
         recreations: cursor.recreations,
-        fault: inlet.fault.clone(),
+        fault: inlet.fault.as_ref().map(ToString::to_string),
+        missing_right: inlet.fault.as_ref().and_then(|fault| fault.missing_right),
     }
 }

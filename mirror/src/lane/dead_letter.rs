@@ -48,7 +48,7 @@ impl Lane {
         letter.is_writing = false;
         if !is_durable {
             let fault = format!("{}: failed to write to the dead-letter topic", self.topic);
-            self.last_fault = Some(fault);
+            self.last_fault = Some(fault.into());
             self.retry_at = Some(now.monotonic + WRITE_PAUSE);
             return;
         }

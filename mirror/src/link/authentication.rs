@@ -40,6 +40,8 @@ pub(super) struct Session {
     renew_at: Option<Duration>,
     /// It is to be renewed, or is being renewed: no other request may leave.
     pub(super) is_closing: bool,
+    /// The broker has refused the mechanism or the credentials.
+    pub(super) is_refused: bool,
 }
 
 impl Session {
@@ -109,6 +111,9 @@ impl Link {
         let Some(logins) = &mut self.logins else {
             return Err("unexpected SASL response".to_owned());
         };
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.session.is_refused = !response.error_code.is_none();
+        }
         let wanted = logins.mechanism();
         if response.error_code == ErrorCode::UnsupportedSaslMechanism {
             let offered = response.mechanisms.join(", ");
@@ -140,6 +145,7 @@ impl Link {
         };
         let mechanism = logins.mechanism();
         if !response.error_code.is_none() {
+            connection.session.is_refused = true;
             let name = response.error_code.name();
             let exchange = connection.session.exchange.as_ref();
             let refusal = exchange.and_then(Exchange::refusal);
@@ -175,6 +181,7 @@ impl Link {
             exchange: None,
             renew_at: (lifetime_ms > 0).then_some(renew_at),
             is_closing: false,
+            is_refused: false,
         };
         match connection.is_ready {
             true => Ok(()),

@@ -17,6 +17,7 @@ use kafka_lite::primitive::Uuid;
 use super::creation::Creation;
 use crate::backoff::Backoff;
 use crate::downlink::TopicPatterns;
+use crate::fault::{Fault, Right};
 use crate::limits::{
     EXCHANGE_BYTES, FREE_LISTING_BYTES, LISTING_INTERVAL_MAX, METADATA_AGE_DEFAULT, METADATA_PAUSE,
 };
@@ -70,7 +71,7 @@ pub(crate) struct Metadata {
     topics: BTreeMap<String, TopicInfo>,
     brokers: BTreeMap<i32, Address>,
     cluster_id: String,
-    faults: BTreeMap<String, String>,
+    faults: BTreeMap<String, Fault>,
     /// Something is to be asked.
     is_stale: bool,
     /// The last answer came after the last reason to doubt it.
@@ -314,7 +315,7 @@ impl Metadata {
             let is_missing = !pattern.contains('*') && !self.topics.contains_key(pattern);
             let fault = || {
                 self.fault(pattern)
-                    .map_or_else(|| missing_fault(pattern), str::to_owned)
+                    .map_or_else(|| missing_fault(pattern).text, Fault::to_string)
             };
             near_miss(pattern, names.clone()).or_else(|| is_missing.then(fault))
         };
@@ -397,7 +398,8 @@ impl Metadata {
         self.missing.remove(name);
         self.needed.remove(name);
         if !topic.error_code.is_none() {
-            let fault = format!("topic {name}: {}", topic.error_code.name());
+            let text = format!("topic {name}: {}", topic.error_code.name());
+            let fault = Fault::of_response(text, topic.error_code, Right::Describe);
             self.faults.insert(name.to_owned(), fault);
             return false;
         }
@@ -429,7 +431,7 @@ impl Metadata {
                 "{}, which does not support CreateTopics",
                 missing_fault(name)
             );
-            self.faults.insert(name.clone(), fault);
+            self.faults.insert(name.clone(), fault.into());
         }
     }
 
@@ -459,7 +461,8 @@ impl Metadata {
             has_failed = true;
             let code = code.name();
             let sentence = topic.error_message.as_deref().unwrap_or_default();
-            let fault = format!("failed to create topic {}: {code} {sentence}", topic.name);
+            let text = format!("failed to create topic {}: {code} {sentence}", topic.name);
+            let fault = Fault::of_response(text, topic.error_code, Right::Create);
             self.faults.insert(topic.name.to_string(), fault);
         }
         if has_failed {
@@ -554,8 +557,8 @@ impl Metadata {
     }
 
     /// What is wrong with a topic, if something is.
-    pub(crate) fn fault(&self, topic: &str) -> Option<&str> {
-        self.faults.get(topic).map(String::as_str)
+    pub(crate) fn fault(&self, topic: &str) -> Option<&Fault> {
+        self.faults.get(topic)
     }
 
     /// The id of the centre's cluster.
@@ -602,8 +605,8 @@ impl Metadata {
     }
 }
 
-fn missing_fault(topic: &str) -> String {
-    format!("topic {topic} does not exist at the centre")
+fn missing_fault(topic: &str) -> Fault {
+    format!("topic {topic} does not exist at the centre").into()
 }
 
 #[cfg(test)]

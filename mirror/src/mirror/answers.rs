@@ -11,6 +11,7 @@ use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
 
 use super::Mirror;
+use crate::fault::{Fault, Right};
 use crate::fetched::{WITHHELD, throttle_time};
 use crate::lane::{Lane, Phase, names_the_record};
 use crate::limits::EXCHANGE_BYTES;
@@ -196,7 +197,7 @@ impl Mirror {
         lane.retry_at = Some(now.monotonic + pause);
         // The first few are normal.
         if pause >= Duration::from_secs(1) {
-            lane.last_fault = Some(WITHHELD.to_owned());
+            lane.last_fault = Some(WITHHELD.into());
         }
     }
 
@@ -235,10 +236,9 @@ impl Mirror {
                 lane.handle_producer(Producer { id, epoch });
             }
             None => {
-                lane.last_fault = Some(format!(
-                    "InitProducerId failed: {}",
-                    response.error_code.name()
-                ));
+                let code = response.error_code;
+                let text = format!("InitProducerId failed: {}", code.name());
+                lane.last_fault = Some(Fault::of_response(text, code, Right::Write));
                 lane.retry_later(now, &mut self.random);
             }
         }
@@ -267,7 +267,8 @@ impl Mirror {
             }
             Some(_) | None => {
                 let code = partition.map_or(ErrorCode::UnknownServerError, |one| one.error_code);
-                lane.last_fault = Some(format!("ListOffsets failed: {}", code.name()));
+                let text = format!("ListOffsets failed: {}", code.name());
+                lane.last_fault = Some(Fault::of_response(text, code, Right::Describe));
                 self.link.metadata.mark_stale();
                 lane.retry_later(now, &mut self.random);
             }
@@ -298,10 +299,11 @@ impl Mirror {
             Ok(Some(landed)) => landed,
             Err(TailFault::Withheld(pause)) => return self.handle_withheld(now, lane, pause),
             Err(TailFault::Again(code)) => {
-                lane.last_fault = Some(format!(
+                let text = format!(
                     "failed to check what the centre has received: {}",
                     code.name()
-                ));
+                );
+                lane.last_fault = Some(Fault::of_response(text, code, Right::Read));
                 lane.retry_later(now, &mut self.random);
                 self.link.metadata.mark_stale();
                 return lane.enter_placing();
@@ -382,7 +384,7 @@ impl Mirror {
         let is_split = lane.must_recut || undeliverable.is_some_and(|records| records > 1);
         let is_recognised = !must_renew && !is_split && !lane.may_be_forgotten(now);
         if !is_recognised && !is_unknown && tail.lost_records == 0 && lane.awaits_replication(now) {
-            lane.last_fault = Some("waiting for the centre to replicate a batch".to_owned());
+            lane.last_fault = Some("waiting for the centre to replicate a batch".into());
             lane.retry_later(now, &mut self.random);
             return lane.enter_placing();
         }

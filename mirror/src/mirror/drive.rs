@@ -8,6 +8,7 @@ use super::waking::is_resting;
 use super::{Mirror, SourceStart};
 use crate::batching::{self, BuildFault, Built};
 use crate::dead_letter::dead_letter;
+use crate::fault::{Fault, Right};
 use crate::lane::{Lane, Phase, Reading, Verdict, is_about_the_producer};
 use crate::limits::{KEY_LANES_MAX, READ_BYTES_MAX, READS_MAX};
 use crate::output::{Output, SourceKey};
@@ -228,7 +229,8 @@ impl Mirror {
         let Some((verdict, code, sentence)) = lane.poll_verdict(now) else {
             return;
         };
-        lane.last_fault = Some(format!("{} {sentence}", code.name()).trim().to_owned());
+        let text = format!("{} {sentence}", code.name()).trim().to_owned();
+        lane.last_fault = Some(Fault::of_response(text, code, Right::Write));
         self.warn_of_fault(now, lane);
         self.due.insert(lane.key);
         if matches!(verdict, Verdict::Relocate | Verdict::Check) {
@@ -449,7 +451,8 @@ impl Mirror {
             }
             match result {
                 Err(reason) => {
-                    lane.last_fault = Some(format!("failed to read the local partition: {reason}"));
+                    lane.last_fault =
+                        Some(format!("failed to read the local partition: {reason}").into());
                     lane.retry_later(now, &mut self.random);
                 }
                 Ok(pieces) if reading.is_rebuild => {
@@ -490,7 +493,7 @@ impl Mirror {
             Ok(built) => built,
             Err(BuildFault::Schema(unknown)) => return self.find_out(now, lane, unknown),
             Err(fault) => {
-                lane.last_fault = Some(fault.to_string());
+                lane.last_fault = Some(fault.to_string().into());
                 return lane.retry_later(now, &mut self.random);
             }
         };

@@ -106,7 +106,7 @@ impl Mirror {
     fn try_send_status(&mut self, now: &Now, record: &StatusRecord) -> Result<bool, String> {
         let (metadata, topic) = (&self.link.metadata, record.topic.as_str());
         if let Some(fault) = metadata.fault(topic) {
-            return Err(fault.to_owned());
+            return Err(fault.to_string());
         }
         let Some(info) = metadata.topic(topic) else {
             return Ok(false);

@@ -34,11 +34,11 @@ impl Mirror {
         }
         let Some(info) = self.link.metadata.topic(&lane.target_topic) else {
             let fault = self.link.metadata.fault(&lane.target_topic);
-            lane.last_fault = fault.map(str::to_owned);
+            lane.last_fault = fault.cloned();
             return self.survey(now, lane);
         };
         if let Err(fault) = self.settle_target(now, lane, info) {
-            lane.last_fault = Some(fault);
+            lane.last_fault = Some(fault.into());
             // Partitions may be added; the next answer wakes the lane.
             return self.link.metadata.mark_stale_later(now, &mut self.random);
         }
@@ -176,7 +176,7 @@ impl Mirror {
                 self.blocked.push(Some(id), lane.key);
             }
             Err(SendFault::Unsupported) => {
-                lane.last_fault = Some("the centre does not support InitProducerId".to_owned());
+                lane.last_fault = Some("the centre does not support InitProducerId".into());
             }
         }
     }
@@ -234,7 +234,7 @@ impl Mirror {
         let Some(leader) = leader else {
             let (partition, topic) = (target.partition, &target.topic);
             let fault = format!("partition {partition} of {topic} has no leader at the centre");
-            lane.last_fault = Some(fault);
+            lane.last_fault = Some(fault.into());
             // What is known stays good for the other lanes.
             self.link.metadata.mark_stale_later(now, &mut self.random);
             return None;
@@ -243,7 +243,7 @@ impl Mirror {
         if connection.is_none()
             && let Some(fault) = self.link.fault_of(&leader)
         {
-            lane.last_fault = Some(fault.to_owned());
+            lane.last_fault = Some(fault.into());
         }
         connection
     }

@@ -10,6 +10,7 @@ use super::place::{EARLIEST, LATEST};
 use super::waking::is_resting;
 use super::{Mirror, lanes_of};
 use crate::batching::lane_of;
+use crate::fault::{Fault, Right};
 use crate::fetched::listed_offset;
 use crate::lane::{Lane, Phase};
 use crate::limits::{FETCH_WAIT, TARGET_ABSENCE_TIME, VERIFY_FETCH_BYTES};
@@ -270,10 +271,8 @@ impl Mirror {
             }
             check.handle_failed();
             check.step = Step::End;
-            lane.last_fault = Some(format!(
-                "failed to check what the centre has: {}",
-                code.name()
-            ));
+            let text = format!("failed to check what the centre has: {}", code.name());
+            lane.last_fault = Some(Fault::of_response(text, code, Right::Read));
             lane.retry_later(now, &mut self.random);
             self.link.metadata.mark_stale();
             None

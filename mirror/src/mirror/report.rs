@@ -16,6 +16,7 @@ impl Mirror {
         MirrorStatus {
             name: self.options.name.clone(),
             link: self.link_state(),
+            failed_step: self.link.failed_step.filter(|_| link_fault.is_some()),
             link_fault: link_fault.or_else(|| self.first_fault()),
             limits_reached: self.link.warnings.limits_reached.clone(),
             counters,
@@ -81,7 +82,11 @@ fn lane_status(lane: &Lane) -> LaneStatus {
         gaps: progress.gaps,
         dead_letters: progress.dead_letters,
         possible_duplicates: progress.possible_duplicates,
-        fault: lane.last_fault.clone(),
+        fault: lane.last_fault.as_ref().map(ToString::to_string),
+        missing_right: lane
+            .last_fault
+            .as_ref()
+            .and_then(|fault| fault.missing_right),
         centre_lost: lane.centre_lost(),
         replay: lane.replay().map(|replay| ReplayStatus {
             first_offset: replay.first_offset,

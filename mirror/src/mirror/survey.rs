@@ -55,7 +55,7 @@ impl Mirror {
             .map(|start| (start, batching.first_offset));
         match batching::build(pieces, &batching) {
             Err(fault) => {
-                lane.last_fault = Some(fault.to_string());
+                lane.last_fault = Some(fault.to_string().into());
                 lane.retry_later(now, &mut self.random);
             }
             Ok(built) if built.records > 0 => self.need(now, &lane.target_topic),

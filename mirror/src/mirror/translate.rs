@@ -145,7 +145,7 @@ impl Mirror {
         if let Some(Some((until, reason))) = asked
             && now.monotonic < *until
         {
-            (lane.retry_at, lane.last_fault) = (Some(*until), Some(reason.clone()));
+            (lane.retry_at, lane.last_fault) = (Some(*until), Some(reason.as_str().into()));
             return;
         }
         self.schemas.waiting.insert(lane.key);
@@ -181,7 +181,7 @@ impl Mirror {
                     .filter(|(key, _)| self.schemas.waiting.contains(key));
                 for (_, lane) in waiting {
                     lane.last_fault =
-                        Some(format!("failed to ask the local schema registry: {reason}"));
+                        Some(format!("failed to ask the local schema registry: {reason}").into());
                     lane.retry_later(now, &mut self.random);
                 }
             }

@@ -158,7 +158,7 @@ impl Mirror {
             (&self.link.metadata, &entry.topic, entry.query.partition);
         let count = match metadata.fault(topic) {
             _ if metadata.is_missing(topic) => 0,
-            Some(fault) => return Some(Response::Unavailable(fault.to_owned())),
+            Some(fault) => return Some(Response::Unavailable(fault.to_string())),
             None => i32::try_from(metadata.topic(topic)?.leaders.len()).unwrap_or(i32::MAX),
         };
         if entry.query.subject == Subject::Topic {

@@ -44,6 +44,9 @@ pub struct Totals {
     pub link: Option<String>,
     /// Why the link does not work.
     pub link_fault: Option<String>,
+    /// Present if the centre was reached, and the connection has failed after that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link_refusal: Option<LinkRefusal>,
     /// The records that the centre does not have yet.
     pub lag_records: Option<u64>,
     /// Their stored size.
@@ -109,6 +112,9 @@ pub struct Lane {
     pub missing_records: u64,
     /// Why the lane does not advance.
     pub fault: Option<String>,
+    /// Present if the fault is a missing right.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub denial: Option<Denial>,
     /// What the centre has lost.
     pub centre_lost: Option<CentreLoss>,
     /// The replay in progress.
@@ -116,6 +122,26 @@ pub struct Lane {
     /// Only in a cluster: the node that forwards it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<i32>,
+}
+
+/// A connection that has reached the centre, and has then failed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LinkRefusal {
+    /// `tls` or `login`.
+    pub step: String,
+    /// The mirror's `sasl.username`.
+    pub user: Option<String>,
+}
+
+/// Rights that the mirror's user lacks at the centre.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Denial {
+    /// The mirror's `sasl.username`.
+    pub user: Option<String>,
+    /// Their names, as `sluice acl create --allow` takes them.
+    pub rights: String,
+    /// The topic at the centre.
+    pub topic: String,
 }
 
 /// Local offsets whose records the centre has lost.
@@ -171,6 +197,9 @@ pub struct Downlink {
     pub link: Option<String>,
     /// Why the link does not work.
     pub link_fault: Option<String>,
+    /// Present if the centre was reached, and the connection has failed after that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link_refusal: Option<LinkRefusal>,
     /// The centre's records that the site does not have yet.
     pub lag_records: u64,
     /// The time of the last successful fetch, since 1970.
@@ -222,6 +251,9 @@ pub struct DownlinkLane {
     pub recreations: u64,
     /// Why the lane does not advance.
     pub fault: Option<String>,
+    /// Present if the fault is a missing right.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub denial: Option<Denial>,
 }
 
 impl ReplayProgress {

@@ -27,6 +27,8 @@ pub struct Forwarding {
     pub unmatched_downlinks: Vec<(String, String)>,
     /// Of the partitions that the shard leads.
     pub rejected: Vec<Rejected>,
+    /// The transforms whose rejected records become dead letters, on whichever node.
+    pub transforms_with_dead_letters: Vec<String>,
     /// Of the partitions that the shard leads.
     pub dead_letters: Vec<DeadLetters>,
     /// Mirrors without `schemas.url`, each with a subject whose ids only the local registry knows.
@@ -88,8 +90,17 @@ pub struct Rejected {
 /// A writer of [`Rejected`] records, with its name.
 #[derive(Debug)]
 pub enum Rejecter {
-    /// A transform.
+    /// A transform between topics.
     Transform(String),
+    /// A transform on a mirror.
+    MirrorTransform {
+        /// The name of the transform.
+        name: String,
+        /// The name of the mirror.
+        mirror: String,
+        /// The topic that still has the original records.
+        input_topic: String,
+    },
     /// A mirror's downlink.
     Downlink(String),
 }
@@ -166,7 +177,22 @@ fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
     let (failure, remedy) = match by {
         Rejecter::Transform(name) => (
             format!("transform {name} failed on"),
-            format!("see `sluice transform logs {name}`"),
+            format!(
+                "see `sluice transform logs {name}`; to process them again, deploy the corrected \
+                 transform with --from-offset, which repeats later outputs"
+            ),
+        ),
+        Rejecter::MirrorTransform {
+            name,
+            mirror,
+            input_topic,
+        } => (
+            format!("transform {name} failed on"),
+            format!(
+                "see `sluice transform logs {name}`, and correct the transform; `sluice mirror \
+                 replay {mirror} --topic {input_topic} --from TIME` then sends them, and repeats \
+                 the other records since that time"
+            ),
         ),
         Rejecter::Downlink(name) => (
             format!("downlink {name} could not store"),
@@ -176,7 +202,8 @@ fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
     let records = count(offsets.end.abs_diff(offsets.start), "record");
     let detail = format!("{failure} {records}, now in its dead-letter topic {topic}");
     let advice = format!(
-        "{remedy}; `sluice topic trim {topic} --offset {}` gives them up",
+        "{remedy}; `sluice topic trim {topic} --offset {}` deletes the dead letters and ends \
+         this warning",
         offsets.end
     );
     (!offsets.is_empty()).then(|| Finding::warning("losses", detail).advise(advice))

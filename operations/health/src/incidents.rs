@@ -53,11 +53,13 @@ pub struct LimitFacts {
 
 /// The causes that another finding already reports with the client's name.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reported {
+pub struct Reported<'a> {
     /// Refused logins and failed TLS handshakes.
     pub logins: bool,
     /// Dropped MQTT messages.
     pub drops: bool,
+    /// The transforms whose rejections are reported as dead letters.
+    pub transforms: &'a [String],
 }
 
 /// What an increase of a counter means.
@@ -315,10 +317,13 @@ impl Incidents {
         &self,
         now: Duration,
         describe: impl Fn(&str) -> Option<LimitFacts>,
-        reported: Reported,
+        reported: Reported<'_>,
     ) -> Vec<Finding> {
-        let mut findings =
-            Vec::from_iter(COUNTERS.iter().flat_map(|one| self.of_counter(now, one)));
+        let mut findings = Vec::from_iter(
+            COUNTERS
+                .iter()
+                .flat_map(|one| self.of_counter(now, one, reported)),
+        );
         let mut has_hidden_refusal = false;
         for (name, count, age) in self.recent(now, LIMIT_METRIC) {
             if (reported.logins && LISTED_LOGINS.contains(&name))
@@ -347,7 +352,7 @@ impl Incidents {
                 || (reported.logins && total.metric == LOGINS_METRIC)
                 || (findings.iter()).any(|finding| finding.name == total.kind.check_name());
             if !is_reported {
-                findings.extend(self.of_counter(now, total));
+                findings.extend(self.of_counter(now, total, reported));
             }
         }
         findings
@@ -368,7 +373,7 @@ impl Incidents {
         })
     }
 
-    fn of_counter(&self, now: Duration, counter: &Counter) -> Vec<Finding> {
+    fn of_counter(&self, now: Duration, counter: &Counter, reported: Reported<'_>) -> Vec<Finding> {
         let finding = |(name, count, age): (&str, u64, String)| {
             let count = text::count(count, counter.noun);
             let detail = counter
@@ -378,8 +383,13 @@ impl Incidents {
             Finding::warning(counter.kind.check_name(), format!("{detail}, {age}"))
                 .advise(counter.advice)
         };
-        let is_own_cause = |(_, count, _): &(&str, u64, String)| {
-            counter.metric != TRANSFORM_REJECTED_METRIC || !self.is_of_mqtt_rejections(now, *count)
+        let is_own_cause = |(name, count, _): &(&str, u64, String)| {
+            let has_dead_letters = reported
+                .transforms
+                .iter()
+                .any(|transform| transform == name);
+            counter.metric != TRANSFORM_REJECTED_METRIC
+                || !(has_dead_letters || self.is_of_mqtt_rejections(now, *count))
         };
         let series = self.recent(now, counter.metric).filter(is_own_cause);
         series.map(finding).collect()

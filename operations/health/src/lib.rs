@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bottleneck;
+mod centre_refusals;
 pub mod certificates;
 pub mod cluster;
 pub mod commands;
@@ -34,6 +35,7 @@ pub mod takeovers;
 pub mod text;
 pub mod watch;
 pub mod wear;
+pub mod writers;
 
 pub use self::examine::examine;
 pub use self::facts::{Facts, Known, Process, ShardFacts, SiteFacts};

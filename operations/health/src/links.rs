@@ -9,10 +9,14 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::Finding;
+use crate::centre_refusals::{Denial, LinkRefusal, explain_link};
 use crate::text::{count, duration};
 
 /// A transaction that is open for longer gets a warning. Most clients time out after a minute.
 const OPEN_TRANSACTION_SECONDS_MAX: u64 = 120;
+
+const LANE_ADVICE: &str = "the records wait, and are tried again; `sluice mirror status` shows \
+    every partition; `sluice doctor` tests the topics at the centre";
 
 /// Of `GET /mqtt`.
 #[derive(Debug, Default, Deserialize)]
@@ -67,6 +71,7 @@ pub struct Mirror {
 pub(crate) struct Link {
     pub(crate) link: String,
     link_fault: Option<String>,
+    link_refusal: Option<LinkRefusal>,
     lag_records: u64,
     pub(crate) oldest_unmirrored_age_seconds: Option<u64>,
     missing_records: u64,
@@ -82,6 +87,7 @@ pub(crate) struct Link {
 pub(crate) struct Lane {
     pub(crate) topic: String,
     fault: Option<String>,
+    denial: Option<Denial>,
     centre_lost: Option<CentreLoss>,
 }
 
@@ -207,8 +213,10 @@ pub(crate) fn untried(mirror: &Mirror, uptime: Duration) -> Option<Finding> {
 
 fn link(name: &str, status: &Link) -> Finding {
     let (state, figures) = (status.link.as_str(), figures(status));
-    let describe = |lane: &Lane| Some(format!("topic {}: {}", lane.topic, lane.fault.as_ref()?));
-    let lane_fault = status.lanes.iter().find_map(describe);
+    let lane_fault = status
+        .lanes
+        .iter()
+        .find_map(|lane| Some((lane, lane.fault.as_ref()?)));
     let link_fault = status.link_fault.as_deref().filter(|_| state != "up");
     let is_working = ["up", "idle", "waiting", "connecting"].contains(&state);
     let down = (!is_working).then_some("its link is down");
@@ -220,10 +228,15 @@ fn link(name: &str, status: &Link) -> Finding {
             let mirror = name.split_once(' ').map_or(name, |(_, mirror)| mirror);
             warning("is paused").advise(format!("sluice mirror resume {mirror}"))
         }
-        (Some(fault), _) => warning(&format!("cannot reach the centre: {fault}"))
-            .advise("check the uplink and the centre; `sluice doctor` tests both"),
-        (None, Some(fault)) => warning(&format!("cannot deliver {fault}"))
-            .advise("fix the cause; `sluice mirror status` shows every partition"),
+        (Some(fault), _) => {
+            let (problem, advice) = explain_link(status.link_refusal.as_ref());
+            warning(&format!("{problem}: {fault}")).advise(advice)
+        }
+        (None, Some((lane, fault))) => {
+            let advice = lane.denial.as_ref().map(Denial::advice);
+            warning(&format!("cannot deliver topic {}: {fault}", lane.topic))
+                .advise(advice.as_deref().unwrap_or(LANE_ADVICE))
+        }
         // Not `abort`: that drops one partition's records of a transaction that may still commit.
         (None, None) if is_held_back => warning("is held back by a transaction").advise(
             "end it in its producer, or wait for its timeout; `kafka-transactions.sh list` \

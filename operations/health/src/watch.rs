@@ -56,6 +56,10 @@ impl Watch {
         let logins = logins::examine(process, self.incidents.has_failing_logins(now));
         let reported = Reported {
             logins: !logins.is_empty(),
+            transforms: facts
+                .shards
+                .first()
+                .map_or(&[], |shard| &shard.forwarding.transforms_with_dead_letters),
             drops: (facts.shards.iter()).any(|shard| !shard.mqtt_intake.drops.is_empty()),
         };
         let describe = |name: &str| {
@@ -75,7 +79,7 @@ impl Watch {
                 .process
                 .card
                 .iter()
-                .map(|card| self.wear.examine(card)),
+                .map(|card| self.wear.examine(card, process.hides_clients)),
         );
         findings
     }

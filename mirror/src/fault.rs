@@ -1,0 +1,69 @@
+//! Why a partition or a connection does not work, in a form from which advice can be derived.
+
+use std::fmt;
+
+use kafka_lite::error_code::ErrorCode;
+
+/// A right on a topic of the centre.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// To see it. The rights to read and to write imply this one.
+    Describe,
+    /// To create it.
+    Create,
+    /// To produce to it. It also allows idempotent writes (KIP-679).
+    Write,
+    /// To fetch from it.
+    Read,
+}
+
+/// The step at which a connection has failed although the centre was reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailedStep {
+    /// The TLS handshake.
+    Tls,
+    /// The SASL exchange.
+    Login,
+}
+
+/// Why a partition does not advance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) text: String,
+    pub(crate) missing_right: Option<Right>,
+}
+
+impl Fault {
+    /// For the error `code` in the response to a request that needs `right`.
+    pub(crate) fn of_response(text: String, code: ErrorCode, right: Right) -> Self {
+        let is_denied = matches!(
+            code,
+            ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed
+        );
+        Self {
+            text,
+            missing_right: is_denied.then_some(right),
+        }
+    }
+}
+
+impl From<String> for Fault {
+    fn from(text: String) -> Self {
+        Self {
+            text,
+            missing_right: None,
+        }
+    }
+}
+
+impl From<&str> for Fault {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.text)
+    }
+}

@@ -1,0 +1,69 @@
+//! What to say and to advise when the centre is reachable and refuses a mirror.
+
+use serde::Deserialize;
+
+/// A connection that has reached the centre, and has then failed.
+#[derive(Debug, Deserialize)]
+pub(crate) struct LinkRefusal {
+    step: Step,
+    user: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Step {
+    Tls,
+    Login,
+    /// Of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Rights that the mirror's user lacks on a topic of the centre.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Denial {
+    user: Option<String>,
+    rights: String,
+    topic: String,
+}
+
+/// What a link that is down cannot do, and the advice.
+pub(crate) fn explain_link(refusal: Option<&LinkRefusal>) -> (String, &'static str) {
+    match refusal.map(|refusal| (&refusal.step, &refusal.user)) {
+        Some((Step::Login, Some(user))) => (
+            format!("cannot log in at the centre as user {user}"),
+            "check the password in sasl.password.file, and that the centre has this user with this \
+             sasl.mechanism",
+        ),
+        Some((Step::Login, None)) => (
+            "cannot log in at the centre with its token".to_owned(),
+            "check the keys sasl.oauthbearer.*, and that the token has not expired",
+        ),
+        Some((Step::Tls, _)) => (
+            "cannot set up TLS with the centre".to_owned(),
+            "check security.protocol, the certificates and the clock; `sluice doctor` tests them",
+        ),
+        Some((Step::Unknown, _)) | None => (
+            "cannot reach the centre".to_owned(),
+            "check the uplink and the centre; `sluice doctor` tests both",
+        ),
+    }
+}
+
+impl Denial {
+    pub(crate) fn advice(&self) -> String {
+        let Self {
+            user,
+            rights,
+            topic,
+        } = self;
+        let user = match user {
+            Some(name) => format!("user {name}"),
+            None => "the user of the mirror's certificate or token".to_owned(),
+        };
+        format!(
+            "at the centre, grant `{rights}` on topic {topic} to {user}; `sluice doctor` tries all \
+             rights that the mirror needs"
+        )
+    }
+}
