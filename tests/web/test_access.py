@@ -14,7 +14,7 @@ from support.transforms import read
 
 RECORD_PAGES = ["/ui/records?topic=raw", "/ui/record?topic=raw&partition=0&offset=0"]
 RECORD_PAGES.append("/ui/records.csv?topic=raw")
-ACTIONS = ["produce", "disconnect-client", "doctor", "retry-mirror"] + [
+ACTIONS = ["produce", "disconnect-client", "delete-retained", "doctor", "retry-mirror"] + [
     f"{verb}-{noun}" for verb in ("pause", "resume") for noun in ("mirror", "transform")
 ]
 
@@ -102,3 +102,12 @@ def test_logins_and_acls_hold_on_every_page(tmp_path):
         assert visit(action, {"value": "test"}).status == 200
         assert len(read(site, "raw")) == 2
         site.audited(event="change", user="ada", detail="topic=raw", result="200")
+
+        action = "/ui/actions/delete-retained?name=a/secret"
+        assert "delete-retained" not in visit("/ui/mqtt").body
+        assert "Write on Mqtt:a/secret" in visit(action, {}).body
+        site.allow("ada", "write", "--mqtt", "a/#")
+        assert "delete-retained" in visit("/ui/mqtt").body
+        assert visit(action, {}).status == 200
+        site.audited(event="change", user="ada", detail="name=a/secret", result="200")
+        assert "of 1 MQTT topic" in visit("/").text

@@ -66,13 +66,13 @@ def find_the_quiet_sensor(tab, base, check, number):
     names = tab.locator("#tree td:first-child")
     expect(names).to_have_text(["plant", *(f"hall-{hall}" for hall in range(6))])
     check("tree-folded")
-    for level in topic_of(1234).split("/")[1:-1]:
+    for level in topic_of(1234).split("/")[1:-2]:
         branch = tab.locator("#tree tr", has=tab.get_by_role("link", name=level, exact=True))
         expect(branch).to_contain_text("1 quiet")
         branch.get_by_role("link", name=level).click()
-    row = tab.locator("#tree tr", has_text="pressure")
+    row = tab.locator("#tree tr", has_text="pump-1234/pressure")
     expect(row).to_contain_text("quiet")
-    expect(names).to_have_count(7 + 10 + 50 + 1)
+    expect(names).to_have_count(7 + 10 + 50)
     check("tree-open")
 
     row.get_by_role("link", name="Plot").click()
@@ -217,7 +217,7 @@ def test_10000_topics_and_1000_acls_stall_no_client(tmp_path):
 
         listed, pause = longest_pause(site, list_topics)
         readable = [name for name in names if int(name.split("/")[1]) % 2 == 0]
-        assert list(listed) == sorted(readable, key=lambda name: name.split("/"))
+        assert list(listed) == readable
         assert pause < 0.2
 
 

@@ -269,6 +269,11 @@ impl Caller {
         });
     }
 
+    /// The name with which it has logged in.
+    pub(super) fn user(&self) -> Option<&str> {
+        self.client.user().map(|name| &**name)
+    }
+
     /// Its rights, for a list that leaves out what it may not see.
     pub(super) const fn access(&self) -> &Access {
         &self.access
@@ -285,7 +290,11 @@ impl Caller {
         if self.access.allows(operation, resource) {
             return Ok(());
         }
-        let resource = resource.to_string();
+        Err(self.deny(operation, resource.to_string()))
+    }
+
+    /// Records a denial, and returns the response that refuses the request.
+    pub(crate) fn deny(&self, operation: Operation, resource: String) -> (StatusCode, String) {
         let line = format!(
             "not authorized: this needs {} on {resource}\n",
             operation.name()
@@ -293,7 +302,7 @@ impl Caller {
         self.report(move |shard, client, request| {
             client.report_denial(shard, request, operation, resource);
         });
-        Err((StatusCode::FORBIDDEN, line))
+        (StatusCode::FORBIDDEN, line)
     }
 
     /// A body that ends with an error if the rights have changed while it arrived.

@@ -51,3 +51,6 @@ pub(crate) const WARNING_CHARACTERS_MAX: usize = 500;
 /// Topics on which the rights of a new login are checked, over a link that may be metered. Further
 /// ones are not checked.
 pub(crate) const TRIAL_TOPICS_MAX: usize = 100;
+
+/// Time for counting the quiet MQTT topics; after it, the verdict goes without their number.
+pub(crate) const QUIET_COUNT_TIMEOUT: Duration = Duration::from_secs(3);

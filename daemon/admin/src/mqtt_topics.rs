@@ -13,6 +13,7 @@ use std::sync::Arc;
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use health::mqtt::Sensors;
 use kafka_lite::order::CollectByInsert;
 use mqtt::activity::{Activity, Client, Departure, Listed, Part, Topic};
 use mqtt::filter::{is_topic_filter, matches};
@@ -30,6 +31,7 @@ use super::access::Caller;
 use super::page::{Refusal, Site};
 use crate::limits::{
     MQTT_STATUS_CLIENTS_MAX, MQTT_TOPICS_MAX, MQTT_TOPICS_PER_TURN, MQTT_TOPICS_TIMEOUT,
+    QUIET_COUNT_TIMEOUT,
 };
 
 /// One list is built at a time.
@@ -81,6 +83,17 @@ pub(super) async fn tree(
         check_filter(filter)?;
     }
     in_turn(Listing::new(admin, caller, query)?.tree()).await
+}
+
+/// Counts the caller's topics and the quiet ones among them; `None` if that takes too long.
+pub(super) async fn count_sensors(admin: &Arc<Admin>, caller: &Caller) -> Option<Sensors> {
+    let settings = admin.process.settings();
+    if !settings.serves_mqtt() && settings.mqtt_bridges.is_empty() {
+        return Some(Sensors::default());
+    }
+    let listing = Listing::new(Arc::clone(admin), caller, Query::default()).ok()?;
+    let counted = tokio::time::timeout(QUIET_COUNT_TIMEOUT, in_turn(listing.count())).await;
+    counted.ok()?.ok()
 }
 
 fn has_wildcard(text: &str) -> bool {
@@ -180,6 +193,28 @@ impl Listing {
             false => Offline::Publishers,
         };
         Some((lines, self.complete(report, names, offline).await?))
+    }
+
+    async fn count(self) -> Option<Sensors> {
+        // Between two scans, the table is old enough for a working sensor to seem quiet.
+        let report = self.refresh().await?;
+        let report = self.complete(report, Vec::new(), Offline::First(0)).await?;
+        let mut sensors = Sensors {
+            is_upper_bound: report.unread_records > 0 || !report.silent_nodes.is_empty(),
+            ..Sensors::default()
+        };
+        let mut after = Box::<str>::default();
+        loop {
+            let topics = self.select(&after, MQTT_TOPICS_PER_TURN, &|_| true).await?;
+            if topics.is_empty() {
+                return Some(sensors);
+            }
+            for topic in topics {
+                sensors.topic_count += 1;
+                sensors.quiet_count += u64::from(topic.is_quiet);
+                after = topic.name;
+            }
+        }
     }
 
     /// Brings the table up to date, and returns an empty report that says how far that worked.

@@ -97,7 +97,8 @@ use crate::limits::{
 };
 
 pub use self::reader::{Framing, serve};
-pub use self::retained::list_retained;
+pub use self::retained::{Deletion, delete_retained, list_retained};
+pub use self::router::spread::shard_for_connection;
 
 /// What MQTT keeps on one shard.
 pub struct MqttService {
@@ -117,6 +118,7 @@ pub struct MqttService {
     /// Topics that are known to take records.
     ready_topics: RefCell<BTreeSet<TopicId>>,
     batcher: batcher::Batcher,
+    responses: connection::responses::Responses,
     live: live::LiveState,
     exact: exact::ExactState,
     /// Copies the messages that are retained or wait for their intent.
@@ -172,6 +174,7 @@ impl MqttService {
             batch_limits: RefCell::default(),
             ready_topics: RefCell::default(),
             batcher: batcher::Batcher::default(),
+            responses: connection::responses::Responses::default(),
             live: live::LiveState::default(),
             exact: exact::ExactState::default(),
             packer: RefCell::default(),
@@ -310,7 +313,9 @@ impl Service for MqttService {
         refusals::register();
         self.login.start(shard);
         task::spawn(batcher::run(Rc::clone(shard)));
+        task::spawn(connection::responses::run(Rc::clone(shard)));
         task::spawn(live::follow_setting(Rc::clone(shard)));
+        task::spawn(live::stall::watch(Rc::clone(shard)));
         task::spawn(exact::run(Rc::clone(shard)));
         task::spawn(retained::run(Rc::clone(shard)));
         task::spawn(timers::run(Rc::clone(shard)));

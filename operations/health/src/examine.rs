@@ -71,6 +71,7 @@ fn of_site(facts: &Facts, site: &SiteFacts) -> Vec<Finding> {
             .chain(mqtt.bridges.iter().map(links::bridge))
             .chain(mqtt.bridges.iter().filter_map(links::bridge_letters))
     }));
+    findings.extend(site.sensors.and_then(crate::mqtt::Sensors::finding));
     findings.extend(listeners::http(facts));
     findings.extend(listeners::others(facts));
     findings.extend(forwarding::selections(facts));

@@ -127,6 +127,8 @@ pub struct ShardFacts {
 pub struct SiteFacts {
     /// From the home node.
     pub mqtt: Known<Mqtt>,
+    /// `None` unless a user has asked, and the topics could be counted in time.
+    pub sensors: Option<crate::mqtt::Sensors>,
     /// Each mirror, summed over the nodes.
     pub mirrors: Known<Vec<Mirror>>,
     /// Each transform, summed over the nodes.
@@ -146,16 +148,16 @@ impl Facts {
         }
     }
 
-    /// Leaves users, clients and topics out of the check `refusals`, also for the other nodes.
+    /// Leaves users, clients and topics out of `refusals` and `flash`, also for the other nodes.
     pub fn hide_clients(&mut self) {
         self.process.hides_clients = true;
         for (node, report) in self.site.iter_mut().flat_map(|site| &mut site.nodes) {
-            for check in report
-                .checks
-                .iter_mut()
-                .filter(|check| check.name == "refusals")
-            {
-                check.detail = format!("requests failed on node {node}");
+            for check in &mut report.checks {
+                if check.name == "refusals" {
+                    check.detail = format!("requests failed on node {node}");
+                } else if check.name == "flash" && check.needs_attention() {
+                    check.detail = format!("the flash of node {node} is wearing out");
+                }
             }
         }
     }

@@ -22,6 +22,30 @@ pub struct Intake {
     pub slow_subscribers: Vec<SlowSubscriber>,
 }
 
+/// How many of the MQTT topics that a user may read are overdue.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sensors {
+    /// All of those topics.
+    pub topic_count: u64,
+    /// The overdue ones.
+    pub quiet_count: u64,
+    /// Some messages have not been examined, so fewer topics may be quiet.
+    pub is_upper_bound: bool,
+}
+
+impl Sensors {
+    /// It is never a warning: a topic of rare events, or of a removed sensor, is quiet too.
+    pub(crate) fn finding(self) -> Option<Finding> {
+        let bound = if self.is_upper_bound { "up to " } else { "" };
+        let detail = format!(
+            "{bound}{} quiet of {}; see `sluice mqtt topics --quiet-first`",
+            self.quiet_count,
+            text::count(self.topic_count, "MQTT topic"),
+        );
+        (self.quiet_count > 0).then(|| Finding::ok("sensors", detail))
+    }
+}
+
 /// A subscriber whose backlog does not shrink.
 #[derive(Clone, Debug)]
 pub struct SlowSubscriber {

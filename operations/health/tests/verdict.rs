@@ -29,6 +29,7 @@ fn verdict(change: Change) -> Status {
     };
     let mut site = SiteFacts {
         mqtt: Ok(Mqtt::default()),
+        sensors: None,
         mirrors: Ok(Vec::new()),
         transforms: Ok(Transforms::default()),
         nodes: Vec::new(),

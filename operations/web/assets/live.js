@@ -154,7 +154,10 @@ document.addEventListener("visibilitychange", resume);
 document.addEventListener("submit", (event) => {
   if (event.target.method === "post") {
     event.preventDefault();
-    post(event.target);
+    const question = event.target.dataset.confirm;
+    if (!question || confirm(question)) {
+      post(event.target);
+    }
   }
 });
 document.addEventListener("formdata", (event) => {

@@ -21,9 +21,20 @@ pub(crate) fn show(excerpt: &Excerpt, format: &str) -> String {
     }
 }
 
+/// A value without the NUL that firmware in C often sends after a string, or the NULs that fill its
+/// buffer. One or two bytes before several NULs are rather a little-endian integer, and stay whole.
+pub(crate) fn without_terminator(value: &[u8]) -> &[u8] {
+    let nul_count = value.iter().rev().take_while(|byte| **byte == 0).count();
+    let text = value.split_at(value.len() - nul_count).0;
+    match (text.len(), nul_count) {
+        (1.., 1) | (3.., _) => text,
+        _ => value,
+    }
+}
+
 /// The text, unless it is binary. An excerpt may end inside a character.
 pub(crate) fn as_text(excerpt: &Excerpt) -> Option<&str> {
-    let text = match std::str::from_utf8(&excerpt.bytes) {
+    let text = match std::str::from_utf8(without_terminator(&excerpt.bytes)) {
         Ok(text) => text,
         Err(error) if excerpt.is_partial() && error.error_len().is_none() => {
             excerpt.bytes.utf8_chunks().next()?.valid()
@@ -109,6 +120,20 @@ mod tests {
             "{\n  \"z\": 12345678901234567890123,\n  \"a\": [\n    \"x\\\", {\",\n    {}\n  ]\n}";
         assert_eq!(show(&Excerpt::of(json, 100), "json"), expected);
         assert_eq!(show(&Excerpt::of(json, 5), "json"), "{\"z\":");
+    }
+
+    #[test]
+    fn a_terminated_string_is_text_and_an_integer_is_not() {
+        for (value, expected) in [
+            ("21.5\0", "21.5"),
+            ("1\0", "1"),
+            ("OPEN\0\0\0", "OPEN"),
+            ("5\0\0\0", "35 00 00 00"),
+            ("\0", "00"),
+            ("\x01\0", "01 00"),
+        ] {
+            assert_eq!(show(&Excerpt::of(value.as_bytes(), 9), ""), expected);
+        }
     }
 
     #[test]

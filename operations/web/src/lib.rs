@@ -12,6 +12,7 @@ pub mod guard;
 pub mod history;
 pub mod limits;
 pub mod mqtt_tree;
+pub mod natural_order;
 pub mod pages;
 mod plot;
 pub mod query;

@@ -15,6 +15,7 @@ use kafka_lite::wall_clock::Corrections;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::display::without_terminator;
 use crate::limits::{HEADERS_MAX, READ_BYTES, VALUE_BYTES_MAX};
 
 /// The name under which a value that is itself a number can be plotted.
@@ -235,7 +236,7 @@ impl Filter {
 
 fn number_at(value: &[u8], path: &str) -> Option<f64> {
     let json = Some(value).filter(|value| value.len() <= VALUE_BYTES_MAX)?;
-    let root: Value = serde_json::from_slice(json).ok()?;
+    let root: Value = serde_json::from_slice(without_terminator(json)).ok()?;
     if path == WHOLE_VALUE {
         return root.as_f64();
     }

@@ -20,7 +20,7 @@ use web::limits::FORM_BYTES_MAX;
 use web::query::Query;
 
 use super::questions::Asker;
-use super::{Admin, Caller, Refusal, Site, Visit, clients, health, invalid, not_found};
+use super::{Admin, Caller, Refusal, Site, Visit, clients, health, invalid, not_found, retained};
 use crate::{mirrors, transforms};
 
 /// `POST /ui/actions/ACTION`. The guard has checked the right to alter the cluster.
@@ -58,6 +58,7 @@ async fn run(visit: &mut Visit, action: &str, body: Body) -> Result<String, Refu
             return Ok(format!("Dead letters queued for {name}: {count}."));
         }
         "disconnect-client" => return clients::disconnect(visit, &name).await,
+        "delete-retained" => return retained::delete(visit, &name).await,
         "produce" => return produce(visit, body).await,
         "doctor" => {
             return health::run_doctor(&visit.admin)

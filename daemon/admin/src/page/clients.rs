@@ -103,7 +103,7 @@ fn row(status: ClientStatus, backlog: Option<clients::Backlog>) -> ClientRow {
 }
 
 /// `None` if the home does not respond, or runs an older release.
-async fn ask_home<Q: Question>(asker: Rc<Asker>, question: Q) -> Option<Q::Answer> {
+pub(super) async fn ask_home<Q: Question>(asker: Rc<Asker>, question: Q) -> Option<Q::Answer> {
     let node = home::node(&asker.shard).unwrap_or_else(|| asker.shard.node_id());
     asker.ask(node, question).await
 }

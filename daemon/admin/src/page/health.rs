@@ -47,7 +47,7 @@ fn use_client_addresses(process: &mut health::Process) {
 }
 
 pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
-    let (mut facts, mirrors) = verdict::gather(&visit.admin, Scope::Site).await;
+    let (mut facts, mirrors) = verdict::gather_for(&visit.admin, &visit.caller).await;
     if let Some(site) = &facts.site {
         visit.context.silent_nodes.clone_from(&site.silent_nodes);
     }
@@ -79,6 +79,7 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<String, Refusal> {
         shares: shares.into_iter().map(|(_, shares)| shares).collect(),
         disk: facts.disk.unwrap_or_default(),
         flash: facts.flash_life(),
+        sensors: facts.site.as_ref().and_then(|site| site.sensors),
         mirrors,
         memory_bytes: process.memory_bytes + process.config.mqtt_bridge_bytes(),
         uptime_seconds: process_info::uptime().as_secs(),

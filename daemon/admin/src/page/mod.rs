@@ -14,6 +14,7 @@ mod logins;
 mod plots;
 mod questions;
 mod records;
+mod retained;
 mod verdict;
 mod views;
 mod warnings;

@@ -32,6 +32,7 @@ use super::history::{handle_visit, history};
 use super::limits::{NODE_TIMEOUT, RETAINED_PREVIEW_BYTES};
 use super::logins::RefusedLogins;
 use super::records::SearchCall;
+use super::retained::DeleteRetained;
 use super::warnings::Warnings;
 
 /// A request that any shard of a node can answer for the whole node.
@@ -87,6 +88,7 @@ pub(crate) fn serve(shard: &Shard) {
     one::<ClientSearch>(shard);
     one::<Describe>(shard);
     one::<Disconnect>(shard);
+    one::<DeleteRetained>(shard);
     one::<RefusedLogins>(shard);
     one::<Warnings>(shard);
 }

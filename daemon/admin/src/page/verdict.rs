@@ -44,7 +44,7 @@ pub(crate) async fn status(
     State(admin): State<Arc<Admin>>,
     Extension(caller): Extension<Caller>,
 ) -> Response {
-    let (mut facts, _) = gather(&admin, Scope::Site).await;
+    let (mut facts, _) = gather_for(&admin, &caller).await;
     restrict(&mut facts, &caller);
     axum_json(&json!(facts.report()))
 }
@@ -75,6 +75,17 @@ pub(crate) async fn serve_shards(admin: Arc<Admin>) {
             let _gone: Result<(), _> = response.send(facts.report());
         });
     }
+}
+
+/// The facts of the site, with the number of quiet sensors among the caller's topics.
+pub(super) async fn gather_for(admin: &Arc<Admin>, caller: &Caller) -> (Facts, Mirrors) {
+    let counting = Box::pin(crate::mqtt_topics::count_sensors(admin, caller));
+    let ((mut facts, mirrors), sensors) =
+        join(Box::pin(gather(admin, Scope::Site)), counting).await;
+    if let Some(site) = &mut facts.site {
+        site.sensors = sensors;
+    }
+    (facts, mirrors)
 }
 
 /// Asks everyone at once. What does not come in time is unknown.
@@ -204,6 +215,7 @@ async fn gather_site(admin: &Admin) -> (SiteFacts, Mirrors) {
     let site = SiteFacts {
         mqtt: known(mqtt).and_then(|body| decode(&body)),
         mirrors: responded.and_then(|()| decoded.collect()),
+        sensors: None,
         transforms: known(transforms).and_then(|body| decode(&body)),
         nodes,
         silent_nodes,

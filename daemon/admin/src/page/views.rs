@@ -18,6 +18,7 @@ use serde_json::Value;
 use transform_service::{manage, status};
 use web::guard::OPEN_LISTENER;
 use web::limits::ROWS_MAX;
+use web::natural_order;
 use web::pages;
 use web::pages::cluster::KafkaAddress;
 use web::pages::groups::Group;
@@ -78,9 +79,10 @@ async fn topic_rows(
 ) -> Vec<TopicRow> {
     let catalog = asker.shard.catalog();
     let all = catalog.topics();
-    let mut topics =
-        Vec::from_iter(all.filter(|topic| is_wanted(&topic.name) && *topic.name > *after));
-    topics.stable_sort_by(|left, right| left.name.cmp(&right.name));
+    let mut topics = Vec::from_iter(all.filter(|topic| {
+        is_wanted(&topic.name) && natural_order::compare(&topic.name, &after).is_gt()
+    }));
+    topics.stable_sort_by(|left, right| natural_order::compare(&left.name, &right.name));
     let visible = topics
         .into_iter()
         .filter(|one| access.allows(Operation::Describe, Resource::topic(&one.name)));
@@ -195,6 +197,7 @@ async fn find_groups(
     let mut groups = Vec::from_iter(answers.into_iter().flat_map(|(_, groups)| groups));
     groups.stable_sort_by(|one, other| one.name.cmp(&other.name));
     let next = paginate(&mut groups, |group| group.name.clone());
+    groups.stable_sort_by(|left, right| natural_order::compare(&left.name, &right.name));
     groups.retain(|group| access.allows(Operation::Describe, Resource::group(&group.name)));
     let mut names: Vec<String> = Vec::new();
     for group in &mut groups {
@@ -271,6 +274,7 @@ pub(super) async fn mqtt(visit: &mut Visit) -> Result<String, Refusal> {
         &clients,
         &refused,
         &retained,
+        &|topic| super::retained::may_delete(&visit.caller, topic),
     ))
 }
 
@@ -321,6 +325,7 @@ async fn find_retained(
         );
         if is_last || visible.len() > ROWS_MAX {
             let next = paginate(&mut visible, |one| one.topic.clone());
+            visible.stable_sort_by(|left, right| natural_order::compare(&left.topic, &right.topic));
             return Ok((visible, next));
         }
     }

@@ -7,8 +7,11 @@
 //! is nearly full. In a cluster it lives on shard 0 of the home node, wherever the partition is
 //! led.
 
+mod deletion;
+mod pages;
 mod publisher;
 mod reader;
+mod uncommitted;
 mod writer;
 
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
@@ -33,13 +36,17 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 
+pub use self::deletion::{Deletion, delete_retained};
+pub(super) use self::pages::{LoadedPage, load_page};
 pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
 pub(super) use self::publisher::{retain_member, write_accepted};
+use self::reader::snapshot;
 pub use self::reader::{list_retained, read};
-pub(super) use self::reader::{page, reserve_page, snapshot};
+pub(super) use self::uncommitted::Uncommitted;
 use self::writer::Report;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use super::limits::{MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP};
+use super::live::stall;
 use super::{MqttService, home, leader_reads, refusals};
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
@@ -307,6 +314,22 @@ pub async fn admit(shard: &Rc<Shard>, message: &Message) -> Admission {
         true => Admission::Admitted(admitted),
         false => Admission::Full,
     }
+}
+
+/// As [`admit`]; `None` if a stalled disk keeps `__mqtt_retained` from being created.
+pub(super) async fn admit_unless_stalled(
+    shard: &Rc<Shard>,
+    message: &Message,
+) -> Option<Admission> {
+    if !exists(shard) {
+        return stall::unless_stalled(shard, admit(shard, message)).await;
+    }
+    Some(admit(shard, message).await)
+}
+
+/// Whether a message was ever retained.
+pub(super) fn exists(shard: &Shard) -> bool {
+    place(shard).is_some()
 }
 
 /// Finishes a QoS 2 publish that is in its partition and perhaps not retained: its client will not

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
+use crate::display::without_terminator;
+
 /// What starts a formula. East Asian editions of Excel accept the full-width forms.
 const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
@@ -26,7 +28,7 @@ pub(super) enum Cell<'a> {
 impl<'a> Cell<'a> {
     pub(super) fn of_bytes(bytes: &'a [u8]) -> Self {
         let is_binary = |sign: char| sign.is_control() && !sign.is_ascii_whitespace();
-        Self::Text(match std::str::from_utf8(bytes) {
+        Self::Text(match std::str::from_utf8(without_terminator(bytes)) {
             Ok(text) if !text.contains(is_binary) => text.into(),
             Ok(_) | Err(_) => format!("base64:{}", BASE64.encode(bytes)).into(),
         })
@@ -34,7 +36,9 @@ impl<'a> Cell<'a> {
 
     /// A whole payload. Sensors write numbers that JSON does not allow, such as `+21.5` or `-05`.
     pub(super) fn of_value(bytes: &'a [u8]) -> Self {
-        let text = std::str::from_utf8(bytes).unwrap_or_default().trim_ascii();
+        let text = std::str::from_utf8(without_terminator(bytes))
+            .unwrap_or_default()
+            .trim_ascii();
         // With digits alone, `+49301234` and `007` are rather names than readings.
         let is_name = text.len() > 1 && text.starts_with(['+', '0']) && !text.contains('.');
         match text.parse::<f64>().is_ok_and(f64::is_finite) && !is_name {

@@ -70,10 +70,15 @@ pub struct Span {
     late_records: u32,
 }
 
+/// Whether the key of a selection, such as a filter, selects the key of a record.
+pub type KeyMatcher = fn(&str, &[u8]) -> bool;
+
 /// One export.
 #[derive(Debug, Default)]
 pub struct Sheet {
     selection: Selection,
+    /// Without one, a key must equal that of the selection.
+    key_matcher: Option<KeyMatcher>,
     /// The column of each member, in the order of their first appearance.
     members: BTreeMap<String, usize>,
     has_mqtt_topic: bool,
@@ -122,13 +127,17 @@ impl<'a> Entry<'a> {
 }
 
 impl Selection {
-    fn contains(&self, entry: &Entry<'_>) -> bool {
+    fn contains(&self, entry: &Entry<'_>, key_matcher: Option<KeyMatcher>) -> bool {
         let is = |wanted: &Option<String>, found: Option<&[u8]>| {
             wanted
                 .as_ref()
                 .is_none_or(|wanted| found == Some(wanted.as_bytes()))
         };
-        is(&self.key, entry.key)
+        let has_key = match (key_matcher, &self.key, entry.key) {
+            (Some(selects), Some(wanted), Some(key)) => selects(wanted, key),
+            _ => is(&self.key, entry.key),
+        };
+        has_key
             && is(&self.mqtt_topic, entry.mqtt_topic)
             && self.from_ms.is_none_or(|from_ms| entry.time_ms >= from_ms)
             && self.to_ms.is_none_or(|to_ms| entry.time_ms < to_ms)
@@ -153,6 +162,13 @@ impl Sheet {
         }
     }
 
+    /// Compares keys with this function.
+    #[must_use]
+    pub fn with_key_matcher(mut self, key_matcher: KeyMatcher) -> Self {
+        self.key_matcher = Some(key_matcher);
+        self
+    }
+
     /// Takes the next record of a partition in the first pass.
     pub fn survey(&mut self, span: &mut Span, entry: &Entry<'_>) {
         if span.is_complete() {
@@ -163,7 +179,7 @@ impl Sheet {
             .to_ms
             .is_some_and(|to_ms| entry.time_ms >= to_ms);
         span.late_records = if is_late { span.late_records + 1 } else { 0 };
-        if !self.selection.contains(entry) {
+        if !self.selection.contains(entry, self.key_matcher) {
             return;
         }
         span.offsets.get_or_insert(entry.offset..entry.offset).end = entry.offset + 1;
@@ -208,7 +224,7 @@ impl Sheet {
 
     /// Takes a record in the second pass, and appends its row if it is selected.
     pub fn write(&mut self, entry: &Entry<'_>, out: &mut String) {
-        if !self.selection.contains(entry) {
+        if !self.selection.contains(entry, self.key_matcher) {
             return;
         }
         let decoded = entry.sparkplug();

@@ -3,7 +3,10 @@
 //! A branch is the start of a topic name up to a slash, such as `plant/hall-2/`. The URL says which
 //! branches are open, so the tree needs no script and keeps its state when it is updated.
 
+use kafka_lite::order::StableSort;
+
 use crate::limits::{ROWS_MAX, TREE_LINES_MAX, TREE_STATES_MAX, UNFOLDED_TOPICS_MAX};
+use crate::natural_order;
 use crate::query::Query;
 
 /// What the tree needs to know about every topic.
@@ -29,7 +32,11 @@ pub struct Line {
 
 #[derive(Debug)]
 pub(crate) enum Kind {
-    Topic,
+    /// A topic. It also takes the place of the branches that contain nothing else.
+    Topic {
+        /// The length of the name of the branch above it.
+        branch_bytes: usize,
+    },
     Branch {
         is_open: bool,
         topic_count: usize,
@@ -38,10 +45,7 @@ pub(crate) enum Kind {
         age_ms: Option<i64>,
     },
     /// The branch has further topics, which follow the name `after`.
-    More {
-        topic_count: usize,
-        after: String,
-    },
+    More { topic_count: usize, after: String },
 }
 
 /// The branches that the visitor has opened and closed. An open branch implies open ancestors.
@@ -75,13 +79,15 @@ impl Line {
     /// The name of its topic; `None` for other lines.
     #[must_use]
     pub fn topic(&self) -> Option<&str> {
-        matches!(self.kind, Kind::Topic).then_some(self.path.as_str())
+        matches!(self.kind, Kind::Topic { .. }).then_some(self.path.as_str())
     }
 
-    /// The name of its own level, which may be empty.
+    /// Its name below the branch above it, which may be empty.
     pub(crate) fn level(&self) -> &str {
         let name = match self.kind {
-            Kind::Topic => self.path.as_str(),
+            Kind::Topic { branch_bytes } => {
+                return self.path.get(branch_bytes..).unwrap_or_default();
+            }
             Kind::Branch { .. } | Kind::More { .. } => {
                 self.path.strip_suffix('/').unwrap_or_default()
             }
@@ -134,29 +140,54 @@ pub fn lines(topics: &[Summary], query: &Query) -> Vec<Line> {
         lines: Vec::new(),
     };
     let (branch, after) = (query.text("branch"), query.text("after"));
-    let skipped = topics.partition_point(|topic| child(branch, &topic.name) <= after);
-    builder.add_children(branch, topics.split_at(skipped).1, 0);
+    builder.add_children(branch, topics, after, 0);
     builder.lines
 }
 
+/// The name of a topic or a branch, and the topics that it stands for.
+type Child<'a> = (&'a str, &'a [Summary]);
+
+/// The children of a branch that follow the name `after`. Only those of the first page are sorted.
+fn children<'a>(branch: &str, topics: &'a [Summary], after: &str) -> Vec<Child<'a>> {
+    let mut children: Vec<Child<'a>> = topics
+        .chunk_by(|left, right| child(branch, &left.name) == child(branch, &right.name))
+        .filter_map(|below| Some((child(branch, &below.first()?.name), below)))
+        .filter(|(path, _)| natural_order::compare(path, after).is_gt())
+        .collect();
+    let compare = |left: &Child<'a>, right: &Child<'a>| natural_order::compare(left.0, right.0);
+    let first_page = if children.len() > ROWS_MAX {
+        children.select_nth_unstable_by(ROWS_MAX, compare).0
+    } else {
+        children.as_mut_slice()
+    };
+    first_page.stable_sort_by(compare);
+    children
+}
+
 impl Builder<'_> {
-    fn add_children(&mut self, branch: &str, topics: &[Summary], depth: usize) {
-        let children =
-            topics.chunk_by(|left, right| child(branch, &left.name) == child(branch, &right.name));
-        let (mut topic_count, mut after) = (topics.len(), "");
-        for (index, below) in children.enumerate() {
-            let Some(first) = below.first() else { break };
+    fn add_children<'a>(
+        &mut self,
+        branch: &str,
+        topics: &'a [Summary],
+        mut after: &'a str,
+        depth: usize,
+    ) {
+        let children = children(branch, topics, after);
+        let is_only_child = children.len() == 1;
+        let mut topic_count = children.iter().map(|(_, below)| below.len()).sum();
+        for (index, (path, below)) in children.into_iter().enumerate() {
             if index == ROWS_MAX || self.lines.len() >= TREE_LINES_MAX {
                 let after = after.to_owned();
                 return self.push(depth, branch, Kind::More { topic_count, after });
             }
-            let path = child(branch, &first.name);
-            // A topic that ends with a slash has the name of its branch, and an empty level.
-            match path.len() > branch.len() && path.ends_with('/') {
-                true => self.add_branch(path, below, depth, below.len() == topics.len()),
-                false => self.push(depth, path, Kind::Topic),
+            if let [topic] = below {
+                let branch_bytes = branch.len();
+                self.push(depth, &topic.name, Kind::Topic { branch_bytes });
+            } else {
+                self.add_branch(path, below, depth, is_only_child);
             }
-            (topic_count, after) = (topic_count - below.len(), path);
+            topic_count -= below.len();
+            after = path;
         }
     }
 
@@ -170,7 +201,7 @@ impl Builder<'_> {
         };
         self.push(depth, path, kind);
         if is_open {
-            self.add_children(path, topics, depth + 1);
+            self.add_children(path, topics, "", depth + 1);
         }
     }
 
@@ -211,7 +242,7 @@ mod tests {
     fn a_small_tree_is_open_and_shows_the_name_of_each_level() {
         let names = ["/x", "a", "a-b", "a/", "a//c", "a/b"];
         let topics = summaries(names.map(str::to_owned).to_vec());
-        let expected = ["", " x", "a", "a-b", "a", " ", " ", "  c", " b"];
+        let expected = ["/x", "a", "a-b", "a", " ", " /c", " b"];
         assert_eq!(shown(&topics, &Query::default()), expected);
     }
 
@@ -244,10 +275,13 @@ mod tests {
                         assert_eq!(topic_count + seen.len(), 250);
                         next = Some(after);
                     }
-                    Kind::Branch { .. } | Kind::Topic => seen.push(line.path + "t"),
+                    Kind::Branch { .. } | Kind::Topic { .. } => seen.push(line.path),
                 }
             }
         }
-        assert!(seen.iter().eq(topics.iter().map(|topic| &*topic.name)));
+        assert!(
+            seen.into_iter()
+                .eq((0..250).map(|number| format!("a/{number}/t")))
+        );
     }
 }

@@ -15,7 +15,7 @@ use crate::limits::VALUE_BYTES_MAX;
 use crate::pages::records::first_reading;
 use crate::query::link;
 use crate::search::{Excerpt, header};
-use crate::{sparkplug, units};
+use crate::{natural_order, sparkplug, units};
 
 /// Bytes of a last value that are shown; of a binary one, a sixteenth.
 const VALUE_BYTES: usize = 256;
@@ -137,6 +137,15 @@ pub fn page_path(filter: &str) -> String {
 
 fn compare_levels(left: &str, right: &str) -> Ordering {
     left.split('/').cmp(right.split('/'))
+}
+
+/// The order for people. The JSON keeps that of [`compare_levels`], which scripts can reproduce.
+fn compare_levels_naturally(left: &str, right: &str) -> Ordering {
+    let mut levels = left.split('/').zip(right.split('/'));
+    match levels.find(|(left, right)| left != right) {
+        Some((left, right)) => natural_order::compare(left, right),
+        None => left.len().cmp(&right.len()),
+    }
 }
 
 /// Quiet topics come first, and the oldest first among those and among the others.
@@ -287,7 +296,7 @@ impl Report {
         let rank = |row: &TopicRow| is_quiet_first.then(|| quiet_rank(row.quiet, row.age_ms));
         self.topics.stable_sort_by(|left, right| {
             let by_rank = rank(left).cmp(&rank(right));
-            by_rank.then_with(|| compare_levels(&left.topic, &right.topic))
+            by_rank.then_with(|| compare_levels_naturally(&left.topic, &right.topic))
         });
         let mut seen = BTreeSet::new();
         let clients = &mut self.offline.clients;

@@ -1,6 +1,6 @@
 //! The lists of MQTT clients, and the page of one client.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use super::{Context, REFRESH_SECONDS, badge, empty, figure, local_time, mqtt_top
 use crate::display::shortened;
 use crate::limits::{CLIENT_ROWS_MAX, ROWS_MAX};
 use crate::mqtt_tree::{OfflineClient, OfflineClients, age_text, page_path};
+use crate::natural_order;
 use crate::query::{Query, TextSearch, link};
 use crate::units::{SECONDS_TIME, count, duration};
 
@@ -88,11 +89,14 @@ impl ClientSearch {
         }
     }
 
-    fn rank<'a>(&self, row: &'a ClientRow) -> (Reverse<Option<(i64, u64)>>, &'a str) {
-        let backlog = row.backlog.unwrap_or_default();
-        let waiting = (backlog.matched + backlog.unscanned, row.unacknowledged);
-        let waiting = self.is_backlog_first.then_some(waiting);
-        (Reverse(waiting), &row.client_id)
+    fn compare(&self, left: &ClientRow, right: &ClientRow) -> Ordering {
+        let rank = |row: &ClientRow| {
+            let backlog = row.backlog.unwrap_or_default();
+            let waiting = (backlog.matched + backlog.unscanned, row.unacknowledged);
+            Reverse(self.is_backlog_first.then_some(waiting))
+        };
+        let by_rank = rank(left).cmp(&rank(right));
+        by_rank.then_with(|| natural_order::compare(&left.client_id, &right.client_id))
     }
 }
 
@@ -101,10 +105,12 @@ impl ClientList {
     pub fn add(&mut self, search: &ClientSearch, row: ClientRow) {
         let user = row.user.as_deref().unwrap_or_default();
         let texts = [row.client_id.as_str(), user, row.address.as_str()];
-        if row.client_id <= search.after || !search.text.finds(&texts) {
+        if natural_order::compare(&row.client_id, &search.after).is_le()
+            || !search.text.finds(&texts)
+        {
             return;
         }
-        let is_before = |known: &ClientRow| search.rank(known) <= search.rank(&row);
+        let is_before = |known: &ClientRow| search.compare(known, &row).is_le();
         let position = self.rows.partition_point(is_before);
         self.rows.insert(position, row);
         self.left_out += self.rows.len().saturating_sub(CLIENT_ROWS_MAX);

@@ -59,7 +59,7 @@ pub fn render(context: &Context, report: &Value, addresses: &[KafkaAddress]) -> 
             h2 { "Nodes" }
             (table(&["Node", "State", "Role", "Kafka address", "Rack", "#Leads", "#Replicas"], &rows))
             @if !report.is("clustered") {
-                p.note { "This gateway runs alone. With " code { "--seeds" } " it forms a cluster with others." }
+                p.note { "This gateway runs alone. " code { "sluice site init" } " sets up a site of several gateways." }
             }
         }
     };

@@ -13,12 +13,23 @@ use crate::display::shortened;
 use crate::plot::round_up;
 use crate::query::Query;
 use crate::range_plot::RangePlot;
-use crate::search::Row;
+use crate::search::{Row, WHOLE_VALUE};
 use crate::series::{Line, Point, Series};
 use crate::units::{SECONDS_TIME, count};
 
 /// The width and the height of the SVG's coordinates.
 const SIZE: f64 = 1000.0;
+
+const DAY_SECONDS: i64 = 86_400;
+const QUARTER_HOUR_MS: i64 = 900_000;
+
+/// The distances of the labels on the time axis, in seconds. Longer ones are whole days.
+const TICK_SECONDS: [i64; 17] = [
+    1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200,
+];
+
+/// The time axis is shorter than this many such distances.
+const TICKS_MAX: i64 = 5;
 
 /// The axis of the values.
 struct Scale {
@@ -138,26 +149,23 @@ fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<M
     let scale = Scale::new(lowest.1, highest.1);
     let record_count: u64 = lines.iter().map(|line| line.record_count).sum();
     let (start_ms, span_ms) = (*times.start(), times.end().saturating_sub(*times.start()));
-    let tick_ms = |quarter: i64| start_ms.saturating_add((span_ms >> 2) * quarter);
-    let pattern = if span_ms > 3_600_000 {
-        "%Y-%m-%d %H:%M"
-    } else {
-        SECONDS_TIME
-    };
+    let (ticks, pattern) = time_ticks(times);
+    let share_of = |time_ms: i64| time_ms.saturating_sub(start_ms) as f64 / span_ms.max(1) as f64;
     let range = format!(
         "Values from {} to {}",
         scale.label(lowest.1),
         scale.label(highest.1)
     );
     let position = |(time_ms, number): Point| {
-        let x = time_ms.saturating_sub(start_ms) as f64 / span_ms.max(1) as f64;
+        let x = share_of(time_ms);
         let y = ((number - scale.bottom) / scale.height).clamp(0.0, 1.0);
         format!("{:.1},{:.0} ", x * SIZE, (1.0 - y) * SIZE)
     };
     Some(html! {
         figure.wide {
             figcaption {
-                (shortened(field)) " in " (count(record_count)) " records"
+                @if field == WHOLE_VALUE { "The value" } @else { (shortened(field)) }
+                " in " (count(record_count)) " records"
                 span.legend.series { @for line in &lines { i { (line.name) } } }
             }
             div.chart {
@@ -167,10 +175,13 @@ fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<M
                     }
                 }
                 svg viewBox="0 0 1000 1000" preserveAspectRatio="none" role="img" aria-label=(range) {
-                    path d="M0 0H1000M0 500H1000M0 1000H1000M250 0V1000M500 0V1000M750 0V1000" {}
+                    path d="M0 0H1000M0 500H1000M0 1000H1000" {}
+                    @for tick_ms in &ticks { path d=(format!("M{:.1} 0V1000", share_of(*tick_ms) * SIZE)) {} }
                     @for line in &lines { (draw(line, &position)) }
                 }
-                div.times { @for quarter in 0..5 { (local_time(tick_ms(quarter), pattern)) } }
+                svg.times {
+                    @for tick_ms in &ticks { (time_label(*tick_ms, pattern, share_of(*tick_ms))) }
+                }
             }
             p.extremes {
                 @for (label, (time_ms, number)) in [("Highest ", highest), ("Lowest ", lowest)] {
@@ -179,6 +190,48 @@ fn figure(field: &str, series: &Series, times: &RangeInclusive<i64>) -> Option<M
             }
         }
     })
+}
+
+/// The round times within a range, and the pattern of their labels.
+fn time_ticks(times: &RangeInclusive<i64>) -> (Vec<i64>, &'static str) {
+    let span_ms = times.end().saturating_sub(*times.start());
+    let too_short = span_ms.div_euclid(TICKS_MAX * 1000);
+    let whole_days = (too_short.div_euclid(DAY_SECONDS) + 1) * DAY_SECONDS;
+    let seconds = TICK_SECONDS
+        .into_iter()
+        .find(|seconds| *seconds > too_short)
+        .unwrap_or(whole_days);
+    let step_ms = seconds * 1000;
+    // A chosen start, such as that of last night, is round in the visitor's time zone.
+    let is_chosen = times.start().rem_euclid(QUARTER_HOUR_MS) == 0;
+    let shift_ms = if is_chosen {
+        times.start().rem_euclid(step_ms)
+    } else {
+        0
+    };
+    let first = times.start().div_euclid(step_ms);
+    let mut ticks: Vec<i64> = (first..=first + TICKS_MAX)
+        .filter_map(|number| number.checked_mul(step_ms)?.checked_add(shift_ms))
+        .filter(|tick_ms| times.contains(tick_ms))
+        .collect();
+    if ticks.is_empty() {
+        ticks.push(*times.start());
+    }
+    let pattern = if seconds < 60 {
+        SECONDS_TIME
+    } else {
+        "%Y-%m-%d %H:%M"
+    };
+    (ticks, pattern)
+}
+
+/// A label at this share of the axis. SVG places it, because the page allows no inline styles.
+fn time_label(time_ms: i64, pattern: &str, share: f64) -> Markup {
+    html! {
+        foreignObject.last[share > 0.95] x=(format!("{:.1}%", share * 100.0)) width="80" height="40" {
+            (local_time(time_ms, pattern))
+        }
+    }
 }
 
 /// The exact value, in scientific notation if it would be long otherwise.
@@ -203,8 +256,19 @@ fn draw(line: &Line, position: &dyn Fn(Point) -> String) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::{Query, of_rows};
+    use super::{Query, of_rows, time_ticks};
     use crate::series::tests::row;
+
+    #[test]
+    fn the_time_axis_has_round_times() {
+        let minutes = |start_ms: i64, span_minutes: i64| {
+            let (ticks, _) = time_ticks(&(start_ms..=start_ms + span_minutes * 60_000));
+            Vec::from_iter(ticks.into_iter().map(|tick_ms| tick_ms as f64 / 60_000.0))
+        };
+        assert_eq!(minutes(433_123, 60), [15.0, 30.0, 45.0, 60.0]);
+        assert_eq!(minutes(1_800_000, 720), [30.0, 210.0, 390.0, 570.0, 750.0]);
+        assert_eq!(minutes(1, 10_080), [2880.0, 5760.0, 8640.0]);
+    }
 
     #[test]
     fn any_numbers_and_times_can_be_plotted() {

@@ -29,7 +29,8 @@ pub struct Retained {
 }
 
 /// The page. `status` is the JSON of `GET /mqtt`. `retained` has the messages and the topic after
-/// which the next page starts, or why there are none to show.
+/// which the next page starts, or why there are none to show. `may_delete` says whether the user
+/// may write to an MQTT topic.
 #[must_use]
 pub fn render(
     context: &Context,
@@ -37,6 +38,7 @@ pub fn render(
     (connected, offline): &(ClientList, OfflineClients),
     refused: &[RefusedLogin],
     retained: &Result<(Vec<Retained>, Option<String>), String>,
+    may_delete: &dyn Fn(&str) -> bool,
 ) -> String {
     let published = ["publishes_qos_0", "publishes_qos_1", "publishes_qos_2"];
     let published: Option<u64> = published.iter().map(|name| status.number(name)).sum();
@@ -77,7 +79,7 @@ pub fn render(
             @match retained {
                 Err(reason) => p.banner.warning { (shortened(reason)) },
                 Ok((messages, next)) => {
-                    (messages_table(context, messages))
+                    (messages_table(context, messages, may_delete))
                     (context.pager("/ui/mqtt", next.as_deref()))
                 }
             }
@@ -105,7 +107,11 @@ fn bridges(bridges: &[Value]) -> Markup {
     }
 }
 
-fn messages_table(context: &Context, messages: &[Retained]) -> Markup {
+fn messages_table(
+    context: &Context,
+    messages: &[Retained],
+    may_delete: &dyn Fn(&str) -> bool,
+) -> Markup {
     if messages.is_empty() {
         return empty(
             "No retained messages",
@@ -113,7 +119,7 @@ fn messages_table(context: &Context, messages: &[Retained]) -> Markup {
         );
     }
     table(
-        &["Topic", "Published", "Payload"],
+        &["Topic", "Published", "Payload", ""],
         &html! {
             @for message in messages {
                 tr {
@@ -128,8 +134,23 @@ fn messages_table(context: &Context, messages: &[Retained]) -> Markup {
                         td {}
                         td { a href={ "/ui/record?topic=__mqtt_retained&partition=0&offset=" (message.offset) } { "Open" } }
                     }
+                    td.number {
+                        @if context.may_act && may_delete(&message.topic) {
+                            (delete_button(&message.topic))
+                        }
+                    }
                 }
             }
         },
     )
+}
+
+fn delete_button(topic: &str) -> Markup {
+    let label = format!("Delete the retained message of {}", shortened(topic));
+    html! {
+        form.action method="post" action=(link("/ui/actions/delete-retained", &[("name", topic)]))
+            data-confirm={ (label) "? Its subscribers get an empty message." } {
+            button title=(label) { "Delete" }
+        }
+    }
 }

@@ -116,7 +116,7 @@ fn tree_line(query: &Query, line: &Line, rows: &BTreeMap<&str, &TopicRow>) -> Ma
     };
     let blanks = |number: usize| html! { @for _ in 0..number { td {} } };
     let content = match &line.kind {
-        Kind::Topic => html! {
+        Kind::Topic { .. } => html! {
             td.name { span title=(shortened(&line.path)) { (level) } }
             // The table of topics may have dropped it meanwhile.
             @if let Some(row) = rows.get(line.path.as_str()) { (cells(row)) } @else { (blanks(5)) }

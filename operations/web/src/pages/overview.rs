@@ -2,6 +2,7 @@
 
 use health::Finding;
 use health::disk::Disk;
+use health::mqtt::Sensors;
 use health::wear::{Life, life_text};
 use maud::{Markup, html};
 use serde_json::Value;
@@ -32,6 +33,8 @@ pub struct Overview {
     pub disk: Disk,
     /// Of this node, if it is on flash.
     pub flash: Option<Life>,
+    /// Of all nodes; `None` if they could not be counted in time.
+    pub sensors: Option<Sensors>,
     /// Each mirror as in `GET /mirrors`, with its `month.bytes.max`.
     pub mirrors: Vec<(Value, Option<u64>)>,
     /// The limit of the process.
@@ -103,11 +106,38 @@ fn figures(overview: &Overview) -> Markup {
     let per_day = format!("{} a day", bytes(intake.bytes_per_second * 86_400.0));
     html! {
         (figure("Records in", &format!("{}/s", short(intake.records_per_second)), &per_day))
+        (quiet_sensors(overview.sensors))
         (backlog(mirrors))
         (figure("Disk lasts", lasts.as_deref().unwrap_or("–"), &lasts_remark))
         (writes(overview))
         @if let Some(life) = &overview.flash { (flash(life)) }
         @for (mirror, cap) in mirrors { (month(mirror, *cap)) }
+    }
+}
+
+fn quiet_sensors(sensors: Option<Sensors>) -> Markup {
+    const LABEL: &str = "Quiet sensors";
+    let Some(sensors) = sensors else {
+        return figure(LABEL, "unknown", "they could not be counted in time");
+    };
+    let has_quiet = sensors.quiet_count > 0;
+    html! {
+        @if sensors.topic_count > 0 {
+            div.warning[has_quiet] {
+                dt { (LABEL) }
+                dd {
+                    b {
+                        @if has_quiet && sensors.is_upper_bound { "up to " }
+                        (crate::units::count(sensors.quiet_count))
+                    }
+                    small {
+                        a href="/ui/mqtt/topics?order=quiet" {
+                            "of " (health::text::count(sensors.topic_count, "MQTT topic"))
+                        }
+                    }
+                }
+            }
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Context, REFRESH_SECONDS, empty, field_plot, local_time, table, time_field, topics};
 use crate::csv::Selection;
-use crate::display::{as_text, shortened, show};
+use crate::display::{as_text, shortened, show, without_terminator};
 use crate::limits::{PLOTTED_RECORDS_MAX, PREVIEW_BYTES_MAX, RECORDS_MAX, VALUE_BYTES_MAX};
 use crate::query::{Query, link};
 use crate::range_plot::RangePlot;
@@ -154,6 +154,7 @@ pub fn browser(
     may_produce: bool,
 ) -> String {
     let topic = context.query.text("topic");
+    let title = title(&context.query);
     let seconds = match results
         .ok()
         .filter(|_| request.start == Start::Before(i64::MAX))
@@ -165,7 +166,7 @@ pub fn browser(
         None => 0,
     };
     let content = html! {
-        (topics::heading(topic, PATH))
+        (topics::heading(topic, title, PATH))
         @match results {
             Err(reason) => p.banner.warning { (reason) },
             Ok((list, plotted)) => {
@@ -186,26 +187,36 @@ pub fn browser(
             }
         }
     };
-    context.page("Topics", topic, seconds, &content)
+    context.page("Topics", title, seconds, &content)
 }
 
 /// The page with the plot of a time range. It is updated quickly while the range is being read.
 #[must_use]
 pub fn range_page(context: &Context, plot: &RangePlot) -> String {
     let (query, topic) = (&context.query, context.query.text("topic"));
+    let title = title(&context.query);
     let seconds = match plot.progress() {
         Some(_) => 1,
         None if *plot.times.end() >= context.now_ms => REFRESH_SECONDS,
         None => 0,
     };
     let content = html! {
-        (topics::heading(topic, PATH))
+        (topics::heading(topic, title, PATH))
         (search_form(query))
         (download_form(context, Some((*plot.times.start(), *plot.times.end()))))
         (field_plot::range_controls(query))
         div #records data-live { (field_plot::of_range(query, plot)) }
     };
-    context.page("Topics", topic, seconds, &content)
+    context.page("Topics", title, seconds, &content)
+}
+
+/// The sensor whose records or plot the page shows, or else their topic.
+fn title(query: &Query) -> &str {
+    let plotted_key = query.get("key").filter(|_| query.get("field").is_some());
+    query
+        .get("mqtt")
+        .or(plotted_key)
+        .unwrap_or_else(|| query.text("topic"))
 }
 
 /// Above a plot the form is folded, because it would fill the screen of a phone.
@@ -415,7 +426,10 @@ fn fields(query: &Query, results: &Results) -> Markup {
         .iter()
         .filter_map(|(_, row)| row.value.as_ref())
     {
-        if let (false, Ok(json)) = (value.is_partial(), serde_json::from_slice(&value.bytes)) {
+        if let (false, Ok(json)) = (
+            value.is_partial(),
+            serde_json::from_slice(without_terminator(&value.bytes)),
+        ) {
             collect_paths(&json, "", &mut paths);
         }
     }
@@ -437,7 +451,11 @@ fn fields(query: &Query, results: &Results) -> Markup {
 /// The path of the number in a JSON value that is most likely a reading.
 pub(crate) fn first_reading(value: &[u8]) -> Option<String> {
     let mut paths = BTreeSet::new();
-    collect_paths(&serde_json::from_slice(value).ok()?, "", &mut paths);
+    collect_paths(
+        &serde_json::from_slice(without_terminator(value)).ok()?,
+        "",
+        &mut paths,
+    );
     paths.into_iter().min_by_key(|path| match path.as_str() {
         "value" => 0,
         "id" | "seq" | "time" | "timestamp" | "ts" => 2,
@@ -475,7 +493,7 @@ pub fn single(context: &Context, request: &Request, results: &Results) -> Option
         }
     });
     let content = html! {
-        (topics::heading(topic, ""))
+        (topics::heading(topic, topic, ""))
         p { "Partition " (partition) ", offset " (row.offset) ", " (local_time(row.time_ms, FULL_TIME)) (transaction_label(row)) }
         h2 { "Key" }
         div.card { (excerpt(row.key.as_ref(), if format == "hex" { format } else { "" })) }

@@ -130,10 +130,13 @@ pub fn list(
 }
 
 /// The title of a topic's pages, with the links between them.
-pub(super) fn heading(topic: &str, current: &str) -> Markup {
+pub(super) fn heading(topic: &str, title: &str, current: &str) -> Markup {
     html! {
         div.heading {
-            h1 { (topic) }
+            div {
+                h1 { (crate::display::shortened(title)) }
+                @if title != topic { small { "in topic " (topic) } }
+            }
             nav.tabs aria-label="Topic" {
                 @for (name, path) in [("Records", "/ui/records"), ("Partitions and settings", "/ui/topic")] {
                     a href=(link(path, &[("topic", topic)]))
@@ -172,7 +175,7 @@ pub fn detail(
         }
     };
     let content = html! {
-        (heading(topic, "/ui/topic"))
+        (heading(topic, topic, "/ui/topic"))
         div #partitions data-live {
             (table(&["Partition", "Leader", "Replicas", "In sync", "#Start", "#End", "#Size"], &rows))
             (context.pager("/ui/topic", next))

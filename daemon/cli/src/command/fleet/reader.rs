@@ -109,6 +109,7 @@ impl Fleet {
     /// By state, then by lag, then by name.
     pub(super) fn worst_first(&self, now_ms: i64) -> Vec<&Gateway> {
         let mut all = Vec::from_iter(self.gateways.values().map(|(_, gateway)| gateway));
+        all.stable_sort_by(|left, right| web::natural_order::compare(&left.site, &right.site));
         all.stable_sort_by_key(|one| {
             (
                 one.state(now_ms),
