@@ -21,6 +21,7 @@ def test_it_names_its_address_also_after_a_restart_and_starts_once_it_is_reached
                     new.spawn(variables=manager.variables)
                     ready = manager.wait_for("READY=1")
                     manager.wait_for("STATUS=Waiting for other nodes", ready)
+                    assert manager.wait_for("STATUS=Waiting for other nodes") < ready
                     manager.wait_for("WATCHDOG=1", ready)
                     wait_until(lambda: advertised in new.status_text(), "the address in the status")
                     assert new.admin("GET", "/readyz")[0] == 503

@@ -185,7 +185,7 @@ def test_missing_data_is_traced_and_sent_again(site, centre):
     stored = step("Has the gateway stored it?")
     for sign in ("LOGINS-REFUSED +1", "TLS handshake"):
         assert re.search(sign, stored), stored
-    assert "DEAD-LETTERS" in step("Has it left the gateway?")
+    assert "MONTH-BYTES" in step("Has it left the gateway?")
     step("Does the centre have it?")
 
     centre.run("sluice topic delete plant-7.mqtt")

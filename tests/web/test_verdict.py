@@ -289,4 +289,4 @@ def test_mirror_status_fits_100_columns_and_keeps_the_fault(tmp_path):
             warns(gateway, "does not exist")
             text = gateway.cli("mirror", "status").stdout
             assert max(map(len, text.splitlines())) <= 100
-            assert {"CONFLICTS", "HIGH-WATERMARK", "exist"} <= set(re.findall(r"[\w-]+", text))
+            assert {"LINK-FAULT", "HIGH-WATERMARK", "exist"} <= set(re.findall(r"[\w-]+", text))

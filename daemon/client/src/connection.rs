@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use config::address::Address;
@@ -198,9 +199,28 @@ pub fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
+/// The end of the message about a refused connection. Where the service is installed, a broker
+/// that is started by hand would take its ports and its data directory.
+#[must_use]
+pub fn start_advice() -> &'static str {
+    let has_unit = |prefix| {
+        Path::new(prefix)
+            .join("systemd/system/sluice.service")
+            .exists()
+    };
+    if ["/etc", "/lib", "/usr/lib", "/usr/local/lib"]
+        .into_iter()
+        .any(has_unit)
+    {
+        "; is the broker running? start it with `sudo systemctl start sluice`"
+    } else {
+        "; is the broker running? start it with `sluice start`"
+    }
+}
+
 fn unreachable_at(address: &Address, error: &io::Error) -> ClientError {
     let hint = if error.kind() == io::ErrorKind::ConnectionRefused {
-        "; is the broker running? start it with `sluice start`"
+        start_advice()
     } else {
         ""
     };
@@ -273,8 +293,8 @@ mod tests {
         assert_eq!(
             Connection::open(&address).unwrap_err().to_string(),
             format!(
-                "cannot reach 127.0.0.1:{port}: connection refused; \
-                 is the broker running? start it with `sluice start`"
+                "cannot reach 127.0.0.1:{port}: connection refused{}",
+                super::start_advice()
             )
         );
     }

@@ -12,6 +12,9 @@ use crate::limits::ADMIN_DELAY;
 use crate::service_manager;
 use crate::service_manager::start_progress::StartProgress;
 
+/// The status line from the end of the recovery until the wait is long enough to need advice.
+const AWAITING_CLUSTER: &str = "Waiting for other nodes";
+
 /// Serves the admin listener from the first reason to wait until it is dropped.
 pub(super) struct OpeningReport<'a> {
     process: &'a Process,
@@ -43,9 +46,11 @@ impl<'a> OpeningReport<'a> {
     pub(super) fn update(&mut self) {
         if self.progress.awaits_cluster() && self.awaits_cluster_since.is_none() {
             self.awaits_cluster_since = Some(Instant::now());
+            service_manager::status(AWAITING_CLUSTER);
         }
         let Some(reason) = repair_obstacle(self.process).or_else(|| self.missing_metadata()) else {
-            self.progress.report(None);
+            let waiting = self.awaits_cluster_since.map(|_| AWAITING_CLUSTER);
+            self.progress.report(waiting);
             return;
         };
         let line = format!("Waiting for other nodes: {reason}");

@@ -16,7 +16,6 @@ macro_rules! row {
 const MIRROR_HEADINGS: &[&str] = &[
     "NAME",
     "LINK",
-    "LINK-FAULT",
     "LAG-RECORDS",
     "LAG-BYTES",
     "LAG-SECONDS",
@@ -29,6 +28,21 @@ const MIRROR_HEADINGS: &[&str] = &[
     "DEAD-LETTERS",
     "POSSIBLE-DUPLICATES",
     "CONFLICTS",
+    "LINK-FAULT",
+];
+
+/// These are zero or missing while all is well, and the text then leaves them out.
+const OPTIONAL_HEADINGS: &[&str] = &[
+    "LAG-BYTES",
+    "LAG-SECONDS",
+    "RETRIES",
+    "MISSING-RECORDS",
+    "GAPS",
+    "DEAD-LETTERS",
+    "POSSIBLE-DUPLICATES",
+    "CONFLICTS",
+    "RECREATIONS",
+    "LINK-FAULT",
 ];
 
 /// Only a cluster has the last column.
@@ -48,13 +62,13 @@ const PARTITION_HEADINGS: &[&str] = &[
 const DOWNLINK_HEADINGS: &[&str] = &[
     "NAME",
     "LINK",
-    "LINK-FAULT",
     "LAG-RECORDS",
     "RECORDS",
     "RETRIES",
     "GAPS",
     "DEAD-LETTERS",
     "RECREATIONS",
+    "LINK-FAULT",
 ];
 
 const DOWNLINK_PARTITION_HEADINGS: &[&str] = &[
@@ -109,12 +123,11 @@ fn lanes(mirrors: &[Mirror]) -> impl Iterator<Item = (&str, &Lane)> {
 }
 
 fn totals(mirrors: &[Mirror]) -> Table {
-    let mut table = Table::new(MIRROR_HEADINGS);
+    let mut table = Table::new(MIRROR_HEADINGS).hiding_zeros(OPTIONAL_HEADINGS);
     for Mirror { name, totals, .. } in mirrors {
         table.push(row![
             name,
             totals.link,
-            totals.link_fault,
             totals.lag_records,
             totals.lag_bytes,
             totals.oldest_unmirrored_age_seconds,
@@ -127,6 +140,7 @@ fn totals(mirrors: &[Mirror]) -> Table {
             totals.dead_letters,
             totals.possible_duplicate_batches,
             totals.conflicts,
+            totals.link_fault,
         ]);
     }
     table
@@ -248,7 +262,7 @@ fn lost_at_centre(mirrors: &[Mirror]) -> Table {
 
 /// The downlinks, and their partitions.
 fn downlinks(mirrors: &[Mirror]) -> (Table, Table) {
-    let mut totals = Table::new(DOWNLINK_HEADINGS);
+    let mut totals = Table::new(DOWNLINK_HEADINGS).hiding_zeros(OPTIONAL_HEADINGS);
     let mut partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
     for mirror in mirrors {
         let Some(downlink) = &mirror.downlink else {
@@ -257,13 +271,13 @@ fn downlinks(mirrors: &[Mirror]) -> (Table, Table) {
         totals.push(row![
             mirror.name,
             downlink.link,
-            downlink.link_fault,
             downlink.lag_records,
             downlink.records,
             downlink.retries,
             downlink.gaps,
             downlink.dead_letters,
             downlink.recreations,
+            downlink.link_fault,
         ]);
         for lane in &downlink.lanes {
             partitions.push(row![

@@ -28,6 +28,8 @@ pub(super) struct Table {
     rows: Vec<Vec<Value>>,
     /// If the text is to fit a terminal: how many columns identify a row.
     keys: Option<usize>,
+    /// The columns that the text leaves out while all their cells are zero or missing.
+    optional: &'static [&'static str],
 }
 
 /// One thing with fields of its own and tables.
@@ -50,12 +52,19 @@ impl Table {
             columns,
             rows,
             keys: None,
+            optional: &[],
         }
     }
 
     /// As text it is split into parts of 100 columns, which repeat the first `keys` columns.
     pub(super) const fn fitted(mut self, keys: usize) -> Self {
         self.keys = Some(keys);
+        self
+    }
+
+    /// As text it has these columns only if one of their cells is neither zero nor missing.
+    pub(super) const fn hiding_zeros(mut self, columns: &'static [&'static str]) -> Self {
+        self.optional = columns;
         self
     }
 
@@ -82,6 +91,14 @@ impl Table {
         let heading = self.columns.iter().map(|column| (*column).to_owned());
         let mut lines: Vec<Vec<String>> = vec![heading.collect()];
         lines.extend(self.rows.iter().map(|row| row.iter().map(cell).collect()));
+        for (index, column) in self.columns.iter().enumerate().rev() {
+            let mut cells = self.rows.iter().filter_map(|row| row.get(index));
+            if self.optional.contains(column) && cells.all(|cell| cell.is_null() || *cell == 0) {
+                for line in &mut lines {
+                    line.remove(index);
+                }
+            }
+        }
         let Some(keys) = self.keys else {
             return write_aligned(&lines, out);
         };

@@ -9,6 +9,7 @@ use kafka_lite::record_batch::Record;
 use kafka_lite::wall_clock::{CORRECTIONS_CONFIG, ClockTag, Corrections};
 use web::csv::{Entry, Selection, Sheet, Span};
 
+use super::key::{self, NO_MATCH};
 use super::range::{OffsetRange, StartAt, StopAt};
 use super::{Cluster, Fetcher, Position, TopicPartition, Verdict};
 use super::{CommandError, ConsumeArguments, Decoder, complain, has_raw_records, with_decoded};
@@ -58,7 +59,8 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
         mqtt_topic: None,
         from_ms: range.start_time(),
         to_ms: range.stop_time(),
-    });
+    })
+    .with_key_matcher(key::selects);
     let (rows_max, mut spans) = (arguments.num.unwrap_or(u64::MAX), Vec::new());
     for (partition, position) in positions {
         let mut span = Span::default();
@@ -96,7 +98,7 @@ pub(super) fn export(arguments: &ConsumeArguments) -> Result<(), CommandError> {
     out.flush()?;
     reader.caveat.into_iter().for_each(complain);
     if sheet.rows() == 0 {
-        complain("no record matches; --key takes the whole key, and a date alone is in UTC");
+        complain(format_args!("{NO_MATCH}, and a date alone is in UTC"));
     }
     Ok(sheet.finish().map_err(ClientError::Other)?)
 }

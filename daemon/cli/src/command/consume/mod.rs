@@ -7,6 +7,7 @@ mod csv;
 mod format;
 mod group;
 mod json;
+mod key;
 mod range;
 mod writer;
 
@@ -93,7 +94,8 @@ pub struct ConsumeArguments {
     /// Output format, instead of -f
     #[arg(long, value_enum, ignore_case = true, conflicts_with = "format")]
     output: Option<Output>,
-    /// Only records with exactly this key; for MQTT messages that is their topic by default
+    /// Only records with this key, which for MQTT messages is their topic by default; an MQTT
+    /// filter such as plant/# selects several
     #[arg(short, long, conflicts_with = "group")]
     key: Option<String>,
     /// Do not escape control characters of records on a terminal
@@ -160,6 +162,9 @@ impl ConsumeArguments {
                 None => csv::export(self),
             };
         }
+        if let Some(wanted) = &self.key {
+            key::warn_of_pattern(wanted);
+        }
         let interrupt = Interrupt::watch()?;
         let mut cluster = self.brokers.connect()?;
         let mut printer = Printer::new(self, &interrupt);
@@ -187,6 +192,9 @@ impl ConsumeArguments {
                 counted_at = Instant::now();
                 self.read_added(&mut cluster, &mut fetcher, &mut partitions)?;
             }
+        }
+        if self.key.is_some() && printer.printed == 0 {
+            complain(key::NO_MATCH);
         }
         Ok(())
     }
@@ -249,7 +257,7 @@ fn report_if_above_the_end(positions: &BTreeMap<TopicPartition, Position>) {
 /// Prints records and counts them.
 struct Printer<'a> {
     format: &'a RecordFormat,
-    key: Option<&'a [u8]>,
+    key: Option<&'a str>,
     is_raw: bool,
     decoder: Option<Decoder<'a>>,
     interrupt: &'a Interrupt,
@@ -265,7 +273,7 @@ impl<'a> Printer<'a> {
     fn new(arguments: &'a ConsumeArguments, interrupt: &'a Interrupt) -> Self {
         Self {
             format: &arguments.format,
-            key: arguments.key.as_deref().map(str::as_bytes),
+            key: arguments.key.as_deref(),
             is_raw: has_raw_records(arguments.raw),
             decoder: arguments.decode.then(|| Decoder::new(&arguments.registry)),
             interrupt,
@@ -328,7 +336,9 @@ impl<'a> Printer<'a> {
 
     fn add(&mut self, delivery: &Delivery<'_>) -> Result<(), CommandError> {
         with_decoded(self.decoder.as_mut(), delivery.record, |record| {
-            if self.key.is_some() && self.key != record.key {
+            if let Some(wanted) = self.key
+                && !record.key.is_some_and(|found| key::selects(wanted, found))
+            {
                 return Ok(());
             }
             self.printed += 1;

@@ -154,7 +154,10 @@ fn report_refusal(shard: &Shard, response: &ProduceResponse<'_>, wants_answer: b
                     | ErrorCode::UnknownProducerId
                     | ErrorCode::MessageTooLarge
             );
-            !is_normal && (wants_answer || one.error_code != ErrorCode::RequestTimedOut)
+            let is_trial = one.index == config::limits::TRIAL_PARTITION;
+            !is_normal
+                && !is_trial
+                && (wants_answer || one.error_code != ErrorCode::RequestTimedOut)
         });
         if let Some(one) = refused {
             let (catalog, index, error) = (shard.catalog(), one.index, one.error_code);

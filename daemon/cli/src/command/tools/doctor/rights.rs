@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use admin_api::mirror_status::Mirror;
 use config::downlink::topics_of;
+use config::limits::TRIAL_PARTITION;
 use config::mirror::MirrorConfig;
 use health::Finding;
 use kafka_lite::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
@@ -23,8 +24,6 @@ use outbound::kafka::{Connection, Problem};
 
 /// The last version of Produce and of Fetch that names topics. A missing topic has no id.
 pub(super) const NAMED_TOPICS_VERSION: i16 = 12;
-
-const ABSENT_PARTITION: i32 = i32::MAX;
 
 /// Stands for the `*` of a pattern, in the name of a topic that a sensor may create later.
 const SAMPLE_NAME: &str = "new-topic";
@@ -164,7 +163,7 @@ fn is_denial(code: ErrorCode) -> bool {
 
 fn denied_writes(connection: &mut Connection, names: &[String]) -> Result<Vec<String>, Problem> {
     let partition = PartitionProduceData {
-        index: ABSENT_PARTITION,
+        index: TRIAL_PARTITION,
         records: Some(&[]),
     };
     let topics = names.iter().map(|name| TopicProduceData {
@@ -191,7 +190,7 @@ fn denied_reads(connection: &mut Connection, names: &[String]) -> Result<Vec<Str
     let topics = names.iter().map(|name| FetchTopic {
         topic: name.as_str().into(),
         partitions: vec![FetchPartition {
-            partition: ABSENT_PARTITION,
+            partition: TRIAL_PARTITION,
             ..FetchPartition::default()
         }],
         ..FetchTopic::default()
