@@ -1,26 +1,38 @@
 //! How much memory there is, and how many shards fit.
 
-use std::fs;
+use std::{fs, thread};
+
+use rustix::process::{Resource, getrlimit};
 
 use crate::limits::{MEMORY_BYTES_MIN, SHARDS_MAX, SMALL_MEMORY_BYTES};
 
-/// Most memory taken without being asked, in bytes.
+/// Most memory taken without being asked, in bytes, unless a shard for each processor needs more.
 const AUTOMATIC_BYTES_MAX: u64 = 4 << 30;
 
 /// Least memory per shard when the number of shards is chosen, in bytes.
 const SHARD_BYTES: u64 = 256 << 20;
 
+/// Open files that each of those shards needs: its journal, its segments and some connections.
+const SHARD_OPEN_FILES: u64 = 64;
+
 /// The processors from which a machine counts as a server. A gateway shares its few with others.
-const SERVER_PROCESSORS_MIN: usize = 8;
+pub const SERVER_PROCESSORS_MIN: usize = 8;
 
 /// The limit when the operator names none: a quarter of the machine's memory (other programs live
 /// on a gateway too), at most four fifths of the cgroup's limit (the kernel counts page cache
-/// there), at most 4 GiB.
+/// there), and above 4 GiB only what a shard for each processor needs.
 pub fn automatic_memory_bytes() -> u64 {
     let machine = machine_memory_bytes().unwrap_or(AUTOMATIC_BYTES_MAX);
     let limits = [cgroup_limit_bytes(), runtime::numa::allowed_memory_bytes()];
     let cgroup = limits.into_iter().flatten().min().unwrap_or(u64::MAX);
-    choose_memory(machine, cgroup)
+    choose_memory(machine, cgroup, usable_processors())
+}
+
+/// Those that a container's CPU quota and the limit of open files allow.
+fn usable_processors() -> u64 {
+    let processors = thread::available_parallelism().map_or(1, |count| count.get() as u64);
+    let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    processors.min(open_files.div_euclid(SHARD_OPEN_FILES))
 }
 
 /// The number of shards when the operator names none: one on a slow disk, where each flush
@@ -49,12 +61,13 @@ pub fn unused_processors(memory_bytes: u64, shards: u16, processors: usize) -> O
     })
 }
 
-fn choose_memory(machine: u64, cgroup: u64) -> u64 {
+fn choose_memory(machine: u64, cgroup: u64, processors: u64) -> u64 {
+    let for_all_shards = processors.min(SHARDS_MAX.into()) * SHARD_BYTES;
     let quarter = machine.div_euclid(4);
     let four_fifths = cgroup.div_euclid(5).saturating_mul(4);
     quarter
         .min(four_fifths)
-        .clamp(MEMORY_BYTES_MIN, AUTOMATIC_BYTES_MAX)
+        .clamp(MEMORY_BYTES_MIN, AUTOMATIC_BYTES_MAX.max(for_all_shards))
 }
 
 /// `MemTotal` of /proc/meminfo.
@@ -96,12 +109,28 @@ mod tests {
 
     #[test]
     fn the_automatic_limit_respects_machine_and_cgroup() {
-        assert_eq!(choose_memory(1 << 30, u64::MAX), 256 << 20);
-        assert_eq!(choose_memory(64 << 30, u64::MAX), 4 << 30);
-        assert_eq!(choose_memory(64 << 30, 130_000_000), 104_000_000);
-        assert_eq!(choose_memory(100 << 20, u64::MAX), 48 << 20);
+        assert_eq!(choose_memory(1 << 30, u64::MAX, 4), 256 << 20);
+        assert_eq!(choose_memory(64 << 30, u64::MAX, 4), 4 << 30);
+        assert_eq!(choose_memory(64 << 30, 130_000_000, 4), 104_000_000);
+        assert_eq!(choose_memory(100 << 20, u64::MAX, 4), 48 << 20);
         assert!(automatic_memory_bytes() >= 48 << 20);
         assert!(machine_memory_bytes().is_some());
+    }
+
+    #[test]
+    fn a_server_gets_a_shard_for_each_processor_that_its_memory_allows() {
+        for (machine, cgroup, processors, shards) in [
+            (256 << 30, u64::MAX, 17, 17),
+            (256 << 30, u64::MAX, 96, 96),
+            (32 << 30, u64::MAX, 96, 32),
+            (256 << 30, 10 << 30, 96, 32),
+            (2048 << 30, u64::MAX, 384, 250),
+        ] {
+            let memory_bytes = choose_memory(machine, cgroup, processors as u64);
+            assert_eq!(automatic_shards(memory_bytes, processors, false), shards);
+            // As with the 16 shards of release 0.4.0, so the partitions of each still fit.
+            assert_eq!(memory_bytes, u64::from(shards) * (256 << 20));
+        }
     }
 
     #[test]

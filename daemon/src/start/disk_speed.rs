@@ -42,10 +42,10 @@ pub(super) fn revise_shards(config: &Config, root: &Path, device: Device, sizes:
     if config.shards.is_some() || most == 1 {
         return;
     }
-    // Each shard has its own flush budget, so flash counts as slow whatever its speed.
     let is_flash = config.storage_flash.unwrap_or(device.is_card);
-    let is_slow = || if is_flash { Some(true) } else { measure(root) };
-    let has_one = has_one_shard(stored_shards(root), device.is_card, is_slow);
+    let stored = stored_shards(root);
+    let is_slow = || assume_slow(stored, is_flash, most).or_else(|| measure(root));
+    let has_one = has_one_shard(stored, device.is_card, is_slow);
     if is_flash && !has_one {
         warn!(
             "the data directory keeps its shards, and each flushes on its own; set shards = 1 to \
@@ -80,6 +80,17 @@ pub(super) fn keep_shards_if_full(config: &Config, root: &Path, sizes: &mut Size
         sizes.shards = stored;
         super::tune_allocator_for(stored);
     }
+}
+
+/// Whether the disk counts as slow without a measurement. Flash does, because each shard has its
+/// own flush budget. A new server's disk does not: network volumes take long for each write, but
+/// perform many at once.
+fn assume_slow(stored: Stored, is_flash: bool, shards_max: u16) -> Option<bool> {
+    if is_flash {
+        return Some(true);
+    }
+    let is_server = usize::from(shards_max) >= memory::SERVER_PROCESSORS_MIN;
+    (is_server && matches!(stored, Stored::Nothing)).then_some(false)
 }
 
 /// `is_slow` measures the disk, and gives `None` if that fails.
@@ -127,7 +138,15 @@ fn measure(root: &Path) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Stored, has_one_shard};
+    use super::{Stored, assume_slow, has_one_shard};
+
+    #[test]
+    fn a_new_server_uses_its_cores_on_any_disk_but_flash() {
+        assert_eq!(assume_slow(Stored::Nothing, false, 8), Some(false));
+        assert_eq!(assume_slow(Stored::Nothing, true, 8), Some(true));
+        assert_eq!(assume_slow(Stored::Nothing, false, 4), None);
+        assert_eq!(assume_slow(Stored::One, false, 8), None);
+    }
 
     #[test]
     fn the_measurement_decides_but_takes_no_shard_away() {

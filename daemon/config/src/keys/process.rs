@@ -19,7 +19,8 @@ pub(super) static KEYS: &[Key] = &[
         |config, text| set(&mut config.site_files_dir, crate::value::path(text))),
     Key::new("memory", "auto", "SIZE",
         "Memory limit of the whole process, for example 130M or 2G; auto is a quarter of the \
-         machine's memory, at most four fifths of the cgroup's limit and at most 4 GiB",
+         machine's memory, at most four fifths of the cgroup's limit, and at most 4 GiB or \
+         256 MiB per CPU, whichever is more",
         |config, text| {
             let parsed = unless("auto", text, |text| {
                 size(text, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)
@@ -27,8 +28,8 @@ pub(super) static KEYS: &[Key] = &[
             set(&mut config.memory_bytes, parsed)
         }),
     Key::new("shards", "auto", "N",
-        "Number of worker threads; auto is one per CPU, but one on flash or another slow disk, \
-         and with less than 512 MiB of memory",
+        "Number of worker threads; auto is one per CPU, as far as each gets 256 MiB of memory, \
+         but one on flash or a gateway's slow disk",
         |config, text| {
             let parsed = unless("auto", text, |text| number(text, 1, SHARDS_MAX));
             set(&mut config.shards, parsed)
