@@ -132,6 +132,9 @@ pub(crate) const MQTT_RETAINED_AT_ONCE: usize = 128;
 /// Bytes of topics and payloads at which such a page of messages ends early.
 pub(crate) const MQTT_RETAINED_PAGE_BYTES: usize = 32 * 1024;
 
+/// Pages that a subscriber gets at once from another shard, so that they share a round trip.
+pub(crate) const MQTT_RETAINED_REMOTE_PAGES: usize = 4;
+
 /// Pages that the subscribers of one shard hold at a time. Further subscribers wait in turn.
 pub(crate) const MQTT_RETAINED_PAGES_MAX: u64 = 16;
 
@@ -304,8 +307,18 @@ pub(crate) const MQTT_LIVE_OFFERS_MAX: usize = 4 * MQTT_FEED_WORK_PER_TURN;
 /// See [`MQTT_LIVE_OFFERS_MAX`].
 pub(crate) const MQTT_LIVE_OWN_OFFERS: usize = 8;
 
-/// Time without a commit after which QoS 0 no longer waits for the creation of its Kafka topic.
-pub(crate) const MQTT_LIVE_STALL_TIME: Duration = Duration::from_secs(3);
+/// Time for which a write waits before the journals are examined for a stall.
+pub(crate) const MQTT_STALL_SUSPICION_TIME: Duration = Duration::from_millis(500);
+
+/// Further time without a commit after which the disk counts as stalled. Together they exceed the
+/// pauses of a healthy card, and stay below the usual timeouts of clients.
+pub(crate) const MQTT_STALL_TIME: Duration = Duration::from_millis(2500);
+
+/// Time between two examinations of a journal that has completed no commit.
+pub(crate) const MQTT_STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Memory in bytes of a write that continues without its client, beside its records.
+pub(crate) const MQTT_DEFERRED_WRITE_BYTES: usize = 1024;
 
 /// Time between two checks of a live queue that waits.
 pub(crate) const MQTT_LIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
-use mqtt::retained::{Backlog, Missing, Page, Snapshot};
+use mqtt::retained::{Backlog, Missing, Snapshot};
 use mqtt::session::{PartitionName, Subscription};
 use node::shard::Shard;
 use runtime::notify::Notify;
@@ -23,10 +23,11 @@ use super::connection::MqttConnection;
 use super::deliver::{Deliveries, EarlierEnds, coalesce, schedule_save, send, wait_for_room};
 use super::limits::{
     MQTT_EARLIER_POLL_INTERVAL, MQTT_EARLIER_STALL_MAX, MQTT_FILTERS_PER_TURN,
-    MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_PAGE_BYTES,
+    MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_REMOTE_PAGES,
 };
+use super::live::LiveSubscriber;
 use super::messages::Deliverable;
-use super::retained;
+use super::retained::{self, LoadedPage, Uncommitted};
 
 /// The retained messages that a connection still has to send.
 #[derive(Default)]
@@ -34,6 +35,7 @@ pub(super) struct Owed {
     pub(super) backlog: RefCell<Backlog>,
     /// The newest one that the backlog refers to, which keeps the values of the others too.
     snapshot: Cell<Option<Snapshot>>,
+    uncommitted: Uncommitted,
     earlier_ends: RefCell<EarlierEnds>,
     /// From a SUBSCRIBE to its SUBACK, and while a session with a backlog resumes.
     is_subscribing: Cell<bool>,
@@ -56,14 +58,19 @@ impl Owed {
     }
 
     /// Looks up what is retained for filters, each from a topic on, until [`start`] sends it.
-    pub(super) async fn look_up(&self, shard: &Rc<Shard>, wanted: &[(Arc<str>, &str)]) {
+    pub(super) async fn look_up(
+        &self,
+        shard: &Rc<Shard>,
+        live: &LiveSubscriber,
+        wanted: &[(Arc<str>, &str)],
+    ) {
         for (index, chunk) in wanted.chunks(MQTT_FILTERS_PER_TURN).enumerate() {
             if index > 0 {
                 shard.yield_if_due().await;
             }
             let filters = chunk.iter().map(|(filter, _)| Arc::clone(filter));
-            let Some((snapshot, candidates)) = retained::snapshot(shard, filters.collect()).await
-            else {
+            let taken = self.uncommitted.snapshot(shard, live, filters.collect());
+            let Some((snapshot, candidates)) = taken.await else {
                 return;
             };
             for ((filter, from), may_match) in chunk.iter().zip(candidates) {
@@ -155,6 +162,7 @@ fn finish(deliveries: &Deliveries) {
     let owed = &deliveries.owed;
     owed.is_sending.set(false);
     owed.snapshot.set(None);
+    owed.uncommitted.clear();
     owed.earlier_ends.take();
     deliveries.give_room();
 }
@@ -168,12 +176,6 @@ struct Transfer<'a> {
     page_count: usize,
     /// The last message that was tried has QoS 1 or 2, and did not fit.
     needs_window: bool,
-}
-
-/// A [`Page`] with the content of its messages.
-struct LoadedPage {
-    messages: Vec<Arc<Deliverable>>,
-    next: Option<Arc<str>>,
 }
 
 impl Transfer<'_> {
@@ -218,9 +220,10 @@ impl Transfer<'_> {
         let shard = self.shard;
         let deliveries = self.deliveries;
         let owed = &deliveries.owed;
-        let _permit = retained::reserve_page(shard).await;
-        let page = retained::page(shard, Arc::clone(&filter), missing.clone(), self.page_count);
-        let page = load(shard, page.await).await;
+        let count = self.page_count;
+        let mut page =
+            retained::load_page(shard, Arc::clone(&filter), missing.clone(), count).await;
+        owed.uncommitted.apply(&filter, &missing.from, &mut page);
         shard.yield_if_due().await;
         if owed.is_subscribing.get() || owed.first() != Some((Arc::clone(&filter), missing)) {
             return;
@@ -260,32 +263,10 @@ impl Transfer<'_> {
             send(self.shard, connection, deliveries, message, delivery);
         }
         self.needs_window = false;
-        self.page_count = (2 * self.page_count).min(MQTT_RETAINED_AT_ONCE);
+        let count_max = MQTT_RETAINED_REMOTE_PAGES * MQTT_RETAINED_AT_ONCE;
+        self.page_count = (2 * self.page_count).min(count_max);
         page.next
     }
-}
-
-/// Reads the messages that the index does not cache, and ends the page early if they are large.
-async fn load(shard: &Rc<Shard>, page: Page) -> LoadedPage {
-    let mut loaded = LoadedPage {
-        messages: Vec::with_capacity(page.messages.len()),
-        next: page.next,
-    };
-    let mut bytes = 0;
-    for located in page.messages {
-        if bytes >= MQTT_RETAINED_PAGE_BYTES {
-            loaded.next = Some(located.topic);
-            break;
-        }
-        if located.cached.is_none() {
-            shard.yield_if_due().await;
-        }
-        if let Some(message) = retained::read(shard, located).await {
-            bytes += message.stored.content_bytes() + message.tail.map_or(0, |tail| tail.bytes);
-            loaded.messages.push(message);
-        }
-    }
-    loaded
 }
 
 /// The delivery of a retained message and its packet identifier; `None` if it is skipped.

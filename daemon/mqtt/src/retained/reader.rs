@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use mqtt::retained::{Located, Missing, Page, PageLimits, Retained, Snapshot};
 use node::shard::Shard;
-use runtime::memory_budget::Reservation;
 
 use super::{index, place};
 use crate::limits::{MQTT_RETAINED_FIRST_STEP, MQTT_RETAINED_PAGE_BYTES, MQTT_RETAINED_PER_STEP};
@@ -37,23 +36,13 @@ pub(crate) async fn snapshot(
     Some(taken.await)
 }
 
-/// Waits until a subscriber of this shard may hold a page.
-pub(crate) async fn reserve_page(shard: &Shard) -> Reservation {
-    index(shard).pages.reserve(1).await
-}
-
-/// One step of a search: up to `count` missing messages of a filter, in the order of topics.
-pub(crate) async fn page(
+/// One step of a search: the next missing messages of a filter, in the order of topics.
+pub(super) async fn page(
     shard: &Rc<Shard>,
     filter: Arc<str>,
     missing: Missing,
-    count: usize,
+    limits: PageLimits,
 ) -> Page {
-    let limits = PageLimits {
-        visits: MQTT_RETAINED_PER_STEP,
-        messages: count,
-        bytes: MQTT_RETAINED_PAGE_BYTES,
-    };
     ask(shard, move |core| core.page(&filter, &missing, limits)).await
 }
 
@@ -78,7 +67,12 @@ pub async fn list_retained(
             from,
             end: i64::MAX,
         };
-        let found = page(shard, filter.into(), missing, count - listed.len()).await;
+        let limits = PageLimits {
+            visits: MQTT_RETAINED_PER_STEP,
+            messages: count - listed.len(),
+            bytes: MQTT_RETAINED_PAGE_BYTES,
+        };
+        let found = page(shard, filter.into(), missing, limits).await;
         listed.extend(found.messages);
         next = found.next;
     }

@@ -40,6 +40,7 @@ struct Fields<'a> {
     offset: i64,
     timestamp_ms: i64,
     expiry_seconds: Option<u32>,
+    size_bytes: usize,
     #[serde(borrow)]
     cached: Option<Cached<'a>>,
 }
@@ -77,6 +78,7 @@ impl EntryPool {
             offset,
             timestamp_ms: stored.timestamp_ms,
             expiry_seconds: single.expiry_seconds,
+            size_bytes: stored.size_bytes(),
             cached: (caches && !has_user_properties && single.is_empty()).then(|| Cached {
                 qos: message.qos.level(),
                 client_id: stored.client_id(),
@@ -164,6 +166,7 @@ impl Entry {
         Located {
             topic,
             offset: fields.offset,
+            size_bytes: fields.size_bytes,
             cached,
         }
     }

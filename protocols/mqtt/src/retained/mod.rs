@@ -96,6 +96,8 @@ pub struct Located {
     pub topic: Arc<str>,
     /// Its offset in `__mqtt_retained`.
     pub offset: i64,
+    /// The size of the whole message, roughly.
+    pub size_bytes: usize,
     /// The message; `None` if it has to be read from that offset.
     pub cached: Option<StoredMessage>,
 }
@@ -107,7 +109,7 @@ pub struct PageLimits {
     pub visits: usize,
     /// Messages to return.
     pub messages: usize,
-    /// Bytes of their topics and cached payloads, which the last message may exceed.
+    /// The sum of their [`Located::size_bytes`], which the last message may exceed.
     pub bytes: usize,
 }
 
@@ -425,6 +427,16 @@ impl Retained {
             && !earlier.any(|(_, one)| matches(filter, text(&one.topic)))
     }
 
+    /// The newest message of each topic that is committed in its partition, and perhaps not yet in
+    /// the index.
+    pub fn unindexed(&self) -> impl Iterator<Item = &PackedMessage> {
+        let newest = self
+            .updates
+            .entries()
+            .filter_map(|(_, updates)| updates.newest.as_ref());
+        newest.map(|(.., message)| message)
+    }
+
     /// The messages that a new subscription is due.
     pub fn snapshot(&mut self) -> Snapshot {
         self.replaced.snapshot(self.end)
@@ -453,8 +465,9 @@ impl Retained {
                 return ControlFlow::Break(());
             }
             if let Some(entry) = self.replaced.value_at(current, missing.end) {
-                bytes += entry.topic().len() + entry.cache_bytes();
-                messages.push(entry.located());
+                let located = entry.located();
+                bytes += located.size_bytes;
+                messages.push(located);
             }
             ControlFlow::Continue(())
         });
