@@ -1,4 +1,4 @@
-//! Accepts connections on shard 0 and gives each to the shard that has the fewest.
+//! Accepts connections on shard 0 and gives each to the shard that has the least work.
 //!
 //! What it is        one task. A socket moves before its first byte is read.
 //! What it is not    SO_REUSEPORT: the kernel would spread few connections unevenly.
@@ -132,7 +132,12 @@ async fn place(
     protocol: Protocol,
     listener: Arc<Listener>,
 ) {
-    let target = shard.process().least_connected_shard(protocol);
+    let target = match protocol {
+        Protocol::Mqtt | Protocol::MqttWebSocket => mqtt_server::shard_for_connection(shard),
+        Protocol::Kafka | Protocol::Http | Protocol::Schemas => {
+            shard.process().least_connected_shard(protocol)
+        }
+    };
     let ticket = match admission::issue_ticket(shard, address, protocol, target).await {
         Ok(ticket) => ticket,
         Err((limit, value)) => {

@@ -54,6 +54,9 @@ pub(super) async fn fetch(
     offset: i64,
     bytes_max: usize,
 ) -> Result<Fetched, Unreadable> {
+    if let Some(fetched) = leader_reads::take_watched(shard, place, offset) {
+        return Ok(fetched);
+    }
     fetch_with(shard, place, Isolation::ReadCommitted, offset, bytes_max).await
 }
 
@@ -134,7 +137,7 @@ pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i
 async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     let partition = partition.ok_or(Unreadable)?;
-    wait_for_commit(&partition).await;
+    crate::live::stall::unless_stalled(shard, wait_for_commit(&partition)).await;
     let start = fetch_here(shard, place, Isolation::ReadUncommitted, i64::MAX, 0).await?;
     Ok(start.high_watermark)
 }
@@ -194,17 +197,12 @@ pub(super) async fn wait_for_more(
     offset: i64,
     end: impl Future<Output = ()>,
 ) -> bool {
-    if shard.is_clustered() {
+    if shard.is_clustered() || place.shard != shard.id() {
         return task::select! {
             () = leader_reads::wait_for_more(shard, place, offset) => true,
             () = end => false,
         };
     }
-    debug_assert_eq!(
-        place.shard,
-        shard.id(),
-        "a dispatcher waits for other shards"
-    );
     let signal = ReadSignal::new();
     watch(shard, place, offset, &signal);
     task::select! {

@@ -1,4 +1,5 @@
-//! Reads of a partition in a cluster: they go to its leader, on this node or another.
+//! Reads of a partition in a cluster: they go to its leader, on this node or another. A single
+//! node waits in the same way for the partition of another shard.
 //!
 //! Invariant         a shard has at most one wait for new records at each partition's leader,
 //!                   however many subscribers it has.
@@ -136,20 +137,21 @@ pub(super) fn register(shard: &Shard) {
     serve_reads::<Query>(shard);
 }
 
+/// The records from `offset` on, if they came with the end of a wait.
+pub(super) fn take_watched(shard: &Shard, place: Location, offset: i64) -> Option<Fetched> {
+    let watches = shard.service::<MqttService>().watches.0.borrow();
+    let mut records = watches.get(&key_of(place))?.records.borrow_mut();
+    let (_, fetched) = records.take_if(|(from, _)| *from == offset)?;
+    Some(fetched)
+}
+
 /// Asks the leader of a partition, and waits a few seconds for one.
 pub(super) async fn ask(
     shard: &Rc<Shard>,
     place: Location,
     query: Query,
 ) -> Result<Fetched, Unreadable> {
-    let key = key_of(place);
-    if let Query::Records { offset, .. } = query
-        && let Some(watch) = shard.service::<MqttService>().watches.0.borrow().get(&key)
-        && let Some((_, fetched)) = watch.records.borrow_mut().take_if(|one| one.0 == offset)
-    {
-        return Ok(fetched);
-    }
-    let called = read_at_leader(shard, key, query);
+    let called = read_at_leader(shard, key_of(place), query);
     let Ok((Ok((high_watermark, log_start_offset)), pieces)) = called.await else {
         return Err(Unreadable);
     };

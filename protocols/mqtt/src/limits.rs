@@ -12,6 +12,16 @@ pub const SKIPPED_QOS_0_BYTES_MAX: usize = 64 << 20;
 /// subscriber. More: the message is refused.
 pub const PROPERTY_BYTES_MAX: usize = 256 * 1024;
 
+/// The work of appending a message, in thousandths of the work on the connections of its publisher
+/// and one subscriber. Measured with `./tests/bench shards`.
+pub const APPEND_WORK_PER_MILLE: u64 = 85;
+
+/// The same for reading it, and selecting the shards of its subscribers.
+pub const DISPATCH_WORK_PER_MILLE: u64 = 55;
+
+/// With more shards for each partition, these two together exceed one shard's part of all work.
+pub const SHARDS_PER_PARTITION_MAX: usize = 8;
+
 /// Memory in bytes of one topic in the retained index, beside its name: tree node, allocator
 /// header, offset, timestamp and expiry.
 pub const RETAINED_ENTRY_BYTES: usize = 64;
@@ -129,6 +139,9 @@ pub const FILTERS_PER_PACKET_MAX: usize = 16_384;
 
 /// Publishes of one client that wait for their commit. Beyond it the client is not read.
 pub const WAITING_PUBLISHES_MAX: usize = 64;
+
+/// The same while the disk stalls, so that the client's other packets are still read.
+pub const STALLED_PUBLISHES_MAX: usize = 8192;
 
 /// The Receive Maximum that CONNACK announces.
 pub const RECEIVE_MAXIMUM: u16 = 1024;

@@ -98,8 +98,13 @@ impl Link {
     }
 }
 
-/// The shard that reads a partition for the others: that of this node's replica, if there is one.
+/// The shard that reads a partition for the others.
 pub(super) fn shard_of(shard: &Shard, place: Location) -> ShardId {
+    super::spread::current(shard).dispatcher(owner_of(shard, place))
+}
+
+/// The shard of this node's replica, or any shard if there is none.
+fn owner_of(shard: &Shard, place: Location) -> ShardId {
     if !shard.is_clustered() {
         return place.shard;
     }

@@ -16,6 +16,7 @@ pub(super) mod misses;
 pub(super) mod offline;
 pub(super) mod remote;
 pub(super) mod scanner;
+pub(super) mod spread;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ use self::membership::{Found, Membership, ScanStatus};
 use self::offline::OfflineSessions;
 use self::remote::Announcements;
 use self::scanner::Scanner;
+use self::spread::CachedSpread;
 use crate::MqttService;
 use crate::clients::Backlog;
 use crate::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
@@ -85,6 +87,7 @@ pub(super) struct Router {
     lagging: Lagging,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
     dispatchers: Dispatchers,
+    spread: CachedSpread,
     announcements: Announcements,
     backpressure: RefCell<Backpressure>,
     backpressure_ended: Notify,

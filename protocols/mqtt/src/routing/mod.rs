@@ -25,6 +25,7 @@ mod dispatch;
 mod index;
 mod lag;
 mod partition;
+mod spread;
 #[cfg(test)]
 mod tests;
 
@@ -38,6 +39,7 @@ pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead, passes_ch
 pub(crate) use self::index::FilterIndex;
 pub use self::lag::Lag;
 use self::partition::Partition;
+pub use self::spread::Spread;
 use crate::limits::{MATCHED_DENSE_RECORDS, SUBSCRIPTION_BYTES};
 use crate::session::PartitionName;
 
