@@ -40,6 +40,7 @@ var (
 	requests  = flag.Int("requests", math.MaxInt, "requests after which a connection stops")
 	warmUp    = flag.Float64("warm-up", 0, "seconds of load before the measurement")
 	seconds   = flag.Float64("seconds", 1, "seconds of measurement")
+	window    = flag.Bool("print-window", false, "print a line at the start and the end of that time")
 )
 
 // A client sends one request and waits for its acknowledgement.
@@ -194,6 +195,12 @@ func main() {
 				log.Fatalf("producer %d: %v", index, err)
 			}
 		})
+	}
+	if *window {
+		time.Sleep(time.Until(from))
+		fmt.Println("start")
+		time.Sleep(time.Until(until))
+		fmt.Println("end")
 	}
 	running.Wait()
 	elapsed := time.Since(start)
