@@ -173,6 +173,18 @@ pub struct StoredMessage {
     pub provenance: Provenance,
 }
 
+impl Message {
+    /// The bytes of its topic, payload and properties.
+    #[must_use]
+    pub fn content_bytes(&self) -> usize {
+        let properties = self
+            .properties
+            .as_deref()
+            .map_or(0, MessageProperties::size_bytes);
+        self.topic.len() + self.payload.len() + properties
+    }
+}
+
 impl StoredMessage {
     /// Reads the message of a record that names an MQTT topic; `None` for any other record. MQTT
     /// always says the quality; a Kafka client that does not means QoS 1.
@@ -272,12 +284,7 @@ impl StoredMessage {
     /// Bytes of its topic, payload and properties: roughly what a subscriber is sent.
     #[must_use]
     pub fn content_bytes(&self) -> usize {
-        let properties = self
-            .message
-            .properties
-            .as_deref()
-            .map_or(0, MessageProperties::size_bytes);
-        self.message.topic.len() + self.message.payload.len() + properties
+        self.message.content_bytes()
     }
 
     /// Applies the expiry of a publish rule, unless the record has a shorter one.

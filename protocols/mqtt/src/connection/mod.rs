@@ -31,7 +31,10 @@ use crate::framing::{
     version_of_connect, without_bridge_sign,
 };
 use crate::inbound::{Inbound, PublishToken};
-use crate::limits::{CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, WAITING_PUBLISHES_MAX};
+use crate::limits::{
+    CONNECT_BYTES_MAX, CONNECT_TIMEOUT_MS, RECEIVED_IDS_MAX, STALLED_PUBLISHES_MAX,
+    WAITING_PUBLISHES_MAX,
+};
 use crate::message::{Message, Qos};
 use crate::outbound::ReceiveLimits;
 use crate::packet::{Connect, Incoming, Subscribe, Unsubscribe, Version};
@@ -394,6 +397,18 @@ impl Connection {
             State::Open => true,
             State::Opening | State::Closed => false,
         }
+    }
+
+    /// Whether a publish that [`Connection::can_take`] holds back may be given in a disk stall.
+    #[must_use]
+    pub fn can_take_while_stalled(&self, first_byte: u8) -> bool {
+        let is_exact = first_byte & 0x04 != 0;
+        let count_max = if is_exact {
+            RECEIVED_IDS_MAX
+        } else {
+            STALLED_PUBLISHES_MAX
+        };
+        self.is_open() && self.inbound.unfinished() < count_max
     }
 
     /// Looks for the end of the first packet in `buffer`. What is no CONNECT is refused by its

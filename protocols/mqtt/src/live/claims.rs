@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use kafka_lite::order::CollectByInsert;
+
 use super::ticket::{Fingerprint, MessageId, Outcome, Ticket};
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_UNKNOWN_BATCHES_MAX};
 use crate::session::PartitionName;
@@ -54,6 +56,36 @@ impl Claims {
         self.unsent.remove(&id);
     }
 
+    pub(super) fn is_unsent(&self, id: MessageId) -> bool {
+        self.unsent.contains(&id)
+    }
+
+    /// Gives up the claim of a batch.
+    pub(super) fn remove(&mut self, ticket: &Arc<Ticket>) {
+        self.open.retain(|it| !Arc::ptr_eq(it, ticket));
+        if let Some(Outcome::Stored { offsets, .. }) = ticket.outcome() {
+            self.stored.remove(&(ticket.name, offsets.end));
+        }
+        self.forget_unsent(ticket);
+    }
+
+    /// The id of the first message of each claimed batch.
+    pub(super) fn first_ids(&self) -> BTreeSet<MessageId> {
+        let tickets = self.open.iter().chain(self.stored.values());
+        tickets.map(|it| it.ids().start).collect_by_insert()
+    }
+
+    /// The claims of the batches in flight, in which `unacknowledged` count as unsent.
+    pub(super) fn in_flight(&self, unacknowledged: &BTreeSet<MessageId>) -> Self {
+        let mut claims = Self::default();
+        for ticket in self.open.iter().filter(|it| it.outcome().is_none()) {
+            claims.open.push_back(Arc::clone(ticket));
+            claims.unsent.extend(self.unsent.range(ticket.ids()));
+            claims.unsent.extend(unacknowledged.range(ticket.ids()));
+        }
+        claims
+    }
+
     pub(super) fn find(&mut self, name: PartitionName, offset: i64) -> Claim {
         let found = self.id_at(name, offset).or_else(|| {
             self.examine_all();
@@ -66,6 +98,19 @@ impl Claims {
             None if self.open.iter().any(may_hold) => Claim::Undecided,
             None => Claim::None,
         }
+    }
+
+    /// The end of the batch that holds a record, if none of its messages is unsent.
+    pub(super) fn finished_end(&mut self, name: PartitionName, offset: i64) -> Option<i64> {
+        if !matches!(self.find(name, offset), Claim::Done(_)) {
+            return None;
+        }
+        let (&(_, end), ticket) = self.stored.range((name, offset + 1)..).next()?;
+        self.unsent
+            .range(ticket.ids())
+            .next()
+            .is_none()
+            .then_some(end)
     }
 
     /// Whether a record is a message of a claimed batch with an unknown outcome.

@@ -1,7 +1,8 @@
 //! Live delivery: which messages a subscriber gets before their commit, and which from the log.
 //!
 //! The caller offers all messages of a batch or none, and does so before the subscriber reads any
-//! of its records. It asks [`LiveQueue::verdict`] about each record that it reads.
+//! of its records; `late.rs` has the exceptions. It asks [`LiveQueue::verdict`] about each record
+//! that it reads.
 //!
 //! Invariants:
 //! 1. Each stored message is sent once: from the queue or from the log.
@@ -11,6 +12,7 @@
 //! Source: docs/internals/decisions/live-delivery.md.
 
 mod claims;
+mod late;
 mod loans;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::claims::{Claim, Claims};
+use self::late::UnclaimedReads;
 pub use self::loans::Loans;
 use self::ticket::Fate;
 pub use self::ticket::{Announcement, Fingerprint, MessageId, Outcome, Ticket};
@@ -73,6 +76,7 @@ pub struct LiveQueue<M> {
     entries: VecDeque<Entry<M>>,
     entry_bytes: usize,
     claims: Claims,
+    unclaimed: UnclaimedReads,
     /// When the first entry last left, or waited only for the client.
     front: LastEvent,
     /// When a message was last sent.
@@ -115,6 +119,7 @@ impl<M> Default for LiveQueue<M> {
             entries: VecDeque::new(),
             entry_bytes: 0,
             claims: Claims::default(),
+            unclaimed: UnclaimedReads::default(),
             front: LastEvent::default(),
             sent: LastEvent::default(),
         }
@@ -184,6 +189,14 @@ impl<M> LiveQueue<M> {
         if self.mode == Mode::Log {
             return;
         }
+        if message.original_topic.is_some() {
+            self.handle_renamed(now_ms, message, interest);
+        } else {
+            self.push(now_ms, message, interest);
+        }
+    }
+
+    fn push(&mut self, now_ms: u64, message: &Arc<Announcement<M>>, interest: Interest) {
         if interest == Interest::None {
             return self.claims.add(&message.ticket, None);
         }
@@ -208,8 +221,10 @@ impl<M> LiveQueue<M> {
         if self.mode == Mode::Log {
             return self.claims.add(&message.ticket, Some(message.id()));
         }
-        self.handle_announced(now_ms, message, Interest::Live);
-        self.entries.rotate_right(1);
+        if self.position(message.id()).is_none() {
+            self.push(now_ms, message, Interest::Live);
+            self.entries.rotate_right(1);
+        }
     }
 
     /// The next messages to send, in order; all have content. `cursor` gives the first offset of a
@@ -283,12 +298,20 @@ impl<M> LiveQueue<M> {
     ) -> Verdict {
         match self.claims.find(name, offset) {
             Claim::None if self.claims.recognises(fingerprint) => Verdict::Skip(None),
-            Claim::None => Verdict::Send(None),
+            Claim::None => {
+                self.unclaimed.insert(name, offset);
+                Verdict::Send(None)
+            }
             Claim::Undecided => Verdict::Wait,
             Claim::Done(id) => Verdict::Skip(Some(id)),
             Claim::Unsent(id) if self.must_wait(now_ms, id) => Verdict::Wait,
             Claim::Unsent(id) => Verdict::Send(Some(id)),
         }
+    }
+
+    /// If this record and the rest of its batch all get [`Verdict::Skip`], the offset after them.
+    pub fn skipped_end(&mut self, name: PartitionName, offset: i64) -> Option<i64> {
+        self.claims.finished_end(name, offset)
     }
 
     fn must_wait(&self, now_ms: u64, id: MessageId) -> bool {

@@ -25,6 +25,8 @@ enum Bug {
     GoesLiveWithBacklog,
     TakesEarlierBatches,
     SkipsUnsent,
+    ReplaysNoMessages,
+    TakesRenamedAsNew,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +36,17 @@ struct Scenario {
     has_slow_messages: bool,
     has_faults: bool,
     falls_back: bool,
+    late: Option<Late>,
     bug: Option<Bug>,
+}
+
+/// Why messages are announced after their append.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Late {
+    /// A catch-up takes the batches in flight instead of waiting for them.
+    Replayed,
+    /// Only the new topics match, and their reports come just before the results.
+    Renamed,
 }
 
 /// The content of a message is its number in `World::published`.
@@ -63,6 +75,7 @@ struct World {
     /// The messages that the subscriber must get if they follow its subscription.
     required: BTreeSet<usize>,
     inbox: Vec<Message>,
+    reported: BTreeSet<usize>,
     queue: LiveQueue<usize>,
     cursors: [usize; PARTITIONS],
     /// What a catch-up waits for: first batches, then offsets.
@@ -85,6 +98,7 @@ fn announcement(ticket: &Arc<Ticket>, index: usize, publisher: usize) -> Announc
         ticket: Arc::clone(ticket),
         index: index.try_into().unwrap(),
         topic: ticket.name.partition.to_string().into(),
+        original_topic: None,
         publisher: publisher.to_string().into(),
         is_retained: false,
         is_retried: false,
@@ -102,6 +116,8 @@ impl World {
     fn publish(&mut self, random: &mut Random) {
         let shard = random.below(self.scenario.shards);
         let mut batches = BTreeMap::new();
+        let is_renamed =
+            self.scenario.late == Some(Late::Renamed) && !self.has(Bug::TakesRenamedAsNew);
         for _ in 0..=random.below(5) {
             let target = random.below(PARTITIONS);
             let known_end = self.links.entry((shard, target)).or_default().known_end;
@@ -114,6 +130,7 @@ impl World {
             let message = Arc::new(Announcement {
                 is_retained: random.one_in(4),
                 is_retried: random.one_in(2),
+                original_topic: is_renamed.then(|| "old".into()),
                 ..announcement(&batch.ticket, batch.numbers.len(), publisher)
             });
             if !(self.scenario.has_slow_messages && random.one_in(3)) {
@@ -123,7 +140,9 @@ impl World {
                 }
             }
             batch.numbers.push(number);
-            self.inbox.push(Arc::clone(&message));
+            if self.scenario.late != Some(Late::Renamed) {
+                self.inbox.push(Arc::clone(&message));
+            }
             self.published.push(message);
         }
         for (target, batch) in batches {
@@ -189,6 +208,38 @@ impl World {
         }
     }
 
+    /// The oldest batch of a link is reported, perhaps after the subscriber has read it.
+    fn report(&mut self, key: (usize, usize)) {
+        let link = self.links.entry(key).or_default();
+        let committed = link.results.front().map(|(batch, _)| batch);
+        let Some(batch) = committed.or_else(|| link.appends.front()) else {
+            return;
+        };
+        for &number in &batch.numbers {
+            if self.reported.insert(number) {
+                self.inbox.push(Arc::clone(&self.published[number]));
+            }
+        }
+    }
+
+    fn replay(&mut self) {
+        for key in Vec::from_iter(self.links.keys().copied()) {
+            while !self.links[&key].results.is_empty() {
+                self.resolve(key);
+            }
+        }
+        self.receive();
+        let mut messages = self.published.clone();
+        let tickets = self.in_flight();
+        messages.retain(|message| tickets.iter().any(|it| Arc::ptr_eq(it, &message.ticket)));
+        if self.has(Bug::ReplaysNoMessages) {
+            messages.clear();
+        }
+        self.queue
+            .handle_missed(0, &tickets, &messages, |_| Interest::Live);
+        self.awaited.clear();
+    }
+
     fn in_flight(&self) -> Vec<Arc<Ticket>> {
         let open = self.tickets.iter().filter(|it| it.outcome().is_none());
         open.cloned().collect()
@@ -196,6 +247,7 @@ impl World {
 
     fn subscribe(&mut self) {
         self.inbox.clear();
+        self.reported.extend(0..self.published.len());
         self.queue.set_mode(Mode::Live);
         if !self.has(Bug::TakesEarlierBatches) {
             for ticket in self.in_flight() {
@@ -230,6 +282,10 @@ impl World {
         }
         while let Some(&number) = self.logs[source].get(self.cursors[source]) {
             let place = (partition(source), offset(self.cursors[source]));
+            if let Some(end) = self.queue.skipped_end(place.0, place.1) {
+                self.cursors[source] = end.try_into().unwrap();
+                continue;
+            }
             match self.queue.verdict(0, place, || fingerprint(number)) {
                 Verdict::Wait if self.has(Bug::IgnoresWait) => self.received.push(number),
                 Verdict::Wait => break,
@@ -261,6 +317,9 @@ impl World {
                 self.ends = None;
             }
             (Mode::CatchingUp, None) => {
+                if self.scenario.late == Some(Late::Replayed) {
+                    self.replay();
+                }
                 let have_ended = self.awaited.iter().all(|it| it.outcome().is_some());
                 if have_ended || self.has(Bug::GoesLiveWithBatchesInFlight) {
                     self.ends = Some(self.logs.each_ref().map(Vec::len));
@@ -284,6 +343,12 @@ impl World {
                 self.queue.set_mode(Mode::Log);
             }
             3..=6 => self.commit(random, key),
+            7..=11 if self.scenario.late == Some(Late::Renamed) => {
+                self.report(key);
+                if random.one_in(2) {
+                    self.resolve(key);
+                }
+            }
             7..=11 => self.resolve(key),
             12..=15 => self.read(key.1),
             16 => self.receive(),
@@ -299,7 +364,8 @@ impl World {
     }
 
     fn check(&self, first: usize) -> Result<(), &'static str> {
-        let is_always_live = !self.scenario.falls_back && self.keeps_all_order();
+        let is_always_live =
+            !self.scenario.falls_back && self.scenario.late.is_none() && self.keeps_all_order();
         let mut seen = BTreeSet::new();
         let mut last = BTreeMap::new();
         for &number in &self.received {
@@ -357,7 +423,7 @@ fn no_gap_no_reordering_and_no_duplicate() {
             has_slow_messages: bits & 2 != 0,
             has_faults: bits & 4 != 0,
             falls_back: bits & 8 != 0,
-            bug: None,
+            ..Scenario::default()
         };
         let mut live_count = 0;
         for seed in 0..SEEDS {
@@ -386,6 +452,36 @@ fn the_simulator_finds_each_planted_bug() {
         };
         assert!(
             (0..SEEDS).any(|seed| run(scenario, seed) == Err(symptom)),
+            "{bug:?}"
+        );
+    }
+}
+
+#[test]
+fn late_announcements_keep_these_guarantees() {
+    for (late, bug, symptom) in [
+        (Late::Replayed, Bug::ReplaysNoMessages, "gap"),
+        (Late::Renamed, Bug::TakesRenamedAsNew, "duplicate"),
+    ] {
+        let scenario = Scenario {
+            shards: 2,
+            has_slow_messages: late == Late::Replayed,
+            falls_back: late == Late::Replayed,
+            late: Some(late),
+            ..Scenario::default()
+        };
+        let mut live_count = 0;
+        for seed in 0..4 * SEEDS {
+            live_count +=
+                run(scenario, seed).unwrap_or_else(|it| panic!("{it}: seed {seed}, {late:?}"));
+        }
+        assert!(live_count > 300, "{live_count}: {late:?}");
+        let faulty = Scenario {
+            bug: Some(bug),
+            ..scenario
+        };
+        assert!(
+            (0..SEEDS).any(|seed| run(faulty, seed) == Err(symptom)),
             "{bug:?}"
         );
     }

@@ -58,6 +58,12 @@ impl Ticket {
         }
     }
 
+    /// Its partition.
+    #[must_use]
+    pub const fn partition(&self) -> PartitionName {
+        self.name
+    }
+
     /// Sets the outcome, unless it has one.
     pub fn resolve(&self, outcome: Outcome) {
         self.outcome.get_or_init(|| outcome);
@@ -106,6 +112,8 @@ pub struct Announcement<M> {
     pub index: u32,
     /// Its MQTT topic.
     pub topic: Arc<str>,
+    /// If a transform has changed that topic, the one under which it was announced first.
+    pub original_topic: Option<Arc<str>>,
     /// The client identifier of its publisher.
     pub publisher: Arc<str>,
     /// It has the retain flag.

@@ -15,7 +15,7 @@ pub trait Closed {
     async fn save_session(&mut self);
     /// Whether its will is to be published; `None` if it has none.
     fn take_will(&self) -> Option<bool>;
-    /// Waits until its other messages have their outcomes.
+    /// Waits until its will can no longer overtake its other messages.
     async fn appends_ended(&self);
     /// Whether the broker is stopping.
     fn is_stopping(&self) -> bool;
