@@ -181,3 +181,21 @@ def make_cluster(tmp_path):
 
     with contextlib.ExitStack() as stack:
         yield make
+
+
+@pytest.fixture
+def on_faulty_disk(tmp_path):
+    """Gives a broker a disk that `stalled` can stop."""
+    if reason := faulty.why_not():
+        pytest.skip(reason)
+    with contextlib.ExitStack() as stack:
+
+        def move(broker):
+            broker.disk = faulty.FaultDisk(broker.config_file.parent)
+            stack.callback(broker.disk.detach)
+            broker.settings["data.dir"] = str(broker.disk.mount / "data")
+            # On FUSE, io_uring itself would wait for a stuck write.
+            broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
+            return broker
+
+        yield move

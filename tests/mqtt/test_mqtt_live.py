@@ -9,82 +9,24 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support import Broker, cluster_mqtt, full_disk, registry, site_settings, wait_until
-from support import fault_disk as faulty
 from support.cluster import Cluster
+from support.forwarding import bridge_table
 from support.kafka import Connection
+from support.live import (
+    REDACTION,
+    RULES,
+    SHARDS,
+    SLOW,
+    not_stored,
+    payloads,
+    publisher,
+    stalled,
+    store,
+    subscriber,
+)
 from support.mqtt5_client import Client5
 from support.mqtt_client import PUBACK, PUBREC, Client, publish_packet
-
-RULES = {"mqtt.rules": "plant/+/# -> plant.{1} header.area={1}"}
-SHARDS = {"shards": 3, "memory": "400M"}
-# Messages wait long for their flush.
-SLOW = {"storage.flash": "on", "storage.commit.interval.ms": 200}
-REDACTION = """
-[[transform]]
-name = "private"
-builtin = "redact"
-on = "ingest"
-input.topic = "plant.private"
-var.FIELDS = "operator"
-"""
-
-
-def subscriber(broker, topic_filter, qos=0, client_id="", **options):
-    client = Client5(broker.mqtt_port, client_id, **options)
-    assert client.subscribe(1, (topic_filter, qos)) == [qos]
-    return client
-
-
-def publisher(broker, *topics):
-    """A client that has stored a message in each topic."""
-    client = cluster_mqtt.connect(broker)
-    for topic in topics:
-        store(client, topic, "{}")
-    return client
-
-
-def store(client, topic, payload):
-    client.publish(topic, payload, 1, 1)
-    client.expect(PUBACK, 1)
-
-
-def payloads(client, count):
-    return [client.message().payload.decode() for _ in range(count)]
-
-
-def not_stored(broker):
-    return broker.admin_json("/mqtt")["publishes_not_stored"]
-
-
-@pytest.fixture
-def on_faulty_disk(tmp_path):
-    """Gives a broker a disk that `stalled` can stop."""
-    if reason := faulty.why_not():
-        pytest.skip(reason)
-    with contextlib.ExitStack() as stack:
-
-        def move(broker):
-            broker.disk = faulty.FaultDisk(broker.config_file.parent)
-            stack.callback(broker.disk.detach)
-            broker.settings["data.dir"] = str(broker.disk.mount / "data")
-            # On FUSE, io_uring itself would wait for a stuck write.
-            broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
-            return broker
-
-        yield move
-
-
-@contextlib.contextmanager
-def stalled(*brokers):
-    """No write of a journal returns. Each shard may commit and prepare a file at the same time."""
-    for broker in brokers * 20:
-        broker.disk.tell("hold write once journal/")
-    try:
-        yield
-    finally:
-        for broker in brokers:
-            broker.disk.tell("heal")
-            broker.disk.tell("release")
+from support.transforms import deploy
 
 
 @pytest.mark.default
@@ -111,10 +53,11 @@ def test_only_subscribers_get_a_message_before_its_flush(tmp_path, on_faulty_dis
             assert payloads(lamp, 1) == ["exact"]
 
 
-def test_a_large_payload_does_not_wait_either(tmp_path, on_faulty_disk):
+@pytest.mark.parametrize("topic_filter", ["#", "$share/viewers/#"])
+def test_a_large_payload_does_not_wait_either(tmp_path, on_faulty_disk, topic_filter):
     with on_faulty_disk(Broker(tmp_path)) as broker:
         camera = publisher(broker, "first")
-        viewer = subscriber(broker, "#")
+        viewer = subscriber(broker, topic_filter)
         with stalled(broker):
             # Large batches bypass the journal, but are committed after this one.
             sent = ["motion", "x" * 500_000, "still"]
@@ -133,8 +76,9 @@ def check_order(broker, seeded, qualities, areas):
         sent = {number: seeded.choice(qualities) for number in range(start, start + 20)}
         for number, qos in sent.items():
             hub.publish(seeded.choice(topics), str(number), qos, number)
-        for client in clients:
-            assert payloads(client, 20) == list(map(str, sent))
+        # In turn, because a client that takes nothing while the topics are created is not live.
+        for number, client in itertools.product(sent, clients):
+            assert payloads(client, 1) == [str(number)]
         for _ in filter(None, sent.values()):
             hub.receive()
 
@@ -381,3 +325,60 @@ def test_the_setting_applies_to_connected_subscribers(tmp_path, on_faulty_disk):
         site_settings.apply(broker, "mqtt.live.delivery = true")
         wait_until(is_live, "live delivery")
         assert lamp.is_quiet()
+
+
+def check_renamed_while_stalled(broker, stalled_brokers):
+    broker.cli("topic", "create", "plant.a", "-p", "3")
+    deploy(broker, "probe", "probe", "--on ingest -i plant.a")
+    sensor = publisher(broker, *(f"plant/a/{number}" for number in range(9)))
+    filters = ["plant/a/0", "$share/old/plant/a/0", "plant/a/renamed", "plant/#"]
+    old, group, new, both = (subscriber(broker, topic_filter) for topic_filter in filters)
+    with stalled(*stalled_brokers):
+        sent = ["rename 1", "kept", "rename 2"]
+        sensor.send(b"".join(publish_packet("plant/a/0", payload) for payload in sent))
+        assert payloads(both, 3) == sent
+        assert payloads(old, 1) == payloads(group, 1) == ["kept"]
+        assert new.message()[:2] == ("plant/a/renamed", b"rename 1")
+        assert payloads(new, 1) == ["rename 2"]
+    store(sensor, "plant/a/0", "rename 3")
+    assert payloads(new, 1) == payloads(both, 1) == ["rename 3"]
+    assert all(client.is_quiet() for client in (old, group, new, both))
+
+
+def test_a_message_that_a_transform_renames_does_not_wait(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path, RULES | SHARDS)) as broker:
+        check_renamed_while_stalled(broker, [broker])
+
+
+def test_a_renamed_message_does_not_wait_in_a_cluster(tmp_path, on_faulty_disk):
+    cluster = Cluster(tmp_path, settings=RULES)
+    for node in cluster.nodes:
+        on_faulty_disk(node)
+    with cluster:
+        check_renamed_while_stalled(cluster.nodes[0], cluster.nodes)
+
+
+def test_a_will_and_a_bridged_message_wait_only_for_their_transform(tmp_path, on_faulty_disk):
+    secret = json.dumps({"operator": "Ann"})
+    with Broker(tmp_path / "remote") as remote:
+        publisher(remote).publish("plant/private/first", "{}", retain=True)
+        bridge = bridge_table(remote.mqtt_port, forward=[], filters=["plant/#"])
+        with on_faulty_disk(Broker(tmp_path, RULES | SHARDS, REDACTION + bridge)) as broker:
+            client = subscriber(broker, "plant/#")
+            assert payloads(client, 1) == ["{}"]
+            # Its SUBACK follows the commit of that message, so the bridge takes the next one.
+            subscriber(broker, "plant/#")
+            device = Client(
+                broker.mqtt_port, "device", will=("plant/private/will", secret, 1, False)
+            )
+            store(device, "plant/private/x", "{}")
+            while client.message().topic != "plant/private/x":
+                pass
+            with stalled(broker):
+                publisher(remote).publish("plant/private/bridged", secret)
+                received = [client.message()]
+                device.publish("plant/private/last", secret)
+                device.close()
+                received += [client.message(), client.message()]
+            assert [it.topic.split("/")[2] for it in received] == ["bridged", "last", "will"]
+            assert not any(b"Ann" in it.payload for it in received) and client.is_quiet()

@@ -23,9 +23,10 @@ use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
 use node::append::{Location, own_request, verdict};
+use node::cadence::{WriterKind, WriterName};
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::peers::{OnAccepted, Order};
+use node::peers::Order;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
@@ -37,6 +38,7 @@ use crate::connection::MqttConnection;
 use crate::exact::Worker;
 use crate::fetch::for_each_record;
 use crate::limits::{MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES, MQTT_SPARE_BYTES};
+use crate::live::checked;
 use crate::live::publisher::{self as live, BatchId};
 use crate::publish::report;
 use crate::retained::{self, Retaining};
@@ -103,10 +105,15 @@ impl Member {
         let connection = &self.connection;
         connection.appends.begin();
         if let Some(worker) = &self.worker {
-            return worker.urgency();
+            return worker.urgency().max(connection.cadence.step());
         }
         match self.token {
-            Some(_) => connection.cadence.begin(shard, connection.peer().ip()),
+            Some(_) => {
+                let name = || WriterName(WriterKind::Mqtt, connection.client_id());
+                connection
+                    .cadence
+                    .begin(shard, connection.peer().ip(), 1, &name)
+            }
             None => connection.cadence.one_way(shard),
         }
     }
@@ -307,10 +314,7 @@ fn forward(shard: &Rc<Shard>, open: OpenBatch) {
     let (own, back) = (Rc::clone(shard), Rc::clone(shard));
     let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
     let then = move |result| handle_result(&back, number, result);
-    let on_accepted = live::awaits_acceptance(shard, live_id).then(|| -> OnAccepted {
-        let shard = Rc::clone(shard);
-        Rc::new(move |bytes: &Bytes| live::handle_accepted(&shard, live_id, bytes))
-    });
+    let on_accepted = checked::on_accepted(shard, live_id);
     home::forward(
         shard,
         place,
@@ -340,7 +344,7 @@ fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
         sequence: Some(sequence),
         ..own_request(shard, Author::MqttClient, bytes)
     };
-    if place.shard != shard.id() && live::awaits_acceptance(shard, live_id) {
+    if place.shard != shard.id() && checked::is_awaited(shard, live_id) {
         return append_observed(shard, place, request, (HANDLER, number));
     }
     let route = &shard.service::<MqttService>().batcher.route;
@@ -350,6 +354,9 @@ fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
 /// Returns the number and the bytes of a batch's append; `None` if it has its result already.
 fn prepare(shard: &Rc<Shard>, open: OpenBatch) -> Option<(usize, Bytes)> {
     let encoded = state(shard).borrow_mut().encode(open.builder);
+    if let Ok(bytes) = &encoded {
+        live::handle_encoded(shard, open.batch.live_id, bytes);
+    }
     let number = state(shard).borrow_mut().insert_sent(open.batch);
     let mut bytes = match encoded {
         Ok(bytes) => bytes,
@@ -416,7 +423,7 @@ const HANDLER: Handler = Handler {
 
 fn handle_accepted(shard: &Rc<Shard>, number: usize, bytes: &Bytes) {
     if let Some(Some(batch)) = state(shard).borrow().sent.get(number) {
-        live::handle_accepted(shard, batch.live_id, bytes);
+        checked::handle_accepted(shard, batch.live_id, bytes);
     }
     if shard.process().is_on_flash
         && let Some(Some(batch)) = state(shard).borrow().sent.get(number)

@@ -130,7 +130,7 @@ pub(super) fn append_as(
 ) {
     let appending = Appending::new(shard);
     let batch: Bytes = batch.into();
-    let live_id = live::publisher::announce_batch(shard, place, &batch);
+    let live_id = live::publisher::announce_batch(shard, place, author, &batch);
     let own = Rc::clone(shard);
     let then = move |result: AppendResult| {
         drop(appending);
@@ -145,16 +145,21 @@ pub(super) fn append_as(
             sequence: Some(sequence.clone()),
             ..own_request(shard, author, batch)
         };
+        if let Some(id) = live_id.filter(|id| live::checked::is_awaited(shard, *id)) {
+            let result = live::checked::append(shard, place, id, request);
+            return task::spawn(async move { then(result.await) });
+        }
         let sequence = sequence.clone();
         return append_request(shard, place, request, move |result| {
             sequence.handle_verdict(verdict(&result));
             then(result);
         });
     }
+    let on_accepted = live_id.and_then(|id| live::checked::on_accepted(shard, id));
     forward(
         shard,
         place,
-        (author, Order::Sequence(sequence.clone()), None),
+        (author, Order::Sequence(sequence.clone()), on_accepted),
         batch,
         urgency,
         then,

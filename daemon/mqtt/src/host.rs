@@ -94,6 +94,6 @@ impl Host for ShardHost {
     }
 
     fn commit(&self, change: Change) -> impl Future<Output = Result<(), ErrorCode>> {
-        sessions::commit(&self.0, change, self.1)
+        sessions::commit_unless_stalled(&self.0, change, self.1)
     }
 }

@@ -313,6 +313,13 @@ fn hand_on(
     if deliveries.owed.is_pending() || !deliveries.has_room(connection, needs_window) {
         return give_back(shard, membership, place);
     }
+    if !deliveries.may_copy(shard, &given.message) {
+        let name = Arc::clone(group);
+        shard.send(owner_of(shard, group), move |there| {
+            shares::fall_back(there, &name)
+        });
+        return give_back(shard, membership, place);
+    }
     let mut delivery = Delivery {
         retain: subscription.retain_as_published && stored.message.retain,
         identifiers: subscription.identifier.into_iter().collect(),
@@ -329,5 +336,12 @@ fn hand_on(
     } else {
         acknowledge(shard, group, membership.joining.holder, place);
     }
-    send(shard, connection, deliveries, given.message, delivery);
+    send(
+        shard,
+        connection,
+        deliveries,
+        Arc::clone(&given.message),
+        delivery,
+    );
+    connection.count_copy(shard, &given.message);
 }

@@ -22,11 +22,12 @@ use storage::Urgency;
 use tracing::debug;
 
 use super::connection::MqttConnection;
-use super::limits::MQTT_TAKEOVER_PAUSE;
+use super::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
+use super::live::stall;
 use super::registry::{self, owner_of};
 use super::router::offline;
 use super::sessions;
-use super::{member, refusals, users, wills};
+use super::{home, member, refusals, users, wills};
 use crate::MqttService;
 
 /// A session that was opened.
@@ -37,19 +38,34 @@ pub(super) struct Opened {
 }
 
 /// Opens the session of a CONNECT; the connection hears of it.
-pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, connect: Box<Connect>) {
+pub(super) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut connect: Box<Connect>) {
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
         let (urgency, opening) = connection
             .cadence
             .begin_connect(&shard, connection.peer().ip());
         connection.session_urgency.set(urgency);
-        let opened = open(&shard, &connection, &connect).await;
+        let requested_expiry = connect.session_expiry_seconds;
+        let opened = open(&shard, &connection, &mut connect).await;
         drop(opening);
         if !connection.is_closed() {
             connection.handle_opened(&shard, &connect, opened);
         } else if let Ok(opened) = opened {
             abandon(&shard, &connection, &connect, opened).await;
+        }
+        if connect.session_expiry_seconds != requested_expiry {
+            // Its next CONNACK says that there is no session, and it subscribes again.
+            let recovered = async {
+                stall::wait_for_end(&shard).await;
+                task::timeout(MQTT_COMMIT_WAIT, connection.appends.ended()).await
+            };
+            if connection
+                .unless_closed(Box::pin(recovered))
+                .await
+                .is_some()
+            {
+                connection.end(&shard, ReasonCode::ServerUnavailable);
+            }
         }
     });
 }
@@ -111,7 +127,7 @@ async fn check_login(
 async fn open(
     shard: &Rc<Shard>,
     connection: &MqttConnection,
-    connect: &Connect,
+    connect: &mut Connect,
 ) -> Result<Opened, ReasonCode> {
     check_login(shard, connection, connect).await?;
     connection.user.replace(connect.user_name.clone());
@@ -195,16 +211,21 @@ async fn acquire(
 }
 
 /// Gets the session from its owner; a client that needs none, on a broker that has none, gets an
-/// empty one at once.
+/// empty one at once. So does any client if a stalled disk keeps the first session from being
+/// stored; its expiry is then set to 0.
 async fn resume(
     shard: &Rc<Shard>,
     connection: &MqttConnection,
     client_id: &Arc<str>,
-    connect: &Connect,
+    connect: &mut Connect,
 ) -> Result<Resumed, ReasonCode> {
     let (is_clean, expiry) = (connect.clean_start, connect.session_expiry_seconds);
     if expiry > 0 {
-        let made = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await;
+        let making = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC);
+        let Some(made) = stall::unless_stalled(shard, making).await else {
+            connect.session_expiry_seconds = 0;
+            return Ok(Resumed::default());
+        };
         made.map_err(|_| ReasonCode::ServerUnavailable)?;
     } else if !sessions::exist(shard) {
         return Ok(Resumed::default());
@@ -291,14 +312,20 @@ async fn save_session(
 ) -> bool {
     let client_id = Arc::clone(client_id);
     let stored_max = shard.service::<MqttService>().shared_window.stored_max();
-    sessions::change_with(shard, client_id, urgency, move |store, client_id| {
-        // Otherwise clients that never return would keep the shared window from all others.
-        if store.shared_window_count() > stored_max {
-            session.release_shared_window();
-        }
-        store.save(client_id, session)
-    })
-    .await
+    let saved = shard.call_async(owner_of(shard, &client_id), move |there| {
+        let committed = home::is_loaded(&there).then(|| {
+            let mut store = there.service::<MqttService>().sessions.store.borrow_mut();
+            // Otherwise clients that never return would keep the shared window from all others.
+            if store.shared_window_count() > stored_max {
+                session.release_shared_window();
+            }
+            let change = store.save(&client_id, session);
+            drop(store);
+            sessions::commit_unless_stalled(&there, change, urgency)
+        });
+        async move { committed?.await.ok() }
+    });
+    saved.await.is_some()
 }
 
 /// The connection has ended: its will, its session, its identifier.
@@ -362,7 +389,7 @@ impl Closed for Ended<'_> {
     }
 
     async fn appends_ended(&self) {
-        self.connection.appends.ended().await;
+        wills::follow_messages(self.shard, self.connection, &self.client_id).await;
     }
 
     fn is_stopping(&self) -> bool {

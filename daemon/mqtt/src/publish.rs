@@ -103,6 +103,11 @@ impl<'a> Intake<'a> {
     ) -> Taken {
         // A session that ends with its connection has no use for an intent.
         let exact_id = exact_id.filter(|_| self.connection.expiry_seconds.get() > 0);
+        if self.service.live.is_stalled() && self.connection.must_postpone(&message) {
+            self.connection
+                .postpone(self.shard, (token, exact_id), &message);
+            return Taken::Yes;
+        }
         if exact_id.is_none() && exact::must_wait(self.shard, self.connection) {
             return Taken::MustWait;
         }
@@ -116,12 +121,16 @@ impl<'a> Intake<'a> {
         let routed = self.route(&mut cache, &message);
         let stored =
             routed.and_then(|place| self.store((token, exact_id), message, (place, &cache.target)));
-        if matches!(stored, Err(Obstacle::DiskStalls)) {
-            self.service.metrics.count_not_stored();
-            self.deliver_unstored(message, stall::NO_PARTITION, &cache.target);
+        if matches!(stored, Err(Obstacle::DiskStalls)) && token.is_none() {
+            self.skip_log(message, &cache);
         }
         self.cache = Some(cache);
         match stored {
+            Err(Obstacle::DiskStalls) if token.is_some() => {
+                self.connection
+                    .postpone(self.shard, (token, exact_id), &message);
+                return Taken::Yes;
+            }
             Ok(()) | Err(Obstacle::DiskStalls) => {}
             Err(Obstacle::Wait) => return Taken::MustWait,
             Err(Obstacle::Refused(reason)) => {
@@ -169,12 +178,18 @@ impl<'a> Intake<'a> {
             )?
         };
         cache.place = Some(place);
+        if message.retain && stall::is_stalled(shard) && !retained::exists(shard) {
+            return Err(Obstacle::DiskStalls);
+        }
         if !connection.has_raised_limit.replace(false)
             && topics::is_limit_too_low(shard, place, message.payload)
         {
+            if stall::is_stalled(shard) {
+                return Err(Obstacle::DiskStalls);
+            }
             connection.carry_out_later(shard, async move |shard, connection| {
-                topics::raise_limit(&shard, place).await;
-                connection.has_raised_limit.set(true);
+                let raised = stall::unless_stalled(&shard, topics::raise_limit(&shard, place));
+                connection.has_raised_limit.set(raised.await.is_some());
             });
             return Err(Obstacle::Wait);
         }
@@ -189,14 +204,7 @@ impl<'a> Intake<'a> {
     ) -> Result<(), Obstacle> {
         let (shard, connection, client_id) = (self.shard, self.connection, &self.client_id);
         let Some(memory) = self.reserve(&message, token.is_some()) else {
-            if token.is_some() {
-                return Err(Obstacle::Wait);
-            }
-            // At most once: dropped under load, and counted.
-            self.service.metrics.count_dropped();
-            refusals::BACKPRESSURE.reached(format_args!("client {client_id:?}"));
-            self.deliver_unstored(message, place, target);
-            return Ok(());
+            return self.handle_no_memory(message, (place, target));
         };
         let now_ms = *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
         let mut admitted = None;
@@ -261,6 +269,36 @@ impl<'a> Intake<'a> {
         })
     }
 
+    fn handle_no_memory(
+        &self,
+        message: MessageView<'_>,
+        (place, target): (Location, &Target),
+    ) -> Result<(), Obstacle> {
+        if message.qos == Qos::AtMostOnce {
+            // At most once: dropped under load, and counted.
+            self.service.metrics.count_dropped();
+            refusals::BACKPRESSURE.reached(format_args!("client {:?}", self.client_id));
+            self.deliver_unstored(message, place, target);
+            Ok(())
+        } else if stall::is_stalled(self.shard) {
+            Err(Obstacle::DiskStalls)
+        } else {
+            Err(Obstacle::Wait)
+        }
+    }
+
+    /// Takes a QoS 0 message whose append would need a change of the catalog, in a stall.
+    fn skip_log(&self, message: MessageView<'_>, route: &RouteCache) {
+        let name = &route.target.topic;
+        self.service.metrics.count_not_stored();
+        refusals::APPEND.reached(format_args!("topic {name}: the disk stalls"));
+        // A transform runs only at a partition.
+        if route.place.is_some() || !is_name_transformed(self.shard, name) {
+            let place = route.place.unwrap_or(live::publisher::NO_PARTITION);
+            self.deliver_unstored(message, place, &route.target);
+        }
+    }
+
     /// A stalled disk must not stop live subscribers.
     fn deliver_unstored(&self, message: MessageView<'_>, place: Location, target: &Target) {
         let record = RecordParts {
@@ -292,13 +330,13 @@ impl<'a> Intake<'a> {
             let small = &shard.budgets().small_requests;
             (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_leaving_half(bytes))?
         });
-        if memory.is_none() && may_wait {
+        if memory.is_none() && may_wait && !stall::is_stalled(shard) {
             connection.wait();
             let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
             task::spawn(async move {
-                let memory = budget.reserve(bytes).await;
+                let memory = stall::unless_stalled(&shard, budget.reserve(bytes)).await;
                 if !connection.is_closed() {
-                    *connection.granted.borrow_mut() = Some(memory);
+                    *connection.granted.borrow_mut() = memory;
                     connection.go_on(&shard);
                 }
             });
@@ -318,9 +356,9 @@ fn admission(
     if admission.is_none() {
         let message = message.to_message();
         connection.carry_out_later(shard, async move |shard, connection| {
-            let admission = retained::admit(&shard, &message).await;
+            let admission = retained::admit_unless_stalled(&shard, &message).await;
             if !connection.is_closed() {
-                *connection.admission.borrow_mut() = Some(Box::new(admission));
+                *connection.admission.borrow_mut() = admission.map(Box::new);
             }
         });
     }
@@ -331,7 +369,7 @@ fn admission(
 enum Obstacle {
     /// The connection tries again by itself.
     Wait,
-    /// It has QoS 0, and its topic cannot be created for now.
+    /// It would have to wait for a stalled disk.
     DiskStalls,
     /// With this response, which is a success for a message that is dropped.
     Refused(ReasonCode),
@@ -383,14 +421,9 @@ fn route(
     }
     match found {
         Found::Place(place) => Ok(place),
+        Found::Missing if stall::is_stalled(shard) => Err(Obstacle::DiskStalls),
         Found::Missing => {
-            let may_skip =
-                message.qos == Qos::AtMostOnce && stall::may_skip_log(shard, &target.topic);
-            if may_skip && stall::is_creation_stalled(shard) {
-                refusals::APPEND.reached(format_args!("topic {}: the disk stalls", target.topic));
-                return Err(Obstacle::DiskStalls);
-            }
-            make_topic(shard, connection, target.topic.clone(), may_skip);
+            make_topic(shard, connection, target.topic.clone());
             Err(Obstacle::Wait)
         }
         Found::Refused => Err(Obstacle::Refused(ReasonCode::QuotaExceeded)),
@@ -503,17 +536,13 @@ pub(super) fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
     shard.is_clustered() && matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut)
 }
 
-/// Makes a topic and goes on; what cannot be made goes to the catch-all. With `may_skip`, it also
+/// Makes a topic and goes on; what cannot be made goes to the catch-all. It also
 /// goes on when the disk stalls.
-fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String, may_skip: bool) {
+fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
     connection.wait();
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
-        let made = if may_skip {
-            stall::make_topic(&shard, name.clone()).await
-        } else {
-            Some(topics::make(&shard, name.clone()).await)
-        };
+        let made = stall::unless_stalled(&shard, topics::make(&shard, name.clone())).await;
         if let Some(Err(code)) = made {
             refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
             if is_without_controller(&shard, code) {

@@ -6,7 +6,8 @@
 //! Invariants:
 //! 1. The records of a change are appended before the next change is made.
 //! 2. SUBACK, PUBREC, PUBCOMP and CONNACK follow the commit of what they confirm, or, if they
-//!    change nothing, a confirmation that this node is still the home.
+//!    change nothing, a confirmation that this node is still the home. Only SUBACK and CONNACK do
+//!    not wait for a disk that stalls.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ use tracing::{info, warn};
 use super::fetch::CORRUPT_STATE;
 use super::host::ShardHost;
 use super::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
+use super::live::stall;
 use super::registry::owner_of;
 use super::router::{membership, offline, scanner};
 use super::{MqttService, home, refusals, shares, wills};
@@ -343,6 +345,31 @@ pub(super) fn commit(
                 store.save_failed(&saved_sessions);
             }
         })
+    }
+}
+
+/// As [`commit`], but succeeds early if the disk stalls. A change that frees QoS 2 identifiers
+/// always waits: after a crash, their next messages would count as duplicates.
+pub(super) fn commit_unless_stalled(
+    shard: &Rc<Shard>,
+    change: Change,
+    urgency: Urgency,
+) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    let must_wait = !change.deleted_intents().is_empty();
+    let values = change
+        .records
+        .iter()
+        .filter_map(|(_, value)| value.as_ref());
+    let bytes = values.map(Vec::len).sum();
+    let committed = Box::pin(commit(shard, change, urgency));
+    let shard = Rc::clone(shard);
+    async move {
+        if must_wait {
+            return committed.await;
+        }
+        stall::defer(&shard, bytes, committed)
+            .await
+            .unwrap_or(Ok(()))
     }
 }
 

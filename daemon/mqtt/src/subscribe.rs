@@ -5,6 +5,7 @@
 //!                   3. nothing here waits for the client: it is not heard until this is done.
 //!                   4. the connection's earlier publishes are committed before a subscription
 //!                      begins, so it gets none of them except as retained messages.
+//!                   While the disk [stalls](stall), 1 and 4 wait for no commit.
 //! Source            MQTT 5.0 §3.8, §3.10, §4.8.2.
 
 use std::rc::Rc;
@@ -20,6 +21,7 @@ use node::shard::Shard;
 
 use super::connection::MqttConnection;
 use super::deliver::{self, Deliveries};
+use super::live::{Receiver as _, stall, successors};
 use super::{home, member, open, owed, refusals, retained, sessions, sys};
 use crate::MqttService;
 use crate::limits::MQTT_FILTERS_PER_TURN;
@@ -31,8 +33,8 @@ pub(super) async fn subscribe(
     subscribe: Subscribe,
 ) {
     let ready = async {
-        connection.exact.ended().await;
-        connection.appends.ended().await;
+        stall::unless_stalled(shard, connection.exact.ended()).await;
+        stall::unless_stalled(shard, connection.appends.ended()).await;
         is_retained_current(shard, connection).await
     };
     if connection.unless_closed(ready).await != Some(true) {
@@ -76,7 +78,10 @@ pub(super) async fn subscribe(
     // Looked up before SUBACK leaves: what is published behind it comes once, and not as retained.
     let filters = request.retained_filters.iter();
     let wanted: Vec<_> = filters.map(|filter| (Arc::clone(filter), "")).collect();
-    deliveries.owed.look_up(shard, &wanted).await;
+    deliveries
+        .owed
+        .look_up(shard, deliveries.live(), &wanted)
+        .await;
     // What is owed is stored with the subscription: a crash behind SUBACK must not forget it.
     // Most clients repeat their subscriptions at each connect, and those are stored already.
     if request.is_changed && !save(shard, connection).await {
@@ -232,12 +237,16 @@ pub(super) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
         return;
     }
     let deliveries = connection.deliveries(shard);
+    successors::take(shard, connection.client_id(), deliveries.live()).await;
     deliver::open_sources(shard, connection, &deliveries, Some(session)).await;
     sys::start(shard, connection, &deliveries, &[]);
     // Behind that, as for new filters: what is published in between comes as retained.
     let saved = session.retained.iter();
     let wanted = Vec::from_iter(saved.map(|(filter, from)| (filter.as_str().into(), &**from)));
-    deliveries.owed.look_up(shard, &wanted).await;
+    deliveries
+        .owed
+        .look_up(shard, deliveries.live(), &wanted)
+        .await;
     owed::start(shard, connection, &deliveries);
     for one in session.subscriptions.iter().filter(|one| one.is_shared()) {
         if !connection.may_subscribe(shard, &one.filter) {

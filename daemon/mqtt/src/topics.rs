@@ -54,7 +54,12 @@ pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
         .borrow()
         .contains(&topic.topic_id);
     // In a cluster the append waits for a leader instead.
-    if !is_ready && !topic.is_internal() && !shard.is_clustered() {
+    // In a stall, the controller may not respond.
+    if !is_ready
+        && !topic.is_internal()
+        && !shard.is_clustered()
+        && !crate::live::stall::is_stalled(shard)
+    {
         return Found::Missing;
     }
     let count = node::mqtt_partitions::count(shard, &catalog, topic);

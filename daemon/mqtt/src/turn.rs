@@ -18,7 +18,13 @@ impl UnderWay {
 
     pub(super) fn end(&self) {
         self.count.set(self.count.get() - 1);
-        self.changed.notify();
+        if self.is_idle() {
+            self.changed.notify();
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.count.get() == 0
     }
 
     /// Waits until nothing is.

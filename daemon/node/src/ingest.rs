@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::Config;
 use kafka_lite::catalog::Topic;
+use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::ProduceFault;
 use kafka_lite::topic_config::SchemaValidation;
@@ -105,6 +106,9 @@ impl Incoming {
             self.observer
                 .handle_accepted(self.number, &self.request.batch);
         }
+        if self.observer.is_dry_run() {
+            return self.refuse(AppendFault::code(ErrorCode::KafkaStorageError));
+        }
         (self.partition).append(self.request, self.observer, self.number);
     }
 
@@ -156,6 +160,10 @@ struct Watched<F> {
 impl<F: FnOnce(Option<i64>)> AppendObserver for Watched<F> {
     fn handle_accepted(&self, number: usize, batch: &Bytes) {
         self.observer.handle_accepted(number, batch);
+    }
+
+    fn is_dry_run(&self) -> bool {
+        self.observer.is_dry_run()
     }
 
     fn handle_append(&self, number: usize, result: AppendResult) {

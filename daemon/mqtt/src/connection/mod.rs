@@ -7,7 +7,9 @@
 //!                   2. no borrow of the core lives while another room is called.
 
 mod pacing;
+mod postponed;
 mod quota;
+pub(super) mod responses;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -33,6 +35,7 @@ use runtime::task;
 use tracing::debug;
 
 use self::pacing::PacketMemory;
+use self::postponed::Postponed;
 use super::deliver::Deliveries;
 use super::messages::Tail;
 use super::publish::{Intake, Taken};
@@ -44,6 +47,9 @@ use super::turn::UnderWay;
 use super::{deliver, exact, now_ms, open, refusals, subscribe, unstorable};
 use crate::MqttService;
 use crate::limits::MQTT_READ_AHEAD_BYTES;
+
+/// The first byte of a DISCONNECT, which has to follow the postponed publishes.
+const DISCONNECT: u8 = 0xe0;
 
 /// One connection; its tasks and its unfinished publishes share it.
 pub(super) struct MqttConnection {
@@ -84,6 +90,7 @@ pub(super) struct MqttConnection {
     packet_memory: RefCell<Option<PacketMemory>>,
     /// An order that waits.
     held: RefCell<Option<Output>>,
+    postponed: Postponed,
     /// Something must happen before `held` is tried again.
     waits: Cell<bool>,
     /// Memory that the held publish has already.
@@ -94,6 +101,8 @@ pub(super) struct MqttConnection {
     pub(super) has_raised_limit: Cell<bool>,
     /// The topic of the held publish cannot be made.
     pub(super) falls_back: Cell<bool>,
+    /// It is listed in [`responses::Responses`].
+    has_deferred_responses: Cell<bool>,
     is_busy: Cell<bool>,
     again: Cell<bool>,
     room: Notify,
@@ -134,11 +143,13 @@ impl MqttConnection {
             needed_bytes: Cell::new(0),
             packet_memory: RefCell::default(),
             held: RefCell::default(),
+            postponed: Postponed::default(),
             waits: Cell::new(false),
             granted: RefCell::default(),
             admission: RefCell::default(),
             has_raised_limit: Cell::new(false),
             falls_back: Cell::new(false),
+            has_deferred_responses: Cell::new(false),
             is_busy: Cell::new(false),
             again: Cell::new(false),
             room: Notify::default(),
@@ -325,20 +336,26 @@ impl MqttConnection {
             // Not even looked at: the bound of its size is still that of a CONNECT.
             return None;
         }
-        if let Some(skipped) = core.skip_oversized(now_ms, rest) {
+        let status = core.poll_frame(rest);
+        if !matches!(status, Ok(FrameStatus::Complete { .. }))
+            && let Some(skipped) = core.skip_oversized(now_ms, rest)
+        {
             return Some((skipped, None));
         }
-        match core.poll_frame(rest) {
+        match status {
             Ok(FrameStatus::Complete { end }) => {
                 let frame = rest.get(..end)?;
-                if !core.can_take(*frame.first()?) {
+                let first_byte = *frame.first()?;
+                let can_take = core.can_take(first_byte)
+                    || (service.live.is_stalled() && core.can_take_while_stalled(first_byte));
+                if !can_take || (first_byte == DISCONNECT && !self.postponed.is_empty()) {
                     return None;
                 }
                 let accepted = core.accept_frame(now_ms, frame);
                 service.metrics.count_received_packet(end);
                 // The message keeps the memory of its packet, so that it never waits uncounted.
                 let memory = self.packet_memory.take();
-                *self.granted.borrow_mut() = memory.map(|memory| memory.reservation);
+                *self.granted.borrow_mut() = memory.and_then(PacketMemory::into_grant);
                 Some((end, accepted))
             }
             Ok(FrameStatus::BodyMissing { end }) => {
@@ -356,7 +373,7 @@ impl MqttConnection {
     /// Carries out the orders of the core, until there is none or one has to wait.
     fn carry_out(self: &Rc<Self>, shard: &Rc<Shard>, intake: &mut Intake<'_>) {
         while !self.waits.get() {
-            let held = self.held.take();
+            let held = self.held.take().or_else(|| self.poll_postponed(shard));
             let Some(output) = held.or_else(|| self.core.borrow_mut().poll_output()) else {
                 return;
             };
@@ -509,6 +526,10 @@ impl MqttConnection {
             self.give_up(shard);
         } else if shard.service::<MqttService>().stopping.get() {
             self.end_when_idle(shard);
+        } else if !outcome.is_error() && self.core.borrow().waiting_publishes() > 0 {
+            // The same commit may have more of its messages, in other batches.
+            let service = shard.service::<MqttService>();
+            service.responses.send_after_round(self);
         } else {
             self.resume(shard);
         }
@@ -559,6 +580,7 @@ impl MqttConnection {
                 None => break,
             }
         }
+        self.postponed.clear();
         self.pending.take();
         self.packet_memory.take();
         self.granted.take();
@@ -602,7 +624,9 @@ impl MqttConnection {
     fn has_held(&self) -> bool {
         let core = self.core.borrow();
         let waits = core.is_opening() || self.waits.get() || core.waiting_publishes() > 0;
-        self.held.borrow().is_some() || waits && !self.pending.borrow().is_empty()
+        self.held.borrow().is_some()
+            || !self.postponed.is_empty()
+            || waits && !self.pending.borrow().is_empty()
     }
 
     /// Sends what the core has to say.

@@ -7,19 +7,45 @@ use access::limits::REQUEST_OVERHEAD_BYTES;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 
 use super::MqttConnection;
-use crate::limits::MQTT_READ_AHEAD_BYTES;
+use crate::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_READ_AHEAD_BYTES};
+use crate::live::stall::{self, Purpose};
 use crate::timers::SLOW_PACKET_MS;
 use crate::{MqttService, now_ms, refusals};
 
 /// The memory of a large packet that is being read.
 pub(super) struct PacketMemory {
-    pub(super) reservation: Reservation,
+    reservation: Reservation,
+    /// It is from [`Purpose::Transit`], and only for reading the packet.
+    is_transit: bool,
     /// When its progress is checked next, in ms.
     due_ms: u64,
     /// Bytes that had arrived at the last check.
     read_bytes: usize,
+}
+
+impl PacketMemory {
+    /// The memory with which the packet's message may be appended.
+    pub(super) fn into_grant(self) -> Option<Reservation> {
+        (!self.is_transit).then_some(self.reservation)
+    }
+}
+
+/// Reserves `bytes` for a packet. If a stalled disk holds that memory, the flag is set, and the
+/// reservation only covers reading its `packet_bytes`.
+async fn reserve_packet(shard: &Rc<Shard>, packet_bytes: usize, bytes: u64) -> (Reservation, bool) {
+    let requests = &shard.budgets().requests;
+    loop {
+        if let Some(reservation) = stall::unless_stalled(shard, requests.reserve(bytes)).await {
+            return (reservation, false);
+        }
+        if let Some(reservation) = stall::try_reserve(shard, Purpose::Transit, packet_bytes) {
+            return (reservation, true);
+        }
+        task::sleep(MQTT_LIVE_CHECK_INTERVAL).await;
+    }
 }
 
 impl MqttConnection {
@@ -97,8 +123,8 @@ impl MqttConnection {
             .is_some_and(|first| first & 0xf1 == 0x31);
         let bytes = needed * (1 + usize::from(is_retained));
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX) + REQUEST_OVERHEAD_BYTES;
-        let reserved = self.unless_closed(shard.budgets().requests.reserve(bytes));
-        let Some(reservation) = reserved.await else {
+        let reserved = self.unless_closed(Box::pin(reserve_packet(shard, needed, bytes)));
+        let Some((reservation, is_transit)) = reserved.await else {
             return;
         };
         let mut pending = self.pending.borrow_mut();
@@ -106,6 +132,7 @@ impl MqttConnection {
         pending.reserve_exact((needed + MQTT_READ_AHEAD_BYTES).saturating_sub(read_bytes));
         *self.packet_memory.borrow_mut() = Some(PacketMemory {
             reservation,
+            is_transit,
             due_ms: now_ms(shard) + SLOW_PACKET_MS,
             read_bytes,
         });

@@ -3,7 +3,9 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use kafka_lite::order::CollectByInsert;
 use mqtt::live::Interest;
+use mqtt::message::Qos;
 use mqtt::session::PartitionName;
 use node::shard::Shard;
 use runtime::task;
@@ -12,7 +14,10 @@ use super::{Deliveries, outbox, pending};
 use crate::connection::MqttConnection;
 use crate::home;
 use crate::limits::{MQTT_LIVE_CLOSING_WAIT, MQTT_STREAMED_PAYLOAD_BYTES};
-use crate::live::{self, Announcement, LiveSubscriber, Receiver, interest_within};
+use crate::live::{
+    self, Announcement, LiveSubscriber, Receiver, interest_within, stall, successors,
+};
+use crate::messages::Deliverable;
 use crate::router::Registration;
 
 impl Receiver for Deliveries {
@@ -36,6 +41,11 @@ impl Receiver for Deliveries {
             return Interest::None;
         }
         interest_within(message, connection.live_bytes_max())
+    }
+
+    fn queues_while_offline(&self, topic: &str) -> bool {
+        let found = self.matching(topic, false, (PartitionName::LIVE, 0));
+        found.is_some_and(|found| found.qos != Qos::AtMostOnce)
     }
 
     fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {
@@ -63,7 +73,30 @@ impl Receiver for Deliveries {
     }
 }
 
+impl Deliveries {
+    /// Whether there is memory to send a message. A large payload that is not streamed from the
+    /// log is copied for each connection.
+    pub(crate) fn may_copy(&self, shard: &Shard, message: &Deliverable) -> bool {
+        let bytes = message.stored.message.payload.len();
+        bytes <= MQTT_STREAMED_PAYLOAD_BYTES
+            || (!self.outbox.is_draining() && live::may_copy(shard, bytes))
+    }
+}
+
 impl MqttConnection {
+    /// Counts such a copy, which was just sent, until the socket has taken it.
+    pub(crate) fn count_copy(self: &Rc<Self>, shard: &Rc<Shard>, message: &Deliverable) {
+        let bytes = message.stored.message.payload.len();
+        if bytes > MQTT_STREAMED_PAYLOAD_BYTES && self.sender.is_behind() {
+            let connection = Rc::clone(self);
+            live::count_until(
+                shard,
+                bytes,
+                async move { connection.sender.written().await },
+            );
+        }
+    }
+
     /// The size of the largest message that it takes live. If a persistent session cannot receive a
     /// message, the loss list needs the offset.
     pub(crate) fn live_bytes_max(&self) -> usize {
@@ -92,26 +125,23 @@ fn send_message(
         return true;
     };
     let options = (found, expiry_seconds);
-    let bytes = content.stored.message.payload.len();
-    let is_large = bytes > MQTT_STREAMED_PAYLOAD_BYTES;
-    if is_large && (deliveries.outbox.is_draining() || !live::may_copy(shard, bytes)) {
+    if !deliveries.may_copy(shard, content) {
         return false;
     }
     let sent = pending::send_matched(shard, connection, deliveries, (place, content), options);
-    if is_large && sent.is_ok() && connection.sender.is_behind() {
-        let connection = Rc::clone(connection);
-        live::count_until(
-            shard,
-            bytes,
-            async move { connection.sender.written().await },
-        );
+    if sent.is_ok() {
+        connection.count_copy(shard, content);
     }
     sent.is_ok()
 }
 
 /// Waits until the cursors of a closed connection have passed the messages that it got live. Its
 /// session would otherwise get them again.
-pub(crate) async fn settle(shard: &Shard, connection: &MqttConnection, deliveries: &Deliveries) {
+pub(crate) async fn settle(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    deliveries: &Deliveries,
+) {
     let live = &deliveries.live;
     live.end();
     let Some(registration) = deliveries.registration() else {
@@ -128,6 +158,12 @@ pub(crate) async fn settle(shard: &Shard, connection: &MqttConnection, deliverie
     if connection.expiry_seconds.get() > 0 && !deliveries.owed.is_pending() && is_unsettled() {
         deliveries.is_settling.set(true);
         let settled = live.wait_while(shard, is_unsettled);
-        let _late: Result<(), _> = Box::pin(task::timeout(MQTT_LIVE_CLOSING_WAIT, settled)).await;
+        stall::unless_stalled(shard, task::timeout(MQTT_LIVE_CLOSING_WAIT, settled)).await;
+    }
+    if connection.expiry_seconds.get() > 0 {
+        let window = deliveries.outbound.borrow().unacknowledged();
+        let sent_live = window.iter().filter(|it| it.name == PartitionName::LIVE);
+        let unacknowledged = sent_live.map(|it| it.offset).collect_by_insert();
+        successors::leave(shard, connection.client_id(), live, &unacknowledged);
     }
 }

@@ -114,7 +114,7 @@ impl Deliveries {
             turn: MemoryBudget::new("turn", 1),
             room: Notify::default(),
             gate: Gate::default(),
-            live: LiveSubscriber::default(),
+            live: LiveSubscriber::connected(shard),
             awaits_socket: Cell::new(false),
             is_settling: Cell::new(false),
             cursors: RefCell::new(session.cursors.clone()),

@@ -288,7 +288,11 @@ impl Context<'_> {
 
     /// Sends messages in one write, and consumes up to `end` if that were all. Otherwise returns
     /// the rest.
-    fn send_run(self, messages: &[Read], end: i64) -> Option<(&[Read], Blocked)> {
+    fn send_run(self, mut messages: &[Read], end: i64) -> Option<(&[Read], Blocked)> {
+        // A persistent session needs the offsets of its unacknowledged messages.
+        if self.connection.expiry_seconds.get() == 0 {
+            messages = self.deliveries.live.skip_finished(self.name(), messages);
+        }
         let mut numbered = messages.iter().enumerate();
         let blocked = outbox::coalesce(self.shard, self.connection, self.deliveries, || {
             numbered.find_map(|(index, read)| {

@@ -12,6 +12,7 @@ use storage::Urgency;
 use super::Deliveries;
 use crate::connection::MqttConnection;
 use crate::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use crate::live::stall;
 use crate::{MqttService, open};
 
 /// The connections of one shard whose sessions have changed. A task runs while there are any.
@@ -37,6 +38,8 @@ pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
 
 async fn save_later(shard: Rc<Shard>) {
     task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+    // The writes would only pile up.
+    stall::wait_for_end(&shard).await;
     let unsaved = shard.service::<MqttService>().unsaved.0.take();
     for connection in unsaved.iter().filter_map(Weak::upgrade) {
         let shard = Rc::clone(&shard);

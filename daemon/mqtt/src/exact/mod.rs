@@ -19,6 +19,7 @@ use mqtt::record::RecordParts;
 use mqtt::session::{Intent, PartitionName};
 use mqtt::store::{Intents, Outcome};
 use node::append::Location;
+use node::cadence::{WriterKind, WriterName};
 use node::partition::AppendResult;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
@@ -34,6 +35,7 @@ use crate::batcher::Member;
 use crate::connection::MqttConnection;
 use crate::host::ShardHost;
 use crate::limits::MQTT_IDLE_WORKERS_MAX;
+use crate::live::stall;
 use crate::publish::outcome_of;
 use crate::retained::Retaining;
 use crate::rules::Appending;
@@ -43,6 +45,8 @@ use crate::sessions::name_of;
 #[derive(Default)]
 pub(super) struct ExactState {
     idle: RefCell<Vec<Rc<Worker>>>,
+    started_count: Cell<u64>,
+    ended_count: Cell<u64>,
     intents: intents::IntentWriter,
     offsets: offsets::RecentOffsets,
 }
@@ -101,6 +105,12 @@ fn state(shard: &Shard) -> &ExactState {
     &shard.service::<MqttService>().exact
 }
 
+/// The number of jobs that have ended; `None` if all have.
+pub(super) fn progress(shard: &Shard) -> Option<u64> {
+    let ended_count = state(shard).ended_count.get();
+    (ended_count < state(shard).started_count.get()).then_some(ended_count)
+}
+
 /// Appends the message exactly once; the connection gets the outcome.
 pub(super) fn start(
     shard: &Rc<Shard>,
@@ -113,7 +123,10 @@ pub(super) fn start(
         (Appending::new(shard), memory),
         connection.exact_turns.take(),
     );
-    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    let name = || WriterName(WriterKind::MqttExactlyOnce, connection.client_id());
+    let urgency = connection
+        .cadence
+        .begin(shard, connection.peer().ip(), 1, &name);
     let publish = Some(Publish {
         token,
         turn,
@@ -142,19 +155,18 @@ pub(super) fn release(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet
         packet_id,
         publish: None,
     };
-    submit(shard, connection.cadence.resume(), job);
+    submit(shard, connection.cadence.step(), job);
 }
 
 /// Whether a publish has to wait because an earlier one with QoS 2 is not appended yet. The
-/// connection then continues by itself.
+/// connection then continues by itself. In a stall, publishes are postponed instead.
 pub(super) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
-    if connection.exact_turns.is_idle() {
+    if connection.exact_turns.is_idle() || stall::is_stalled(shard) {
         return false;
     }
     let turn = connection.exact_turns.take();
-    connection.carry_out_later(shard, async move |_, _| {
-        turn.wait().await;
-        drop(turn);
+    connection.carry_out_later(shard, async move |shard, _| {
+        stall::defer(&shard, 0, async move { turn.wait().await }).await;
     });
     true
 }
@@ -162,6 +174,8 @@ pub(super) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> b
 /// The job starts after the present task.
 fn submit(shard: &Rc<Shard>, urgency: Urgency, job: Job) -> Rc<Worker> {
     job.connection.exact.begin();
+    state(shard).started_count.update(|count| count + 1);
+    stall::handle_writing(shard);
     let worker = state(shard).idle.borrow_mut().pop().unwrap_or_else(|| {
         let worker = Rc::default();
         task::spawn(work(ShardHost::new(shard), Rc::clone(&worker)));
@@ -205,7 +219,10 @@ async fn work(host: ShardHost, worker: Rc<Worker>) {
             };
             let outcome = exact::publish(&host, client, (packet_id, turn), message).await;
             drop((ready, held));
-            connection.cadence.end(shard, 1);
+            // Otherwise it stays in the client's window until its release.
+            if outcome.is_error() {
+                connection.cadence.end(shard, 1);
+            }
             connection.handle_published(shard, [token], outcome);
         } else {
             let released = exact::release(client, packet_id).await;
@@ -218,6 +235,7 @@ async fn work(host: ShardHost, worker: Rc<Worker>) {
             }
         }
         connection.exact.end();
+        state(shard).ended_count.update(|count| count + 1);
         if state(shard).idle.borrow().len() >= MQTT_IDLE_WORKERS_MAX {
             return;
         }

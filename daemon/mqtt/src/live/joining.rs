@@ -12,7 +12,9 @@ use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::task;
 
-use super::{LiveSubscriber, Receiver, is_enabled, publisher, receive, state, subscriber};
+use super::{
+    LiveSubscriber, Receiver, is_enabled, publisher, receive, replay, stall, state, subscriber,
+};
 use crate::fetch::{Unreadable, start_offset};
 use crate::limits::{MQTT_LIVE_BACKLOG_MAX, MQTT_LIVE_RETRY_PAUSE};
 use crate::router::{Registration, membership, remote, scanner};
@@ -110,9 +112,19 @@ async fn pass_earlier_messages(
     registration: &Registration,
 ) -> bool {
     let is_catching_up = || live.mode() == Mode::CatchingUp;
-    for ticket in batches_in_flight(shard, &registration.filters()).await {
-        live.wait_while(shard, || is_catching_up() && ticket.outcome().is_none())
-            .await;
+    let tickets = batches_in_flight(shard, &registration.filters()).await;
+    let wait_for_outcomes = async || {
+        for ticket in &tickets {
+            live.wait_while(shard, || is_catching_up() && ticket.outcome().is_none())
+                .await;
+        }
+    };
+    if stall::unless_stalled(shard, wait_for_outcomes())
+        .await
+        .is_none()
+        && !replay::offer_missed(shard, live, &registration.filters()).await
+    {
+        wait_for_outcomes().await;
     }
     if registration.is_member() && !scanner::has_found_all(shard).await {
         return false;
@@ -138,11 +150,7 @@ async fn pass_earlier_messages(
 /// Gives all publishers this shard's filters, and receives what they have announced so far. Returns
 /// their batches that have a message for one of `filters`.
 async fn batches_in_flight(shard: &Rc<Shard>, filters: &[Arc<str>]) -> Vec<Arc<Ticket>> {
-    let mut wanted = FilterSet::default();
-    for filter in filters {
-        wanted.insert(filter);
-    }
-    let wanted = Arc::new(wanted);
+    let wanted = filter_set(filters);
     let mut responses = Vec::new();
     for target in 0..shard.shard_count() {
         if target != shard.id() {
@@ -160,4 +168,13 @@ async fn batches_in_flight(shard: &Rc<Shard>, filters: &[Arc<str>]) -> Vec<Arc<T
     }
     receive(shard);
     tickets
+}
+
+/// Filters in a form that other shards can match.
+pub(crate) fn filter_set(filters: &[Arc<str>]) -> Arc<FilterSet> {
+    let mut set = FilterSet::default();
+    for filter in filters {
+        set.insert(filter);
+    }
+    Arc::new(set)
 }

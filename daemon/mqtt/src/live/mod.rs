@@ -7,11 +7,14 @@
 //!
 //! Source: docs/internals/decisions/live-delivery.md.
 
+pub(crate) mod checked;
 mod inbox;
 pub(crate) mod joining;
 pub(crate) mod publisher;
+pub(crate) mod replay;
 pub(crate) mod stall;
 mod subscriber;
+pub(crate) mod successors;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -47,8 +50,8 @@ pub(crate) struct LiveState {
     receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
     /// Of their queues, claims and copies of large payloads.
     used_bytes: Cell<usize>,
-    /// See [`stall`].
-    stalled_creation_count: Cell<usize>,
+    stall: stall::StallState,
+    successors: successors::Successors,
     /// A ticket has its outcome, or an announcement its content.
     resolved: Notify,
     /// The catalog or the site settings have changed.
@@ -176,7 +179,13 @@ pub(crate) fn receive(shard: &Rc<Shard>) {
     for Offer { receiver, messages } in offers.values() {
         let mut queue = receiver.live().queue.borrow_mut();
         for message in messages {
-            queue.handle_announced(now_ms, message, receiver.interest(message));
+            let mut interest = receiver.interest(message);
+            if message.original_topic.is_some()
+                && !checked::is_in_reach(shard, &**receiver, message)
+            {
+                interest = Interest::None;
+            }
+            queue.handle_announced(now_ms, message, interest);
         }
     }
     for offer in offers.into_values() {
@@ -200,7 +209,7 @@ fn match_subscribers<'a>(
     let receivers = state(shard).receivers.borrow();
     let mut offers = BTreeMap::new();
     let mut total_count = 0;
-    let mut add = |id: SubscriberId, message: &'a Arc<Announcement>| {
+    let mut add = |id: SubscriberId, run: &'a [Arc<Announcement>]| {
         let receiver = receivers.get(&id);
         let Some(receiver) = receiver.filter(|it| it.live().mode() != Mode::Log) else {
             return;
@@ -209,27 +218,34 @@ fn match_subscribers<'a>(
             receiver: Rc::clone(receiver),
             messages: Vec::new(),
         });
-        if total_count >= MQTT_LIVE_OFFERS_MAX && offer.messages.len() >= MQTT_LIVE_OWN_OFFERS {
+        // Several of its filters may match.
+        if offer.messages.last().copied().map(Arc::as_ptr) == run.last().map(Arc::as_ptr) {
+            return;
+        }
+        total_count += run.len();
+        if total_count > MQTT_LIVE_OFFERS_MAX
+            && offer.messages.len() + run.len() > MQTT_LIVE_OWN_OFFERS
+        {
             offer.messages = Vec::new();
             receiver.live().fall_back(shard);
-        } else if !offer
-            .messages
-            .last()
-            .is_some_and(|last| Arc::ptr_eq(last, message))
-        {
-            offer.messages.push(message);
-            total_count += 1;
+        } else {
+            offer.messages.extend(run);
         }
     };
-    for message in messages {
-        if !state(shard).inbox.shared.has_listeners() {
+    for run in messages.chunk_by(|first, next| Arc::ptr_eq(&first.topic, &next.topic)) {
+        let Some(message) = run
+            .first()
+            .filter(|_| state(shard).inbox.shared.has_listeners())
+        else {
             break;
+        };
+        for topic in message.original_topic.iter().chain([&message.topic]) {
+            router.visit_subscribers(topic, &mut |ids| {
+                for &id in ids {
+                    add(id, run);
+                }
+            });
         }
-        router.visit_subscribers(&message.topic, &mut |ids| {
-            for &id in ids {
-                add(id, message);
-            }
-        });
     }
     offers
 }

@@ -4,36 +4,47 @@
 //!
 //! Invariants:
 //! 1. [`release`] precedes the append of a batch, and nothing is added to that batch after it.
-//! 2. Each batch from [`open`] ends with [`close`].
-//! 3. A message for a transform or a schema gets its content only from [`handle_accepted`].
+//! 2. Each batch from [`open`] ends with [`close`] or [`close_unstored`].
+//! 3. A message for a transform or a schema gets its content only from [`checked`].
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions};
 use mqtt::filter_set::FilterSet;
 use mqtt::live::{Fingerprint, Outcome, Ticket};
-use mqtt::message::Qos;
-use mqtt::record::{DELIVERY, Provenance, RecordParts, StoredMessage};
+use mqtt::message::{Message, Qos};
+use mqtt::record::{Provenance, RecordParts, StoredMessage};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::ingest::{DISCARDED_OFFSET, judges_records};
-use node::partition::AppendResult;
+use node::partition::{AppendResult, Author};
 use node::shard::{Shard, ShardId};
 
-use super::{Announcement, Inbox, fingerprint, is_wanted, payload_bytes_max, receive, state};
+use super::{
+    Announcement, Inbox, checked, fingerprint, is_wanted, payload_bytes_max, receive, stall, state,
+};
 use crate::batcher::{self, Spares};
 use crate::fetch::for_each_record;
-use crate::limits::{MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX};
+use crate::limits::{MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX, MQTT_SHARED_BATCH_BYTES};
 use crate::messages::Deliverable;
 use crate::sessions::name_of;
-use crate::{MqttService, topics};
+use crate::{MqttService, now_ms, topics};
 
 /// Ends each topic in [`Batch::topics`]. No topic name contains it.
 const SEPARATOR: char = '\0';
+
+/// Stands for the partition of a message whose topic is missing.
+pub(crate) const NO_PARTITION: Location = Location {
+    shard: 0,
+    topic_id: Uuid([0; 16]),
+    index: 0,
+};
 
 /// A batch in flight. It is unique in the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,15 +53,20 @@ pub(crate) struct BatchId(i64);
 /// The batches of one shard.
 #[derive(Default)]
 pub(super) struct Publisher {
-    batches: BTreeMap<BatchId, Batch>,
+    pub(super) batches: BTreeMap<BatchId, Batch>,
     opened_count: i64,
     partitions: BTreeMap<PartitionName, LastResult>,
     /// Of the shards that have had a live subscriber.
     inboxes: BTreeMap<ShardId, Arc<Inbox>>,
     unreleased: BTreeMap<ShardId, Vec<Arc<Announcement>>>,
     spare_topics: Spares<String>,
+    spare_records: Spares<Vec<u8>>,
+    /// When a batch was last stored whose acceptance was awaited and not reported.
+    pub(super) unreported_ms: Option<u64>,
     /// The shards that want the message at hand.
-    targets: Vec<ShardId>,
+    pub(super) targets: Vec<ShardId>,
+    /// The unreleased announcement for which these were found. A burst shares its names.
+    previous: Option<Arc<Announcement>>,
 }
 
 /// What the earlier batches say about a partition.
@@ -60,25 +76,46 @@ struct LastResult {
     is_failing: bool,
 }
 
-struct Batch {
-    place: Location,
+/// How far a batch is with its transform and its schema. If it has either, it has one message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    /// It has passed them, or has none.
+    Passed,
+    /// Its message comes from the log.
+    Unobserved,
+    /// The leader is to report the batch when it has passed.
+    Awaited,
+}
+
+/// An encoded batch, for [`super::replay`].
+enum Records {
+    /// A small one is copied, because the batcher reuses its buffer.
+    Copied(Vec<u8>),
+    Shared(Bytes),
+}
+
+pub(super) struct Batch {
+    pub(super) place: Location,
     earlier: LastResult,
-    /// A transform or a schema has to accept it. It then has one message.
-    is_checked: bool,
+    pub(super) check: Check,
+    pub(super) has_retained: bool,
+    records: Option<Records>,
+    /// The size above which its topic refuses it.
+    bytes_max: OnceCell<usize>,
     /// For the subscriptions that begin while it is in flight.
     topics: String,
     count: u32,
-    announced: Option<Box<Announced>>,
+    pub(super) announced: Option<Box<Announced>>,
 }
 
 /// The part of a batch that exists once a subscriber knows of it.
-struct Announced {
-    ticket: Arc<Ticket>,
-    shards: Vec<ShardId>,
+pub(super) struct Announced {
+    pub(super) ticket: Arc<Ticket>,
+    pub(super) shards: Vec<ShardId>,
     /// Only in a cluster, where outcomes can be unknown while the node runs on.
     fingerprints: Vec<Fingerprint>,
     /// The message that gets its content when the batch is accepted.
-    unaccepted: Option<Arc<Announcement>>,
+    pub(super) unaccepted: Option<Arc<Announcement>>,
 }
 
 /// A message that may have to be announced.
@@ -87,12 +124,31 @@ struct Candidate<'a> {
     /// The size of its batch so far.
     batch_bytes: usize,
     is_retried: bool,
-    needs_commit: bool,
 }
 
 impl Batch {
+    pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
+        self.topics.split_terminator(SEPARATOR)
+    }
+
+    pub(super) fn add_topic(&mut self, topic: &str) {
+        self.topics.push_str(topic);
+        self.topics.push(SEPARATOR);
+    }
+
+    pub(super) fn matches(&self, filters: &FilterSet) -> bool {
+        self.topics().any(|topic| filters.matches(topic))
+    }
+
+    pub(super) fn records(&self) -> Option<Bytes> {
+        Some(match self.records.as_ref()? {
+            Records::Copied(bytes) => Bytes::copy_from_slice(bytes),
+            Records::Shared(bytes) => bytes.clone(),
+        })
+    }
+
     /// These shards get to know it.
-    fn announce(&mut self, id: BatchId, shards: &[ShardId]) -> &mut Announced {
+    pub(super) fn announce(&mut self, id: BatchId, shards: &[ShardId]) -> &mut Announced {
         let announced = self.announced.get_or_insert_with(|| {
             let ticket = Ticket::new(id.0, name_of(self.place), self.earlier.end_offset);
             Box::new(Announced {
@@ -116,27 +172,47 @@ impl Batch {
         // Each retry would deliver it again.
         let would_repeat = candidate.is_retried && self.earlier.is_failing;
         !would_repeat
-            && !candidate.needs_commit
             && message.qos != Qos::ExactlyOnce
             && message.payload.len() <= payload_bytes_max(shard)
-            && candidate.batch_bytes <= topics::accepted_bytes_max(shard, self.place)
+            && candidate.batch_bytes
+                <= *self
+                    .bytes_max
+                    .get_or_init(|| topics::accepted_bytes_max(shard, self.place))
     }
 }
 
 impl Announced {
-    fn set_content(&mut self, shard: &Shard, message: &Announcement, stored: StoredMessage) {
-        if shard.is_clustered() {
-            self.fingerprints.push(fingerprint(&stored));
-        }
+    pub(super) fn set_content(
+        &mut self,
+        shard: &Shard,
+        message: &Announcement,
+        stored: StoredMessage,
+    ) {
+        self.add_fingerprint(shard, &stored);
         message
             .content
             .get_or_init(|| Arc::new(Deliverable { stored, tail: None }));
     }
+
+    pub(super) fn add_fingerprint(&mut self, shard: &Shard, stored: &StoredMessage) {
+        if shard.is_clustered() {
+            self.fingerprints.push(fingerprint(stored));
+        }
+    }
 }
 
 impl Publisher {
-    fn find_targets(&mut self, shard: &Shard, topic: &str) {
+    /// Queues an announcement for [`release`].
+    pub(super) fn queue(&mut self, message: &Arc<Announcement>) {
+        for target in &self.targets {
+            let messages = self.unreleased.entry(*target).or_default();
+            messages.push(Arc::clone(message));
+        }
+    }
+
+    pub(super) fn find_targets(&mut self, shard: &Shard, topic: &str) {
         self.targets.clear();
+        self.previous = None;
         if state(shard).inbox.shared.has_listeners() && is_wanted(shard, topic) {
             self.targets.push(shard.id());
         }
@@ -154,7 +230,11 @@ impl Publisher {
 
     fn add(&mut self, shard: &Shard, id: BatchId, candidate: &Candidate<'_>) {
         let record = candidate.record;
-        if !self.inboxes.is_empty() {
+        let previous = self
+            .previous
+            .take()
+            .filter(|it| *it.topic == *record.message.topic && *it.publisher == *record.client_id);
+        if previous.is_none() && !self.inboxes.is_empty() {
             self.find_targets(shard, record.message.topic);
         }
         let Some(batch) = self.batches.get_mut(&id) else {
@@ -163,15 +243,23 @@ impl Publisher {
         };
         let index = batch.count;
         batch.count += 1;
-        batch.topics.push_str(record.message.topic);
-        batch.topics.push(SEPARATOR);
+        batch.add_topic(record.message.topic);
+        batch.has_retained |= record.message.retain;
+        // A transform may give it a topic that has subscribers.
+        if batch.check == Check::Unobserved
+            && (!self.inboxes.is_empty() || batch.has_retained)
+            && super::is_enabled(shard)
+            && batch.may_be_live(shard, candidate)
+        {
+            batch.check = Check::Awaited;
+        }
         if self.targets.is_empty() {
             return;
         }
-        let is_checked = batch.is_checked;
+        let is_checked = batch.check != Check::Passed;
         let content = batch
             .may_be_live(shard, candidate)
-            .then(|| as_stored(record))
+            .then(|| as_stored(record, previous.as_deref()))
             .flatten();
         let announced = batch.announce(id, &self.targets);
         let message = Arc::new(announcement(
@@ -184,12 +272,8 @@ impl Publisher {
             Some(stored) => announced.set_content(shard, &message, stored),
             None => {}
         }
-        for target in &self.targets {
-            self.unreleased
-                .entry(*target)
-                .or_default()
-                .push(Arc::clone(&message));
-        }
+        self.queue(&message);
+        self.previous = Some(message);
     }
 
     fn remove(&mut self, id: BatchId) -> Option<Batch> {
@@ -198,11 +282,15 @@ impl Publisher {
         topics.clear();
         let heap_bytes = topics.capacity();
         self.spare_topics.keep(topics, heap_bytes);
+        if let Some(Records::Copied(bytes)) = batch.records.take() {
+            let heap_bytes = bytes.capacity();
+            self.spare_records.keep(bytes, heap_bytes);
+        }
         Some(batch)
     }
 
     /// Wakes the subscribers that wait for a batch. The fence pairs with theirs.
-    fn wake(&self, shard: &Rc<Shard>, targets: &[ShardId]) {
+    pub(super) fn wake(&self, shard: &Rc<Shard>, targets: &[ShardId]) {
         fence(Ordering::SeqCst);
         for target in targets {
             let inbox = self.inboxes.get(target);
@@ -227,6 +315,7 @@ fn announcement(
         ticket: Arc::clone(ticket),
         index,
         topic: topic.unwrap_or_else(|| record.message.topic.into()),
+        original_topic: None,
         publisher: publisher.unwrap_or_else(|| record.client_id.into()),
         is_retained: record.message.retain,
         is_retried: candidate.is_retried,
@@ -235,25 +324,69 @@ fn announcement(
     }
 }
 
-/// The message that a subscriber would read from this record.
-fn as_stored(record: &RecordParts<'_>) -> Option<StoredMessage> {
+/// Whether a message of an accepted batch may be sent before its commit.
+pub(super) fn is_deliverable(shard: &Shard, stored: &StoredMessage) -> bool {
+    stored.message.qos != Qos::ExactlyOnce
+        && stored.message.payload.len() <= payload_bytes_max(shard)
+}
+
+/// A further announcement for a message of an accepted batch.
+pub(super) fn announce_again(
+    shard: &Shard,
+    (ticket, index): (&Arc<Ticket>, u32),
+    stored: StoredMessage,
+) -> Announcement {
+    let mut message = Announcement {
+        ticket: Arc::clone(ticket),
+        index,
+        topic: Arc::clone(&stored.message.topic),
+        original_topic: None,
+        publisher: stored.client_id.clone().unwrap_or_default(),
+        is_retained: stored.message.retain,
+        is_retried: stored.message.qos != Qos::AtMostOnce,
+        size_bytes: MQTT_LIVE_MESSAGE_BYTES,
+        content: OnceLock::new(),
+    };
+    if is_deliverable(shard, &stored) {
+        message.size_bytes += stored.size_bytes();
+        message.content = Arc::new(Deliverable { stored, tail: None }).into();
+    }
+    message
+}
+
+/// The message that a subscriber would read from this record. `previous` has the same names.
+fn as_stored(record: &RecordParts<'_>, previous: Option<&Announcement>) -> Option<StoredMessage> {
     let has_headers = record
         .target
         .is_some_and(|it| it.headers.iter().next().is_some());
     if has_headers || record.message.may_have_properties() {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        record.append_to(&mut builder).ok()?;
-        return first_message(builder.finish().ok()?.into());
+        return first_message(encode(record)?);
     }
+    let (topic, client_id) = match previous {
+        Some(previous) => (Arc::clone(&previous.topic), Arc::clone(&previous.publisher)),
+        None => (record.message.topic.into(), record.client_id.into()),
+    };
     Some(StoredMessage {
-        message: record.message.to_message(),
-        client_id: Some(record.client_id.into()),
+        message: Message {
+            topic,
+            payload: Bytes::copy_from_slice(record.message.payload),
+            qos: record.message.qos,
+            retain: record.message.retain,
+            properties: None,
+        },
+        client_id: Some(client_id),
         timestamp_ms: record.timestamp_ms,
         provenance: Provenance::Local,
     })
 }
 
-fn first_message(batch: Bytes) -> Option<StoredMessage> {
+pub(super) fn encode(record: &RecordParts<'_>) -> Option<Bytes> {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    record.append_to(&mut builder).ok()?;
+    builder.finish().ok().map(Bytes::from)
+}
+
+pub(super) fn first_message(batch: Bytes) -> Option<StoredMessage> {
     let mut first = None;
     for_each_record(vec![batch], 0, |record| {
         first.get_or_insert_with(|| StoredMessage::read(record));
@@ -274,13 +407,64 @@ pub(crate) fn open(shard: &Shard, place: Location, is_checked: bool) -> BatchId 
             .get(&name_of(place))
             .copied()
             .unwrap_or_default(),
-        is_checked,
+        check: if is_checked {
+            Check::Unobserved
+        } else {
+            Check::Passed
+        },
+        has_retained: false,
+        records: None,
+        bytes_max: OnceCell::new(),
         topics: publisher.spare_topics.take().unwrap_or_default(),
         count: 0,
         announced: None,
     };
+    if publisher.batches.is_empty() {
+        stall::handle_writing(shard);
+    }
     publisher.batches.insert(id, batch);
     id
+}
+
+pub(super) fn oldest_batch(shard: &Shard) -> Option<BatchId> {
+    state(shard)
+        .publisher
+        .borrow()
+        .batches
+        .keys()
+        .next()
+        .copied()
+}
+
+/// Whether a batch is in flight for a partition whose last append has failed.
+pub(crate) fn has_failing_batch(shard: &Shard) -> bool {
+    let publisher = state(shard).publisher.borrow();
+    let is_failing = |batch: &Batch| {
+        let last = publisher.partitions.get(&name_of(batch.place));
+        last.is_some_and(|last| last.is_failing)
+    };
+    publisher.batches.values().any(is_failing)
+}
+
+/// A batch is complete. Keeps its records if a subscriber may ask for them in a stall; the memory
+/// that its messages have reserved covers that.
+pub(crate) fn handle_encoded(shard: &Shard, id: BatchId, bytes: &Bytes) {
+    let publisher = &mut *state(shard).publisher.borrow_mut();
+    let Some(batch) = publisher.batches.get_mut(&id) else {
+        return;
+    };
+    let is_needed = !publisher.inboxes.is_empty() || batch.has_retained || stall::is_stalled(shard);
+    if !is_needed || batch.check != Check::Passed || !stall::is_watched(shard) {
+        return;
+    }
+    if bytes.len() > MQTT_SHARED_BATCH_BYTES {
+        batch.records = Some(Records::Shared(bytes.clone()));
+        return;
+    }
+    let mut copy = publisher.spare_records.take().unwrap_or_default();
+    copy.clear();
+    copy.extend_from_slice(bytes);
+    batch.records = Some(Records::Copied(copy));
 }
 
 /// Adds a client's message, with which the batch has `batch_bytes`.
@@ -289,7 +473,6 @@ pub(crate) fn add(shard: &Shard, id: BatchId, record: &RecordParts<'_>, batch_by
         record,
         batch_bytes,
         is_retried: record.message.qos != Qos::AtMostOnce,
-        needs_commit: false,
     };
     state(shard)
         .publisher
@@ -297,29 +480,49 @@ pub(crate) fn add(shard: &Shard, id: BatchId, record: &RecordParts<'_>, batch_by
         .add(shard, id, &candidate);
 }
 
-/// Announces a QoS 0 message that will not be appended. No transform or schema would see it, so it
-/// is not announced if its topic has one.
+/// Announces a QoS 0 message that will not be appended.
 pub(crate) fn add_unstored(shard: &Rc<Shard>, place: Location, record: &RecordParts<'_>) {
-    if state(shard).publisher.borrow().inboxes.is_empty() || judges_records(shard, place.topic_id) {
+    if !state(shard)
+        .publisher
+        .borrow()
+        .inboxes
+        .values()
+        .any(|it| it.has_listeners())
+    {
         return;
+    }
+    if judges_records(shard, place.topic_id) {
+        return checked::dry_run(shard, place, record);
     }
     let id = open(shard, place, false);
     add(shard, id, record, record.message.payload.len());
-    let batch = state(shard).publisher.borrow_mut().remove(id);
-    if let Some(announced) = batch.and_then(|batch| batch.announced) {
+    close_unstored(shard, id);
+    shard.service::<MqttService>().batcher.request_flush();
+}
+
+/// Ends a batch that was not meant for the log.
+pub(super) fn close_unstored(shard: &Rc<Shard>, id: BatchId) {
+    let mut publisher = state(shard).publisher.borrow_mut();
+    if let Some(announced) = publisher.remove(id).and_then(|batch| batch.announced) {
         announced.ticket.resolve(Outcome::Absent);
-        shard.service::<MqttService>().batcher.request_flush();
+        publisher.wake(shard, &announced.shards);
     }
 }
 
 /// Announces a finished batch of a bridge or a will. `None` if subscribers only find it in the log.
-pub(crate) fn announce_batch(shard: &Rc<Shard>, place: Location, bytes: &Bytes) -> Option<BatchId> {
+pub(crate) fn announce_batch(
+    shard: &Rc<Shard>,
+    place: Location,
+    author: Author,
+    bytes: &Bytes,
+) -> Option<BatchId> {
     let is_internal = shard
         .catalog()
         .topic_by_id(&place.topic_id.0)?
         .is_internal();
     let count = BatchHeader::decode(bytes).ok()?.records_count;
-    let is_checked = !is_internal && judges_records(shard, place.topic_id);
+    let is_checked =
+        !is_internal && author != Author::Broker && judges_records(shard, place.topic_id);
     if is_internal || (is_checked && count > 1) {
         return None;
     }
@@ -331,8 +534,6 @@ pub(crate) fn announce_batch(shard: &Rc<Shard>, place: Location, bytes: &Bytes) 
             debug_assert_eq!(count, 1, "only a transformed will can lack its topic");
             return;
         };
-        let mut headers = record.headers;
-        let is_will = headers.any(|header| header.key == DELIVERY);
         let candidate = Candidate {
             record: &RecordParts {
                 message: stored.message.view(),
@@ -344,13 +545,13 @@ pub(crate) fn announce_batch(shard: &Rc<Shard>, place: Location, bytes: &Bytes) 
             },
             batch_bytes: bytes.len(),
             is_retried: true,
-            needs_commit: is_will || is_checked,
         };
         state(shard)
             .publisher
             .borrow_mut()
             .add(shard, id, &candidate);
     });
+    handle_encoded(shard, id, bytes);
     release(shard);
     Some(id)
 }
@@ -359,6 +560,7 @@ pub(crate) fn announce_batch(shard: &Rc<Shard>, place: Location, bytes: &Bytes) 
 pub(crate) fn release(shard: &Rc<Shard>) -> bool {
     let mut has_own = false;
     let mut publisher = state(shard).publisher.borrow_mut();
+    publisher.previous = None;
     while let Some((target, messages)) = publisher.unreleased.pop_first() {
         if target == shard.id() {
             state(shard).inbox.shared.push(messages);
@@ -376,45 +578,6 @@ pub(crate) fn release(shard: &Rc<Shard>) -> bool {
         receive(shard);
     }
     has_own
-}
-
-/// Whether subscribers wait for [`handle_accepted`].
-pub(crate) fn awaits_acceptance(shard: &Shard, id: BatchId) -> bool {
-    let publisher = state(shard).publisher.borrow();
-    let announced = publisher
-        .batches
-        .get(&id)
-        .and_then(|batch| batch.announced.as_ref());
-    announced.is_some_and(|announced| announced.unaccepted.is_some())
-}
-
-/// A batch has passed its transform and its schema, and is now `bytes`.
-pub(crate) fn handle_accepted(shard: &Rc<Shard>, id: BatchId, bytes: &Bytes) {
-    let mut publisher = state(shard).publisher.borrow_mut();
-    let Some(Batch {
-        place,
-        announced: Some(announced),
-        ..
-    }) = publisher.batches.get_mut(&id)
-    else {
-        return;
-    };
-    let Some(message) = announced.unaccepted.take() else {
-        return;
-    };
-    match first_message(bytes.clone()).filter(|stored| stored.message.topic == message.topic) {
-        Some(stored) => {
-            let fits = stored.message.payload.len() <= payload_bytes_max(shard)
-                && bytes.len() <= topics::accepted_bytes_max(shard, *place);
-            if fits && stored.message.qos != Qos::ExactlyOnce {
-                announced.set_content(shard, &message, stored);
-            }
-        }
-        // The record is another message, for other subscribers. They read it from the log.
-        None => announced.ticket.resolve(Outcome::Absent),
-    }
-    let shards = announced.shards.clone();
-    publisher.wake(shard, &shards);
 }
 
 /// A batch has its result. The messages with the ascending indexes `withdrawn` were not in it.
@@ -442,6 +605,9 @@ pub(crate) fn close(shard: &Rc<Shard>, id: BatchId, result: &AppendResult, withd
         }
         Err(fault) => last.is_failing |= fault.is_temporary(),
     }
+    if batch.check == Check::Awaited && outcome != Outcome::Absent {
+        publisher.unreported_ms = Some(now_ms(shard));
+    }
     let Some(announced) = batch.announced else {
         return;
     };
@@ -467,11 +633,7 @@ pub(super) fn handle_listener(
     batcher::flush(shard);
     let mut tickets = Vec::new();
     for (id, batch) in &mut state(shard).publisher.borrow_mut().batches {
-        if batch
-            .topics
-            .split_terminator(SEPARATOR)
-            .any(|topic| filters.matches(topic))
-        {
+        if batch.matches(filters) {
             tickets.push(Arc::clone(&batch.announce(*id, &[listener]).ticket));
         }
     }

@@ -15,7 +15,7 @@ use runtime::task;
 
 use super::{Announcement, LiveState, fingerprint, has_memory, joining, state};
 use crate::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES};
-use crate::messages::Deliverable;
+use crate::messages::{Deliverable, Read};
 use crate::router::Registration;
 use crate::{MqttService, now_ms};
 
@@ -27,6 +27,9 @@ pub(crate) trait Receiver {
 
     /// Whether it wants a message that one of its filters matches.
     fn interest(&self, message: &Announcement) -> Interest;
+
+    /// Whether it gets the QoS 1 messages of a topic that were published while it was offline.
+    fn queues_while_offline(&self, topic: &str) -> bool;
 
     /// Sends or skips the first messages, and returns how many. If that is not all, it notifies
     /// [`LiveSubscriber::changed`] when it may take more.
@@ -46,6 +49,8 @@ pub(crate) struct LiveSubscriber {
     pub(super) is_joining: Cell<bool>,
     /// It has subscribed since its catch-up began.
     pub(super) has_new_filters: Cell<bool>,
+    /// The wall clock when its client, or the first member of its group, connected.
+    pub(crate) connected_at_ms: Cell<i64>,
     /// Its queue is shorter, or its client may take more.
     pub(crate) changed: Notify,
 }
@@ -88,6 +93,13 @@ pub(super) fn enter(shard: &Shard, receiver: &Rc<dyn Receiver>, id: SubscriberId
 }
 
 impl LiveSubscriber {
+    pub(crate) fn connected(shard: &Shard) -> Self {
+        Self {
+            connected_at_ms: Cell::new(shard.wall_clock_ms()),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn mode(&self) -> Mode {
         self.queue.borrow().mode()
     }
@@ -155,6 +167,24 @@ impl LiveSubscriber {
         self.queue
             .borrow_mut()
             .verdict(now_ms, place, || fingerprint(stored))
+    }
+
+    /// These records, without the first ones if the subscriber is done with their whole batches.
+    pub(crate) fn skip_finished<'a>(
+        &self,
+        name: PartitionName,
+        mut records: &'a [Read],
+    ) -> &'a [Read] {
+        let mut queue = self.queue.borrow_mut();
+        while let Some(end) = records
+            .first()
+            .and_then(|(offset, _)| queue.skipped_end(name, *offset))
+        {
+            records = records
+                .split_at(records.partition_point(|(offset, _)| *offset < end))
+                .1;
+        }
+        records
     }
 
     /// A record with [`Verdict::Send`] was sent or skipped.

@@ -263,7 +263,8 @@ impl Scanner {
             core.claim(name, holder, claim.must_join)
         });
         let Some(was_admitted) = claimed else {
-            return self.store(shard, Some(name)).await.then_some(Joined::No);
+            let is_stored = self.store_member(shard, name).await;
+            return is_stored.unwrap_or(true).then_some(Joined::No);
         };
         let mut filters = request.filters.clone();
         if was_admitted && request.is_resuming {
@@ -305,8 +306,24 @@ impl Scanner {
             };
             Found::send(shard, first, live_from, [holder]);
         }
-        let is_stored = !is_changed && released.is_empty() || self.store(shard, Some(name)).await;
-        is_stored.then_some(Joined::Yes { released })
+        if is_changed || !released.is_empty() {
+            match self.store_member(shard, name).await {
+                Some(true) => {}
+                Some(false) => return None,
+                // Its session keeps these cursors, as after a crash at this point.
+                None => released.clear(),
+            }
+        }
+        Some(Joined::Yes { released })
+    }
+
+    /// Whether the changes of a member are stored; `None` if they wait for a stalled disk.
+    async fn store_member(self: &Rc<Self>, shard: &Rc<Shard>, name: &Arc<str>) -> Option<bool> {
+        let scanner = Rc::clone(self);
+        let own_shard = Rc::clone(shard);
+        let name = Arc::clone(name);
+        let stored = async move { scanner.store(&own_shard, Some(&name)).await };
+        crate::live::stall::defer(shard, 0, Box::pin(stored)).await
     }
 
     /// Scans for further filters. Returns the offsets that the subscriber is owed, as one that had

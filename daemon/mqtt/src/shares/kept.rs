@@ -19,6 +19,7 @@ use super::super::registry::owner_of;
 use super::super::sessions;
 use super::{Group, Member, reading};
 use crate::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use crate::live::stall;
 use crate::router::{Registration, misses};
 use crate::{MqttService, home, rules};
 
@@ -166,7 +167,7 @@ pub(super) async fn settle(shard: &Rc<Shard>, group: &Rc<Group>) {
         group.is_stored.set(false);
         let key = SessionKey::Group(group.name.to_string());
         // If that fails the group is deleted after the next start.
-        let _later = sessions::write(shard, &[(key, None)]).await;
+        stall::defer(shard, 0, sessions::write(shard, &[(key, None)])).await;
     } else if is_wanted && !group.has_connections() {
         let _cursors_of_before: bool = save(shard, group).await;
     }
@@ -228,7 +229,13 @@ async fn save_with(shard: &Rc<Shard>, group: &Rc<Group>, urgency: Urgency) -> bo
             .min(version_max),
     };
     let key = SessionKey::Group(group.name.to_string());
-    let written = sessions::write_with(shard, &[(key, Some(kept.encode()))], urgency).await;
+    let value = kept.encode();
+    let bytes = value.len();
+    let written = sessions::write_with(shard, &[(key, Some(value))], urgency);
+    let Some(written) = stall::defer(shard, bytes, written).await else {
+        schedule_save(shard, group);
+        return true;
+    };
     if written.is_ok() && group.is_kept.get() {
         group.is_stored.set(true);
     }
@@ -243,6 +250,7 @@ pub(super) fn schedule_save(shard: &Rc<Shard>, group: &Rc<Group>) {
     let (shard, group) = (Rc::clone(shard), Rc::clone(group));
     task::spawn(async move {
         task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+        stall::wait_for_end(&shard).await;
         group.is_unsaved.set(false);
         if group.is_kept.get() && !save_with(&shard, &group, Urgency::POSITION).await {
             schedule_save(&shard, &group);

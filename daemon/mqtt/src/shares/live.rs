@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mqtt::filter::matches;
 use mqtt::live::{Interest, Verdict};
 use mqtt::record::StoredMessage;
 use mqtt::session::PartitionName;
@@ -12,7 +13,7 @@ use runtime::task;
 use super::{Given, Group};
 use crate::home;
 use crate::limits::MQTT_LIVE_CLOSING_WAIT;
-use crate::live::{Announcement, LiveSubscriber, Receiver, interest_within};
+use crate::live::{Announcement, LiveSubscriber, Receiver, interest_within, stall};
 use crate::registry::Holder;
 use crate::router::Registration;
 
@@ -26,7 +27,14 @@ impl Receiver for Group {
     }
 
     fn interest(&self, message: &Announcement) -> Interest {
+        if message.original_topic.is_some() && !matches(&self.filter, &message.topic) {
+            return Interest::None;
+        }
         interest_within(message, self.live_bytes_max.get())
+    }
+
+    fn queues_while_offline(&self, _topic: &str) -> bool {
+        true
     }
 
     fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {
@@ -42,7 +50,7 @@ impl Receiver for Group {
 impl Group {
     /// The last connection has left. A stored group waits until its cursors have passed the
     /// messages that it gave away live, or it would repeat them after a restart.
-    pub(super) async fn end_live_delivery(&self, shard: &Shard) {
+    pub(super) async fn end_live_delivery(&self, shard: &Rc<Shard>) {
         self.live.end();
         let Some(registration) = self.registration().filter(|_| self.is_kept.get()) else {
             return;
@@ -59,7 +67,7 @@ impl Group {
             self.is_settling.set(true);
             self.wake();
             let settled = self.live.wait_while(shard, is_unsettled);
-            let _late: Result<(), _> = task::timeout(MQTT_LIVE_CLOSING_WAIT, settled).await;
+            stall::unless_stalled(shard, task::timeout(MQTT_LIVE_CLOSING_WAIT, settled)).await;
             self.is_settling.set(false);
         }
     }

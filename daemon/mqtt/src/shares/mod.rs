@@ -46,7 +46,7 @@ use super::router::Registration;
 use super::rules::order::Gate;
 use super::sessions;
 use super::{home, refusals};
-use crate::limits::{MQTT_GROUPS_MAX, MQTT_STREAMED_PAYLOAD_BYTES};
+use crate::limits::MQTT_GROUPS_MAX;
 
 /// The groups of one owner shard, by filter.
 #[derive(Default)]
@@ -72,7 +72,7 @@ struct Group {
     live: LiveSubscriber,
     /// It reads without a member: see [`Group::end_live_delivery`].
     is_settling: Cell<bool>,
-    /// The lowest [`Joining::live_bytes_max`] so far. Members get large payloads as streams.
+    /// The lowest [`Joining::live_bytes_max`] so far.
     live_bytes_max: Cell<usize>,
     loans: RefCell<Loans<Arc<Deliverable>, Holder>>,
     /// What was made behind this version of the catalog, while the broker did not know the group,
@@ -206,7 +206,7 @@ impl Group {
             registration: OnceCell::new(),
             gate: Gate::default(),
             live: LiveSubscriber::default(),
-            live_bytes_max: Cell::new(MQTT_STREAMED_PAYLOAD_BYTES),
+            live_bytes_max: Cell::new(usize::MAX),
             is_settling: Cell::new(false),
             loans: RefCell::default(),
             made_behind: Cell::new(kept.catalog_version),
@@ -304,6 +304,9 @@ pub(super) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), Reas
         .live_bytes_max
         .update(|bytes| bytes.min(joining.live_bytes_max));
     let was_idle = !group.has_connections();
+    if was_idle {
+        group.live.connected_at_ms.set(shard.wall_clock_ms());
+    }
     let member = Member {
         holder: Some(joining.holder),
         is_kept: joining.is_kept,
@@ -390,6 +393,13 @@ pub(super) fn give_back(
         .borrow_mut()
         .handle_returned(holder, name, offset);
     reading::give_returned(shard, &group);
+}
+
+/// A member has no memory for a large live message. From the log, it gets the payload as a stream.
+pub(super) fn fall_back(shard: &Rc<Shard>, group: &str) {
+    if let Some(group) = shard.service::<MqttService>().shares.group(group) {
+        group.live.fall_back(shard);
+    }
 }
 
 /// A member unsubscribes, or its connection has ended (`is_lost`): then others get what it had. Who

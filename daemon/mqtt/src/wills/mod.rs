@@ -25,8 +25,9 @@ use security::revocation;
 use crate::connection::MqttConnection;
 use crate::host::ShardHost;
 use crate::limits::{MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
+use crate::live::{self, stall};
 use crate::registry::owner_of;
-use crate::{MqttService, now_ms, refusals, sessions};
+use crate::{MqttService, batcher, now_ms, refusals, sessions};
 
 /// The wills of one owner shard.
 pub(super) struct WillService {
@@ -248,6 +249,31 @@ async fn publish_similar(shard: &Rc<Shard>, will: &Arc<LastWill>, patience_ms: u
     }
 }
 
+/// Waits until the will of a closed connection cannot overtake its messages. With live delivery,
+/// it is enough that they are ahead of it on the way to their partitions.
+pub(super) async fn follow_messages(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    client_id: &str,
+) {
+    if connection.appends.is_idle() {
+        return;
+    }
+    let is_owner = owner_of(shard, client_id) == shard.id();
+    // Between nodes each shard has its own pipelines, and after a failure batches are held back.
+    let keeps_order = live::is_enabled(shard)
+        && (is_owner || !shard.is_clustered())
+        && !live::publisher::has_failing_batch(shard);
+    if !keeps_order {
+        stall::unless_stalled(shard, connection.appends.ended()).await;
+    } else if !is_owner {
+        batcher::flush(shard);
+        for id in 0..shard.shard_count() {
+            shard.call(id, |_| ()).await;
+        }
+    }
+}
+
 /// The connection has ended, and still holds its identifier.
 pub(super) async fn disconnect(
     shard: &Rc<Shard>,
@@ -321,8 +347,8 @@ fn start_tasks(shard: &Rc<Shard>) {
 fn write(shard: &Rc<Shard>, change: &Change) {
     if !change.records.is_empty() {
         let written = sessions::write_with(shard, &change.records, storage::Urgency::Steady);
-        spawn(shard, async move |_| {
-            let _reported: Result<(), _> = written.await;
+        spawn(shard, async move |shard| {
+            stall::defer(shard, 0, written).await;
         });
     }
 }

@@ -25,6 +25,7 @@ use security::acl::Operation;
 use security::revocation;
 
 use crate::host::ShardHost;
+use crate::live::stall;
 use crate::publish::{
     OwnRecord, RULES_POSTPONED, is_without_controller, outcome_of, place_of, report, retaining,
 };
@@ -43,7 +44,11 @@ pub(super) async fn attempt(
             return Err(Attempt::Finished);
         }
         let (user, appending) = (will.user_name(), rules::enter(shard).await);
-        match place_of(shard, Publisher { client_id, user }, &will.message).await {
+        let placing = place_of(shard, Publisher { client_id, user }, &will.message);
+        let Some(placed) = stall::unless_stalled(shard, placing).await else {
+            return Err(Attempt::Failed(None));
+        };
+        match placed {
             Ok((place, target)) => Ok(RoutedWill {
                 shard,
                 client_id,
@@ -109,8 +114,9 @@ struct RoutedWill<'a> {
 impl WillPublication for RoutedWill<'_> {
     async fn admit(&mut self) {
         let message = &self.will.message;
-        if message.retain {
-            let admission = retained::admit(self.shard, message).await;
+        if message.retain
+            && let Some(admission) = retained::admit_unless_stalled(self.shard, message).await
+        {
             self.retained = retaining(self.shard, admission, message, self.client_id);
         }
     }
@@ -141,21 +147,36 @@ impl Publication for RoutedWill<'_> {
         let Some(result) = self.result.take() else {
             return Appended::Refused(refused(self.client_id, ErrorCode::RecordListTooLarge));
         };
-        match result.await {
-            Ok(appended) => {
-                let metrics = &self.shard.service::<MqttService>().metrics;
-                metrics.count_publish(self.will.message.qos, self.target.rule);
-                Appended::At(appended.base_offset)
+        let shard = Rc::clone(self.shard);
+        let client_id = Arc::clone(self.client_id);
+        let place = self.place;
+        let qos = self.will.message.qos;
+        let rule = self.target.rule;
+        let retained = self.retained.take();
+        let completed = async move {
+            let offset = match result.await {
+                Ok(appended) => appended.base_offset,
+                Err(fault) => return failed(&shard, &client_id, place, &fault),
+            };
+            shard
+                .service::<MqttService>()
+                .metrics
+                .count_publish(qos, rule);
+            let messages = Vec::from_iter(retained.map(|message| (offset, message)));
+            match retained::retain(&shard, place, messages).await {
+                Ok(()) => Appended::At(offset),
+                Err(_logged) => Appended::Unknown,
             }
-            Err(fault) => failed(self.shard, self.client_id, self.place, &fault),
-        }
+        };
+        // Its client may return while the disk stalls, so there can be no further attempt.
+        let bytes = self.will.message.payload.len();
+        let completed = stall::defer(self.shard, bytes, Box::pin(completed)).await;
+        completed.unwrap_or(Appended::Refused(Attempt::Finished))
     }
 
-    async fn retain(&mut self, offset: i64) -> bool {
-        let messages = Vec::from_iter(self.retained.take().map(|message| (offset, message)));
-        retained::retain(self.shard, self.place, messages)
-            .await
-            .is_ok()
+    /// [`Self::appended`] has done that.
+    async fn retain(&mut self, _offset: i64) -> bool {
+        true
     }
 }
 

@@ -14,6 +14,7 @@ use node::shard::Shard;
 use node::{controller, ingest};
 
 use crate::fetch::for_each_record;
+use crate::live::stall;
 use crate::publish::OwnRecord;
 use crate::{refusals, rules, sessions, topics};
 
@@ -40,7 +41,10 @@ async fn prepare(
     will: &Arc<LastWill>,
 ) -> Result<Option<Arc<LastWill>>, String> {
     if !sessions::exist(shard) {
-        let created = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC).await;
+        let creating = controller::ensure_internal_topic(shard, MQTT_SESSIONS_TOPIC);
+        let created = stall::unless_stalled(shard, creating)
+            .await
+            .ok_or("the disk stalls")?;
         created.map_err(|code| format!("creating {MQTT_SESSIONS_TOPIC}: {}", code.name()))?;
     }
     sessions::wait_until_loaded(shard).await;

@@ -39,6 +39,11 @@ pub trait AppendObserver {
     /// The batch at `place` has passed its topic's transform and schema, and is appended next in
     /// this form. Only a writer on the partition's shard learns that.
     fn handle_accepted(&self, _place: usize, _batch: &bytes::Bytes) {}
+
+    /// Whether its batches only pass their transform and schema, and are then refused.
+    fn is_dry_run(&self) -> bool {
+        false
+    }
 }
 
 impl AppendFault {

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use examples::{Result, variable};
-use redpanda_transform_sdk::{BorrowedRecord, WriteOptions, on_record_written};
+use redpanda_transform_sdk::{BorrowedHeader, BorrowedRecord, WriteOptions, on_record_written};
 
 #[link(wasm_import_module = "redpanda_transform")]
 unsafe extern "C" {
@@ -46,7 +46,12 @@ fn main() {
             "bare" => return Ok(writer.write(BorrowedRecord::new(None, Some(b"bare")))?),
             _ => {}
         }
-        let headers = event.record.headers().to_vec();
+        let mut headers = event.record.headers().to_vec();
+        if text.starts_with("rename ") {
+            for header in headers.iter_mut().filter(|it| it.key() == b"mqtt.topic") {
+                *header = BorrowedHeader::new(b"mqtt.topic", Some(b"plant/a/renamed"));
+            }
+        }
         let record = BorrowedRecord::new_with_headers(key, Some(value.as_bytes()), headers);
         if let Some(topic) = &second_topic {
             writer.write_with_options(&record, WriteOptions::to_topic(topic))?;
