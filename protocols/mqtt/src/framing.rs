@@ -13,6 +13,9 @@ use thiserror::Error;
 use crate::packet::{Incoming, Version};
 use crate::reason::ReasonCode;
 
+/// The first byte of a PUBACK.
+const PUBACK: u8 = 0x40;
+
 /// Bytes of the longest fixed header.
 pub const FIXED_HEADER_BYTES_MAX: usize = 5;
 
@@ -170,6 +173,12 @@ pub fn version_of_connect(frame: &[u8]) -> Result<Version, FramingError> {
 /// # Errors
 /// [`FramingError::Malformed`] and [`FramingError::Rule`].
 pub fn decode(version: Version, frame: &[u8]) -> Result<Incoming, FramingError> {
+    // One follows each delivery with QoS 1, and its short form is the same in all versions.
+    if let [PUBACK, 2, high, low] = *frame
+        && let packet_id @ 1.. = u16::from_be_bytes([high, low])
+    {
+        return Ok(Incoming::Puback(packet_id));
+    }
     let first = match (version, frame.first().copied().unwrap_or(0)) {
         // MQTT 3.1 sets DUP on a PUBREL, SUBSCRIBE or UNSUBSCRIBE that it sends again.
         (Version::V31, first @ (0x6a | 0x8a | 0xaa)) => first & !0x08,
@@ -250,6 +259,16 @@ mod tests {
                 max: 1000
             })
         );
+    }
+
+    #[test]
+    fn a_puback_needs_an_identifier_and_has_no_flags() {
+        for version in [Version::V31, Version::V311, Version::V5] {
+            let decoded = decode(version, &[0x40, 2, 1, 2]);
+            assert!(matches!(decoded, Ok(Incoming::Puback(258))));
+            assert!(decode(version, &[0x40, 2, 0, 0]).is_err());
+            assert!(decode(version, &[0x42, 2, 1, 2]).is_err());
+        }
     }
 
     #[test]

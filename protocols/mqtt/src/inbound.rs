@@ -40,6 +40,8 @@ pub enum Admission {
 #[derive(Clone, Debug, Default)]
 pub struct Inbound {
     at_least_once: VecDeque<Entry>,
+    /// No entry of `at_least_once` has a higher identifier.
+    highest_id: u16,
     exactly_once: VecDeque<Entry>,
     /// Identifiers behind their PUBREC, each with whether its release is under way.
     received: VecDeque<(u16, bool)>,
@@ -107,12 +109,7 @@ impl Inbound {
         } else if dup && self.acknowledged.contains(&again) {
             return Admission::Again;
         }
-        // An identifier that is in use for another message breaks [MQTT-2.2.1-3]; with QoS 1 that
-        // message is stored all the same, since its PUBACK would be a lie otherwise.
-        let is_same = |entry: &Entry| {
-            entry.packet_id == packet_id && (qos == Qos::ExactlyOnce || entry.digest == digest)
-        };
-        if self.queue(qos).iter().any(is_same) {
+        if self.is_waiting(qos, packet_id, digest) {
             return Admission::Waiting;
         }
         let token = PublishToken(self.next_token);
@@ -124,7 +121,30 @@ impl Inbound {
             outcome: None,
         };
         self.queue(qos).push_back(entry);
+        self.highest_id = self.highest_id.max(packet_id);
         Admission::Publish(token)
+    }
+
+    /// Whether an earlier copy of a publish waits. Rising identifiers need no search.
+    fn is_waiting(&mut self, qos: Qos, packet_id: u16, digest: u32) -> bool {
+        if qos == Qos::ExactlyOnce {
+            let mut entries = self.exactly_once.iter();
+            return entries.any(|entry| entry.packet_id == packet_id);
+        }
+        if packet_id > self.highest_id {
+            return false;
+        }
+        let mut highest_id = 0;
+        for entry in &self.at_least_once {
+            // An identifier that is in use for another message breaks [MQTT-2.2.1-3]. That message
+            // is stored all the same, since its PUBACK would be a lie otherwise.
+            if entry.packet_id == packet_id && entry.digest == digest {
+                return true;
+            }
+            highest_id = highest_id.max(entry.packet_id);
+        }
+        self.highest_id = highest_id;
+        false
     }
 
     /// A stored message comes again. Its first PUBREC on this connection follows the earlier ones.
@@ -170,12 +190,14 @@ impl Inbound {
     }
 
     /// The next acknowledgement that may leave.
+    #[inline]
     pub fn poll_finished(&mut self) -> Option<Finished> {
-        self.poll_queue(Qos::AtLeastOnce)
-            .or_else(|| self.poll_queue(Qos::ExactlyOnce))
-    }
-
-    fn poll_queue(&mut self, qos: Qos) -> Option<Finished> {
+        let oldest = self.at_least_once.front();
+        let qos = if oldest.is_some_and(|entry| entry.outcome.is_some()) {
+            Qos::AtLeastOnce
+        } else {
+            Qos::ExactlyOnce
+        };
         let queue = self.queue(qos);
         let reason = queue.front()?.outcome?;
         let entry = queue.pop_front()?;
@@ -444,5 +466,18 @@ mod tests {
             inbound.poll_finished();
         }
         assert_eq!(inbound.acknowledged.len(), ACKNOWLEDGED_IDS_KEPT);
+    }
+
+    #[test]
+    fn a_waiting_publish_is_recognised_in_any_order_of_identifiers() {
+        let mut inbound = Inbound::default();
+        let ids = [7, 3, 65_534, 65_535, 1, 2];
+        for (index, id) in ids.into_iter().enumerate() {
+            publish(&mut inbound, Q1, id);
+            for &earlier in &ids[..=index] {
+                let admission = inbound.handle_publish(Q1, earlier, true, u32::from(earlier));
+                assert_eq!(admission, Admission::Waiting, "{earlier} after {id}");
+            }
+        }
     }
 }
