@@ -1,6 +1,6 @@
 //! The state of one connection on its shard: its login, its quotas, and remembered decisions.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -40,6 +40,8 @@ pub struct Session {
     allowed: RefCell<(u64, Vec<(TopicId, Operation)>)>,
     /// The quota for each direction that has been used.
     quotas: RefCell<Vec<KnownQuota>>,
+    /// A version of the catalog that has no quotas at all.
+    version_without_quotas: Cell<Option<u64>>,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl Session {
             user_ticket: RefCell::default(),
             allowed: RefCell::default(),
             quotas: RefCell::default(),
+            version_without_quotas: Cell::new(None),
         }
     }
 
@@ -255,7 +258,11 @@ impl Session {
     /// Finds the quota that [`Session::charge`] counts against from now on.
     pub fn select_quota(&self, shard: &Shard, direction: Direction, client_id: &str) {
         let (catalog, mut quotas) = (shard.catalog(), self.quotas.borrow_mut());
+        if self.version_without_quotas.get() == Some(catalog.version()) {
+            return;
+        }
         if catalog.entries(quota::SPACE).next().is_none() {
+            self.version_without_quotas.set(Some(catalog.version()));
             return quotas.clear();
         }
         let (version, client_id) = (catalog.version(), quota::significant(client_id));
