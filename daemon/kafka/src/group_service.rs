@@ -120,6 +120,7 @@ fn group_options(shard: &Shard) -> Options {
         consumer_heartbeat_interval_ms: int("group.consumer.heartbeat.interval.ms"),
         group_size_max: count("group.max.size").min(base.group_size_max),
         offset_metadata_length_max: count("offset.metadata.max.bytes"),
+        commits_early: shard.config().offsets_commit_early,
         offsets_retention_ms: number("offsets.retention.minutes").saturating_mul(60_000),
         offsets_retention_check_interval_ms: time_ms("offsets.retention.check.interval.ms"),
         memory_bytes_max: memory_bytes_max(shard),

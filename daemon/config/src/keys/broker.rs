@@ -3,6 +3,7 @@
 use kafka_lite::topic_config::broker_config;
 
 use super::Key;
+use super::values::{boolean, set};
 use crate::Config;
 use crate::value::{is_word, kafka_value};
 
@@ -59,6 +60,10 @@ pub(super) static KEYS: &[Key] = &[
         "Number of partitions of __consumer_offsets when it is created"),
     broker_key!("offsets.retention.minutes", "10080", "DURATION",
         "Time after which the committed offsets of an empty group expire"),
+    Key::new("offsets.commit.early", "false", "true|false",
+        "Confirm offset commits before their flush, except in transactions. It reduces flash wear, \
+         but after a crash consumers may repeat the last two seconds",
+        |config, text| set(&mut config.offsets_commit_early, boolean(text))),
     broker_key!("group.initial.rebalance.delay.ms", "3000", "DURATION",
         "Time that the first rebalance of a group waits for more members"),
     broker_key!("transaction.max.timeout.ms", "900000", "DURATION",

@@ -62,6 +62,7 @@ impl Group {
             // A consumer's own commit is a sign of life.
             Self::reset_session(member, context);
         }
+        let is_early = producer.is_none() && self.may_commit_early(context, request);
         let mut reply = OffsetsReply::default();
         // Of several offsets for one partition the last counts.
         let mut offsets = BTreeMap::new();
@@ -90,6 +91,12 @@ impl Group {
         let offsets = offsets
             .into_iter()
             .map(|((topic, partition), committed)| (topic.to_owned(), partition, committed));
+        if is_early {
+            let answered_ms = context.now.monotonic_ms;
+            self.finish_commit(offsets.collect(), None, true);
+            self.append(context, Change::EarlyCommit { answered_ms }, records);
+            return context.effects.reply(token, Reply::OffsetCommit(reply));
+        }
         self.append(
             context,
             Change::Commit {

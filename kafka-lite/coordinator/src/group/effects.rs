@@ -5,7 +5,7 @@
 //!                      `in_flight_bytes` is the sum of theirs.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -58,6 +58,8 @@ pub(super) enum Change {
         /// If set, the offsets wait for this producer's marker.
         producer: Option<TransactionalProducer>,
     },
+    /// Offsets have taken effect already, at this monotonic time.
+    EarlyCommit { answered_ms: u64 },
     /// Offsets are forgotten.
     Forget {
         offsets: Vec<(String, i32)>,
@@ -99,6 +101,8 @@ pub(super) struct Effects {
     pub(super) waiting: BTreeMap<ReplyToken, Waiting>,
     /// Bytes of all appends in flight.
     pub(super) in_flight_bytes: usize,
+    /// Partitions of the log whose last append has failed.
+    pub(super) failing_partitions: BTreeSet<i32>,
     next_append_id: u64,
 }
 

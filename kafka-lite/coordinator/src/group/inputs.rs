@@ -162,7 +162,7 @@ impl Coordinator {
         self.effects.reply(token, Reply::LeaveGroup(reply));
     }
 
-    /// Handles OffsetCommit. The reply comes when the offsets are durable.
+    /// Handles OffsetCommit. The reply comes when the offsets are durable, unless it may be early.
     pub fn handle_offset_commit(
         &mut self,
         now: Now,
@@ -342,7 +342,10 @@ impl Coordinator {
     /// Unknown ids are those of a partition that was unloaded; they are ignored.
     pub fn handle_persisted(&mut self, now: Now, id: AppendId, result: Result<(), AppendError>) {
         let Some(PendingAppend {
-            group_id, change, ..
+            group_id,
+            partition,
+            change,
+            ..
         }) = self.effects.take(id)
         else {
             return;
@@ -350,8 +353,13 @@ impl Coordinator {
         let error = result.err();
         let group_error = error.map(AppendError::for_group);
         let durable = error.is_none();
+        if durable {
+            self.effects.failing_partitions.remove(&partition);
+        } else {
+            self.effects.failing_partitions.insert(partition);
+        }
         match change {
-            Change::Empty => {}
+            Change::Empty | Change::EarlyCommit { .. } => {}
             Change::ConsumerGroup { replaces_classic } => {
                 self.with_group(now, &group_id, |group, context| {
                     group.finish_consumer_append(context, replaces_classic, group_error);

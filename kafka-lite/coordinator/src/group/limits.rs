@@ -59,6 +59,10 @@ pub const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// waits.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 4_096;
 
+/// While an early commit has not become durable for this long, further commits wait for the log. On
+/// flash it may wait a second for a flush.
+pub const EARLY_COMMIT_AGE_MS_MAX: u64 = 2_000;
+
 /// Tombstones in one append. More are split over several appends, so that a batch stays below the
 /// smallest `max.message.bytes` of a gateway.
 pub const TOMBSTONES_PER_APPEND_MAX: usize = 1_000;

@@ -179,6 +179,7 @@ impl Coordinator {
             Change::Assignment { .. }
             | Change::StaticMember(_)
             | Change::ConsumerGroup { .. }
+            | Change::EarlyCommit { .. }
             | Change::Empty => {}
             Change::Commit { token, reply, .. } => {
                 self.effects

@@ -26,6 +26,7 @@
 
 mod commit;
 mod consumer;
+mod early_commit;
 mod effects;
 mod error;
 mod eviction;

@@ -19,7 +19,7 @@ use super::request::CommitTopic;
 /// One partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OffsetEntry {
-    /// What a fetch returns: the last durable commit.
+    /// What a fetch returns: the last durable or early commit.
     pub(super) committed: Option<CommittedOffset>,
     /// Commits and deletions in the log's queue.
     pub(super) pending: u32,

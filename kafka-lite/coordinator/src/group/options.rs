@@ -29,6 +29,8 @@ pub struct Options {
     /// `offset.metadata.max.bytes`, inclusive: UTF-16 units in spite of its name, of at most three
     /// bytes each.
     pub offset_metadata_length_max: usize,
+    /// `offsets.commit.early`
+    pub commits_early: bool,
     /// `offsets.retention.minutes`, in milliseconds.
     pub offsets_retention_ms: i64,
     /// `offsets.retention.check.interval.ms`; at least 1.
@@ -56,6 +58,7 @@ impl Default for Options {
             consumer_heartbeat_interval_ms: 5_000,
             group_size_max: limits::MEMBERS_MAX,
             offset_metadata_length_max: 4_096,
+            commits_early: false,
             offsets_retention_ms: 10_080 * 60_000,
             offsets_retention_check_interval_ms: 600_000,
             new_member_join_timeout_ms: 300_000,

@@ -151,6 +151,7 @@ impl World {
             offsets_per_group_max: command.number("offsets", 100),
             memory_bytes_max: command.number("memory", 1 << 20),
             offset_metadata_length_max: command.number("metadata", 4096),
+            commits_early: command.value("early") == Some("true"),
             offsets_retention_ms: command.number("retention", 100_000),
             offsets_retention_check_interval_ms: command.number("check", 10_000),
             ..Options::default()

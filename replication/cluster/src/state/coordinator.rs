@@ -255,7 +255,8 @@ impl GroupCoordinator {
             return;
         };
         let log = self.served_log(partition);
-        let log = log.filter(|log| log.replica().has_peers() && !is_committed(&reply));
+        let is_confirmed = is_committed(&reply) && !self.inspect(Coordinator::commits_early);
+        let log = log.filter(|log| log.replica().has_peers() && !is_confirmed);
         let Some(log) = log else {
             return respond(Ok(reply));
         };
@@ -276,7 +277,19 @@ impl GroupCoordinator {
         producer: Option<TransactionalProducer>,
     ) {
         let this = Rc::clone(self);
+        let is_early = self.inspect(|core| core.is_early_commit(id));
+        let urgency = if is_early {
+            Urgency::PROGRESS
+        } else {
+            self.urgency.get()
+        };
         let done = move |result: Result<i64, StateError>| {
+            if is_early
+                && let Err(error) = &result
+                && this.inspect(|core| core.is_first_failure(id))
+            {
+                warn!(partition, %error, "failed to store an early offset commit");
+            }
             let result = result.map(drop).map_err(|error| append_error(&error));
             this.input(|core, now| core.handle_persisted(now, id, result));
         };
@@ -294,7 +307,7 @@ impl GroupCoordinator {
             base_sequence: -1,
         });
         match self.served_log(partition) {
-            Some(log) => log.append_batch((producer, self.urgency.get()), records, done),
+            Some(log) => log.append_batch((producer, urgency), records, done),
             None => done(Err(StateError::NotLeader)),
         }
     }
