@@ -95,9 +95,9 @@ def test_the_estimate_reaches_the_page_the_metrics_and_the_fleet(tmp_path):
             broker.start(variables=FAST_CLOCK)
             send = waiting_producer(broker)
             send_until(send, lambda: "lasts" in finding(broker)["detail"], 60)
-            assert "assuming 3000 cycles and 16 KiB pages" in broker.status_text()
+            assert "assuming 900 cycles (the rating of High Endurance" in broker.status_text()
             assert "Flash lasts" in broker.admin("GET", "/")[1]
-            assert broker.metrics().total("sluice_disk_flash_life_seconds", cycles="3000") > 0
+            assert broker.metrics().total("sluice_disk_flash_life_seconds", cycles="900") > 0
 
             def reported():
                 rows = json.loads(centre.cli("fleet", "status", "--output", "json").stdout)
@@ -105,7 +105,23 @@ def test_the_estimate_reaches_the_page_the_metrics_and_the_fleet(tmp_path):
 
             flash = wait_until(reported, "the estimate at the centre")
             assert flash["card"]["life_time"] == [1, 3]
-            days = 0.75 * CAPACITY_BYTES * 3000 / flash["estimate"]["bytes_per_day"]
+            days = 0.75 * CAPACITY_BYTES * 900 / flash["estimate"]["bytes_per_day"]
             assert flash["estimate"]["life_seconds"] == pytest.approx(days * 86400, abs=1)
             send_until(send, lambda: "each acknowledgement" in finding(broker)["detail"], 10)
             assert finding(broker)["status"] == "ok"
+            assert "mainly Kafka producer 'rdkafka at 127." in finding(broker)["detail"]
+
+
+def test_the_estimate_counts_what_other_programs_write_to_the_device(tmp_path):
+    broker = Broker(tmp_path)
+    statistics = put_on_encrypted_emmc(broker).parent / "stat"
+    with broker:
+        broker.stop()
+        broker.start(variables=FAST_CLOCK)
+
+        def is_named():
+            statistics.write_text(f"1 0 8 0 1 0 {int(time.monotonic() * 10_000)} 0 0 0 0\n")
+            return "other programs" in finding(broker)["detail"]
+
+        wait_until(is_named, "the other programs in the verdict")
+        assert broker.admin_json("/status")["flash"]["estimate"]["bytes_per_day"] > 10**10

@@ -324,7 +324,7 @@ fn find_flash(config: &Config, root: &Path, disk_bytes: u64) -> Option<Flash> {
     let found = Flash::below(root);
     match config.storage_flash {
         None => found,
-        Some(true) => found.or_else(|| Some(Flash::declared(disk_bytes))),
+        Some(true) => found.or_else(|| Some(Flash::declared(root, disk_bytes))),
         Some(false) => found.filter(|flash| flash.kind != FlashKind::Usb),
     }
 }

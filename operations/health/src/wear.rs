@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use crate::Finding;
 use crate::limits::{AVOIDABLE_WEAR_YEARS, LIFE_TIME_WARNING, WEAR_WARNING_YEARS};
 use crate::text::{duration, size};
+use crate::writers::Writers;
 
 const NAME: &str = "flash";
 
-/// Program/erase cycles that the estimate assumes, as for MLC flash.
-pub const CYCLES: u64 = 3000;
+/// Program/erase cycles that the estimate assumes: what High Endurance cards are rated at.
+pub const CYCLES: u64 = 900;
 
 /// The same for raw flash, which is SLC, or MLC that is used as SLC.
 pub const RAW_FLASH_CYCLES: u64 = 20_000;
@@ -83,8 +84,12 @@ pub struct Estimate {
 pub struct Writes {
     /// The uptime, or the length of the period.
     pub time: Duration,
-    /// In whole pages.
+    /// By the broker, in whole pages.
     pub programmed_bytes: u64,
+    /// The same without filling up pages.
+    pub written_bytes: u64,
+    /// What all programs and file systems wrote to the device; 0 if the kernel does not say.
+    pub device_bytes: u64,
     /// Flushes of the journals.
     pub commits: u64,
     /// Those that exceeded the flush budget for producers that wait for each acknowledgement.
@@ -97,6 +102,15 @@ pub struct Wear {
     totals: Option<Writes>,
     /// The oldest first. The last may still grow.
     periods: VecDeque<Writes>,
+    /// Of the last period, and of the one before it.
+    writers: Writers,
+    earlier_writers: Writers,
+}
+
+/// A large part of the wear.
+struct Cause {
+    text: String,
+    remedy: &'static str,
 }
 
 impl Card {
@@ -125,8 +139,13 @@ impl Card {
         } else {
             "a new card, "
         };
+        let rating = if self.cycles == CYCLES {
+            " (the rating of High Endurance cards)"
+        } else {
+            ""
+        };
         format!(
-            "assuming {age}{} cycles and {} KiB pages",
+            "assuming {age}{} cycles{rating} and {} KiB pages",
             self.cycles,
             self.page_bytes >> 10
         )
@@ -163,6 +182,8 @@ impl Writes {
         periods.into_iter().fold(Self::default(), |sum, one| Self {
             time: sum.time + one.time,
             programmed_bytes: sum.programmed_bytes + one.programmed_bytes,
+            written_bytes: sum.written_bytes + one.written_bytes,
+            device_bytes: sum.device_bytes + one.device_bytes,
             commits: sum.commits + one.commits,
             prompt_commits: sum.prompt_commits + one.prompt_commits,
         })
@@ -174,13 +195,84 @@ impl Writes {
             programmed_bytes: self
                 .programmed_bytes
                 .saturating_sub(earlier.programmed_bytes),
+            written_bytes: self.written_bytes.saturating_sub(earlier.written_bytes),
+            device_bytes: match earlier.device_bytes {
+                0 => 0,
+                bytes => self.device_bytes.saturating_sub(bytes),
+            },
             commits: self.commits.saturating_sub(earlier.commits),
             prompt_commits: self.prompt_commits.saturating_sub(earlier.prompt_commits),
         }
     }
 
-    fn bytes_per_day(&self) -> u64 {
-        scale(self.programmed_bytes, DAY_SECONDS, self.time.as_secs())
+    /// The device's bytes, and the rest of the page that each flush programs. The kernel cannot
+    /// count that rest. Without its count, the broker's own has to do.
+    fn wear_bytes(&self, card: &Card) -> u64 {
+        let unused_bytes = self.programmed_bytes.saturating_sub(self.written_bytes);
+        let padding_bytes = unused_bytes.min(self.commits.saturating_mul(card.page_bytes));
+        self.programmed_bytes.max(self.device_bytes + padding_bytes)
+    }
+
+    fn per_day(&self, bytes: u64) -> u64 {
+        scale(bytes, DAY_SECONDS, self.time.as_secs())
+    }
+
+    fn bytes_per_day(&self, card: &Card) -> u64 {
+        self.per_day(self.wear_bytes(card))
+    }
+
+    fn waiting_clients(&self, writers: &Writers, hides_clients: bool) -> Cause {
+        let rate = scale(self.commits, 1, self.time.as_secs());
+        let total = writers.flushes.total();
+        // A follower flushes for the clients of its leader.
+        let largest = writers.flushes.largest();
+        let Some((writer, count)) = largest.filter(|_| 4 * total >= self.prompt_commits) else {
+            return Cause {
+                text: format!(
+                    "clients that wait for each acknowledgement cause {rate} flushes a second"
+                ),
+                remedy: "run `sluice status` on the node that they write to, which names them",
+            };
+        };
+        let share = if 2 * count > total {
+            "mainly"
+        } else {
+            "among them"
+        };
+        Cause {
+            text: format!(
+                "clients that wait for each acknowledgement cause {rate} flushes a second, \
+                 {share} {}",
+                writer.describe(hides_clients)
+            ),
+            remedy: writer.remedy(),
+        }
+    }
+
+    /// Whatever causes at least a quarter of the wear.
+    fn causes(&self, card: &Card, writers: &Writers, hides_clients: bool) -> Vec<Cause> {
+        let mut causes = Vec::new();
+        if self.is_due_to_waiting(card) {
+            causes.push(self.waiting_clients(writers, hides_clients));
+        }
+        if let Some((topic, bytes)) = writers.bytes.largest()
+            && 4 * bytes > self.programmed_bytes
+        {
+            let name = topic.describe(hides_clients);
+            causes.push(Cause {
+                text: format!("{name} receives {} a day", size(self.per_day(bytes))),
+                remedy: topic.remedy(),
+            });
+        }
+        let other_bytes = self.wear_bytes(card) - self.programmed_bytes;
+        if 3 * other_bytes > self.programmed_bytes {
+            let daily = size(self.per_day(other_bytes));
+            causes.push(Cause {
+                text: format!("other programs and the file system write {daily} a day"),
+                remedy: "find the other programs with iotop, and move their files to another disk",
+            });
+        }
+        causes
     }
 
     /// Whether waiting producers cause most flushes, and these rather than their size the wear.
@@ -194,13 +286,13 @@ impl Writes {
             true => AVOIDABLE_WEAR_YEARS,
             false => WEAR_WARNING_YEARS,
         };
-        card.life_seconds(self.bytes_per_day()) < years * YEAR_SECONDS
+        card.life_seconds(self.bytes_per_day(card)) < years * YEAR_SECONDS
     }
 }
 
 impl Wear {
-    /// Takes the counters of the process.
-    pub fn handle_sample(&mut self, totals: Writes) {
+    /// Takes the counters of the process, and its writers since the last sample.
+    pub fn handle_sample(&mut self, totals: Writes, writers: &Writers) {
         if totals.time < STARTUP_TIME {
             return;
         }
@@ -211,8 +303,12 @@ impl Wear {
             Some(last) if last.time.as_secs() < PERIOD_SECONDS => {
                 *last = Writes::sum(&[*last, growth])
             }
-            Some(_) | None => self.periods.push_back(growth),
+            Some(_) | None => {
+                self.periods.push_back(growth);
+                self.earlier_writers = std::mem::take(&mut self.writers);
+            }
         }
+        self.writers.merge(writers);
         while Writes::sum(self.periods.iter().skip(1)).time.as_secs() >= DAY_SECONDS {
             self.periods.pop_front();
         }
@@ -222,8 +318,8 @@ impl Wear {
     pub fn life(&self, card: &Card) -> Life {
         let all = Writes::sum(&self.periods);
         let estimate = (all.time.as_secs() >= RATE_SECONDS_MIN).then(|| Estimate {
-            life_seconds: card.life_seconds(all.bytes_per_day()),
-            bytes_per_day: all.bytes_per_day(),
+            life_seconds: card.life_seconds(all.bytes_per_day(card)),
+            bytes_per_day: all.bytes_per_day(card),
             basis_seconds: all.time.as_secs(),
         });
         Life {
@@ -233,19 +329,19 @@ impl Wear {
     }
 
     /// The writes without the busiest periods, once there are enough others.
-    fn sustained(&self) -> Option<Writes> {
+    fn sustained(&self, card: &Card) -> Option<Writes> {
         let mut periods = Some(self.periods.clone()).filter(|all| all.len() > 2 * BURST_PERIODS)?;
         for _ in 0..BURST_PERIODS {
             let (busiest, _) = periods
                 .iter()
                 .enumerate()
-                .max_by_key(|(_, one)| one.programmed_bytes)?;
+                .max_by_key(|(_, period)| period.wear_bytes(card))?;
             periods.remove(busiest);
         }
         Some(Writes::sum(&periods))
     }
 
-    pub(crate) fn examine(&self, card: &Card) -> Finding {
+    pub(crate) fn examine(&self, card: &Card, hides_clients: bool) -> Finding {
         let name = card.name();
         if let Some(report) = card.own_report().filter(|_| card.is_worn()) {
             return Finding::warning(
@@ -265,35 +361,48 @@ impl Wear {
             );
         };
         let recent = Writes::sum(self.periods.iter().rev().take(2));
-        let (cause, advice) = match recent.is_due_to_waiting(card) {
-            true => (
-                format!(
-                    "; producers that wait for each acknowledgement cause {} flushes a second",
-                    scale(recent.commits, 1, recent.time.as_secs())
-                ),
-                "let them send several records at a time, or use a larger card",
-            ),
-            false => (
-                String::new(),
-                "use a larger card or write less; for small records, keep storage.flash on or \
-                 raise storage.commit.interval.ms",
-            ),
+        let mut writers = self.earlier_writers.clone();
+        writers.merge(&self.writers);
+        let mut causes = recent.causes(card, &writers, hides_clients);
+        if card.life_seconds(recent.bytes_per_day(card)) == LIFE_SECONDS_MAX {
+            causes.clear();
+        }
+        let source = if recent.device_bytes > 0 {
+            "the whole device"
+        } else {
+            "Sluice alone"
         };
-        let life = life_text(estimate.life_seconds);
-        let basis = format!(
-            "at {} a day (mean of {}), {}{cause}{report}",
+        let mut text = format!(
+            "{} at {} a day ({source}, mean of {}), {}{report}",
+            life_text(estimate.life_seconds),
             size(estimate.bytes_per_day),
             duration(estimate.basis_seconds),
             card.assumptions(),
         );
-        match recent.is_excessive(card)
-            && self.sustained().is_some_and(|one| one.is_excessive(card))
-        {
-            true => Finding::warning(NAME, format!("the {name} wears out in {life} {basis}"))
-                .advise(advice),
-            false => Finding::ok(NAME, format!("the {name} lasts {life} {basis}")),
+        for cause in &causes {
+            text = format!("{text}; {}", cause.text);
         }
+        let sustained = self.sustained(card);
+        if recent.is_excessive(card) && sustained.is_some_and(|writes| writes.is_excessive(card)) {
+            return Finding::warning(NAME, format!("the {name} wears out in {text}"))
+                .advise(advice(&causes));
+        }
+        let finding = Finding::ok(NAME, format!("the {name} lasts {text}"));
+        if recent.is_due_to_waiting(card) && !causes.is_empty() || recent.is_excessive(card) {
+            return finding.advise(advice(&causes));
+        }
+        finding
     }
+}
+
+fn advice(causes: &[Cause]) -> String {
+    if causes.is_empty() {
+        return "use a larger card or write less; for small records, keep storage.flash on or raise \
+                storage.commit.interval.ms"
+            .to_owned();
+    }
+    let remedies = Vec::from_iter(causes.iter().map(|cause| cause.remedy));
+    format!("{}; or use a larger card", remedies.join("; "))
 }
 
 /// Such as `2.1 years`.
@@ -318,6 +427,8 @@ mod tests {
     use std::time::Duration;
 
     use super::{CYCLES, Card, Wear, Writes};
+    use crate::Finding;
+    use crate::writers::{WriterKind, WriterName, Writers};
 
     fn card() -> Card {
         Card {
@@ -341,19 +452,24 @@ mod tests {
             totals.programmed_bytes += 60 * pages * card.page_bytes;
             totals.commits += 60 * (10 + prompt);
             totals.prompt_commits += 60 * prompt;
-            wear.handle_sample(totals);
+            wear.handle_sample(totals, &Writers::default());
             assert!(wear.periods.len() <= 289);
-            warned.extend(wear.examine(card).needs_attention().then_some(minute));
+            warned.extend(
+                wear.examine(card, false)
+                    .needs_attention()
+                    .then_some(minute),
+            );
         }
-        (warned, wear.examine(card).detail)
+        (warned, wear.examine(card, false).detail)
     }
 
     #[test]
     fn steady_wear_warns_after_an_hour_and_until_it_ends() {
         assert_eq!(
             run(&card(), &[(1, 99_999, 0), (120, 88, 0)]).1,
-            "the 32.0 GB SD card wears out in 2.1 years at 124.5 GB a day (mean of 2 h), assuming \
-             a new card, 3000 cycles and 16 KiB pages"
+            "the 32.0 GB SD card wears out in 231 days at 124.5 GB a day (Sluice alone, mean of \
+             2 h), assuming a new card, 900 cycles (the rating of High Endurance cards) and \
+             16 KiB pages"
         );
         let (warned, detail) = run(&card(), &[(121, 900, 0), (1500, 0, 0)]);
         assert_eq!(warned, Vec::from_iter(62..=126));
@@ -370,15 +486,58 @@ mod tests {
 
     #[test]
     fn a_waiting_producer_is_named_and_warns_earlier() {
-        let (warned, detail) = run(&card(), &[(90, 40, 30)]);
+        let (warned, detail) = run(&card(), &[(90, 16, 10)]);
         assert!(!warned.is_empty());
         assert!(
-            detail.ends_with("acknowledgement cause 40 flushes a second"),
+            detail.ends_with("acknowledgement cause 20 flushes a second"),
             "{detail}"
         );
-        assert!(run(&card(), &[(90, 40, 0)]).0.is_empty());
+        assert!(run(&card(), &[(90, 16, 0)]).0.is_empty());
         let large_batches = run(&card(), &[(90, 1000, 30)]).1;
         assert!(!large_batches.contains("acknowledgement"));
+    }
+
+    /// After ten minutes with 100 flushes a second, and so many bytes a second on the device.
+    fn finding(writers: &Writers, prompt_rate: u64, device_rate: u64, hides: bool) -> Finding {
+        let mut wear = Wear::default();
+        for seconds in (60..=660).step_by(60) {
+            let totals = Writes {
+                time: Duration::from_secs(seconds),
+                programmed_bytes: seconds * 100 * 16_384,
+                written_bytes: seconds * 100 * 4096,
+                device_bytes: seconds * device_rate,
+                commits: seconds * 100,
+                prompt_commits: seconds * prompt_rate,
+            };
+            wear.handle_sample(totals, writers);
+        }
+        wear.examine(&card(), hides)
+    }
+
+    #[test]
+    fn each_cause_is_named_with_its_remedy() {
+        let mut writers = Writers::default();
+        writers
+            .flushes
+            .add(WriterName(WriterKind::Mqtt, "lamp".into()), 60);
+        let on_follower = finding(&writers, 90, 0, false);
+        assert!(!on_follower.detail.contains("lamp"));
+        writers
+            .flushes
+            .add(WriterName(WriterKind::Group, "billing".into()), 5000);
+        let waiting = finding(&writers, 90, 409_600, false);
+        assert!(waiting.detail.contains("141.5 GB a day (the whole device"));
+        assert!(waiting.detail.ends_with("mainly consumer group 'billing'"));
+        assert!(waiting.advice.unwrap().contains("offsets.commit.early"));
+        assert!(!finding(&writers, 90, 0, true).detail.contains("billing"));
+        let shared = finding(&writers, 0, 1_409_600, false).detail;
+        assert!(shared.contains("at 227.9 GB a day"), "{shared}");
+        assert!(shared.ends_with("pages; other programs and the file system write 86.4 GB a day"));
+        writers
+            .bytes
+            .add(WriterName(WriterKind::Topic, "video".into()), 30_000_000);
+        let volume = finding(&writers, 0, 0, false).detail;
+        assert!(volume.ends_with("pages; topic 'video' receives 43.2 GB a day"));
     }
 
     #[test]
@@ -388,7 +547,7 @@ mod tests {
             pre_eol_info: Some(reserve),
             ..card()
         };
-        let (warned, detail) = run(&emmc([1, 6], 1), &[(90, 10, 0)]);
+        let (warned, detail) = run(&emmc([1, 6], 1), &[(90, 3, 0)]);
         assert!(
             warned.is_empty() && detail.contains("lasts 8.4 years"),
             "{detail}"

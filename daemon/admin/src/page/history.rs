@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use health::incidents::Reading;
 use health::watch::Watch;
 use health::wear::{Life, Writes};
+use health::writers::Writers;
 use node::shard::control::NoAnswer;
 use runtime::lock::lock;
 use runtime::metrics::{Sample, Value};
@@ -73,10 +74,11 @@ pub(super) async fn sample(admin: Arc<Admin>) {
             if total(&samples, "sluice_shards_silent") == 0 {
                 record(started, &samples, disk_bytes);
                 lock(&WATCH).handle_sample(uptime(&admin), &readings(&samples), disk_bytes);
-                if admin.process.flash.is_some() {
-                    lock(&WATCH)
-                        .wear
-                        .handle_sample(writes(uptime(&admin), &samples));
+                if let Some(flash) = &admin.process.flash {
+                    let device_bytes = flash.written_bytes().unwrap_or(0);
+                    let totals = writes(uptime(&admin), &samples, device_bytes);
+                    let writers = take_writers(&admin).await;
+                    lock(&WATCH).wear.handle_sample(totals, &writers);
                 }
             }
         }
@@ -101,9 +103,21 @@ async fn log_bytes(admin: &Admin) -> Result<u64, NoAnswer> {
     Ok(bytes)
 }
 
-fn writes(time: Duration, samples: &[Sample]) -> Writes {
+/// Who has written since the last call.
+async fn take_writers(admin: &Admin) -> Writers {
+    let mut writers = Writers::default();
+    for id in admin.control.shards() {
+        let of_shard = admin.control.ask(id, |_| node::cadence::take_writers());
+        writers.merge(&of_shard.await.unwrap_or_default());
+    }
+    writers
+}
+
+fn writes(time: Duration, samples: &[Sample], device_bytes: u64) -> Writes {
     Writes {
         time,
+        device_bytes,
+        written_bytes: total(samples, "sluice_disk_written_bytes_total"),
         programmed_bytes: total(samples, "sluice_disk_programmed_bytes_total"),
         commits: total(samples, "sluice_storage_journal_commits_total"),
         prompt_commits: total(samples, "sluice_storage_journal_prompt_commits_total"),

@@ -374,6 +374,11 @@ impl Partition {
                         && !kafka_lite::catalog::is_internal(self.topic())
                     {
                         shard.intake.count(&summary.header);
+                        crate::cadence::count_bytes(
+                            &shard,
+                            self.topic(),
+                            summary.header.size_bytes,
+                        );
                     }
                 }
                 let append_time = summary.needs_append_time.then_some(append.request.now_ms);

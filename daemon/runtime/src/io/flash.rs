@@ -18,6 +18,9 @@ const FIXED_STICK_BYTES_MAX: u64 = 64 << 30;
 /// The unit of `size` in /sys, whatever the device's own sector size.
 const SECTOR_BYTES: u64 = 512;
 
+/// The index in `stat`: see `Documentation/block/stat.rst` of Linux.
+const WRITTEN_SECTORS_FIELD: usize = 6;
+
 /// File systems that are on a local disk although the mount table may not say on which.
 const STACKED: [&str; 5] = [
     "overlay",
@@ -75,13 +78,20 @@ impl Flash {
         System::real().below_path(directory, LAYERS_MAX)
     }
 
-    /// A device of which only the size of a file system is known.
-    pub const fn declared(capacity_bytes: u64) -> Self {
+    /// The unrecognised device that holds a directory, with the size of its file system.
+    pub fn declared(directory: &Path, capacity_bytes: u64) -> Self {
         Self {
             kind: FlashKind::Declared,
             capacity_bytes,
-            directory: None,
+            directory: block_devices(directory).into_iter().min(),
         }
+    }
+
+    /// What all programs have written to it since the boot, by the kernel's count.
+    pub fn written_bytes(&self) -> Option<u64> {
+        let statistics = read(self.directory.as_ref()?, "stat")?;
+        let sectors = statistics.split_whitespace().nth(WRITTEN_SECTORS_FIELD)?;
+        SECTOR_BYTES.checked_mul(sectors.parse().ok()?)
     }
 
     /// eMMC's `life_time` for its two types of memory: 1 is up to 10 % used, 10 up to 100 %, 11
