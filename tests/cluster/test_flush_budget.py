@@ -98,6 +98,29 @@ def test_a_publisher_with_the_window_of_paho_java_sends_200_messages_a_second(si
 
 
 @pytest.mark.timed
+def test_that_window_also_carries_qos_2_in_a_persistent_session(site):
+    client = Client(site.ports[0], "exact", clean=False)
+    publish(client, qos=2)
+    sent_count = completed_count = 0
+    for _ in range(500):
+        due = time.monotonic() + 0.01
+        while client.buffer or is_readable(client, max(0, due - time.monotonic())):
+            kind, _, body = client.receive()
+            if kind == PUBREC:
+                client.release(int.from_bytes(body[:2]))
+            else:
+                completed_count += 1
+        if sent_count - completed_count < 10:
+            sent_count += 1
+            client.publish("site/a", "1", 2, sent_count)
+    assert sent_count >= 450
+
+
+def is_readable(client, seconds):
+    return select.select([client.socket], [], [], seconds)[0]
+
+
+@pytest.mark.timed
 def test_a_consumer_that_commits_each_record_shares_flushes(site):
     consumer = Consumer({"bootstrap.servers": site.bootstrap, "group.id": "g"})
     consumer.subscribe([TOPIC])

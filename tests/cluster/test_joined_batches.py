@@ -84,7 +84,7 @@ def post_all(site, paths):
         return list(pool.map(post, range(len(paths))))
 
 
-# In a cluster, readings of a commit's last two milliseconds travel on their own.
+# In a cluster, readings of a commit's last six milliseconds travel on their own.
 BATCHES_PER_COMMIT = {1: 1, 3: 4}
 
 

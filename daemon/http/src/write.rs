@@ -20,6 +20,7 @@ use hyper::http::request::Parts;
 use kafka_lite::catalog::Topic;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchView, DecompressLimits};
+use node::cadence::{WriterKind, WriterName};
 use node::partition::{AppendResult, Author};
 use node::peers::append_to_leader;
 use node::shard::Shard;
@@ -165,7 +166,9 @@ async fn store_all(
         // Later parts wait for the client's retry, if there will be one.
         let is_dropped = |refusal: Refusal| dispatch::is_dropped(connection, head, refusal.status);
         if !summary.has_failed() || summary.refusal().is_some_and(is_dropped) {
-            let urgency = connection.cadence.begin(shard, session.peer.ip());
+            let address = session.peer.ip();
+            let name = || WriterName(WriterKind::Http, address.to_string().into());
+            let urgency = connection.cadence.begin(shard, address, 1, &name);
             let urgency = if rest.is_done() {
                 urgency
             } else {

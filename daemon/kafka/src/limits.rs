@@ -161,3 +161,7 @@ const _: () = assert!(ANSWER_LOOKS_MAX_CROWDED < ANSWER_LOOKS_MAX);
 
 /// Time for the response to a client that has revoked its own login. Then it is closed.
 pub(crate) const REVOKED_RESPONSE_TIME: Duration = Duration::from_secs(1);
+
+/// Partitions whose last committed offset a connection keeps, to measure its consumer's progress
+/// for the flush budget. Further partitions do not count for that.
+pub(crate) const COMMITTED_OFFSETS_MAX: usize = 64;

@@ -6,12 +6,14 @@
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use health::writers::Writers;
+pub use health::writers::{WriterKind, WriterName};
 use storage::Urgency;
 use storage::disk::Clock;
-use storage::flush::{Cadence, POSITION_DELAY, Pump, Reactions, Window};
+use storage::flush::{Cadence, POSITION_DELAY, Pump, Writer};
 
 use crate::shard::Shard;
 
@@ -19,9 +21,9 @@ use crate::shard::Shard;
 static ADDRESSES: Mutex<Option<(Instant, Vec<Cadence>)>> = Mutex::new(None);
 
 thread_local! {
-    /// All writes on this shard, for each hash of an address.
-    static REACTIONS: RefCell<Vec<Reactions>> =
-        RefCell::new(vec![Reactions::default(); 1 << u8::BITS]);
+    /// The connections of this shard that may form a pool, for each hash of an address.
+    static POOLS: RefCell<Vec<Cadence>> = RefCell::new(vec![Cadence::default(); 1 << u8::BITS]);
+    static WRITERS: RefCell<Writers> = RefCell::default();
 }
 
 /// The writes of one connection. It does nothing where no replica can be on flash.
@@ -32,19 +34,35 @@ pub struct WriteCadence {
     is_held: Cell<bool>,
 }
 
-type Judge = fn(&mut Cadence, Duration) -> Urgency;
-
 #[derive(Debug, Default)]
 struct Writes {
-    cadence: Cadence,
-    window: Window,
+    writer: Writer,
     address_hash: u8,
     first: Option<AddressWrite>,
+    /// It has asked for a flush since its last acknowledgement.
+    is_counted: bool,
 }
 
-impl Writes {
-    fn with_reactions<T>(&self, change: impl FnOnce(&mut Reactions) -> T) -> Option<T> {
-        REACTIONS.with_borrow_mut(|all| all.get_mut(usize::from(self.address_hash)).map(change))
+fn with_pool<T>(hash: u8, change: impl FnOnce(&mut Cadence) -> T) -> Option<T> {
+    POOLS.with_borrow_mut(|pools| pools.get_mut(usize::from(hash)).map(change))
+}
+
+/// Who has worn the flash through this shard since the last call.
+pub fn take_writers() -> Writers {
+    WRITERS.take()
+}
+
+/// A client has asked for a flush of its own.
+pub fn count_flush(shard: &Shard, name: impl FnOnce() -> WriterName) {
+    if shard.process().flash.is_some() {
+        WRITERS.with_borrow_mut(|writers| writers.flushes.add(name(), 1));
+    }
+}
+
+pub(crate) fn count_bytes(shard: &Shard, topic: &Arc<str>, bytes: usize) {
+    if shard.process().flash.is_some() {
+        let name = WriterName(WriterKind::Topic, Arc::clone(topic));
+        WRITERS.with_borrow_mut(|writers| writers.bytes.add(name, bytes as u64));
     }
 }
 
@@ -80,37 +98,43 @@ impl WriteCadence {
     pub fn begin_connect(&self, shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
         self.has_connect.set(true);
         let (urgency, write) = may_have_budget(shard)
-            .then(|| AddressWrite::begin(address, Cadence::handle_write))
+            .then(|| AddressWrite::begin(address, false))
             .unzip();
         (urgency.unwrap_or_default(), write)
     }
 
-    /// A write has arrived from `address`. Call [`Self::end`] when it is answered.
-    pub fn begin(&self, shard: &Shard, address: IpAddr) -> Urgency {
+    /// A write of so many records has arrived. Call [`Self::end`] when it is answered.
+    pub fn begin(
+        &self,
+        shard: &Shard,
+        address: IpAddr,
+        records: u32,
+        name: &dyn Fn() -> WriterName,
+    ) -> Urgency {
         if !may_have_budget(shard) {
             return Urgency::Prompt;
         }
         let mut writes = self.writes.borrow_mut();
         let writes = writes.get_or_insert_default();
-        let is_first = writes.cadence.is_new();
-        let (now, is_pipelined) = (shard.clock().now(), writes.cadence.is_pipelined());
-        let mut urgency = writes.cadence.handle_write(now);
-        if is_first {
-            let judge: Judge = match self.has_connect.get() {
-                true => Cadence::handle_first_publish,
-                false => Cadence::handle_write,
-            };
-            let (of_address, first) = AddressWrite::begin(address, judge);
-            (urgency, writes.address_hash) = (of_address, first.0);
+        let mut urgency = Urgency::POSITION;
+        if writes.writer.cadence.is_new() {
+            if self.has_connect.get() {
+                writes.writer.watch_window();
+            }
+            let (of_address, first) = AddressWrite::begin(address, self.has_connect.get());
+            urgency = of_address;
+            writes.address_hash = first.0;
             writes.first = Some(first);
         }
-        // Only for MQTT: a Kafka producer with a full window sends larger batches.
-        if self.has_connect.get() {
-            urgency = writes.window.handle_write(now, urgency);
+        let now = shard.clock().now();
+        let own = with_pool(writes.address_hash, |pool| {
+            writes.writer.handle_write(now, records, pool)
+        });
+        urgency = urgency.max(own.unwrap_or_default());
+        if matches!(urgency, Urgency::Awaited | Urgency::Paced(_)) && !writes.is_counted {
+            writes.is_counted = true;
+            count_flush(shard, name);
         }
-        let urgency = writes
-            .with_reactions(|one| one.handle_write(now, urgency, is_pipelined))
-            .unwrap_or(urgency);
         self.is_held
             .set(shard.process().is_on_flash && urgency != Urgency::Awaited);
         urgency
@@ -129,26 +153,27 @@ impl WriteCadence {
         let mut writes = self.writes.borrow_mut();
         writes
             .get_or_insert_default()
+            .writer
             .cadence
             .handle_one_way(shard.clock().now())
     }
 
-    /// A further step of an earlier write has arrived. Call [`Self::end`] when it is answered.
-    pub fn resume(&self) -> Urgency {
-        let mut writes = self.writes.borrow_mut();
-        let Some(writes) = writes.as_mut() else {
-            return Urgency::Prompt;
-        };
-        writes.window.handle_step(writes.cadence.handle_step())
+    /// The urgency of a further step of a write that has not ended.
+    pub fn step(&self) -> Urgency {
+        let writes = self.writes.borrow();
+        writes
+            .as_ref()
+            .map_or(Urgency::Prompt, |writes| writes.writer.step_urgency())
     }
 
     /// So many writes have been acknowledged or refused.
     pub fn end(&self, shard: &Shard, count: usize) {
         if let Some(writes) = self.writes.borrow_mut().as_mut().filter(|_| count > 0) {
             let now = shard.clock().now();
-            writes.cadence.handle_answered(now, count);
-            writes.window.handle_answered(now, count);
-            writes.with_reactions(|one| one.handle_answered(now));
+            with_pool(writes.address_hash, |pool| {
+                writes.writer.handle_answered(now, count, pool)
+            });
+            writes.is_counted = false;
             writes.first = None;
         }
     }
@@ -171,17 +196,23 @@ impl PumpCadence {
 }
 
 impl AddressWrite {
-    fn begin(address: IpAddr, judge: Judge) -> (Urgency, Self) {
+    fn begin(address: IpAddr, follows_connect: bool) -> (Urgency, Self) {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let [hash, ..] = hasher.hash_one(address).to_le_bytes();
-        let urgency = with_address(hash, judge).unwrap_or_default();
-        (urgency.max(Urgency::Lone), Self(hash))
+        let urgency = with_address(hash, |cadence, now| {
+            if follows_connect {
+                cadence.handle_first_publish(now)
+            } else {
+                cadence.handle_shared_write(now, 1)
+            }
+        });
+        (urgency.unwrap_or_default().max(Urgency::Lone), Self(hash))
     }
 }
 
 impl Drop for AddressWrite {
     fn drop(&mut self) {
-        with_address(self.0, |cadence, now| cadence.handle_answered(now, 1));
+        with_address(self.0, Cadence::handle_answered);
     }
 }
 

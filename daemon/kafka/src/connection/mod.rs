@@ -22,7 +22,7 @@ mod stall;
 mod writer;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
@@ -59,6 +59,8 @@ pub struct Connection {
     session: Session,
     /// Of its Produce and OffsetCommit requests.
     pub(crate) cadence: WriteCadence,
+    /// By topic and partition.
+    pub(crate) committed_offsets: RefCell<BTreeMap<(Uuid, i32), i64>>,
     /// The client has exceeded a quota: no request is taken before this time.
     throttled_until: Cell<Option<Instant>>,
     /// The quota for which its last transfer was throttled, if any.
@@ -134,6 +136,7 @@ impl Connection {
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             session,
             cadence: WriteCadence::default(),
+            committed_offsets: RefCell::default(),
             throttled_until: Cell::new(None),
             throttled_for: Cell::new(None),
             descriptor: Cell::new(Some(descriptor)),

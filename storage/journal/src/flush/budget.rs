@@ -17,7 +17,7 @@ const LONE_INTERVAL: Duration = Duration::from_millis(400);
 const LONE_BURST: u32 = 8;
 
 /// Least wait on a cluster member. A reading and its retained copy may come from two leaders.
-pub(crate) const REPLICA_DELAY: Duration = Duration::from_millis(2);
+const REPLICA_DELAY: Duration = Duration::from_millis(2);
 
 /// Positions that keep coming for this long are those of a reader with a backlog, and wait only as
 /// long again. That bounds what a crash makes it repeat.

@@ -1,27 +1,29 @@
 //! The flush budget on flash, where each flush programs a whole page.
 //!
-//! Every append names its [`Urgency`]. A [`Cadence`] derives it for a client, and a [`Pump`] for a
+//! Every append names its [`Urgency`]. A [`Writer`] derives it for a client, and a [`Pump`] for a
 //! service that copies records. The journal's budget turns it into a deadline. An urgency only
 //! decides when a commit starts: an acknowledgement follows its flush in any case.
 
 mod budget;
 mod cadence;
 mod pump;
-mod reactions;
 mod rhythm;
 #[cfg(test)]
+mod simulation;
+#[cfg(test)]
 mod tests;
+mod trial;
 mod window;
+mod writer;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-pub(crate) use self::budget::{FlushBudget, REPLICA_DELAY};
+pub(crate) use self::budget::FlushBudget;
 pub use self::cadence::Cadence;
 pub use self::pump::Pump;
-pub use self::reactions::Reactions;
-pub use self::window::Window;
+pub use self::writer::Writer;
 
 /// Time between the commits of steady traffic. It leaves 10 ms of the promised 100 for a late
 /// timer, and is no divisor of the usual periods of sensors, which [`Cadence`] relies on.
@@ -51,7 +53,7 @@ pub enum Urgency {
     Steady,
     /// For this many milliseconds, unless another append causes a commit.
     Within(u16),
-    /// As steady, but for at most this many milliseconds: its client waits, and then pauses.
+    /// As steady, but for at most this many milliseconds: its client waits and pauses, or may wait.
     Paced(u8),
 }
 

@@ -106,6 +106,11 @@ impl Rhythm {
         is_constant && period - pause > HELD_LATENCY && !self.keeps_period
     }
 
+    /// Whether more than one write has shown that the client follows its own clock.
+    pub(super) fn is_timer(&self) -> bool {
+        self.evidence < -STEP_MAX
+    }
+
     fn is_waiting(&self) -> bool {
         self.evidence >= EVIDENCE_NEEDED
     }

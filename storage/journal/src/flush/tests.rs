@@ -1,193 +1,54 @@
-//! Clients of many kinds on one journal, in virtual time.
+//! What clients of many kinds cost, and how fast they are served.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::time::Duration;
 
-use super::{Cadence, FlushBudget, Pump, Reactions, STEADY_INTERVAL, Urgency, Window};
+use super::simulation::{Client, Figures, MS, SECONDS, Setup, run};
+use super::window::Window;
+use super::{Cadence, FlushBudget, Pump, STEADY_INTERVAL, Urgency};
 
-const MS: Duration = Duration::from_millis(1);
-const FLUSH_TIMES: [Duration; 3] = [
-    Duration::from_micros(300),
-    Duration::from_micros(1500),
-    Duration::from_millis(6),
-];
-const WARM_UP: Duration = Duration::from_secs(3);
-const SECONDS: u32 = 6;
-
-#[derive(Clone, Copy, Debug)]
-enum Client {
-    /// Writes with this period, whatever is acknowledged.
-    Timer(Duration),
-    /// The same with random pauses of this mean.
-    Random(Duration),
-    /// A timer that drops its write while so many are unanswered, like Paho Java.
-    Refusing(Duration, usize),
-    /// Writes so many values 4 ms apart, with this period.
-    Poller(Duration, u32),
-    /// Replaces each acknowledged write after a pause, on so many connections in turn.
-    Waiting {
-        window: usize,
-        pause: Duration,
-        connections: usize,
-    },
-}
-
-/// What happened after the warm-up. Writes and waits are those of the first client.
-#[derive(Debug, Default)]
-struct Figures {
-    flushes: u32,
-    writes: u32,
-    /// Of all clients, also during the warm-up.
-    refusals: usize,
-    /// Commits that a [`Window`] has asked for.
-    window_commits: u32,
-    wait_max: Duration,
-    wait_sum: Duration,
-}
-
-struct Site<'a> {
-    clients: &'a [Client],
-    cadences: Vec<[Cadence; 8]>,
-    windows: Vec<[Window; 8]>,
-    /// Time, client and connection of the next writes.
-    planned: BinaryHeap<Reverse<(Duration, usize, usize)>>,
-    reactions: Vec<Reactions>,
-    has_one_address: bool,
-    seed: u64,
-    window_commits: u32,
-}
-
-impl Site<'_> {
-    /// Between 0 and 1.
-    fn random(&mut self) -> f64 {
-        self.seed = self
-            .seed
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        ((self.seed >> 40) + 1) as f64 / f64::from(1 << 24)
-    }
-
-    fn start(&mut self, client: usize) {
-        let (count, at) = match self.clients[client] {
-            Client::Timer(period) | Client::Random(period) | Client::Refusing(period, _) => {
-                (1, period.mul_f64(self.random()))
-            }
-            Client::Poller(period, count) => {
-                let start = period.mul_f64(self.random());
-                let values = (0..count).map(|index| Reverse((start + MS * 4 * index, client, 0)));
-                return self.planned.extend(values);
-            }
-            Client::Waiting { window, .. } => (window, MS * 1000),
-        };
-        self.planned.extend(vec![Reverse((at, client, 0)); count]);
-    }
-
-    fn plan_next(&mut self, now: Duration, client: usize) {
-        let pause = match self.clients[client] {
-            Client::Poller(period, _) => Some(period),
-            Client::Timer(period) | Client::Refusing(period, _) => {
-                Some(period + (MS / 2).mul_f64(self.random()))
-            }
-            Client::Random(mean) => Some(mean.mul_f64(self.random().ln().abs())),
-            Client::Waiting { .. } => None,
-        };
-        self.planned
-            .extend(pause.map(|pause| Reverse((now + pause, client, 0))));
-    }
-
-    fn write(&mut self, now: Duration, client: usize, connection: usize) -> Urgency {
-        let cadence = &mut self.cadences[client][connection];
-        let is_pipelined = cadence.is_pipelined();
-        let address = if self.has_one_address { 0 } else { client };
-        let own = cadence.handle_write(now);
-        let urgency = self.windows[client][connection].handle_write(now, own);
-        self.window_commits += u32::from(urgency != own && now > WARM_UP);
-        self.reactions[address].handle_write(now, urgency, is_pipelined)
-    }
-
-    fn answer(&mut self, now: Duration, client: usize, connection: usize) {
-        self.cadences[client][connection].handle_answered(now, 1);
-        self.windows[client][connection].handle_answered(now, 1);
-        self.reactions[if self.has_one_address { 0 } else { client }].handle_answered(now);
-        if let Client::Waiting {
-            pause, connections, ..
-        } = self.clients[client]
-        {
-            let at = now + pause.mul_f64(1.0 + self.random() / 5.0);
-            self.planned
-                .push(Reverse((at, client, (connection + 1) % connections)));
-        }
-    }
-}
-
-fn run(clients: &[Client], flush_time: Duration, has_budget: bool) -> Figures {
-    run_with(clients, flush_time, has_budget, true)
-}
-
-fn run_with(
-    clients: &[Client],
-    flush_time: Duration,
-    has_budget: bool,
-    has_one_address: bool,
-) -> Figures {
-    let mut site = Site {
-        clients,
-        cadences: vec![Default::default(); clients.len()],
-        windows: vec![Default::default(); clients.len()],
-        planned: BinaryHeap::new(),
-        reactions: vec![Reactions::default(); clients.len()],
-        has_one_address,
-        seed: 1,
-        window_commits: 0,
-    };
-    (0..clients.len()).for_each(|client| site.start(client));
-    let (mut budget, mut figures) = (FlushBudget::new(false), Figures::default());
-    let (mut open, mut flushing) = (Vec::new(), Vec::new());
-    let (mut now, mut due_at, mut flushed_at) = (Duration::ZERO, None, None::<Duration>);
-    while now < WARM_UP + MS * 1000 * SECONDS {
-        let disk_at = flushed_at.or(due_at).unwrap_or(Duration::MAX).max(now);
-        if site.planned.peek().is_some_and(|next| next.0.0 <= disk_at) {
-            let Reverse(write) = site.planned.pop().unwrap();
-            now = write.0;
-            site.plan_next(now, write.1);
-            let is_own = |other: &&(Duration, usize, usize)| other.1 == write.1;
-            if let Client::Refusing(_, window) = clients[write.1]
-                && open.iter().chain(&flushing).filter(is_own).count() == window
-            {
-                figures.refusals += 1;
-                continue;
-            }
-            let urgency = Some(site.write(now, write.1, write.2)).filter(|_| has_budget);
-            due_at = Some(budget.due_at(now, urgency.unwrap_or_default(), due_at));
-            open.push(write);
-            continue;
-        }
-        now = disk_at;
-        if flushed_at.take().is_none() {
-            budget.handle_commit(now);
-            figures.flushes += u32::from(now > WARM_UP);
-            (flushing, due_at, flushed_at) =
-                (std::mem::take(&mut open), None, Some(now + flush_time));
-            continue;
-        }
-        for (written_at, client, connection) in std::mem::take(&mut flushing) {
-            let wait = now.saturating_sub(flush_time + written_at);
-            assert!(wait <= STEADY_INTERVAL, "{wait:?}");
-            if client == 0 && now > WARM_UP {
-                figures.writes += 1;
-                figures.wait_sum += wait;
-                figures.wait_max = figures.wait_max.max(wait);
-            }
-            site.answer(now, client, connection);
-        }
-    }
-    figures.window_commits = site.window_commits;
-    figures
-}
+const US: Duration = Duration::from_micros(1);
 
 fn beside_sensors(client: Client, sensors: usize) -> Vec<Client> {
     [vec![client], vec![Client::Timer(MS * 1000); sensors]].concat()
+}
+
+/// Runs the clients on three disks, from one address and from many.
+fn check(clients: &[Client], holds: impl Fn(&Figures, Setup) -> bool) {
+    for flush_time in [US * 300, US * 1500, MS * 6] {
+        for seed in [1, 2] {
+            let setup = Setup {
+                flush_time,
+                has_budget: true,
+                has_one_address: seed == 2,
+                seed,
+            };
+            let figures = run(clients, setup);
+            assert!(
+                holds(&figures, setup),
+                "{:?} of {}, {setup:?}: {figures:?}",
+                clients[0],
+                clients.len()
+            );
+        }
+    }
+}
+
+fn check_flush_rate(clients: &[Client], rate_max: u32) {
+    check(clients, |figures, _| figures.flushes <= rate_max * SECONDS);
+}
+
+/// Compares the first client with itself on a disk without a budget.
+fn check_not_slowed(clients: &[Client]) {
+    check(clients, |figures, setup| {
+        let unlimited = run(
+            clients,
+            Setup {
+                has_budget: false,
+                ..setup
+            },
+        );
+        figures.records * 100 >= unlimited.records * 93
+    });
 }
 
 #[test]
@@ -199,49 +60,171 @@ fn steady_traffic_stays_within_the_budget() {
         (20, 200),
         (50, 500),
         (10, 100),
+        (50, 100),
         (5, 50),
         (5, 20),
         (1, 10),
         (1, 1),
     ];
-    let mut exceeded = Vec::new();
     for (count, period_ms) in sites {
-        for flush_time in FLUSH_TIMES {
-            // Random pauses sometimes look like those of a waiting client.
-            for (client, limit) in [
-                (Client::Timer(MS * period_ms), 15),
-                (Client::Random(MS * period_ms), 25),
-            ] {
-                let flushes = |one| run_with(&vec![client; count], flush_time, true, one).flushes;
-                let flushes = flushes(true).max(flushes(false));
-                if flushes > limit * SECONDS {
-                    exceeded.push(format!("{count} of {client:?}, {flush_time:?}: {flushes}"));
-                }
-            }
+        check_flush_rate(&vec![Client::Timer(MS * period_ms); count], 15);
+        // Random pauses sometimes look like those of a waiting client.
+        check_flush_rate(&vec![Client::Random(MS * period_ms); count], 20);
+    }
+}
+
+#[test]
+fn pollers_share_flushes() {
+    for (count, period_ms, values, spacing_us) in [
+        (10, 100, 8, 4000),
+        (10, 120, 12, 4000),
+        (50, 500, 10, 4000),
+        (1, 100, 50, 1000),
+        (3, 50, 10, 500),
+        (5, 1000, 100, 2000),
+    ] {
+        let poller = Client::Poller {
+            period: MS * period_ms,
+            values,
+            spacing: US * spacing_us,
+        };
+        check_flush_rate(&vec![poller; count], 18);
+    }
+}
+
+#[test]
+fn responses_to_deliveries_share_flushes() {
+    for is_live in [false, true] {
+        for (time_us, window, sensors) in [
+            (200, 20, 100),
+            (1000, 999, 100),
+            (5000, 999, 100),
+            (200, 999, 1000),
+        ] {
+            let flow = Client::Flow {
+                time: US * time_us,
+                window,
+                is_live,
+            };
+            check_flush_rate(&beside_sensors(flow, sensors), 18);
         }
     }
-    assert!(exceeded.is_empty(), "{exceeded:#?}");
+    for sensors in [100, 1000] {
+        check_flush_rate(&beside_sensors(Client::Batching, sensors), 18);
+    }
+}
+
+#[test]
+fn a_flow_that_waits_keeps_up() {
+    for is_live in [false, true] {
+        for (window, sensors) in [(1, 15), (1, 100), (20, 300)] {
+            let flow = Client::Flow {
+                time: US * 200,
+                window,
+                is_live,
+            };
+            check_not_slowed(&beside_sensors(flow, sensors));
+        }
+    }
 }
 
 #[test]
 fn a_timer_is_stopped_at_its_window_only_until_that_is_known() {
-    let mut failed = Vec::new();
     for (period_ms, window) in [(5, 10), (7, 10), (3, 10), (2, 10), (3, 20), (10, 5)] {
-        for flush_time in FLUSH_TIMES {
-            for sensors in [0, 100] {
-                let client = Client::Refusing(MS * period_ms, window);
-                let figures = run(&beside_sensors(client, sensors), flush_time, true);
-                let lost_time = MS * period_ms * u32::try_from(figures.refusals).unwrap();
-                let commits_max = (2 * figures.writes).div_ceil(window.try_into().unwrap()) + 1;
-                if lost_time > STEADY_INTERVAL || figures.window_commits > commits_max {
-                    failed.push(format!(
-                        "{client:?}, {flush_time:?}, {sensors}: {figures:?}"
-                    ));
-                }
-            }
+        for sensors in [0, 100] {
+            let client = Client::Refusing(MS * period_ms, window);
+            check(&beside_sensors(client, sensors), |figures, _| {
+                let lost_time = MS * period_ms * figures.refusals;
+                lost_time <= STEADY_INTERVAL && figures.flushes * window <= 3 * figures.records
+            });
         }
     }
-    assert!(failed.is_empty(), "{failed:#?}");
+    for period_ms in [5, 10, 20] {
+        check(
+            &[Client::RefusingExactly(MS * period_ms, 10)],
+            |figures, _| MS * period_ms * figures.refusals <= STEADY_INTERVAL * 3,
+        );
+    }
+}
+
+#[test]
+fn a_client_that_its_window_does_not_stop_gets_no_commits_for_it() {
+    check_flush_rate(&[Client::Refusing(MS * 5, 20)], 15);
+    check_flush_rate(&[Client::Refusing(MS * 20, 10); 10], 15);
+}
+
+#[test]
+fn a_waiting_client_keeps_its_rate() {
+    let shapes = [
+        (1, 100, 1),
+        (1, 5000, 1),
+        (1, 20_000, 1),
+        (1, 40_000, 1),
+        (1, 1000, 3),
+        (1, 500, 8),
+        (5, 2000, 1),
+        (20, 1000, 1),
+        (20, 30_000, 1),
+    ];
+    for (window, pause_us, connections) in shapes {
+        let client = Client::Waiting {
+            window,
+            pause: US * pause_us,
+            connections,
+        };
+        check_not_slowed(&[client]);
+        check_not_slowed(&beside_sensors(client, 100));
+    }
+}
+
+#[test]
+fn waiting_clients_need_not_live_on_the_flushes_of_each_other() {
+    for pause in [MS, MS * 20] {
+        check_not_slowed(
+            &[Client::Waiting {
+                window: 1,
+                pause,
+                connections: 1,
+            }; 10],
+        );
+    }
+}
+
+#[test]
+fn sensors_get_no_flushes_for_sharing_the_address_of_a_waiting_client() {
+    let client = Client::Waiting {
+        window: 1,
+        pause: MS * 20,
+        connections: 1,
+    };
+    check(&beside_sensors(client, 100), |figures, _| {
+        figures.flushes <= figures.records + 2 * SECONDS
+    });
+}
+
+#[test]
+fn a_waiting_client_that_pauses_is_hardly_held() {
+    for (pause_ms, connections) in [(55, 1), (70, 1), (100, 1), (150, 1), (250, 1), (100, 4)] {
+        let client = Client::Waiting {
+            window: 1,
+            pause: MS * pause_ms,
+            connections,
+        };
+        check(&beside_sensors(client, 100), |figures, setup| {
+            // 5 % of its time.
+            figures.wait_sum <= MS * 50 * SECONDS || connections > 1 && setup.has_one_address
+        });
+    }
+}
+
+#[test]
+fn a_device_that_awaits_its_values_in_turn_is_hardly_held() {
+    for period_ms in [1000, 3000] {
+        let clients = beside_sensors(Client::InTurn(MS * period_ms, 5), 100);
+        check(&clients, |figures, _| {
+            figures.wait_sum <= MS * 10 * figures.records
+        });
+    }
 }
 
 #[test]
@@ -252,7 +235,7 @@ fn a_window_is_found_although_its_client_has_stalled_and_often_responds_late() {
     for round in 0..30 {
         let is_awaited = (0..10).any(|_| {
             now += MS * 5;
-            window.handle_write(now, Urgency::Steady) == Urgency::Awaited
+            window.handle_write(now)
         });
         if is_awaited && stalls_left == 0 {
             return;
@@ -268,89 +251,6 @@ fn a_window_is_found_although_its_client_has_stalled_and_often_responds_late() {
 }
 
 #[test]
-fn a_client_that_its_window_does_not_stop_gets_hardly_any_commits_for_it() {
-    let mut exceeded = Vec::new();
-    for (client, count) in [
-        (Client::Refusing(MS * 5, 20), 1),
-        (Client::Refusing(MS * 20, 10), 10),
-        (Client::Timer(MS * 3), 3),
-        (Client::Poller(MS * 100, 8), 10),
-        (Client::Poller(MS * 120, 12), 10),
-        (Client::Poller(MS * 500, 10), 50),
-    ] {
-        for flush_time in FLUSH_TIMES {
-            let figures = run(&vec![client; count], flush_time, true);
-            // Refuting a pause takes two, and is needed ever more rarely.
-            if figures.window_commits as usize > 2 * count {
-                exceeded.push(format!("{client:?}, {flush_time:?}: {figures:?}"));
-            }
-        }
-    }
-    assert!(exceeded.is_empty(), "{exceeded:#?}");
-}
-
-#[test]
-fn a_waiting_client_keeps_its_rate() {
-    let shapes = [
-        (1, 100, 1),
-        (1, 5000, 1),
-        (1, 40_000, 1),
-        (1, 1000, 3),
-        (1, 500, 8),
-        (5, 2000, 1),
-        (20, 1000, 1),
-        (20, 30_000, 1),
-    ];
-    let mut throttled = Vec::new();
-    for (window, pause_us, connections) in shapes {
-        let pause = Duration::from_micros(pause_us);
-        let client = Client::Waiting {
-            window,
-            pause,
-            connections,
-        };
-        for (flush_time, sensors) in FLUSH_TIMES
-            .into_iter()
-            .flat_map(|one| [(one, 0), (one, 100)])
-        {
-            let clients = beside_sensors(client, sensors);
-            let [with, without] = [true, false].map(|one| run(&clients, flush_time, one).writes);
-            if with * 100 < without * 93 {
-                throttled.push(format!(
-                    "{client:?}, {flush_time:?}, {sensors}: {with} of {without}"
-                ));
-            }
-        }
-    }
-    assert!(throttled.is_empty(), "{throttled:#?}");
-}
-
-#[test]
-fn a_waiting_client_that_pauses_is_hardly_held() {
-    let mut throttled = Vec::new();
-    for (pause_ms, connections) in [(55, 1), (70, 1), (100, 1), (150, 1), (250, 1), (100, 4)] {
-        let client = Client::Waiting {
-            window: 1,
-            pause: MS * pause_ms,
-            connections,
-        };
-        for flush_time in FLUSH_TIMES {
-            let figures = run_with(
-                &beside_sensors(client, 100),
-                flush_time,
-                true,
-                connections == 1,
-            );
-            // 5 % of its time.
-            if figures.wait_sum > MS * 50 * SECONDS {
-                throttled.push(format!("{client:?}, {flush_time:?}: {figures:?}"));
-            }
-        }
-    }
-    assert!(throttled.is_empty(), "{throttled:#?}");
-}
-
-#[test]
 fn positions_that_keep_moving_are_flushed() {
     let mut budget = FlushBudget::new(false);
     let first = budget.due_at(MS, Urgency::POSITION, None);
@@ -363,10 +263,14 @@ fn a_lone_command_waits_only_for_the_flush_in_progress() {
     for (period_ms, sensors) in [(150, 0), (2500, 100)] {
         let figures = run(
             &beside_sensors(Client::Timer(MS * period_ms), sensors),
-            MS,
-            true,
+            Setup {
+                flush_time: MS,
+                has_budget: true,
+                has_one_address: true,
+                seed: 1,
+            },
         );
-        assert!(figures.writes > 1 && figures.wait_max <= MS, "{figures:?}");
+        assert!(figures.records > 1 && figures.wait_max <= MS, "{figures:?}");
     }
 }
 

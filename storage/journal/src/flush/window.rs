@@ -8,13 +8,17 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::Urgency;
-
 /// A smaller window shows no rate, and a larger one is the broker's own limit.
 const SIZES: RangeInclusive<u32> = 4..=32;
 
 /// Writes that follow each other faster are a backlog, which [`super::Cadence`] recognises.
 const SPACING_MIN: Duration = Duration::from_micros(500);
+
+/// Writes in a row that show their spacing.
+const RUN_COUNT_MIN: u32 = 3;
+
+/// After a shorter hold, a client with a backlog may still have the spacing of earlier flushes.
+const HOLD_TIME_MIN: Duration = Duration::from_millis(40);
 
 /// A stopped client continues within this time after the acknowledgement, and its own spacing.
 const RESPONSE_TIME_MAX: Duration = Duration::from_millis(10);
@@ -22,12 +26,15 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_millis(10);
 /// Writes that a client must miss at its window, less one for each round without a stop.
 const MISSED_WRITES_MIN: f64 = 3.0;
 
+/// Writes that it misses with an open window count against that. So many refute its limit.
+const OWN_PAUSE_WRITES_MAX: f64 = 100.0;
+
 /// Windows of writes without such a pause which confirm that the pause was not the client's own.
-const CONFIRMING_WINDOWS: u32 = 2;
+const CONFIRMING_WINDOWS: u32 = 4;
 
 /// The unanswered writes of one connection.
 #[derive(Clone, Debug, Default)]
-pub struct Window {
+pub(super) struct Window {
     unanswered: u32,
     /// Those of them for which no commit was requested.
     held: u32,
@@ -41,6 +48,8 @@ pub struct Window {
     /// The first write after an acknowledgement, and the number of writes that have followed it.
     run_at: Duration,
     run_count: u32,
+    /// Of the last run that was long enough. With QoS 2, a window fills over several runs.
+    spacing: Duration,
     missed_writes: f64,
     /// Pauses that turned out to be the client's own. Each quadruples the evidence that is needed.
     refuted_count: u8,
@@ -55,8 +64,8 @@ struct Limit {
 }
 
 impl Window {
-    /// The urgency of a write that has the urgency `own` by its [`super::Cadence`].
-    pub fn handle_write(&mut self, now: Duration, own: Urgency) -> Urgency {
+    /// Whether the write needs a commit at once.
+    pub(super) fn handle_write(&mut self, now: Duration) -> bool {
         self.confirm(now);
         self.run_count = self.run_count.saturating_add(1);
         if let Some(answered_at) = self.answered_at.take() {
@@ -68,34 +77,25 @@ impl Window {
         self.unanswered += 1;
         if self.unanswered > self.size {
             self.size = self.unanswered;
-            self.missed_writes = 0.0;
+            self.missed_writes = self.missed_writes.min(0.0);
             self.limit = None;
         }
         self.was_full = self.unanswered == self.size;
         self.held += 1;
-        let urgency = self.urgency(self.held, own);
-        if urgency == Urgency::Awaited {
+        let needs_commit = self.limit.is_some() && 2 * self.held >= self.size;
+        if needs_commit {
             self.held = 0;
         }
-        urgency
+        needs_commit
     }
 
-    /// The same for a further step of a write, such as PUBREL, which keeps its place in the window.
-    pub fn handle_step(&mut self, own: Urgency) -> Urgency {
-        self.unanswered += 1;
-        self.urgency(self.unanswered, own)
+    /// Whether the window is known, and at least half of it is in use.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.limit.is_some() && 2 * self.unanswered >= self.size
     }
 
-    fn urgency(&self, held: u32, own: Urgency) -> Urgency {
-        // A probe has to run its course.
-        if self.limit.is_some() && 2 * held >= self.size && !matches!(own, Urgency::Within(_)) {
-            return Urgency::Awaited;
-        }
-        own
-    }
-
-    /// So many writes or steps have been acknowledged or refused.
-    pub fn handle_answered(&mut self, now: Duration, count: usize) {
+    /// So many writes have been acknowledged or refused.
+    pub(super) fn handle_answered(&mut self, now: Duration, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.unanswered = self.unanswered.saturating_sub(count);
         self.held = self.held.min(self.unanswered);
@@ -105,19 +105,32 @@ impl Window {
     /// Judges the pause that ends with the first write after an acknowledgement.
     fn measure(&mut self, now: Duration, answered_at: Duration) {
         let run_time = self.written_at.saturating_sub(self.run_at);
-        let spacing = run_time.checked_div(self.run_count - 1).unwrap_or_default();
-        let was_stopped = self.was_full
-            && SIZES.contains(&self.size)
-            && 2 * self.run_count >= self.size
+        if self.run_count >= RUN_COUNT_MIN {
+            self.spacing = run_time / (self.run_count - 1);
+        }
+        let spacing = self.spacing;
+        let has_responded = SIZES.contains(&self.size)
             && spacing >= SPACING_MIN
+            && now >= self.run_at + HOLD_TIME_MIN
             && now <= answered_at + spacing + RESPONSE_TIME_MAX;
-        if !was_stopped || self.limit.is_some() {
-            self.missed_writes = (self.missed_writes - 1.0).max(0.0);
+        if !has_responded {
+            self.missed_writes -= self.missed_writes.clamp(-1.0, 1.0);
             return;
         }
         let pause = now.saturating_sub(self.written_at);
-        self.missed_writes += pause.div_duration_f64(spacing) - 1.0;
-        if self.missed_writes >= MISSED_WRITES_MIN * 4_f64.powi(self.refuted_count.into()) {
+        let missed_writes = (pause.div_duration_f64(spacing) - 1.0).max(0.0);
+        if !self.was_full {
+            // It has waited for something else, as a flow does for its deliveries.
+            self.missed_writes -= missed_writes;
+            if self.missed_writes < -OWN_PAUSE_WRITES_MAX {
+                self.missed_writes = -OWN_PAUSE_WRITES_MAX;
+                self.limit = None;
+            }
+            return;
+        }
+        self.missed_writes += missed_writes;
+        let needed = MISSED_WRITES_MIN * 4_f64.powi(self.refuted_count.into());
+        if self.limit.is_none() && self.missed_writes >= needed {
             self.missed_writes = 0.0;
             self.limit = Some(Limit {
                 pause,
@@ -126,7 +139,7 @@ impl Window {
         }
     }
 
-    /// A poller pauses after each cycle, also when its window is open.
+    /// A poller or a flow pauses after each burst, also when its window is open.
     fn confirm(&mut self, now: Duration) {
         let Some(limit) = &mut self.limit else {
             return;

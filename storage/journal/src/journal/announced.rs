@@ -2,7 +2,7 @@
 //! writer can join them into fewer batches meanwhile.
 //!
 //! An announcement counts like an append for the start of the commit, so it delays nobody. In a
-//! cluster, the records are collected [`REPLICA_DELAY`] before the commit, and the followers get
+//! cluster, the records are collected [`COLLECTION_LEAD`] before the commit, and the followers get
 //! the leader's deadline: they must not begin a wait of their own.
 //!
 //! Invariant: no commit starts while records are announced.
@@ -12,9 +12,13 @@ use std::time::Duration;
 
 use super::{Journal, State};
 use crate::disk::{Clock, Disk};
-use crate::flush::{REPLICA_DELAY, Urgency};
+use crate::flush::Urgency;
 use crate::limits::FLUSH_EQUIVALENT_BYTES;
 use crate::notify::run_first;
+
+/// Time for forwarded records to reach their leader and come back, also on a slow board. Those that
+/// miss the commit cause a second one.
+const COLLECTION_LEAD: Duration = Duration::from_millis(6);
 
 /// Appends all announced records before it returns. Their urgency must be at least the argument.
 #[derive(Clone)]
@@ -100,7 +104,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
         let budget = state.budget.as_mut().filter(|_| may_wait);
         let due_at = budget.map_or(now, |budget| budget.due_at(now, urgency, before));
         state.announced.delays_followers |=
-            self.shape.is_cluster_member && due_at > now + REPLICA_DELAY;
+            self.shape.is_cluster_member && due_at > now + COLLECTION_LEAD;
         if state.announced.due_at.replace(due_at) != Some(due_at) || due_at <= now {
             self.work.notify();
         }
@@ -146,7 +150,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
                 };
                 state.announced.due_at.and(due_at)
             };
-            match due_at.map(|due_at| due_at.saturating_sub(now + REPLICA_DELAY)) {
+            match due_at.map(|due_at| due_at.saturating_sub(now + COLLECTION_LEAD)) {
                 None => self.work.after(seen).await,
                 Some(Duration::ZERO) => self.collect_announced(),
                 Some(pause) => run_first(self.clock.sleep(pause), self.work.after(seen)).await,

@@ -119,7 +119,7 @@ fn followers_get_the_records_before_the_commit_and_with_its_deadline() {
     site.run_until(MS * 89);
     assert_eq!(
         site.collections.take(),
-        [(MS * 88, Some(Urgency::Within(2)))]
+        [(MS * 84, Some(Urgency::Within(6)))]
     );
     // These were not delayed, so they must not cause a flush of their own on a follower.
     site.announce(100);

@@ -20,11 +20,14 @@ use kafka_lite::api::offset_delete::{
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::order::CollectByInsert;
 use kafka_lite::primitive::Uuid;
+use node::cadence::{WriterKind, WriterName, may_have_budget};
 use node::shard::Shard;
 use runtime::promise::Promise;
+use storage::Urgency;
 
 use super::{Owner, Reply, RequestContext, code_of, owner_of, submit, without_owner};
 use crate::group_service::coordinator;
+use crate::limits::COMMITTED_OFFSETS_MAX;
 
 /// The answer to one topic of a commit, in the order of the request; codes are filled in later.
 struct CommitAnswer {
@@ -33,7 +36,7 @@ struct CommitAnswer {
     partitions: Vec<(i32, ErrorCode)>,
 }
 
-/// Answers OffsetCommit when the offsets are on stable storage.
+/// Answers OffsetCommit when the offsets are on stable storage, unless commits are early.
 pub(crate) fn offset_commit(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) {
     let body: OffsetCommitRequest<'_> = match request.decode(shard) {
         Ok(body) => body,
@@ -49,8 +52,8 @@ pub(crate) fn offset_commit(shard: &Rc<Shard>, request: &RequestContext, reply: 
         retention_time_ms: body.retention_time_ms,
         topics,
     };
-    let (connection, own) = (&request.connection, Rc::clone(shard));
-    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    let own = Rc::clone(shard);
+    let urgency = begin_write(shard, request, &commit);
     super::submit_with_shard(
         shard,
         &body.group_id,
@@ -71,6 +74,35 @@ pub(crate) fn offset_commit(shard: &Rc<Shard>, request: &RequestContext, reply: 
             answer_commit(reply, answers, result);
         },
     );
+}
+
+/// How long the commit may wait for a flush. It counts as the records that it covers: a consumer
+/// that commits after each poll gains nothing from a sooner flush.
+fn begin_write(
+    shard: &Shard,
+    request: &RequestContext,
+    commit: &group::OffsetCommitRequest,
+) -> Urgency {
+    if shard.config().offsets_commit_early || !may_have_budget(shard) {
+        return Urgency::Steady;
+    }
+    let connection = &request.connection;
+    let mut offsets = connection.committed_offsets.borrow_mut();
+    let mut records = 0_u32;
+    for topic in &commit.topics {
+        for partition in &topic.partitions {
+            if offsets.len() == COMMITTED_OFFSETS_MAX {
+                offsets.pop_last();
+            }
+            let earlier = offsets.insert((topic.topic_id, partition.partition), partition.offset);
+            let advance = earlier.map_or(0, |offset| partition.offset.saturating_sub(offset));
+            records = records.saturating_add(u16::try_from(advance).unwrap_or(0).into());
+        }
+    }
+    let name = || WriterName(WriterKind::Group, commit.group_id.as_str().into());
+    connection
+        .cadence
+        .begin(shard, connection.peer().ip(), records, &name)
 }
 
 /// Takes partitions that do not exist out of the commit; their answers are known at once.

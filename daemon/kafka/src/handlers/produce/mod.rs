@@ -19,7 +19,9 @@ use std::rc::Rc;
 use kafka_lite::api::produce::ProduceRequest;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::primitive::Uuid;
+use kafka_lite::record_batch::BatchHeader;
 use node::append::{Appends, Location};
+use node::cadence::{self, WriterKind, WriterName};
 use security::acl::Operation;
 use storage::Urgency;
 use storage::disk::Clock;
@@ -45,12 +47,40 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .pending_produces
         .add(deadline);
     outcomes.begin(shard, &body, reply);
-    let connection = &request.connection;
-    let urgency = connection.cadence.begin(shard, connection.peer().ip());
+    let urgency = begin_write(shard, request, &body);
     let observer = Rc::clone(&outcomes) as Rc<dyn AppendObserver>;
     append_all(shard, request, &body, urgency, (&observer, 0));
     // The guard of the count: without it the last local append could answer too early.
     outcomes.count_down();
+}
+
+/// How long the request may wait for a flush.
+fn begin_write(shard: &Shard, request: &RequestContext, body: &ProduceRequest<'_>) -> Urgency {
+    // The other steps of a transaction follow this one.
+    if let Some(id) = body.transactional_id.as_deref() {
+        cadence::count_flush(shard, || WriterName(WriterKind::Transaction, id.into()));
+        return Urgency::Awaited;
+    }
+    let partitions = body
+        .topic_data
+        .iter()
+        .flat_map(|topic| &topic.partition_data);
+    let records = partitions
+        .filter_map(|partition| BatchHeader::decode(partition.records?).ok())
+        .map(|header| header.records_count.unsigned_abs())
+        .fold(0, u32::saturating_add);
+    let address = request.connection.peer().ip();
+    let name = || {
+        let client_id = request.client_id().unwrap_or_default();
+        WriterName(
+            WriterKind::Producer,
+            format!("{client_id} at {address}").into(),
+        )
+    };
+    request
+        .connection
+        .cadence
+        .begin(shard, address, records, &name)
 }
 
 /// Queues the batches at their partitions. Their results are numbered from `first_place`.
@@ -62,11 +92,6 @@ fn append_all(
     (outcomes, first_place): (&Rc<dyn AppendObserver>, usize),
 ) {
     let now_ms = shard.wall_clock_ms();
-    // The other steps of a transaction follow this one.
-    let urgency = body
-        .transactional_id
-        .as_ref()
-        .map_or(urgency, |_| Urgency::Awaited);
     let fault = request_fault(shard, request, body);
     let mut appends = Appends::new(shard, Rc::clone(outcomes));
     let topics = body.topic_data.iter();

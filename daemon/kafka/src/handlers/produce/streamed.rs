@@ -125,8 +125,6 @@ impl StreamedProduce {
 
     /// Responds with the results so far. `sequence` is the request's place on its connection.
     pub(crate) fn respond(self, shard: &Rc<Shard>, sequence: u64) {
-        let connection = &self.context.connection;
-        connection.cadence.begin(shard, connection.peer().ip());
         let outcomes = Outcomes::default();
         outcomes.begin(shard, &self.request, Reply::new(&self.context, sequence));
         for (place, result) in self.results.by_place.take().into_iter().enumerate() {

@@ -1,0 +1,65 @@
+//! Combines what is known of a connection and of its address into the urgency of each write.
+
+use std::time::Duration;
+
+use super::trial::TRIAL_URGENCY;
+use super::window::Window;
+use super::{Cadence, Urgency};
+
+/// The writes of one connection.
+#[derive(Clone, Debug, Default)]
+pub struct Writer {
+    /// Of this connection alone.
+    pub cadence: Cadence,
+    window: Option<Window>,
+    is_pooled: bool,
+}
+
+impl Writer {
+    /// For an MQTT client. A Kafka producer with a full window sends larger batches instead.
+    pub fn watch_window(&mut self) {
+        self.window = Some(Window::default());
+    }
+
+    /// A write of so many records has arrived. `pool` is shared by the connections of its address.
+    pub fn handle_write(&mut self, now: Duration, records: u32, pool: &mut Cadence) -> Urgency {
+        // In a pool that is served, each connection soon follows its own acknowledgements too.
+        self.is_pooled =
+            self.cadence.may_be_pooled(now) || self.is_pooled && pool.trial.is_served();
+        let mut urgency = self.cadence.handle_write(now, records);
+        if let Some(window) = &mut self.window
+            && window.handle_write(now)
+        {
+            self.cadence.trial.suspend(now);
+            urgency = Urgency::Awaited;
+        }
+        if self.is_pooled {
+            urgency = match pool.handle_shared_write(now, records) {
+                // It needs its full speed to stand out from the other writers at its address.
+                TRIAL_URGENCY => Urgency::Awaited,
+                of_pool => urgency.max(of_pool),
+            };
+        }
+        urgency
+    }
+
+    /// The urgency of a further step of an unanswered write, such as PUBREL.
+    #[must_use]
+    pub fn step_urgency(&self) -> Urgency {
+        if self.window.as_ref().is_some_and(Window::is_half_full) {
+            return Urgency::Awaited;
+        }
+        self.cadence.urgency()
+    }
+
+    /// So many writes have had their last acknowledgement, or were refused.
+    pub fn handle_answered(&mut self, now: Duration, count: usize, pool: &mut Cadence) {
+        self.cadence.handle_answered(now);
+        if let Some(window) = &mut self.window {
+            window.handle_answered(now, count);
+        }
+        if self.is_pooled {
+            pool.handle_answered(now);
+        }
+    }
+}
