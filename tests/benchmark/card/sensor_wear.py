@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
 """Device bytes for each payload byte of MQTT sensors on flash, with a mirror.
 
-Called by ./tests/bench wear; needs root. The kernel counts the bytes from the first reading to the
-end of a clean stop, which includes all write-back. BASELINE alternates with SLUICE in each round.
+Called by ./tests/bench wear; needs root. The kernel counts the bytes in the steady state. BASELINE
+alternates with SLUICE in each round.
 """
 
 import argparse
 import contextlib
 import io
+import operator
 import os
 import signal
 import statistics
@@ -16,6 +17,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from confluent_kafka import Producer
+
 ROOT = Path(__file__).resolve().parents[3]
 sys.path[1:1] = [str(ROOT / "tests"), str(ROOT / "tests/clients/python")]
 
@@ -23,10 +26,15 @@ import report  # noqa: E402
 from disk import mounted_card  # noqa: E402
 
 from support import Broker, sensors, wait_until  # noqa: E402
-from support.kafka import Connection, Record, batch  # noqa: E402
 
-# The devices, each with one reading a second, and the retain flag.
-LOADS = ((1000, False), (100, False), (100, True))
+# The devices, each with one reading a second, the retain flag and the topic's `compression.type`.
+LOADS = {
+    "1000": (1000, False, "producer"),
+    "1000-gzip": (1000, False, "gzip"),
+    "100": (100, False, "producer"),
+    "100-retained": (100, True, "producer"),
+}
+WARM_UP_SECONDS = 10
 
 # More than the journal holds, in batches that are small enough to pass through it.
 FILLER_BATCHES, FILLER_BATCH_BYTES = 700, 50_000
@@ -38,15 +46,15 @@ MORE_FIELDS = {"unit": "C", "state": "running"}
 def grow_journal(broker: Broker) -> None:
     """A new journal still fills its files with zeros, and compresses nothing."""
     broker.cli("topic", "create", "filler", "-p", 1)
-    with Connection(broker.bootstrap) as connection:
-        for _ in range(FILLER_BATCHES):
-            record = Record(None, os.urandom(FILLER_BATCH_BYTES), int(time.time() * 1000))
-            connection.produce("filler", 0, batch([record]))
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "linger.ms": 0})
+    for _ in range(FILLER_BATCHES):
+        producer.produce("filler", os.urandom(FILLER_BATCH_BYTES))
+        producer.flush()
 
 
-def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tuple[float, float]:
-    """Device bytes for each payload byte, and readings in each batch."""
-    devices, retain = load
+def measure(program: str | None, load: str, seconds: float) -> tuple[float, float, float]:
+    """Device bytes for each payload byte, the journal's part of them, and flushes a second."""
+    devices, retain, codec = LOADS[load]
     with contextlib.ExitStack() as stack:
         stack.enter_context(contextlib.redirect_stdout(io.StringIO()))
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -57,23 +65,23 @@ def measure(program: str | None, load: tuple[int, bool], seconds: float) -> tupl
         edge.program = Path(program) if program else None
         stack.enter_context(edge)
         grow_journal(edge)
-        # The first readings create the topics and their files.
-        with sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True) as warm_up:
-            time.sleep(2)
-        edge.stop()
-        edge.start()
-        readings = sensors.Sensors([edge.mqtt_port], 1, retain, devices, own_addresses=True)
+        edge.cli("topic", "create", sensors.TOPIC, "-c", f"compression.type={codec}")
+        readings = sensors.Sensors([edge.mqtt_port], 1, retain, devices)
         readings.more_fields = MORE_FIELDS
-        card.sync()
-        before = card.written_bytes()
+
+        def counters() -> list[float]:
+            journal_bytes = edge.metrics().total("sluice_storage_journal_bytes_total")
+            return [readings.payload_bytes, card.written_bytes(), journal_bytes, card.flushes()]
+
         with readings:
+            time.sleep(WARM_UP_SECONDS)
+            card.sync()
+            before = counters()
             time.sleep(seconds)
-        sent = warm_up.sent + readings.sent
-        wait_until(lambda: sensors.mirrored(centre) == sent, f"{sent} readings at the centre")
-        batch_size = statistics.mean(sensors.batch_sizes(edge))
-        edge.stop()
-        card.sync()
-        return (card.written_bytes() - before) / readings.payload_bytes, batch_size
+            card.sync()
+            payload, device, journal, flushes = map(operator.sub, counters(), before)
+        wait_until(lambda: sensors.mirrored(centre) == readings.sent, "all readings at the centre")
+        return device / payload, journal / payload, flushes / seconds
 
 
 def spread(values: tuple[float, ...]) -> str:
@@ -88,18 +96,20 @@ def main() -> None:
     parser.add_argument("--work", type=Path, required=True, help="a directory on a fast disk")
     parser.add_argument("--seconds", type=float, default=30, help="of each load")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
     options = parser.parse_args()
     # Unwinds like Ctrl-C, so that the cards are unmounted.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     tempfile.tempdir = str(options.work.resolve())
-    results: dict[str, list[tuple[float, float]]] = {}
+    results: dict[str, list[tuple[float, float, float]]] = {}
     for _ in range(options.rounds):
-        for load in LOADS:
+        for load in options.loads:
             for program in dict.fromkeys([None, os.environ.get("BASELINE")]):
-                name = f"{load[0]}{', retained' * load[1]}{', baseline' * bool(program)}"
+                name = load + (", baseline" if program else "")
                 results.setdefault(name, []).append(measure(program, load, options.seconds))
     rows = [[name, *map(spread, zip(*rounds, strict=True))] for name, rounds in results.items()]
-    print(report.table(["Readings/s", "Device bytes per payload byte", "Readings per batch"], rows))
+    titles = ["Readings/s", "Device bytes per payload byte", "In the journal", "Flushes/s"]
+    print(report.table(titles, rows))
 
 
 if __name__ == "__main__":
