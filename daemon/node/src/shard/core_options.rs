@@ -16,7 +16,7 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
     let layers = catalog.view().layers(shard.node_id(), static_configs);
     let expiration_ms = layers.broker_number("producer.id.expiration.ms");
     let process = shard.process();
-    let sizes = engine_sizes(&EngineFacts {
+    let mut sizes = engine_sizes(&EngineFacts {
         shard: shard.id(),
         shards: shard.shard_count(),
         memory_bytes: process.memory_bytes,
@@ -27,6 +27,11 @@ pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Optio
         has_mirrors: !process.config.mirrors.is_empty(),
         has_peers: shard.is_clustered(),
     });
+    if process.is_on_flash {
+        // Each write-back also costs a transaction of the file system, of about 40 KB on ext4.
+        let bytes = (sizes.append_buffer_bytes >> 3).min(Options::server(0).log_buffer_bytes);
+        sizes.log_buffer_bytes = sizes.log_buffer_bytes.max(bytes);
+    }
     Options {
         is_flash: process.is_on_flash,
         disk_limit_bytes: config.storage_bytes_max,
