@@ -92,6 +92,26 @@ def test_a_second_site_of_the_same_name_does_not_lock_the_first_out(laptop):
     laptop.run(f"cd other; {INIT.text.strip()} --centre-password-file ../plant-7/centre.password")
 
 
+def test_a_site_gets_no_rights_on_the_topics_of_others(laptop, empty_centre):
+    empty_centre.run("""
+        sluice topic create billing.invoices berlin.hall2.sluice-orders
+        sluice acl create --user analyst --allow read --topic berlin. --prefixed
+    """)
+    laptop.run(INIT.text.replace("plant-7", "berlin.hall2"))
+    before = empty_centre.run("sluice user list; sluice acl list")
+    for name, expected in [
+        ("berlin", "the user berlin.hall2 owns"),
+        ("berlin.hall2.line1", "the user berlin.hall2 owns"),
+        ("billing", "the topic billing.invoices"),
+    ]:
+        result = laptop.attempt(INIT.text.replace("plant-7", name))
+        assert result.returncode == 1 and expected in result.stderr
+    assert empty_centre.run("sluice user list; sluice acl list") == before
+    empty_centre.run("sluice topic create berlin.hall2.mqtt")
+    for name in ("berlin.hall2", "berlin.hall20"):
+        laptop.run(INIT.text.replace("plant-7", name))
+
+
 def test_a_failed_login_changes_nothing_and_names_the_flag_that_helps(laptop, empty_centre):
     laptop.run("sluice tls init other")
     for flags, password, expected in [

@@ -385,7 +385,7 @@ pub(super) fn create(cluster: &mut Cluster, rules: &[Acl]) -> Result<(), ClientE
     Ok(())
 }
 
-fn describe(cluster: &mut Cluster) -> Result<Vec<Acl>, ClientError> {
+pub(super) fn describe(cluster: &mut Cluster) -> Result<Vec<Acl>, ClientError> {
     let answer = cluster.any()?.call(&DescribeAclsRequest {
         resource_type_filter: ANY,
         pattern_type_filter: ANY,

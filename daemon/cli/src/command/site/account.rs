@@ -4,15 +4,18 @@
 //!                      depend on it.
 //!                   2. every step can be repeated, so a second run completes an interrupted one.
 //!                   3. the administrator's password is not stored.
+//!                   4. no site gets rights on topics that belong to someone else.
 
 use std::sync::Arc;
 
 use config::mirror::MirrorConfig;
+use config::value::printable;
 use kafka_lite::api::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::sasl::{Credentials, Mechanism};
+use mirror::downlink::ORDER_TOPIC;
 use mirror::limits::STATUS_PARTITIONS;
 use mirror::{STATUS_CONFIGS, SiteSpelling};
 use rustls::ClientConfig;
@@ -101,11 +104,55 @@ impl Account {
                 self.username
             )));
         }
+        if let Some(overlap) = self.find_overlap(&mut cluster).map_err(unchanged)? {
+            return Err(failed(format!(
+                "the site would get rights on {}*, but {}; choose another name for the site, or \
+                 grant the rights yourself with `sluice acl create`; nothing was changed",
+                self.prefix,
+                printable(&overlap)
+            )));
+        }
         Ok(Creation {
             account: self,
             cluster,
             has_user,
         })
+    }
+
+    /// Says who else uses names with the site's prefix. A user who may create the topics of a
+    /// prefix owns it; others, such as analysts, are meant to reach the topics of sites.
+    fn find_overlap(&self, cluster: &mut Cluster) -> Result<Option<String>, ClientError> {
+        let granted = match acl::describe(cluster) {
+            Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => return Ok(None),
+            result => result?,
+        };
+        let mut on_prefix = self
+            .rules()
+            .into_iter()
+            .filter(|rule| *rule.name == *self.prefix);
+        if on_prefix.all(|rule| granted.contains(&rule)) {
+            return Ok(None);
+        }
+        for rule in &granted {
+            let is_owner = rule.resource_type == ResourceType::Topic
+                && rule.pattern_type == PatternType::Prefixed
+                && rule.permission == Permission::Allow
+                && rule.operation == Operation::Create;
+            let is_inside = rule.name.starts_with(&self.prefix);
+            let is_enclosing_site =
+                rule.name.ends_with('.') && self.prefix.starts_with(&*rule.name);
+            if is_owner && *rule.user != *self.username && (is_inside || is_enclosing_site) {
+                return Ok(Some(format!("the user {} owns {}*", rule.user, rule.name)));
+            }
+        }
+        // Orders may be sent before their site is set up.
+        let orders = format!("{}{ORDER_TOPIC}", self.prefix);
+        let mut names = cluster
+            .topics(None, false)?
+            .into_iter()
+            .map(|topic| topic.name);
+        let taken = names.find(|name| name.starts_with(&self.prefix) && *name != orders);
+        Ok(taken.map(|name| format!("the topic {name} already exists")))
     }
 
     fn connect(&self, username: &str, password: &str) -> Result<Cluster, ClientError> {
