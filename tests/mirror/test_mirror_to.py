@@ -40,6 +40,8 @@ def test_readings_wait_for_the_centre_and_a_table_continues_where_the_flag_was(t
             gateway.start()
             wait_for_line(gateway, f"The centre at {centre.bootstrap} answered.")
             wait_for_values(centre, ["1"])
+            assert f"export SLUICE_BROKERS={gateway.bootstrap}\n" in gateway.log()
+            assert "keep the host name" in gateway.log() and "set `site`" not in gateway.log()
             gateway.tables = export(gateway).replace("[mqtt]\n", "")
             gateway.flags = []
             gateway.stop()

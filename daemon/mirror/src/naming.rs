@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use config::mirror::MirrorConfig;
+use config::new_mirror;
 use kafka_lite::catalog::is_internal;
 use mirror::{SiteSpelling, TargetName, near_miss};
 use node::readers::ReaderKind;
@@ -22,7 +23,9 @@ pub(super) fn report_spelling(shard: &Shard, config: &MirrorConfig, spelling: Si
     if shard.id() != 0 || !uses_site(config) {
         return;
     }
-    if config.site.is_none() {
+    // `--mirror-to` cannot set `site`, and its start says the same.
+    let is_of_flag = shard.config().mirror_to.is_some() && config.name == new_mirror::NAME;
+    if config.site.is_none() && !is_of_flag {
         warn!(
             mirror = %config.name, site,
             "{{site}} is the host name: if that changes, all records are sent again to other \

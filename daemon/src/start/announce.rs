@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use cli::command::show;
 use config::mirror::MirrorConfig;
+use config::value::KAFKA;
 use config::{Config, HostPort};
 use node::shard::Process;
 use runtime::io::disk::FileDriver;
@@ -15,6 +16,8 @@ use super::prepare::{Listeners, Sizes};
 
 /// The MQTT topic of the commands to try.
 const EXAMPLE_TOPIC: &str = "boiler/temperature";
+
+const HOST_NAME_NOTE: &str = "keep the host name, or all records are sent again to other topics";
 
 /// Says on standard output where the broker listens and what to try.
 pub(super) fn announce(
@@ -82,6 +85,20 @@ pub(super) fn announce(
         Some(mirror) => mirror_examples(config, mirror, kafka, mqtt),
         None => local_examples(kafka, mqtt),
     });
+    text.push_str(&notes(config, kafka, sizes));
+    show(text);
+}
+
+/// What may surprise the operator. Those about the broker itself are also logged.
+fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
+    let mut text = String::new();
+    if config.mirror_to.is_some() && kafka.port() != KAFKA.port {
+        text.push_str(&format!(
+            "NOTE: commands such as `sluice topic` and `sluice user` use port {}, which is not \
+             this gateway.\n  To use them here: export SLUICE_BROKERS={kafka}\n",
+            KAFKA.port
+        ));
+    }
     if let Some(note) = unused_processors(config, sizes) {
         warn!("{note}");
         text.push_str(&format!("NOTE: {note}.\n"));
@@ -90,7 +107,7 @@ pub(super) fn announce(
         warn!("{DISCARD}");
         text.push_str(&format!("WARNING: {DISCARD}.\n"));
     }
-    show(text);
+    text
 }
 
 fn local_examples(kafka: SocketAddr, mqtt: Option<SocketAddr>) -> String {
@@ -201,6 +218,9 @@ fn configuration_lines(config: &Config) -> String {
         ));
         if Some(mirror) == requested_mirror(config) {
             text.push_str(&destination_line(config, mirror));
+            if mirror.site.is_none() {
+                text.push_str(&format!("          {HOST_NAME_NOTE}\n"));
+            }
         }
     }
     for bridge in &config.mqtt_bridges {

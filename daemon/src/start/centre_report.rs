@@ -43,13 +43,19 @@ pub(super) fn start(config: &Config, own_cluster: &str) {
 
 async fn report(mirror: Box<MirrorConfig>, own_cluster: String) {
     let brokers = brokers(&mirror);
+    let tls = if mirror.security_protocol.has_tls() {
+        "with TLS, because of SSL://"
+    } else {
+        "without TLS, which SSL://HOST:PORT would add"
+    };
     match blocking(move || outbound::probe_centre(&mirror, &own_cluster)).await {
         Ok(()) => show(format_args!("The centre at {brokers} answered.\n")),
         Err(reason) => show(format_args!(
             "WARNING: the centre at {brokers} did not answer: {}.\n  \
              Readings are stored here until it answers; `sluice status` shows the link.\n  \
-             For TLS, write SSL://HOST:PORT. For a login or a private authority, use \
-             `sluice site init`.\n",
+             The mirror connects {tls}.\n  \
+             A login, a private authority or any other key needs `sluice site init` or a \
+             [[mirror]].\n",
             printable(&reason)
         )),
     }
