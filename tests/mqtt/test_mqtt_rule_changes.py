@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support import wait_until
-from support.forwarding import LimitedBroker, bridge_table, numbered
+from support.forwarding import LimitedBroker, bridge_table, numbered, wait_for_counts
 from support.old_releases import old_binary
 from support.producers import produce, publish
 from support.rules import Gateway, by_topic, change, hang_up, receive, session, valves
@@ -75,6 +75,8 @@ def test_a_record_keeps_the_publish_rule_that_it_was_stored_with(tmp_path, how):
         for name in ("a", "b"):
             change(broker, {"mqtt.publish.rules": f"orders -> plant/{name}"}, how)
             produce(broker, "orders", [name])
+        # A bridge finishes a topic that loses its rule only if it has opened that topic.
+        wait_for_counts(broker, lag_records=3)
         change(broker, {"mqtt.publish.rules": "oders -> plant/b"}, how)
         produce(broker, "orders", ["mistyped"])
         wait_until(lambda: "mqtt forget" not in broker.status_text(), "no orphan", seconds=10)
