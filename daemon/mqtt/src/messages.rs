@@ -397,6 +397,7 @@ async fn fetch_all(
         let Ok(Some(mut stored)) = decoded else {
             return;
         };
+        share_names(&mut stored, messages.last());
         decoded_bytes += stored.size_bytes();
         let (offset, bytes) = (record.offset, stored.message.payload.len());
         let tail = (bytes > MQTT_STREAMED_PAYLOAD_BYTES).then_some(Tail {
@@ -423,6 +424,17 @@ async fn fetch_all(
         read,
         _memory: Some(memory),
     }))
+}
+
+/// Lets the messages of a burst share their names, which halves the allocations that a read holds.
+fn share_names(stored: &mut StoredMessage, previous: Option<&Read>) {
+    if let Some((_, previous)) = previous
+        && previous.stored.message.topic == stored.message.topic
+        && previous.stored.client_id == stored.client_id
+    {
+        stored.message.topic = Arc::clone(&previous.stored.message.topic);
+        stored.client_id.clone_from(&previous.stored.client_id);
+    }
 }
 
 /// The message at an offset; `None` when the log has none there any more.
