@@ -78,7 +78,8 @@ def test_doubtful_topic_settings_are_named(tmp_path):
         assert "`retention.ms`?" in alter("retention=30d")
         assert "`retention.bytes`?" in alter("retention=500M")
         assert "`compact` in cleanup.policy" in alter("min.compaction.lag.ms=1h")
-        assert alter("min.compaction.lag.ms=1h,cleanup.policy=compact") == ""
+        [warning] = alter("min.compaction.lag.ms=1h,cleanup.policy=compact").splitlines()
+        assert "retention.ms has no effect" in warning
 
 
 def test_consume_takes_a_filter_as_its_key(tmp_path):

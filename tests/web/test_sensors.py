@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from support import wait_until
-from support.activity import sensor, values
+from support.activity import report, sensor, values
 from support.cluster import Cluster
 from support.kafka import Connection, Record, batch
 from support.mqtt_client import PUBACK, Client
@@ -85,3 +85,4 @@ def test_every_node_deletes_retained_messages(tmp_path):
             response = request(node.admin_port, f"/ui/actions/delete-retained?name={number}", {})
             assert "is deleted" in response.body
         assert retained_topics(cluster.nodes[0]) == ["kept"]
+        assert [row["interval_ms"] for row in report(cluster.nodes[0])["topics"]] == [None] * 4

@@ -107,7 +107,7 @@ def test_long_lists_have_pages(broker):
             client.publish(name, b"on", qos=1, packet_id=1, retain=True)
             client.expect(PUBACK, 1)
     assert [row[0] for row in follow(broker, "/ui/groups", "Next page")] == names
-    assert [row[0] for row in follow(broker, "/ui/mqtt", "Next page") if row[-1] == "on"] == names
+    assert [row[0] for row in follow(broker, "/ui/mqtt", "Next page") if "on" in row] == names
 
 
 def test_a_mirror_is_watched_paused_and_its_dead_letters_are_retried(tmp_path):

@@ -163,6 +163,11 @@ pub fn suggest(
 pub fn for_key(name: &str, value: Option<&str>) -> Option<Hint> {
     let name = dotted(name);
     let name = name.strip_prefix("redpanda.").unwrap_or(&name);
+    let name = if name == "retention" {
+        "log.retention"
+    } else {
+        name
+    };
     // A topic config is the broker's default under another name.
     let synonym = topic_config(name).and_then(|config| keys::find(config.synonyms.first()?.name));
     let name = synonym.map_or(name, |key| key.name);

@@ -191,7 +191,7 @@ fn rejected(Rejected { by, topic, offsets }: &Rejected) -> Option<Finding> {
             format!(
                 "see `sluice transform logs {name}`, and correct the transform; `sluice mirror \
                  replay {mirror} --topic {input_topic} --from TIME` then sends them, and repeats \
-                 the other records since that time"
+                 the other records since TIME, which must be before the first failure, as in -2h"
             ),
         ),
         Rejecter::Downlink(name) => (

@@ -22,13 +22,13 @@ pub(crate) fn show(excerpt: &Excerpt, format: &str) -> String {
 }
 
 /// A value without the NUL that firmware in C often sends after a string, or the NULs that fill its
-/// buffer. One or two bytes before several NULs are rather a little-endian integer, and stay whole.
+/// buffer. What may be a small little-endian integer stays whole: 53 must not be read as `5`.
 pub(crate) fn without_terminator(value: &[u8]) -> &[u8] {
     let nul_count = value.iter().rev().take_while(|byte| **byte == 0).count();
     let text = value.split_at(value.len() - nul_count).0;
-    match (text.len(), nul_count) {
-        (1.., 1) | (3.., _) => text,
-        _ => value,
+    match (text.len(), value.len()) {
+        (0, _) | (1..=2, 2 | 4 | 8) => value,
+        _ => text,
     }
 }
 
@@ -126,7 +126,8 @@ mod tests {
     fn a_terminated_string_is_text_and_an_integer_is_not() {
         for (value, expected) in [
             ("21.5\0", "21.5"),
-            ("1\0", "1"),
+            ("5\0", "35 00"),
+            ("ON\0\0\0\0", "ON"),
             ("OPEN\0\0\0", "OPEN"),
             ("5\0\0\0", "35 00 00 00"),
             ("\0", "00"),

@@ -43,6 +43,7 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     ("consume", &["--from", "--to", "--since", "--until"], "use -o @START:@STOP, as in -o @-12h:@-4h"),
     ("consume", &["--timeout-ms"], "use -e to exit at the end of all partitions"),
     ("consume", &["-C", "-q", "-u"], "leave it out"),
+    ("config", &["-c", "--config"], "use `sluice config check FILE`, or `sluice config show --config FILE`"),
     ("start", &["--override", "--set", "-X"], "every key has its own flag; `sluice start --help` lists them"),
     ("", &["-X"], "for -X brokers= use --brokers HOST:PORT; other client properties are not supported"),
     ("", &["--topic", "-t"], "give the topic without a flag, as in `sluice consume orders`"),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use admin_api::mirror_status::{Lane, Mirror, Mirrors, ReplayProgress};
+use kafka_lite::order::StableSort;
 use serde_json::json;
+use web::natural_order;
 
 use super::client::CommandError;
 use super::output::{Format, Output, Report, Table};
@@ -148,8 +150,15 @@ fn totals(mirrors: &[Mirror]) -> Table {
 
 fn partitions(status: &Mirrors) -> Table {
     let columns = PARTITION_HEADINGS.len() - usize::from(status.nodes_missing.is_none());
-    let mut table = Table::new(PARTITION_HEADINGS.split_at(columns).0);
-    for (mirror, lane) in lanes(&status.mirrors) {
+    let mut table = Table::new(PARTITION_HEADINGS.split_at(columns).0).hiding_zeros(&["FAULT"]);
+    let mut sorted = Vec::from_iter(lanes(&status.mirrors));
+    sorted.stable_sort_by(|(left_mirror, left), (right_mirror, right)| {
+        left_mirror
+            .cmp(right_mirror)
+            .then_with(|| natural_order::compare(&left.topic, &right.topic))
+            .then(left.partition.cmp(&right.partition))
+    });
+    for (mirror, lane) in sorted {
         let mut row = row![
             mirror,
             lane.topic,
@@ -263,7 +272,7 @@ fn lost_at_centre(mirrors: &[Mirror]) -> Table {
 /// The downlinks, and their partitions.
 fn downlinks(mirrors: &[Mirror]) -> (Table, Table) {
     let mut totals = Table::new(DOWNLINK_HEADINGS).hiding_zeros(OPTIONAL_HEADINGS);
-    let mut partitions = Table::new(DOWNLINK_PARTITION_HEADINGS);
+    let mut partitions = Table::new(DOWNLINK_PARTITION_HEADINGS).hiding_zeros(&["FAULT"]);
     for mirror in mirrors {
         let Some(downlink) = &mirror.downlink else {
             continue;

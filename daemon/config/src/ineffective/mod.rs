@@ -33,12 +33,13 @@ fn may_have_mqtt_messages(config: &Config) -> bool {
     may_have_mqtt_clients(config) || !config.mqtt_bridges.is_empty()
 }
 
-/// The warning about an MQTT filter that has the wildcard of Kafka's patterns.
-fn literal_asterisk(key: &str, filter: &str) -> Option<String> {
-    filter.contains('*').then(|| {
-        format!(
-            "{key}: `*` in `{filter}` is no wildcard in MQTT and matches only itself; use `+` for \
-             one level, or `#` for all that follow"
-        )
-    })
+/// The warning about an MQTT filter that has the wildcard of Kafka's patterns, or a placeholder of
+/// an ACL or a template.
+fn false_wildcard(key: &str, filter: &str) -> Option<String> {
+    let foreign = ["*", "%u", "%c", "{user}", "{client}", "{site}"];
+    let found = foreign.into_iter().find(|text| filter.contains(text))?;
+    Some(format!(
+        "{key}: `{found}` in `{filter}` is no wildcard here and matches only itself; use `+` for \
+         one level, or `#` for all that follow"
+    ))
 }

@@ -3,7 +3,7 @@
 use mqtt::filter::{matches, overlap};
 use mqtt::mapping::{OutgoingRule, Rule};
 
-use super::{literal_asterisk, may_have_mqtt_messages};
+use super::{false_wildcard, may_have_mqtt_messages};
 use crate::Config;
 
 pub(super) fn examine(config: &Config) -> Vec<String> {
@@ -26,7 +26,7 @@ pub(super) fn examine(config: &Config) -> Vec<String> {
 fn of_incoming(rules: &[Rule]) -> Vec<String> {
     let mut lines = Vec::new();
     for (index, rule) in rules.iter().enumerate() {
-        lines.extend(literal_asterisk("mqtt.rules", rule.filter()));
+        lines.extend(false_wildcard("mqtt.rules", rule.filter()));
         if let Some(earlier) = shadowing_rule(rules.split_at(index).0, rule.filter()) {
             lines.push(unreachable("mqtt.rules", rule.text(), earlier.text()));
         }

@@ -24,6 +24,7 @@ const MISTAKES: &[[&str; 3]] = &[
     ["mqtt.rules='a -> x'|mqtt.listen='off'", "mqtt.listen", "mqtt.listen='off'"],
     ["mqtt.publish.rules='a* -> x; ab -> y'", "`ab -> y", "mqtt.publish.rules='a -> y; a* -> x'"],
     ["mqtt.publish.rules='a* -> x/*'", "{topic}", "mqtt.publish.rules='a* -> x/{topic}'"],
+    ["mqtt.rules='a/%u -> x'", "`%u`", "mqtt.rules='a/+ -> x key={user}'"],
     ["log.retention.ms=30", "30 milliseconds", "log.retention.ms='30s'"],
     ["tier.prefix='a'", "tier.endpoint", "tier.prefix='off'"],
     ["fleet.interval='1m'", "fleet.keys", ""],

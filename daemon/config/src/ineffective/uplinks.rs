@@ -4,7 +4,7 @@ use kafka_lite::catalog::{AUDIT_TOPIC, is_internal};
 use mirror::downlink::matches;
 use mirror::private_topics::PrivateTopic;
 
-use super::literal_asterisk;
+use super::false_wildcard;
 use crate::Config;
 use crate::downlink::idle_patterns;
 use crate::mirror::MirrorConfig;
@@ -156,7 +156,7 @@ fn of_bridge(bridge: &BridgeConfig) -> Vec<String> {
         .map(|filter| (key("forward"), filter));
     let mut lines = Vec::new();
     for (key, filter) in subscribed.chain(forwarded) {
-        lines.extend(literal_asterisk(&key, filter));
+        lines.extend(false_wildcard(&key, filter));
         if filter.contains(',') {
             lines.push(format!(
                 "{key}: `{filter}` is one filter that contains a comma; write several as \

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
 use mqtt::activity::Extent;
+use mqtt::record::RETAIN;
 use mqtt::session::PartitionName;
 use node::limits::PARTITIONS_PER_STEP;
 use node::shard::{Shard, ShardId};
@@ -94,6 +95,11 @@ async fn extents(shard: Rc<Shard>) -> Vec<(PartitionName, Extent)> {
     extents
 }
 
+fn clears_retained(record: &Record<'_>) -> bool {
+    let mut headers = record.headers;
+    record.value.is_none_or(<[u8]>::is_empty) && headers.any(|header| header.key == RETAIN)
+}
+
 /// One read; `None` if the partition has nothing more for now.
 async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<()> {
     let state = state(shard);
@@ -112,6 +118,9 @@ async fn step(shard: &Rc<Shard>, owner: ShardId, name: PartitionName) -> Option<
             && let Some(topic) = decoder.topic(batch, record)
         {
             tables.handle_message(&topic, (name, record.offset), record.timestamp, now_ms);
+            if clears_retained(record) {
+                tables.handle_cleared(&topic, (name, record.offset));
+            }
         }
     });
     // Compaction may have left nothing.

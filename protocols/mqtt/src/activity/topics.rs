@@ -102,6 +102,16 @@ impl Activity {
         }
     }
 
+    /// The message that [`Self::handle_message`] has just taken deletes a retained one. If it is
+    /// the topic's last, no further one is expected, so the topic does not become quiet.
+    pub fn handle_cleared(&mut self, name: &str, position: (PartitionName, i64)) {
+        if let Some(entry) = self.topics.entries.get_mut(name)
+            && (entry.value.partition, entry.value.offset) == position
+        {
+            entry.value.cadence = Cadence::default();
+        }
+    }
+
     /// The topics after a name, in the order of their bytes.
     pub fn topics_after<'a>(
         &'a self,

@@ -1,6 +1,7 @@
 //! `sluice topic alter`
 
 use clap::Args;
+use config::ineffective::of_topic;
 use kafka_lite::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
 };
@@ -18,10 +19,14 @@ use crate::client::error::check;
 use crate::client::limits::REQUEST_TIMEOUT;
 use crate::client::{ClientError, Connection};
 use crate::command::client::{CommandError, TableOptions, partition_count, topic_name};
+use crate::command::complain;
 
 /// Kafka's numbers of what happens to a config.
 const OPERATION_SET: i8 = 0;
 const OPERATION_DELETE: i8 = 1;
+
+/// Kafka's `config_source` of a config that is set on the topic.
+const SOURCE_TOPIC: i8 = 1;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -84,12 +89,11 @@ impl AlterArguments {
                 cluster.at_controller(|controller| {
                     if has_configs {
                         self.check_deleted(controller, name)?;
+                        let before = describe_settings(controller, name).unwrap_or_default();
                         self.alter_configs(controller, name, &set)
                             .map_err(|error| setting::with_hint(error, &set))?;
-                        // Kafka may still describe the old values, so the new ones come first.
-                        let described = describe_settings(controller, name).unwrap_or_default();
-                        let in_force = [set.clone(), described].concat();
-                        setting::warn_of_ineffective(name, &self.set, &in_force);
+                        let after = describe_settings(controller, name).unwrap_or_default();
+                        self.warn_of_ineffective(name, &set, &before, after);
                     }
                     self.partitions
                         .map_or(Ok(()), |count| create_partitions(controller, name, count))
@@ -97,12 +101,34 @@ impl AlterArguments {
             })
     }
 
+    /// Warns of the new settings without effect, and of the others that have now lost theirs.
+    fn warn_of_ineffective(
+        &self,
+        name: &str,
+        set: &[(String, String)],
+        before: &Described,
+        mut after: Described,
+    ) {
+        // Kafka may still describe the old values, so the new ones come first.
+        let in_force = [set, &after.all].concat();
+        setting::warn_of_ineffective(name, &self.set, &in_force);
+        after
+            .own
+            .retain(|(key, _)| set.iter().all(|(changed, _)| changed != key));
+        let known = of_topic(&after.own, &before.all);
+        for line in of_topic(&after.own, &in_force) {
+            if !known.contains(&line) {
+                complain(format_args!("warning: topic {name}: {line}"));
+            }
+        }
+    }
+
     /// Brokers delete a setting that does not exist without a word, which hides a typing error.
     fn check_deleted(&self, controller: &mut Connection, name: &str) -> Result<(), ClientError> {
         if self.delete.is_empty() {
             return Ok(());
         }
-        let settings = describe_settings(controller, name)?;
+        let settings = describe_settings(controller, name)?.all;
         let is_known = |key: &str| settings.iter().any(|(known, _)| known == key);
         let unknown = self.delete.iter().find(|key| !is_known(key));
         unknown.map_or(Ok(()), |key| {
@@ -169,11 +195,15 @@ fn create_partitions(
     })
 }
 
-/// The names and values of all settings of a topic.
-fn describe_settings(
-    controller: &mut Connection,
-    name: &str,
-) -> Result<Vec<(String, String)>, ClientError> {
+/// The names and values of the settings of a topic.
+#[derive(Default)]
+struct Described {
+    all: Vec<(String, String)>,
+    /// Those that are set on the topic itself.
+    own: Vec<(String, String)>,
+}
+
+fn describe_settings(controller: &mut Connection, name: &str) -> Result<Described, ClientError> {
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: RESOURCE_TOPIC,
@@ -189,9 +219,14 @@ fn describe_settings(
     check(result.error_code, result.error_message.as_deref(), || {
         format!("topic {name}")
     })?;
-    let settings = result.configs.iter().map(|config| {
+    let mut described = Described::default();
+    for config in &result.configs {
         let value = config.value.as_deref().unwrap_or_default();
-        (config.name.to_string(), value.to_owned())
-    });
-    Ok(settings.collect())
+        let setting = (config.name.to_string(), value.to_owned());
+        if config.config_source == SOURCE_TOPIC {
+            described.own.push(setting.clone());
+        }
+        described.all.push(setting);
+    }
+    Ok(described)
 }
