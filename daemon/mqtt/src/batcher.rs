@@ -1,7 +1,7 @@
 //! Joins the messages that a shard has read in one round of its tasks into one batch per partition.
 //!
-//! No timer is involved: the task that appends them is queued after the readers that are ready.
-//! Its buffers are reused, so a message allocates nothing here.
+//! The task that appends them is queued after the readers that are ready. Only on a large node does
+//! it [`linger`]. Its buffers are reused, so a message allocates nothing here.
 //!
 //! Invariants:
 //! 1. Batches are appended in the order in which they were opened.
@@ -37,11 +37,15 @@ use crate::appender::{Handler, LocalRoute, append_observed};
 use crate::connection::MqttConnection;
 use crate::exact::Worker;
 use crate::fetch::for_each_record;
-use crate::limits::{MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES, MQTT_SPARE_BYTES};
+use crate::limits::{
+    MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
+    MQTT_SPARE_BYTES,
+};
 use crate::live::checked;
 use crate::live::publisher::{self as live, BatchId};
 use crate::publish::report;
 use crate::retained::{self, Retaining};
+use crate::router::spread;
 use crate::rules::Appending;
 use crate::unstorable::is_dropped;
 use crate::{MqttService, home, topics};
@@ -51,6 +55,8 @@ use crate::{MqttService, home, topics};
 pub(super) struct Batcher {
     state: RefCell<State>,
     opened: Notify,
+    /// A batch has its result.
+    completed: Notify,
     route: LocalRoute,
 }
 
@@ -109,10 +115,10 @@ impl Member {
         }
         match self.token {
             Some(_) => {
-                let name = || WriterName(WriterKind::Mqtt, connection.client_id());
-                connection
-                    .cadence
-                    .begin(shard, connection.peer().ip(), 1, &name)
+                let address = connection.peer().ip();
+                let name =
+                    || WriterName::of_client(WriterKind::Mqtt, &connection.client_id(), address);
+                connection.cadence.begin(shard, address, 1, &name)
             }
             None => connection.cadence.one_way(shard),
         }
@@ -276,9 +282,24 @@ impl State {
 pub(super) async fn run(shard: Rc<Shard>) {
     loop {
         shard.service::<MqttService>().batcher.opened.wait().await;
+        linger(&shard).await;
         flush(&shard);
         // Early writes share the flush of these batches.
         retained::flush(&shard);
+    }
+}
+
+/// Lets the batches grow while earlier ones are in flight, if many shards write to few partitions.
+/// Shards with spare time would send each message alone, and a partition's shard pays per batch.
+async fn linger(shard: &Shard) {
+    let batcher = &shard.service::<MqttService>().batcher;
+    let may_send = || {
+        let state = batcher.state.borrow();
+        state.sent.len() - state.free_numbers.len() < MQTT_LINGER_BATCHES_MIN
+    };
+    if !may_send() && spread::current(shard).has_spare_shards() {
+        let completed = batcher.completed.until(may_send);
+        let _elapsed: Result<(), _> = task::timeout(MQTT_LINGER_MAX, completed).await;
     }
 }
 
@@ -439,6 +460,7 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         return;
     };
     drop(batch.appending);
+    shard.service::<MqttService>().batcher.completed.notify();
     live::close(shard, batch.live_id, &result, batch.withdrawn_indexes);
     count_not_stored(shard, &batch.withdrawn);
     if result.as_ref().is_err_and(AppendFault::is_temporary) {

@@ -17,6 +17,13 @@ pub const MQTT_READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Bytes that wait for an MQTT client which does not read. Beyond it the connection closes.
 pub(crate) const MQTT_SEND_BYTES_MAX: usize = 512 * 1024;
 
+/// Batches in flight from which a shard of a large node lets the next one grow: one for the commit
+/// that is being written, and one for the next.
+pub(crate) const MQTT_LINGER_BATCHES_MIN: usize = 2;
+
+/// Longest wait of that batch and its live deliveries, to within a tick of the timer.
+pub(crate) const MQTT_LINGER_MAX: Duration = Duration::from_millis(1);
+
 /// Bytes of one batch of MQTT messages.
 pub(crate) const MQTT_SHARED_BATCH_BYTES: usize = node::limits::JOINED_BATCH_BYTES;
 

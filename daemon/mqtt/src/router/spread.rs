@@ -26,7 +26,7 @@ pub fn shard_for_connection(shard: &Shard) -> ShardId {
     current(shard).shard_for_connection(counts, process.mqtt_connections_max)
 }
 
-pub(super) fn current(shard: &Shard) -> Rc<Spread> {
+pub(crate) fn current(shard: &Shard) -> Rc<Spread> {
     let catalog = shard.catalog();
     let mut cached = router(shard).spread.0.borrow_mut();
     if let Some((version, spread)) = &*cached

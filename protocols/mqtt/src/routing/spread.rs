@@ -29,12 +29,17 @@ impl Spread {
         }
     }
 
+    /// Whether there are so few partitions that their shards limit the node.
+    #[must_use]
+    pub fn has_spare_shards(&self) -> bool {
+        let needed_count = self.owners.len() * SHARDS_PER_PARTITION_MAX;
+        !self.owners.is_empty() && usize::from(self.shard_count) > needed_count
+    }
+
     /// The shard that reads the partitions of `owner` for all subscribers.
     #[must_use]
     pub fn dispatcher(&self, owner: u16) -> u16 {
-        let has_spare_shards =
-            usize::from(self.shard_count) > self.owners.len() * SHARDS_PER_PARTITION_MAX;
-        if !has_spare_shards || !self.owners.contains(&owner) {
+        if !self.has_spare_shards() || !self.owners.contains(&owner) {
             return owner;
         }
         // The owner's neighbours get the next topics, such as MQTT's internal ones.
