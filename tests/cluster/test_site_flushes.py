@@ -74,7 +74,7 @@ def test_early_commits_share_flushes_and_survive_a_stop(tmp_path, nodes):
 def test_an_early_commit_is_flushed_without_other_traffic(tmp_path):
     with Broker(tmp_path, FLASH | EARLY) as broker:
         broker.cli("topic", "create", TOPIC)
-        commit_in_turn(broker.bootstrap, [7])
+        commit_in_turn(broker.bootstrap, [6, 7])
         time.sleep(3)
         broker.kill()
         broker.start()

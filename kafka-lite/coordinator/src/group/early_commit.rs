@@ -44,12 +44,18 @@ impl Group {
         context.options.commits_early
             && is_log_healthy(context, self.partition)
             && request.topics.iter().all(|topic| {
-                let partitions = topic.partitions.iter();
-                partitions
-                    .filter_map(|commit| self.offsets.get(&topic.name, commit.partition))
-                    .all(OffsetEntry::is_stable)
+                topic.partitions.iter().all(|commit| {
+                    let entry = self.offsets.get(&topic.name, commit.partition);
+                    entry.is_some_and(|entry| may_advance(entry, commit.offset))
+                })
             })
     }
+}
+
+/// The loss of a rewind would skip records, and so could that of a partition's first commit.
+fn may_advance(entry: &OffsetEntry, offset: i64) -> bool {
+    let committed = entry.committed.as_ref();
+    entry.is_stable() && committed.is_some_and(|committed| committed.offset <= offset)
 }
 
 /// Early commits leave half of the limits on appends in flight to the others.
