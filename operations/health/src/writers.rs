@@ -1,5 +1,6 @@
 //! Who causes the writes that wear flash.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::text::printable;
@@ -8,12 +9,12 @@ use crate::text::printable;
 const WRITERS_MAX: usize = 8;
 
 /// A longer name is cut in a finding.
-const NAME_CHARACTERS_MAX: usize = 64;
+const NAME_CHARACTERS_MAX: usize = 100;
 
 /// What a name stands for. It decides the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriterKind {
-    /// Named by its client identifier.
+    /// Named by its client identifier and its address.
     Mqtt,
     /// The same with QoS 2 in a persistent session.
     MqttExactlyOnce,
@@ -55,6 +56,11 @@ pub struct Writers {
 }
 
 impl WriterName {
+    /// Many clients have a default or a random identifier, so the address is part of the name.
+    pub fn of_client(kind: WriterKind, id: &str, address: IpAddr) -> Self {
+        Self(kind, format!("{id} at {address}").into())
+    }
+
     /// Such as `consumer group 'billing'`.
     pub(crate) fn describe(&self, hides_clients: bool) -> String {
         let (article, noun) = match self.0 {
@@ -88,7 +94,10 @@ impl WriterName {
                 "let the consumer commit less often, or set offsets.commit.early = true"
             }
             WriterKind::Http => "let the client send several records in each request",
-            WriterKind::Topic => "write less to the topic, or set its compression.type to gzip",
+            WriterKind::Topic => {
+                "set the topic's compression.type to gzip, or write less (`sluice mqtt topics` \
+                 shows the rates of MQTT devices)"
+            }
         }
     }
 }

@@ -123,10 +123,15 @@ pub(super) fn start(
         (Appending::new(shard), memory),
         connection.exact_turns.take(),
     );
-    let name = || WriterName(WriterKind::MqttExactlyOnce, connection.client_id());
-    let urgency = connection
-        .cadence
-        .begin(shard, connection.peer().ip(), 1, &name);
+    let address = connection.peer().ip();
+    let name = || {
+        WriterName::of_client(
+            WriterKind::MqttExactlyOnce,
+            &connection.client_id(),
+            address,
+        )
+    };
+    let urgency = connection.cadence.begin(shard, address, 1, &name);
     let publish = Some(Publish {
         token,
         turn,

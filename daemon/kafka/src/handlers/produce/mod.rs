@@ -72,10 +72,7 @@ fn begin_write(shard: &Shard, request: &RequestContext, body: &ProduceRequest<'_
     let address = request.connection.peer().ip();
     let name = || {
         let client_id = request.client_id().unwrap_or_default();
-        WriterName(
-            WriterKind::Producer,
-            format!("{client_id} at {address}").into(),
-        )
+        WriterName::of_client(WriterKind::Producer, client_id, address)
     };
     request
         .connection
