@@ -100,6 +100,7 @@ def test_a_publisher_with_the_window_of_paho_java_sends_200_messages_a_second(si
 @pytest.mark.timed
 def test_that_window_also_carries_qos_2_in_a_persistent_session(site):
     client = Client(site.ports[0], "exact", clean=False)
+    client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
     publish(client, qos=2)
     sent_count = completed_count = 0
     for _ in range(500):

@@ -161,9 +161,12 @@ impl WriteCadence {
     /// The urgency of a further step of a write that has not ended.
     pub fn step(&self) -> Urgency {
         let writes = self.writes.borrow();
-        writes
-            .as_ref()
-            .map_or(Urgency::Prompt, |writes| writes.writer.step_urgency())
+        let Some(writes) = writes.as_ref() else {
+            return Urgency::Prompt;
+        };
+        let urgency = writes.writer.step_urgency();
+        self.is_held.set(urgency != Urgency::Awaited);
+        urgency
     }
 
     /// So many writes have been acknowledged or refused.

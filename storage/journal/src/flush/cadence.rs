@@ -9,9 +9,6 @@ use super::rhythm::Rhythm;
 use super::trial::{RESPONSE_TIME_MAX, Trial};
 use super::{LONE_SILENCE, Urgency};
 
-/// Writes within this time of the first belong together. A later one has not waited for them.
-const BURST_TIME: Duration = Duration::from_millis(10);
-
 /// A shorter pause may be a response to a delivery, which only a [`Trial`] tells from waiting.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
 
@@ -21,8 +18,7 @@ pub struct Cadence {
     written_at: Option<Duration>,
     /// The last acknowledgement since that write.
     answered_at: Option<Duration>,
-    /// The first write after an acknowledgement, and its urgency by the pause before it.
-    burst_at: Duration,
+    /// Of the first writes after an acknowledgement, by the pause before them.
     burst_urgency: Option<Urgency>,
     /// From when a write without an acknowledgement is lone.
     lone_at: Duration,
@@ -39,9 +35,8 @@ impl Cadence {
         let written_at = self.written_at.replace(now);
         let spacing = written_at.map_or(LONE_SILENCE, |at| now.saturating_sub(at));
         if let Some(pause) = pause {
-            self.burst_at = now;
             self.burst_urgency = self.judge_pause(spacing.saturating_sub(pause), pause);
-        } else if now > self.burst_at + BURST_TIME {
+        } else if !self.trial.is_in_burst(now) {
             self.burst_urgency = None;
             self.rhythm.handle_overlap();
         }

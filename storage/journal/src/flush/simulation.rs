@@ -43,6 +43,8 @@ pub(super) enum Client {
     },
     /// Covers all flushed readings with one write and waits for it, like a commit after each poll.
     Batching,
+    /// Writes a random number of records, together or singly, waits for them, and pauses for 10 ms.
+    Uneven { is_batched: bool },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -147,6 +149,7 @@ impl Site<'_> {
                     self.plan_write(client, at, 0, 1);
                 }
             }
+            Client::Uneven { .. } => self.plan_tick(client, MS * 5000),
             Client::Flow { .. } | Client::Batching => {}
         }
         self.programs[client].writers = writers;
@@ -185,6 +188,17 @@ impl Site<'_> {
                 self.programs[client].queued += values;
                 self.drain_queue(client);
                 period
+            }
+            Client::Uneven { is_batched } => {
+                let mut count = 1;
+                while self.random() > 0.1 {
+                    count += 1;
+                }
+                let (writes, records) = if is_batched { (1, count) } else { (count, 1) };
+                for _ in 0..writes {
+                    self.plan_write(client, self.now, 0, records);
+                }
+                return;
             }
             Client::Waiting { .. } | Client::Flow { .. } | Client::Batching => return,
         };
@@ -291,6 +305,11 @@ impl Site<'_> {
         {
             let at = self.now + pause.mul_f64(1.0 + self.random() / 5.0);
             self.plan_write(client, at, (connection + 1) % connections, 1);
+        }
+        if matches!(self.clients[client], Client::Uneven { .. })
+            && self.programs[client].unanswered == 0
+        {
+            self.plan_tick(client, MS * 10);
         }
         self.drain_queue(client);
     }

@@ -178,6 +178,16 @@ fn a_waiting_client_keeps_its_rate() {
 }
 
 #[test]
+fn a_waiting_client_with_uneven_batches_is_hardly_held() {
+    for is_batched in [false, true] {
+        check(
+            &beside_sensors(Client::Uneven { is_batched }, 100),
+            |figures, _| figures.flushes >= 50 * SECONDS,
+        );
+    }
+}
+
+#[test]
 fn waiting_clients_need_not_live_on_the_flushes_of_each_other() {
     for pause in [MS, MS * 20] {
         check_not_slowed(

@@ -2,8 +2,9 @@
 //!
 //! A write that follows an acknowledgement proves nothing: the same flush has delivered records, to
 //! which the client may be responding. But only a client that waits writes *more* when it is served
-//! sooner. Its *window* is the most that it writes between two acknowledgements, so the budget
-//! carries one window in each [`STEADY_INTERVAL`]. It is served only while it clearly exceeds that.
+//! sooner. Its *window* is what it writes between two acknowledgements when it is held, so the
+//! budget carries one window in each [`STEADY_INTERVAL`]. It is served only while it clearly
+//! exceeds that.
 //!
 //! A held client cannot show this, so a *trial* serves it briefly. A served client cannot show its
 //! window, so a *check* holds it briefly.
@@ -29,8 +30,8 @@ pub(super) const TRIAL_URGENCY: Urgency = Urgency::Paced(8);
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Bits of surprise at a client's quick responses from which it gets another trial, and the most
-/// that are kept. Independent writes get there once in thousands of flushes.
-const SURPRISE_BITS_NEEDED: f64 = 30.0;
+/// that are kept. Independent writes get there about once in a thousand flushes.
+const SURPRISE_BITS_NEEDED: f64 = 25.0;
 const SURPRISE_BITS_MAX: f64 = 36.0;
 
 /// The time before another trial, by the number that have failed in a row.
@@ -39,10 +40,13 @@ const BACKOFF_MS: [u64; 6] = [0, 60, 300, 1500, 6000, 15_000];
 /// A failure this long after that time begins a new row.
 const FAILURE_MEMORY: Duration = Duration::from_secs(20);
 
-/// What remains of the window each time the client stops short of it.
-const WINDOW_DECAY: f64 = 0.8;
+/// Writes within this time of the first are one burst. A later one has not waited for them.
+const BURST_TIME: Duration = Duration::from_millis(10);
 
-/// A served client that exceeds its window by this factor has not waited.
+/// Bursts may be uneven. A smaller one has this weight in a geometric mean with the window.
+const BURST_WEIGHT: f64 = 0.25;
+
+/// A served client that exceeds its window by this factor after a burst has not waited.
 const WINDOW_TOLERANCE: f64 = 1.25;
 
 /// Windows before the first check, and at least between two.
@@ -78,6 +82,8 @@ pub(super) struct Trial {
     state: State,
     /// In records.
     window: f64,
+    /// The first write after the last acknowledgement.
+    run_at: Duration,
     /// Records since the last acknowledgement, and in the last write.
     run_records: f64,
     last_records: f64,
@@ -104,15 +110,8 @@ impl Trial {
     ) -> Urgency {
         self.count_last_write(spacing);
         if let Some(pause) = pause {
-            match self.state {
-                State::Held => self.consider_trial(now, spacing, pause),
-                State::Checked { hold, .. }
-                    if pause < RESPONSE_TIME_MAX && spacing >= pause + hold / 2 =>
-                {
-                    self.stops = self.stops.saturating_add(1);
-                }
-                State::OnTrial | State::Waiting | State::Checked { .. } => {}
-            }
+            self.finish_run(now, spacing, pause);
+            self.run_at = now;
             self.run_records = 0.0;
         }
         self.last_records = records.max(1).into();
@@ -136,6 +135,15 @@ impl Trial {
         (1.0..2.0).contains(&self.window)
     }
 
+    pub(super) fn is_in_burst(&self, now: Duration) -> bool {
+        now <= self.run_at + BURST_TIME
+    }
+
+    /// One quick response will not earn it a trial.
+    pub(super) fn require_surprise(&mut self) {
+        self.failures = self.failures.max(1);
+    }
+
     pub(super) fn is_served(&self) -> bool {
         self.state != State::Held
     }
@@ -150,11 +158,10 @@ impl Trial {
         self.state = State::Held;
         self.lead = 0.0;
         self.stops = 0;
-        self.window = self.window.max(self.run_records);
     }
 
     fn count_last_write(&mut self, spacing: Duration) {
-        let windows = (self.last_records / self.window.max(1.0)).min(1.0);
+        let windows = self.last_records / self.window.max(1.0);
         // A longer time is a pause of the client's own, as between two bursts.
         let time = spacing.min(STEADY_INTERVAL);
         let due_windows = GAIN_MIN * time.div_duration_f64(STEADY_INTERVAL);
@@ -162,6 +169,37 @@ impl Trial {
         if matches!(self.state, State::OnTrial | State::Waiting) {
             self.served_windows += windows;
             self.served_time += time;
+        }
+    }
+
+    fn finish_run(&mut self, now: Duration, spacing: Duration, pause: Duration) {
+        let growth = self.run_records.max(1.0) / self.window.max(1.0);
+        let adapted = self
+            .run_records
+            .max(self.window * growth.powf(BURST_WEIGHT));
+        match self.state {
+            State::Held => {
+                let has_stopped = self.is_responsive() && spacing >= pause + RESPONSE_TIME_MAX;
+                if has_stopped {
+                    self.window = adapted;
+                }
+                self.consider_trial(now, spacing, pause);
+            }
+            // Its bursts may grow with the hold, so only the longest shows its window.
+            State::Checked { until, .. } if growth > WINDOW_TOLERANCE => {
+                self.window = adapted;
+                let hold = STEADY_INTERVAL;
+                self.state = State::Checked { hold, until };
+            }
+            State::Checked { hold, .. }
+                if pause < RESPONSE_TIME_MAX && spacing >= pause + hold / 2 =>
+            {
+                if hold == STEADY_INTERVAL {
+                    self.window = adapted;
+                }
+                self.stops = self.stops.saturating_add(1);
+            }
+            State::OnTrial | State::Waiting | State::Checked { .. } => {}
         }
     }
 
@@ -180,10 +218,7 @@ impl Trial {
         } else {
             self.surprise_bits = 0.0;
         }
-        if self.is_responsive() && spacing >= RESPONSE_TIME_MAX {
-            self.window = self.run_records.max(self.window * WINDOW_DECAY);
-        }
-        let is_near_window = 4.0 * self.run_records >= self.window;
+        let is_near_window = 3.0 * self.run_records >= self.window;
         if is_near_window && self.surprise_bits >= SURPRISE_BITS_NEEDED && now >= self.retry_at {
             self.state = State::OnTrial;
             self.served_time = Duration::ZERO;
@@ -192,14 +227,22 @@ impl Trial {
     }
 
     fn advance(&mut self, now: Duration, spacing: Duration) {
-        let exceeds_window = self.run_records > self.window * WINDOW_TOLERANCE;
+        let is_late = !self.is_in_burst(now);
+        let exceeds_window = is_late && self.run_records > self.window * WINDOW_TOLERANCE;
         match self.state {
-            State::Held if self.run_records > self.window => self.stop_serving(),
-            State::OnTrial | State::Checked { .. } if exceeds_window => self.fail(now),
+            State::Held if self.run_records > self.window => {
+                self.window = self.run_records;
+                self.lead = 0.0;
+            }
+            State::OnTrial | State::Checked { .. } if exceeds_window => {
+                self.window = self.run_records;
+                self.fail(now);
+            }
             State::OnTrial if self.lead <= 0.0 || self.served_time > TRIAL_TIME_MAX => {
                 self.fail(now)
             }
-            State::Waiting | State::Checked { .. } if self.lead <= 0.0 => self.stop_serving(),
+            State::Checked { .. } if self.lead <= 0.0 => self.fail(now),
+            State::Waiting if self.lead <= 0.0 => self.stop_serving(),
             // A held client may prove it on the flushes of others.
             State::Held | State::OnTrial if self.lead >= LEAD_OF_PROOF && now >= self.retry_at => {
                 self.served_windows = 0.0;

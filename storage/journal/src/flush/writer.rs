@@ -34,11 +34,13 @@ impl Writer {
             urgency = Urgency::Awaited;
         }
         if self.is_pooled {
-            urgency = match pool.handle_shared_write(now, records) {
-                // It needs its full speed to stand out from the other writers at its address.
-                TRIAL_URGENCY => Urgency::Awaited,
-                of_pool => urgency.max(of_pool),
-            };
+            pool.trial.require_surprise();
+            let of_pool = pool.handle_shared_write(now, records);
+            // It needs its full speed to stand out from the other writers at its address.
+            if of_pool == TRIAL_URGENCY {
+                return Urgency::Awaited;
+            }
+            urgency = urgency.max(of_pool);
         }
         urgency
     }
