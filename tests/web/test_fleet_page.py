@@ -34,6 +34,7 @@ def test_ten_thousand_gateways_are_listed_worst_first_and_searched(tmp_path, pag
             expect(page.locator(".chips a")).to_have_text(states)
             first_page = rows.locator("td:first-child").all_inner_texts()
             assert (first_page[:4], len(first_page)) == (list(odd), 100)
+            assert first_page[4:7] == ["plant-0", "plant-1", "plant-2"]
             cells = ["plant-9000", "gw9000x", "error", "the disk is full", "12,345", "0.1.0"]
             expect(rows.nth(1).locator("td")).to_contain_text([*cells, "years", "revision 3"])
             expect(rows.nth(2)).to_contain_text("changed since order 1798000000000")
@@ -44,7 +45,7 @@ def test_ten_thousand_gateways_are_listed_worst_first_and_searched(tmp_path, pag
             for words, site in [("GW9999X", "plant-9999"), ("full disk", "plant-9000")]:
                 search(page, words)
                 expect(rows.locator("td:first-child")).to_have_text([site])
-            simulate(centre, [("plant-1", full | {"lag_age": 9000})])
+            simulate(centre, [("plant-1", usual["plant-1"] | full | {"lag_age": 9000})])
             expect(rows.locator("td:first-child")).to_have_text(["plant-1", "plant-9000"])
             search(page, "")
             page.get_by_role("link", name="1 silent").click()
