@@ -1,6 +1,5 @@
 """The unit, the sysusers file and the packaged configuration, checked without a running systemd."""
 
-import hashlib
 import re
 import shutil
 import subprocess
@@ -60,10 +59,11 @@ def test_sysusers_creates_the_user_of_the_unit(tmp_path):
     assert code == 0 and f"Creating user '{setting('User')}'" in report, report
 
 
-def test_the_configuration_is_that_of_the_last_release():
-    # If both a package and the owner have changed it, dpkg asks, and an unattended upgrade fails.
-    released = "1e131e7455024c85b75f3de84a2fec3d8ccf4ded1fa50c69118039a0f88cbe5d"
-    assert hashlib.sha256(CONFIGURATION.read_bytes()).hexdigest() == released
+def test_the_package_owns_no_file_in_etc():
+    # It would be a conffile. If the owner has edited one, dpkg may stop an upgrade with a question.
+    manifest = tomllib.loads((SYSTEMD.parent / "daemon/Cargo.toml").read_text())
+    targets = [target for _, target, _ in manifest["package"]["metadata"]["deb"]["assets"]]
+    assert targets and not any(target.lstrip("/").startswith("etc/") for target in targets)
 
 
 def test_the_configuration_agrees_with_the_unit():
