@@ -94,7 +94,7 @@ fn notes(config: &Config, kafka: SocketAddr, sizes: &Sizes) -> String {
     let mut text = String::new();
     if config.mirror_to.is_some() && kafka.port() != KAFKA.port {
         text.push_str(&format!(
-            "NOTE: commands such as `sluice topic` and `sluice user` use port {}, which is not \
+            "NOTE: commands such as `sluice topic create` use port {}, which is not \
              this gateway.\n  To use them here: export SLUICE_BROKERS={kafka}\n",
             KAFKA.port
         ));
