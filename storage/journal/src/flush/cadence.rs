@@ -47,8 +47,14 @@ impl Cadence {
         self.urgency
     }
 
-    /// The same for an address. After a silence, other clients may be using it.
+    /// The same for the first writes of an address's connections.
     pub fn handle_shared_write(&mut self, now: Duration, records: u32) -> Urgency {
+        self.trial.shorten_backoff(now);
+        self.handle_pooled_write(now, records)
+    }
+
+    /// The same for a pool. After a silence, other clients may be using its address.
+    pub(super) fn handle_pooled_write(&mut self, now: Duration, records: u32) -> Urgency {
         if self.written_at.is_some_and(|at| now >= at + LONE_SILENCE) {
             *self = Self::default();
         }

@@ -39,6 +39,7 @@ const BACKOFF_MS: [u64; 6] = [0, 60, 300, 1500, 6000, 15_000];
 
 /// A failure this long after that time begins a new row.
 const FAILURE_MEMORY: Duration = Duration::from_secs(20);
+const ADDRESS_FAILURE_MEMORY: Duration = Duration::from_millis(500);
 
 /// Writes within this time of the first are one burst. A later one has not waited for them.
 const BURST_TIME: Duration = Duration::from_millis(10);
@@ -142,6 +143,14 @@ impl Trial {
     /// One quick response will not earn it a trial.
     pub(super) fn require_surprise(&mut self) {
         self.failures = self.failures.max(1);
+    }
+
+    /// The failed trials may have been those of other clients at the same address.
+    pub(super) fn shorten_backoff(&mut self, now: Duration) {
+        self.failures = self.failures.min(1);
+        if now >= self.retry_at + ADDRESS_FAILURE_MEMORY {
+            self.failures = 0;
+        }
     }
 
     pub(super) fn is_served(&self) -> bool {

@@ -35,7 +35,7 @@ impl Writer {
         }
         if self.is_pooled {
             pool.trial.require_surprise();
-            let of_pool = pool.handle_shared_write(now, records);
+            let of_pool = pool.handle_pooled_write(now, records);
             // It needs its full speed to stand out from the other writers at its address.
             if of_pool == TRIAL_URGENCY {
                 return Urgency::Awaited;
