@@ -12,6 +12,9 @@ use super::{LONE_SILENCE, Urgency};
 /// A shorter pause may be a response to a delivery, which only a [`Trial`] tells from waiting.
 const PAUSE_MIN: Duration = Duration::from_millis(30);
 
+/// Writes within this time of the first are one burst. A later one has not waited for them.
+const BURST_TIME: Duration = Duration::from_millis(10);
+
 /// The writes of one client.
 #[derive(Clone, Debug, Default)]
 pub struct Cadence {
@@ -36,28 +39,24 @@ impl Cadence {
         let spacing = written_at.map_or(LONE_SILENCE, |at| now.saturating_sub(at));
         if let Some(pause) = pause {
             self.burst_urgency = self.judge_pause(spacing.saturating_sub(pause), pause);
-        } else if !self.trial.is_in_burst(now) {
+        } else if now > self.trial.run_started_at() + BURST_TIME {
             self.burst_urgency = None;
             self.rhythm.handle_overlap();
         }
-        let by_trial = self.trial.handle_write(now, spacing, pause, records);
+        let by_trial = self.trial.handle_write(now, spacing, pause, records.max(1));
         self.urgency = self
             .burst_urgency
             .map_or(by_trial, |by_pause| by_trial.max(by_pause));
         self.urgency
     }
 
-    /// The same for the first writes of an address's connections.
+    /// The same for connections that share an address. Earlier writes may have been those of other
+    /// clients, so failed trials do not count, and nothing counts after a silence.
     pub fn handle_shared_write(&mut self, now: Duration, records: u32) -> Urgency {
-        self.trial.shorten_backoff(now);
-        self.handle_pooled_write(now, records)
-    }
-
-    /// The same for a pool. After a silence, other clients may be using its address.
-    pub(super) fn handle_pooled_write(&mut self, now: Duration, records: u32) -> Urgency {
         if self.written_at.is_some_and(|at| now >= at + LONE_SILENCE) {
             *self = Self::default();
         }
+        self.trial.forget_failures();
         self.handle_write(now, records)
     }
 
@@ -67,6 +66,7 @@ impl Cadence {
         } else if pause >= PAUSE_MIN {
             self.rhythm.handle_round(latency, pause)
         } else {
+            self.rhythm.handle_response();
             None
         }
     }
@@ -87,11 +87,10 @@ impl Cadence {
 
     /// Whether the connection may be one of a pool, which its client uses in turn. It is not if it
     /// follows its own clock or its own acknowledgements.
-    pub(super) fn may_be_pooled(&self, now: Duration) -> bool {
-        let has_paused = self.answered_at.is_some_and(|at| now >= at + PAUSE_MIN);
-        self.trial.writes_singly()
-            && !self.rhythm.is_timer()
-            && (has_paused || !self.trial.is_responsive())
+    pub(super) fn may_be_pooled(&self, now: Duration, is_served_in_pool: bool) -> bool {
+        let pause = self.answered_at.map(|at| now.saturating_sub(at));
+        let has_paused = pause.is_some_and(|pause| (PAUSE_MIN..LONE_SILENCE).contains(&pause));
+        self.trial.window() < 2.0 && (is_served_in_pool || has_paused && !self.rhythm.is_timer())
     }
 
     /// The urgency of the last write, which also holds for its further steps, such as PUBREL.

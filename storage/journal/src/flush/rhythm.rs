@@ -95,6 +95,11 @@ impl Rhythm {
         self.evidence = -EVIDENCE_MAX;
     }
 
+    /// The client has written without its pause, as a flow does when a flush delivers a record.
+    pub(super) fn handle_response(&mut self) {
+        self.evidence = self.evidence.min(-STEP_MAX);
+    }
+
     /// A client that waits soon meets the steady commits at the same phase each time, which yields
     /// no evidence. It gets the benefit of the doubt, unless it has just behaved like a timer.
     fn check_lock(&mut self, pause: f64, period: f64) -> bool {

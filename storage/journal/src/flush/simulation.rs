@@ -1,14 +1,18 @@
 //! Clients of many kinds on one journal, in virtual time.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use super::{Cadence, FlushBudget, STEADY_INTERVAL, Urgency, Writer};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const SECONDS: u32 = 20;
-const WARM_UP: Duration = Duration::from_secs(8);
+const PEAK_TIME: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
+
+/// Clients that wait start within a second of this time, when the sensors have written once.
+const WAITING_START: Duration = Duration::from_millis(1100);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Client {
@@ -34,6 +38,8 @@ pub(super) enum Client {
         pause: Duration,
         connections: usize,
     },
+    /// Opens a connection for each write, this long after the last acknowledgement.
+    Reconnecting(Duration),
     /// Takes this time to write for each reading of a timer, while its window is open. It gets the
     /// readings live, or after their flush.
     Flow {
@@ -59,7 +65,11 @@ pub(super) struct Setup {
 #[derive(Debug, Default)]
 pub(super) struct Figures {
     pub(super) flushes: u32,
+    /// In the busiest three seconds.
+    pub(super) peak_flushes: usize,
     pub(super) records: u32,
+    /// Those of its first hundred writes that waited for most of a steady interval.
+    pub(super) held_at_start: u32,
     /// Of all clients, also during the warm-up.
     pub(super) refusals: u32,
     pub(super) wait_max: Duration,
@@ -79,6 +89,7 @@ struct Append {
     records: u32,
     urgency: Urgency,
     commits_left: u8,
+    is_first_of_connection: bool,
 }
 
 #[derive(Clone, Default)]
@@ -86,6 +97,7 @@ struct Program {
     writers: Vec<Writer>,
     queued: u32,
     unanswered: u32,
+    answered: u32,
     busy_until: Duration,
 }
 
@@ -95,6 +107,8 @@ struct Site<'a> {
     now: Duration,
     programs: Vec<Program>,
     pools: Vec<Cadence>,
+    addresses: Vec<Cadence>,
+    recent_flushes: VecDeque<Duration>,
     planned: BinaryHeap<Reverse<(Duration, usize, Event)>>,
     budget: FlushBudget,
     open: Vec<Append>,
@@ -144,12 +158,13 @@ impl Site<'_> {
                 ..
             } => {
                 writers.resize(connections, writer);
-                let at = MS * 5000 + (MS * 1000).mul_f64(self.random());
+                let at = WAITING_START + (MS * 1000).mul_f64(self.random());
                 for _ in 0..window {
                     self.plan_write(client, at, 0, 1);
                 }
             }
-            Client::Uneven { .. } => self.plan_tick(client, MS * 5000),
+            Client::Reconnecting(_) => self.plan_write(client, WAITING_START, 0, 1),
+            Client::Uneven { .. } => self.plan_tick(client, WAITING_START),
             Client::Flow { .. } | Client::Batching => {}
         }
         self.programs[client].writers = writers;
@@ -200,7 +215,10 @@ impl Site<'_> {
                 }
                 return;
             }
-            Client::Waiting { .. } | Client::Flow { .. } | Client::Batching => return,
+            Client::Waiting { .. }
+            | Client::Reconnecting(_)
+            | Client::Flow { .. }
+            | Client::Batching => return,
         };
         self.plan_tick(client, delay + jitter);
     }
@@ -251,7 +269,11 @@ impl Site<'_> {
     fn write(&mut self, client: usize, connection: usize, records: u32) {
         let address = self.address(client);
         let writer = &mut self.programs[client].writers[connection];
-        let urgency = writer.handle_write(self.now, records, &mut self.pools[address]);
+        let is_first_of_connection = writer.cadence.is_new();
+        let mut urgency = writer.handle_write(self.now, records, &mut self.pools[address]);
+        if is_first_of_connection {
+            urgency = urgency.max(self.addresses[address].handle_shared_write(self.now, 1));
+        }
         let kind = self.clients[client];
         self.append(Append {
             at: self.now,
@@ -264,6 +286,7 @@ impl Site<'_> {
             } else {
                 1
             },
+            is_first_of_connection,
         });
         self.deliver(matches!(kind, Client::Timer(_)).into(), false);
     }
@@ -294,6 +317,13 @@ impl Site<'_> {
         }
         program.unanswered -= 1;
         program.writers[connection].handle_answered(self.now, 1, &mut self.pools[address]);
+        program.answered += 1;
+        if client == 0 && program.answered <= 100 && wait > MS * 70 {
+            self.figures.held_at_start += 1;
+        }
+        if append.is_first_of_connection {
+            self.addresses[address].handle_answered(self.now);
+        }
         if client == 0 && self.now > WARM_UP {
             self.figures.records += append.records;
             self.figures.wait_sum += wait;
@@ -305,6 +335,10 @@ impl Site<'_> {
         {
             let at = self.now + pause.mul_f64(1.0 + self.random() / 5.0);
             self.plan_write(client, at, (connection + 1) % connections, 1);
+        }
+        if let Client::Reconnecting(pause) = self.clients[client] {
+            self.programs[client].writers = vec![Writer::default()];
+            self.plan_write(client, self.now + pause, 0, 1);
         }
         if matches!(self.clients[client], Client::Uneven { .. })
             && self.programs[client].unanswered == 0
@@ -334,9 +368,20 @@ impl Site<'_> {
         self.now = self.now.max(end(self));
     }
 
+    fn count_flush(&mut self) {
+        self.figures.flushes += 1;
+        self.recent_flushes.push_back(self.now);
+        while self.recent_flushes[0] + PEAK_TIME < self.now {
+            self.recent_flushes.pop_front();
+        }
+        self.figures.peak_flushes = self.figures.peak_flushes.max(self.recent_flushes.len());
+    }
+
     fn commit(&mut self) {
         self.budget.handle_commit(self.now);
-        self.figures.flushes += u32::from(self.now > WARM_UP);
+        if self.now > WARM_UP {
+            self.count_flush();
+        }
         self.due_at = None;
         let appends = std::mem::take(&mut self.open);
         let flushed_at = self.now + self.setup.flush_time;
@@ -357,6 +402,8 @@ pub(super) fn run(clients: &[Client], setup: Setup) -> Figures {
         now: Duration::ZERO,
         programs: vec![Program::default(); clients.len()],
         pools: vec![Cadence::default(); clients.len()],
+        addresses: vec![Cadence::default(); clients.len()],
+        recent_flushes: VecDeque::new(),
         planned: BinaryHeap::new(),
         budget: FlushBudget::new(false),
         open: Vec::new(),

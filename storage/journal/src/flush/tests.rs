@@ -115,6 +115,34 @@ fn responses_to_deliveries_share_flushes() {
 }
 
 #[test]
+fn a_commit_for_each_record_that_is_not_awaited_causes_no_peak() {
+    let consumer = Client::Flow {
+        time: US * 100,
+        window: 999,
+        is_live: false,
+    };
+    for seed in 1..=20 {
+        let setup = Setup {
+            flush_time: MS,
+            has_budget: true,
+            has_one_address: true,
+            seed,
+        };
+        let figures = run(&beside_sensors(consumer, 50), setup);
+        assert!(figures.peak_flushes <= 60, "{setup:?}: {figures:?}");
+    }
+}
+
+#[test]
+fn a_client_that_connects_for_each_write_is_soon_served_beside_new_sensors() {
+    for pause in [MS, MS * 20] {
+        let clients = beside_sensors(Client::Reconnecting(pause), 100);
+        check(&clients, |figures, _| figures.held_at_start <= 12);
+        check_not_slowed(&clients);
+    }
+}
+
+#[test]
 fn a_flow_that_waits_keeps_up() {
     for is_live in [false, true] {
         for (window, sensors) in [(1, 15), (1, 100), (20, 300)] {

@@ -2,12 +2,13 @@
 //!
 //! A write that follows an acknowledgement proves nothing: the same flush has delivered records, to
 //! which the client may be responding. But only a client that waits writes *more* when it is served
-//! sooner. Its *window* is what it writes between two acknowledgements when it is held, so the
-//! budget carries one window in each [`STEADY_INTERVAL`]. It is served only while it clearly
-//! exceeds that.
+//! sooner. A *run* is what it writes between two acknowledgements, and its *window* is the largest
+//! recent run while it was held. The budget carries one window in each [`STEADY_INTERVAL`], so a
+//! client is served only while it clearly exceeds that.
 //!
-//! A held client cannot show this, so a *trial* serves it briefly. A served client cannot show its
-//! window, so a *check* holds it briefly.
+//! A held client cannot show its speed, so a *trial* serves it. A served client cannot show its
+//! window, so a *check* holds it. Both start at fixed times, so that the trials of all clients
+//! share their flushes, and all served clients are held together.
 
 use std::time::Duration;
 
@@ -19,84 +20,73 @@ const GAIN_MIN: f64 = 1.5;
 /// A client that responds more slowly cannot gain that much.
 pub(super) const RESPONSE_TIME_MAX: Duration = Duration::from_millis(45);
 
-/// A client's *lead* is what it has written beyond that gain, in windows. A trial starts with
-/// enough to survive one pause of the client's own. Service ends when none is left.
-const LEAD_OF_TRIAL: f64 = 0.6;
-const LEAD_OF_PROOF: f64 = 3.0;
+/// A longer time between two writes is a pause of the client's own, as between two bursts.
+const SPACING_MAX: Duration = Duration::from_millis(125);
+
+/// The window is the largest of so many runs.
+const RUNS_KEPT: usize = 8;
+
+/// A client's *lead* is what it has written beyond that gain, in windows. A trial starts with the
+/// first of these and succeeds at the second. Service ends when no lead is left.
+const LEAD_OF_TRIAL: f64 = 0.1;
+const LEAD_OF_SUCCESS: f64 = 3.0;
 const LEAD_MAX: f64 = 4.0;
 
 /// Writes still share flushes during a trial, so that it costs few.
-pub(super) const TRIAL_URGENCY: Urgency = Urgency::Paced(8);
-const TRIAL_TIME_MAX: Duration = Duration::from_secs(1);
+const TRIAL_URGENCY: Urgency = Urgency::Paced(5);
 
-/// Bits of surprise at a client's quick responses from which it gets another trial, and the most
-/// that are kept. Independent writes get there about once in a thousand flushes.
-const SURPRISE_BITS_NEEDED: f64 = 25.0;
-const SURPRISE_BITS_MAX: f64 = 36.0;
+/// The time between the trials of a connection doubles with each, within these bounds. No interval
+/// divides a second, so that the experiments meet periodic sensors at different phases.
+const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(118);
+const RETRY_INTERVAL_MAX: Duration = RETRY_INTERVAL_MIN.saturating_mul(32);
+const ADDRESS_RETRY_INTERVAL: Duration = RETRY_INTERVAL_MIN.saturating_mul(4);
+const CHECK_INTERVAL: Duration = Duration::from_millis(4130);
 
-/// The time before another trial, by the number that have failed in a row.
-const BACKOFF_MS: [u64; 6] = [0, 60, 300, 1500, 6000, 15_000];
+/// The activity that ends a trial, and that a client must have had since its last check.
+const ACTIVE_TIME: Duration = Duration::from_secs(1);
 
-/// A failure this long after that time begins a new row.
-const FAILURE_MEMORY: Duration = Duration::from_secs(20);
-const ADDRESS_FAILURE_MEMORY: Duration = Duration::from_millis(500);
-
-/// Writes within this time of the first are one burst. A later one has not waited for them.
-const BURST_TIME: Duration = Duration::from_millis(10);
-
-/// Bursts may be uneven. A smaller one has this weight in a geometric mean with the window.
-const BURST_WEIGHT: f64 = 0.25;
-
-/// A served client that exceeds its window by this factor after a burst has not waited.
-const WINDOW_TOLERANCE: f64 = 1.25;
-
-/// Windows before the first check, and at least between two.
-const FIRST_CHECK_WINDOWS: f64 = 6.0;
-const CHECK_WINDOWS: f64 = 48.0;
-
-/// Later checks start at multiples of this time, so that all clients are held together.
-const CHECK_SECONDS: u64 = 4;
-
-/// A flow responds to one hold only during the next. For the first check, holds do not count if the
-/// flushes of others cut them short: fast sensors would keep each other served.
-const CHECK_HOLDS: u8 = 2;
-
-/// A check holds a write for the time of so many windows, but longer than a busy machine's jitter.
-const HOLD_WINDOWS: f64 = 3.0;
-const HOLD_MIN: Duration = Duration::from_millis(15);
+/// A client has *stopped* if it kept to its window for the time in which it usually writes so many,
+/// but for longer than a busy machine's jitter.
+const STOP_WINDOWS: f64 = 2.0;
+const STOP_TIME_MIN: Duration = Duration::from_millis(10);
+const STOP_TIME_MAX: Duration = Duration::from_millis(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
     #[default]
     Held,
     OnTrial,
-    Waiting,
+    /// Held with this urgency until it has stopped, and for one more run: a flow responds to one
+    /// hold only during the next.
     Checked {
-        hold: Duration,
-        until: Duration,
+        urgency: Urgency,
+        has_stopped: bool,
     },
+    Served,
 }
 
 /// The writes of one client.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trial {
     state: State,
-    /// In records.
-    window: f64,
-    /// The first write after the last acknowledgement.
-    run_at: Duration,
-    /// Records since the last acknowledgement, and in the last write.
-    run_records: f64,
-    last_records: f64,
+    run: Run,
+    /// In records, the oldest first.
+    recent_runs: [u32; RUNS_KEPT],
+    /// In records, so that it counts for less when the window grows.
     lead: f64,
-    /// Since the state began, without the client's own pauses.
-    served_windows: f64,
-    served_time: Duration,
-    /// Holds through which it has kept to its window, since it is served.
-    stops: u8,
-    surprise_bits: f64,
-    failures: usize,
-    retry_at: Duration,
+    /// Since the trial began or the last check ended, without the client's own pauses.
+    active_records: f64,
+    active_time: Duration,
+    /// Zero if the client may have a trial at once.
+    retry_interval: Duration,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Run {
+    started_at: Duration,
+    /// Between the write before it and its first.
+    spacing: Duration,
+    records: u32,
 }
 
 impl Trial {
@@ -109,190 +99,148 @@ impl Trial {
         pause: Option<Duration>,
         records: u32,
     ) -> Urgency {
-        self.count_last_write(spacing);
-        if let Some(pause) = pause {
-            self.finish_run(now, spacing, pause);
-            self.run_at = now;
-            self.run_records = 0.0;
+        if matches!(self.state, State::OnTrial | State::Served) {
+            self.spend_lead(spacing);
         }
-        self.last_records = records.max(1).into();
-        self.run_records += self.last_records;
-        self.advance(now, spacing);
+        if let Some(pause) = pause {
+            self.finish_run(now, pause);
+            self.run = Run {
+                started_at: now,
+                spacing,
+                records: 0,
+            };
+        }
+        self.run.records = self.run.records.saturating_add(records);
+        if matches!(self.state, State::OnTrial | State::Served) {
+            self.active_records += f64::from(records);
+            self.lead = (self.lead + f64::from(records)).min(LEAD_MAX * self.window());
+        }
         match self.state {
             State::Held => Urgency::Steady,
             State::OnTrial => TRIAL_URGENCY,
-            State::Waiting => Urgency::Awaited,
-            State::Checked { hold, .. } => Urgency::within(hold),
+            State::Checked { urgency, .. } => urgency,
+            State::Served => Urgency::Awaited,
         }
     }
 
-    /// Whether the client's writes tend to follow its own acknowledgements.
-    pub(super) fn is_responsive(&self) -> bool {
-        self.is_served() || 2.0 * self.surprise_bits >= SURPRISE_BITS_NEEDED
+    pub(super) fn is_held(&self) -> bool {
+        self.state == State::Held
     }
 
-    /// Whether it has written, and only one record at a time.
-    pub(super) fn writes_singly(&self) -> bool {
-        (1.0..2.0).contains(&self.window)
+    /// In records.
+    pub(super) fn window(&self) -> f64 {
+        self.recent_runs.into_iter().fold(1, u32::max).into()
     }
 
-    pub(super) fn is_in_burst(&self, now: Duration) -> bool {
-        now <= self.run_at + BURST_TIME
+    pub(super) fn run_started_at(&self) -> Duration {
+        self.run.started_at
     }
 
-    /// One quick response will not earn it a trial.
-    pub(super) fn require_surprise(&mut self) {
-        self.failures = self.failures.max(1);
-    }
-
-    /// The failed trials may have been those of other clients at the same address.
-    pub(super) fn shorten_backoff(&mut self, now: Duration) {
-        self.failures = self.failures.min(1);
-        if now >= self.retry_at + ADDRESS_FAILURE_MEMORY {
-            self.failures = 0;
-        }
-    }
-
-    pub(super) fn is_served(&self) -> bool {
-        self.state != State::Held
+    /// The client is an address, whose failed trials may have been those of other programs.
+    pub(super) fn forget_failures(&mut self) {
+        self.retry_interval = ADDRESS_RETRY_INTERVAL;
     }
 
     /// Another rule gives the client the flushes that it needs, which explains its rate.
-    pub(super) fn suspend(&mut self, now: Duration) {
-        self.stop_serving();
-        self.retry_at = self.retry_at.max(now + TRIAL_TIME_MAX);
-    }
-
-    fn stop_serving(&mut self) {
+    pub(super) fn suspend(&mut self) {
         self.state = State::Held;
-        self.lead = 0.0;
-        self.stops = 0;
+        self.retry_interval = RETRY_INTERVAL_MAX;
     }
 
-    fn count_last_write(&mut self, spacing: Duration) {
-        let windows = self.last_records / self.window.max(1.0);
-        // A longer time is a pause of the client's own, as between two bursts.
-        let time = spacing.min(STEADY_INTERVAL);
-        let due_windows = GAIN_MIN * time.div_duration_f64(STEADY_INTERVAL);
-        self.lead = (self.lead + windows - due_windows).clamp(0.0, LEAD_MAX);
-        if matches!(self.state, State::OnTrial | State::Waiting) {
-            self.served_windows += windows;
-            self.served_time += time;
+    fn spend_lead(&mut self, spacing: Duration) {
+        let time = spacing.min(SPACING_MAX);
+        self.active_time += time;
+        self.lead -= GAIN_MIN * self.window() * time.div_duration_f64(STEADY_INTERVAL);
+        if self.lead < 0.0 {
+            self.state = State::Held;
         }
     }
 
-    fn finish_run(&mut self, now: Duration, spacing: Duration, pause: Duration) {
-        let growth = self.run_records.max(1.0) / self.window.max(1.0);
-        let adapted = self
-            .run_records
-            .max(self.window * growth.powf(BURST_WEIGHT));
+    /// The run was acknowledged `pause` ago, and the next begins.
+    fn finish_run(&mut self, now: Duration, pause: Duration) {
+        let latency = now.saturating_sub(self.run.started_at + pause);
+        let has_grown = self.measure_window(latency);
+        let has_responded = pause < RESPONSE_TIME_MAX;
+        let has_lead = self.lead >= LEAD_OF_SUCCESS * self.window();
+        let was_active = self.active_time >= ACTIVE_TIME;
         match self.state {
-            State::Held => {
-                let has_stopped = self.is_responsive() && spacing >= pause + RESPONSE_TIME_MAX;
-                if has_stopped {
-                    self.window = adapted;
-                }
-                self.consider_trial(now, spacing, pause);
+            State::Held if has_responded && self.is_due(now, self.retry_interval) => {
+                self.start_trial();
             }
-            // Its bursts may grow with the hold, so only the longest shows its window.
-            State::Checked { until, .. } if growth > WINDOW_TOLERANCE => {
-                self.window = adapted;
-                let hold = STEADY_INTERVAL;
-                self.state = State::Checked { hold, until };
+            State::OnTrial if has_lead || was_active => self.start_check(Urgency::Steady),
+            State::Served if was_active && self.is_due(now, CHECK_INTERVAL) => {
+                self.start_check(Urgency::within(self.stop_time() * 3 / 2));
             }
-            State::Checked { hold, .. }
-                if pause < RESPONSE_TIME_MAX && spacing >= pause + hold / 2 =>
-            {
-                if hold == STEADY_INTERVAL {
-                    self.window = adapted;
-                }
-                self.stops = self.stops.saturating_add(1);
+            State::Checked { has_stopped, .. } if has_stopped && !has_grown => self.pass_check(),
+            State::Checked { .. } if has_grown || !has_responded => {
+                self.start_check(Urgency::Steady);
             }
-            State::OnTrial | State::Waiting | State::Checked { .. } => {}
+            // If the flushes of others keep cutting the hold short, they also serve this client.
+            State::Checked { urgency, .. } => {
+                self.state = State::Checked {
+                    urgency,
+                    has_stopped: latency >= self.stop_time(),
+                };
+            }
+            State::Held | State::OnTrial | State::Served => {}
         }
     }
 
-    /// The time of a response only decides whether a trial is worth its cost.
-    fn consider_trial(&mut self, now: Duration, spacing: Duration, pause: Duration) {
-        if pause >= STEADY_INTERVAL {
-            self.surprise_bits = (self.surprise_bits - 2.0).max(0.0);
-            return;
+    /// Counts a run that was acknowledged after `latency`. Returns whether it exceeded the window.
+    fn measure_window(&mut self, latency: Duration) -> bool {
+        let has_grown = f64::from(self.run.records) > self.window();
+        let shows_window = match self.state {
+            State::Held => has_grown || latency >= RESPONSE_TIME_MAX,
+            State::Checked { .. } => has_grown,
+            // A flow's runs grow with the time before them. A waiting client's may just be uneven.
+            State::OnTrial | State::Served => {
+                has_grown && self.run.spacing + latency >= RESPONSE_TIME_MAX
+            }
+        };
+        if shows_window {
+            self.recent_runs.rotate_left(1);
+            self.recent_runs[RUNS_KEPT - 1] = self.run.records;
         }
-        if self.failures == 0 && pause < RESPONSE_TIME_MAX {
-            self.surprise_bits = SURPRISE_BITS_MAX;
-        } else if pause * 2 < spacing {
-            // An acknowledgement falls anywhere between two independent writes.
-            let bits = spacing.div_duration_f64(pause).log2();
-            self.surprise_bits = (self.surprise_bits + bits).min(SURPRISE_BITS_MAX);
-        } else {
-            self.surprise_bits = 0.0;
-        }
-        let is_near_window = 3.0 * self.run_records >= self.window;
-        if is_near_window && self.surprise_bits >= SURPRISE_BITS_NEEDED && now >= self.retry_at {
-            self.state = State::OnTrial;
-            self.served_time = Duration::ZERO;
-            self.lead = self.lead.max(LEAD_OF_TRIAL);
-        }
+        has_grown
     }
 
-    fn advance(&mut self, now: Duration, spacing: Duration) {
-        let is_late = !self.is_in_burst(now);
-        let exceeds_window = is_late && self.run_records > self.window * WINDOW_TOLERANCE;
-        match self.state {
-            State::Held if self.run_records > self.window => {
-                self.window = self.run_records;
-                self.lead = 0.0;
-            }
-            State::OnTrial | State::Checked { .. } if exceeds_window => {
-                self.window = self.run_records;
-                self.fail(now);
-            }
-            State::OnTrial if self.lead <= 0.0 || self.served_time > TRIAL_TIME_MAX => {
-                self.fail(now)
-            }
-            State::Checked { .. } if self.lead <= 0.0 => self.fail(now),
-            State::Waiting if self.lead <= 0.0 => self.stop_serving(),
-            // A held client may prove it on the flushes of others.
-            State::Held | State::OnTrial if self.lead >= LEAD_OF_PROOF && now >= self.retry_at => {
-                self.served_windows = 0.0;
-                self.served_time = Duration::ZERO;
-                self.state = State::Waiting;
-            }
-            State::Waiting if self.is_check_due(now, spacing) => self.start_check(now),
-            State::Checked { until, .. } if now >= until && self.stops >= CHECK_HOLDS => {
-                self.state = State::Waiting;
-                self.failures = 0;
-            }
-            State::Held | State::OnTrial | State::Waiting | State::Checked { .. } => {}
-        }
+    /// Whether a multiple of the interval has passed since the run began.
+    fn is_due(&self, now: Duration, interval: Duration) -> bool {
+        let index = |at: Duration| at.as_nanos().div_euclid(interval.as_nanos());
+        interval.is_zero() || index(now) > index(self.run.started_at)
     }
 
-    fn is_check_due(&self, now: Duration, spacing: Duration) -> bool {
-        let period = |at: Duration| at.as_secs().div_euclid(CHECK_SECONDS);
-        let is_new_period = period(now) > period(now.saturating_sub(spacing));
-        if self.stops < CHECK_HOLDS {
-            return self.served_windows >= FIRST_CHECK_WINDOWS;
-        }
-        is_new_period && self.served_windows >= CHECK_WINDOWS
+    fn stop_time(&self) -> Duration {
+        let windows = self.active_records.max(1.0) / self.window();
+        let seconds = self.active_time.as_secs_f64() * STOP_WINDOWS / windows;
+        Duration::from_secs_f64(seconds.min(STOP_TIME_MAX.as_secs_f64())).max(STOP_TIME_MIN)
     }
 
-    fn start_check(&mut self, now: Duration) {
-        let time = std::mem::take(&mut self.served_time);
-        let windows = std::mem::take(&mut self.served_windows);
-        let hold = time
-            .mul_f64(HOLD_WINDOWS / windows)
-            .clamp(HOLD_MIN, STEADY_INTERVAL);
-        let until = now + hold * u32::from(CHECK_HOLDS);
-        self.state = State::Checked { hold, until };
+    fn start_trial(&mut self) {
+        let doubled = self.retry_interval * 2;
+        self.retry_interval = doubled.clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
+        self.lead = LEAD_OF_TRIAL * self.window();
+        self.serve(State::OnTrial);
     }
 
-    fn fail(&mut self, now: Duration) {
-        self.stop_serving();
-        if now > self.retry_at + FAILURE_MEMORY {
-            self.failures = 0;
+    fn start_check(&mut self, urgency: Urgency) {
+        self.state = State::Checked {
+            urgency,
+            has_stopped: false,
+        };
+    }
+
+    fn pass_check(&mut self) {
+        // A client whose window has outgrown its lead has proved nothing.
+        if self.lead >= self.window() {
+            self.retry_interval = Duration::ZERO;
         }
-        self.failures = (self.failures + 1).min(BACKOFF_MS.len() - 1);
-        let backoff_ms = BACKOFF_MS.get(self.failures).copied().unwrap_or_default();
-        self.retry_at = now + Duration::from_millis(backoff_ms);
+        self.serve(State::Served);
+    }
+
+    fn serve(&mut self, state: State) {
+        self.state = state;
+        self.active_records = 0.0;
+        self.active_time = Duration::ZERO;
     }
 }

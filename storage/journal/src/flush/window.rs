@@ -29,8 +29,9 @@ const MISSED_WRITES_MIN: f64 = 3.0;
 /// Writes that it misses with an open window count against that. So many refute its limit.
 const OWN_PAUSE_WRITES_MAX: f64 = 100.0;
 
-/// Windows of writes without such a pause which confirm that the pause was not the client's own.
-const CONFIRMING_WINDOWS: u32 = 4;
+/// Writes without such a pause which confirm that the pause was not the client's own. A flow has
+/// the irregular pauses of its sensors, which recur within that many.
+const CONFIRMING_WRITES: u32 = 150;
 
 /// The unanswered writes of one connection.
 #[derive(Clone, Debug, Default)]
@@ -82,16 +83,20 @@ impl Window {
         }
         self.was_full = self.unanswered == self.size;
         self.held += 1;
-        let needs_commit = self.limit.is_some() && 2 * self.held >= self.size;
+        let needs_commit = self.is_known() && 2 * self.held >= self.size;
         if needs_commit {
             self.held = 0;
         }
         needs_commit
     }
 
+    pub(super) fn is_known(&self) -> bool {
+        self.limit.is_some()
+    }
+
     /// Whether the window is known, and at least half of it is in use.
     pub(super) fn is_half_full(&self) -> bool {
-        self.limit.is_some() && 2 * self.unanswered >= self.size
+        self.is_known() && 2 * self.unanswered >= self.size
     }
 
     /// So many writes have been acknowledged or refused.
@@ -134,7 +139,7 @@ impl Window {
             self.missed_writes = 0.0;
             self.limit = Some(Limit {
                 pause,
-                unconfirmed_writes: CONFIRMING_WINDOWS * self.size,
+                unconfirmed_writes: CONFIRMING_WRITES,
             });
         }
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::trial::TRIAL_URGENCY;
 use super::window::Window;
 use super::{Cadence, Urgency};
 
@@ -24,23 +23,19 @@ impl Writer {
     /// A write of so many records has arrived. `pool` is shared by the connections of its address.
     pub fn handle_write(&mut self, now: Duration, records: u32, pool: &mut Cadence) -> Urgency {
         // In a pool that is served, each connection soon follows its own acknowledgements too.
-        self.is_pooled =
-            self.cadence.may_be_pooled(now) || self.is_pooled && pool.trial.is_served();
+        let is_served_in_pool = self.is_pooled && !pool.trial.is_held();
+        self.is_pooled = self.cadence.may_be_pooled(now, is_served_in_pool);
         let mut urgency = self.cadence.handle_write(now, records);
-        if let Some(window) = &mut self.window
-            && window.handle_write(now)
-        {
-            self.cadence.trial.suspend(now);
-            urgency = Urgency::Awaited;
+        if let Some(window) = &mut self.window {
+            if window.handle_write(now) {
+                urgency = Urgency::Awaited;
+            }
+            if window.is_known() {
+                self.cadence.trial.suspend();
+            }
         }
         if self.is_pooled {
-            pool.trial.require_surprise();
-            let of_pool = pool.handle_pooled_write(now, records);
-            // It needs its full speed to stand out from the other writers at its address.
-            if of_pool == TRIAL_URGENCY {
-                return Urgency::Awaited;
-            }
-            urgency = urgency.max(of_pool);
+            urgency = urgency.max(pool.handle_shared_write(now, records));
         }
         urgency
     }
