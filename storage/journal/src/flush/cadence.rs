@@ -50,13 +50,13 @@ impl Cadence {
         self.urgency
     }
 
-    /// The same for connections that share an address. Earlier writes may have been those of other
-    /// clients, so failed trials do not count, and nothing counts after a silence.
+    /// The same for connections that share an address. After a silence, other clients may be using
+    /// it.
     pub fn handle_shared_write(&mut self, now: Duration, records: u32) -> Urgency {
         if self.written_at.is_some_and(|at| now >= at + LONE_SILENCE) {
             *self = Self::default();
         }
-        self.trial.forget_failures();
+        self.trial.set_address();
         self.handle_write(now, records)
     }
 
@@ -90,7 +90,7 @@ impl Cadence {
     pub(super) fn may_be_pooled(&self, now: Duration, is_served_in_pool: bool) -> bool {
         let pause = self.answered_at.map(|at| now.saturating_sub(at));
         let has_paused = pause.is_some_and(|pause| (PAUSE_MIN..LONE_SILENCE).contains(&pause));
-        self.trial.window() < 2.0 && (is_served_in_pool || has_paused && !self.rhythm.is_timer())
+        self.trial.window() <= 1.0 && (is_served_in_pool || has_paused && !self.rhythm.is_timer())
     }
 
     /// The urgency of the last write, which also holds for its further steps, such as PUBREL.

@@ -8,6 +8,7 @@ mod budget;
 mod cadence;
 mod pump;
 mod rhythm;
+mod runs;
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::{Cadence, FlushBudget, STEADY_INTERVAL, Urgency, Writer};
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const SECONDS: u32 = 20;
 const PEAK_TIME: Duration = Duration::from_secs(3);
-const WARM_UP: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(4);
 
 /// Clients that wait start within a second of this time, when the sensors have written once.
 const WAITING_START: Duration = Duration::from_millis(1100);

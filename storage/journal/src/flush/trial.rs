@@ -2,8 +2,8 @@
 //!
 //! A write that follows an acknowledgement proves nothing: the same flush has delivered records, to
 //! which the client may be responding. But only a client that waits writes *more* when it is served
-//! sooner. A *run* is what it writes between two acknowledgements, and its *window* is the largest
-//! recent run while it was held. The budget carries one window in each [`STEADY_INTERVAL`], so a
+//! sooner. A *run* is what it writes between two acknowledgements, and its *window* is a large run
+//! while it is held. The budget carries one window in each [`STEADY_INTERVAL`], so a
 //! client is served only while it clearly exceeds that.
 //!
 //! A held client cannot show its speed, so a *trial* serves it. A served client cannot show its
@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use super::runs::Runs;
 use super::{STEADY_INTERVAL, Urgency};
 
 /// How much faster than the budget a waiting client is, at least.
@@ -22,9 +23,6 @@ pub(super) const RESPONSE_TIME_MAX: Duration = Duration::from_millis(45);
 
 /// A longer time between two writes is a pause of the client's own, as between two bursts.
 const SPACING_MAX: Duration = Duration::from_millis(125);
-
-/// The window is the largest of so many runs.
-const RUNS_KEPT: usize = 8;
 
 /// A client's *lead* is what it has written beyond that gain, in windows. A trial starts with the
 /// first of these and succeeds at the second. Service ends when no lead is left.
@@ -41,6 +39,11 @@ const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(118);
 const RETRY_INTERVAL_MAX: Duration = RETRY_INTERVAL_MIN.saturating_mul(32);
 const ADDRESS_RETRY_INTERVAL: Duration = RETRY_INTERVAL_MIN.saturating_mul(4);
 const CHECK_INTERVAL: Duration = Duration::from_millis(4130);
+
+/// An address also gets a trial after so many responses in a row that came so many times sooner
+/// than an independent write would.
+const QUICK_RESPONSES: u8 = 2;
+const QUICK_FACTOR: f64 = 4.0;
 
 /// The activity that ends a trial, and that a client must have had since its last check.
 const ACTIVE_TIME: Duration = Duration::from_secs(1);
@@ -70,8 +73,7 @@ enum State {
 pub(super) struct Trial {
     state: State,
     run: Run,
-    /// In records, the oldest first.
-    recent_runs: [u32; RUNS_KEPT],
+    held_runs: Runs,
     /// In records, so that it counts for less when the window grows.
     lead: f64,
     /// Since the trial began or the last check ended, without the client's own pauses.
@@ -79,6 +81,8 @@ pub(super) struct Trial {
     active_time: Duration,
     /// Zero if the client may have a trial at once.
     retry_interval: Duration,
+    is_address: bool,
+    quick_responses: u8,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -129,7 +133,7 @@ impl Trial {
 
     /// In records.
     pub(super) fn window(&self) -> f64 {
-        self.recent_runs.into_iter().fold(1, u32::max).into()
+        self.held_runs.window()
     }
 
     pub(super) fn run_started_at(&self) -> Duration {
@@ -137,7 +141,8 @@ impl Trial {
     }
 
     /// The client is an address, whose failed trials may have been those of other programs.
-    pub(super) fn forget_failures(&mut self) {
+    pub(super) fn set_address(&mut self) {
+        self.is_address = true;
         self.retry_interval = ADDRESS_RETRY_INTERVAL;
     }
 
@@ -163,10 +168,12 @@ impl Trial {
         let has_responded = pause < RESPONSE_TIME_MAX;
         let has_lead = self.lead >= LEAD_OF_SUCCESS * self.window();
         let was_active = self.active_time >= ACTIVE_TIME;
+        let is_quick = self.is_address && latency.div_f64(QUICK_FACTOR * self.window()) > pause;
+        self.quick_responses = u8::from(is_quick) * self.quick_responses.saturating_add(1);
+        let is_trial_due =
+            self.quick_responses >= QUICK_RESPONSES || self.is_due(now, self.retry_interval);
         match self.state {
-            State::Held if has_responded && self.is_due(now, self.retry_interval) => {
-                self.start_trial();
-            }
+            State::Held if has_responded && is_trial_due => self.start_trial(),
             State::OnTrial if has_lead || was_active => self.start_check(Urgency::Steady),
             State::Served if was_active && self.is_due(now, CHECK_INTERVAL) => {
                 self.start_check(Urgency::within(self.stop_time() * 3 / 2));
@@ -186,9 +193,9 @@ impl Trial {
         }
     }
 
-    /// Counts a run that was acknowledged after `latency`. Returns whether it exceeded the window.
+    /// Counts a run that was acknowledged after `latency`. Returns whether it is the largest.
     fn measure_window(&mut self, latency: Duration) -> bool {
-        let has_grown = f64::from(self.run.records) > self.window();
+        let has_grown = self.run.records > self.held_runs.largest();
         let shows_window = match self.state {
             State::Held => has_grown || latency >= RESPONSE_TIME_MAX,
             State::Checked { .. } => has_grown,
@@ -198,8 +205,7 @@ impl Trial {
             }
         };
         if shows_window {
-            self.recent_runs.rotate_left(1);
-            self.recent_runs[RUNS_KEPT - 1] = self.run.records;
+            self.held_runs.add(self.run.records);
         }
         has_grown
     }
@@ -219,6 +225,7 @@ impl Trial {
     fn start_trial(&mut self) {
         let doubled = self.retry_interval * 2;
         self.retry_interval = doubled.clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
+        self.quick_responses = 0;
         self.lead = LEAD_OF_TRIAL * self.window();
         self.serve(State::OnTrial);
     }

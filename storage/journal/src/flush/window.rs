@@ -26,9 +26,6 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_millis(10);
 /// Writes that a client must miss at its window, less one for each round without a stop.
 const MISSED_WRITES_MIN: f64 = 3.0;
 
-/// Writes that it misses with an open window count against that. So many refute its limit.
-const OWN_PAUSE_WRITES_MAX: f64 = 100.0;
-
 /// Writes without such a pause which confirm that the pause was not the client's own. A flow has
 /// the irregular pauses of its sensors, which recur within that many.
 const CONFIRMING_WRITES: u32 = 150;
@@ -78,7 +75,7 @@ impl Window {
         self.unanswered += 1;
         if self.unanswered > self.size {
             self.size = self.unanswered;
-            self.missed_writes = self.missed_writes.min(0.0);
+            self.missed_writes = 0.0;
             self.limit = None;
         }
         self.was_full = self.unanswered == self.size;
@@ -119,21 +116,14 @@ impl Window {
             && now >= self.run_at + HOLD_TIME_MIN
             && now <= answered_at + spacing + RESPONSE_TIME_MAX;
         if !has_responded {
-            self.missed_writes -= self.missed_writes.clamp(-1.0, 1.0);
+            self.missed_writes = (self.missed_writes - 1.0).max(0.0);
+            return;
+        }
+        if !self.was_full {
             return;
         }
         let pause = now.saturating_sub(self.written_at);
-        let missed_writes = (pause.div_duration_f64(spacing) - 1.0).max(0.0);
-        if !self.was_full {
-            // It has waited for something else, as a flow does for its deliveries.
-            self.missed_writes -= missed_writes;
-            if self.missed_writes < -OWN_PAUSE_WRITES_MAX {
-                self.missed_writes = -OWN_PAUSE_WRITES_MAX;
-                self.limit = None;
-            }
-            return;
-        }
-        self.missed_writes += missed_writes;
+        self.missed_writes += (pause.div_duration_f64(spacing) - 1.0).max(0.0);
         let needed = MISSED_WRITES_MIN * 4_f64.powi(self.refuted_count.into());
         if self.limit.is_none() && self.missed_writes >= needed {
             self.missed_writes = 0.0;
