@@ -30,7 +30,8 @@ thread_local! {
 #[derive(Debug, Default)]
 pub struct WriteCadence {
     writes: RefCell<Option<Box<Writes>>>,
-    has_connect: Cell<bool>,
+    /// When an MQTT client sent its CONNECT.
+    connect_at: Cell<Option<Duration>>,
     is_held: Cell<bool>,
 }
 
@@ -96,9 +97,9 @@ impl WriteCadence {
     /// The urgency of what a client stores by connecting, as some devices do for each reading.
     /// Keep the second result until the client gets its response.
     pub fn begin_connect(&self, shard: &Shard, address: IpAddr) -> (Urgency, Option<AddressWrite>) {
-        self.has_connect.set(true);
+        self.connect_at.set(Some(shard.clock().now()));
         let (urgency, write) = may_have_budget(shard)
-            .then(|| AddressWrite::begin(address, false))
+            .then(|| AddressWrite::begin(address, None))
             .unzip();
         (urgency.unwrap_or_default(), write)
     }
@@ -117,16 +118,17 @@ impl WriteCadence {
         let mut writes = self.writes.borrow_mut();
         let writes = writes.get_or_insert_default();
         let mut urgency = Urgency::POSITION;
+        let now = shard.clock().now();
         if writes.writer.cadence.is_new() {
-            if self.has_connect.get() {
+            let connect_age = self.connect_at.get().map(|at| now.saturating_sub(at));
+            if connect_age.is_some() {
                 writes.writer.watch_window();
             }
-            let (of_address, first) = AddressWrite::begin(address, self.has_connect.get());
+            let (of_address, first) = AddressWrite::begin(address, connect_age);
             urgency = of_address;
             writes.address_hash = first.0;
             writes.first = Some(first);
         }
-        let now = shard.clock().now();
         let own = with_pool(writes.address_hash, |pool| {
             writes.writer.handle_write(now, records, pool)
         });
@@ -199,15 +201,12 @@ impl PumpCadence {
 }
 
 impl AddressWrite {
-    fn begin(address: IpAddr, follows_connect: bool) -> (Urgency, Self) {
+    fn begin(address: IpAddr, connect_age: Option<Duration>) -> (Urgency, Self) {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let [hash, ..] = hasher.hash_one(address).to_le_bytes();
-        let urgency = with_address(hash, |cadence, now| {
-            if follows_connect {
-                cadence.handle_first_publish(now)
-            } else {
-                cadence.handle_shared_write(now, 1)
-            }
+        let urgency = with_address(hash, |cadence, now| match connect_age {
+            Some(age) => cadence.handle_first_publish(now, age),
+            None => cadence.handle_shared_write(now, 1),
         });
         (urgency.unwrap_or_default().max(Urgency::Lone), Self(hash))
     }

@@ -15,6 +15,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(30);
 /// Writes within this time of the first are one burst. A later one has not waited for them.
 const BURST_TIME: Duration = Duration::from_millis(10);
 
+/// A CONNECT is held for at most two commits.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(225);
+
 /// The writes of one client.
 #[derive(Clone, Debug, Default)]
 pub struct Cadence {
@@ -98,13 +101,11 @@ impl Cadence {
         self.urgency
     }
 
-    /// The first write after a CONNECT that counted as a write. If it follows at once, the two are
-    /// one visit: judged apart, the wait of each would look like a pause of the client.
-    pub fn handle_first_publish(&mut self, now: Duration) -> Urgency {
-        if self
-            .answered_at
-            .is_some_and(|at| now >= at + RESPONSE_TIME_MAX)
-        {
+    /// The first write, `age` after a CONNECT that counted as a write. If it follows at once, the
+    /// two are one visit: judged apart, the wait of each would look like a pause of the client.
+    pub fn handle_first_publish(&mut self, now: Duration, age: Duration) -> Urgency {
+        let has_paused = |at| now >= at + RESPONSE_TIME_MAX;
+        if age > CONNECT_TIME_MAX || self.answered_at.is_some_and(has_paused) {
             return self.handle_shared_write(now, 1);
         }
         self.urgency
