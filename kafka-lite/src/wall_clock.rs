@@ -11,6 +11,10 @@ mod status;
 pub use corrections::{CORRECTIONS_CONFIG, ClockTag, Correction, Corrections, PeriodCorrection};
 pub use status::{CLOCK_TOLERANCE_MS, ClockStatus, EvidenceWait, STEP_MIN_MS};
 
+/// The client id of a mirror. It sets its clock by the append time in a Produce response, so a
+/// broker whose own clock is wrong gives it the true time there.
+pub const MIRROR_CLIENT_ID: &str = "sluice-mirror";
+
 /// Times before 2001-09-09, ms since 1970, are those of a clock that was never set.
 pub const CLOCK_SET_MS: i64 = 1_000_000_000_000;
 
@@ -41,6 +45,12 @@ pub trait ExpiryClock {
         None
     }
 
+    /// Whether a timestamp is older than the machine's last boot. A board without a battery has not
+    /// counted the time for which it was off.
+    fn precedes_boot(&self, _timestamp_ms: i64) -> bool {
+        false
+    }
+
     /// The least time that has passed since a timestamp; `None` if that is unknown.
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
         elapsed_ms(timestamp_ms, self.now_ms())
@@ -65,6 +75,10 @@ impl<T: ExpiryClock + ?Sized> ExpiryClock for &T {
 
     fn confirmed_now_ms(&self) -> Option<i64> {
         T::confirmed_now_ms(self)
+    }
+
+    fn precedes_boot(&self, timestamp_ms: i64) -> bool {
+        T::precedes_boot(self, timestamp_ms)
     }
 
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {

@@ -170,8 +170,8 @@ pub struct Downlink {
     /// The link could be used at the last input.
     was_open: bool,
     is_stopping: bool,
-    /// Connections with a fetch that is not answered.
-    fetching: BTreeSet<ConnectionId>,
+    /// Connections with a fetch that is not answered, and until when the centre may hold it.
+    fetching: BTreeMap<ConnectionId, Duration>,
     sessions: BTreeMap<ConnectionId, session::Session>,
     /// The attempts that all refused partitions make together.
     refused: Streak,
@@ -220,7 +220,7 @@ impl Downlink {
             was_open: true,
             is_stopping: false,
             due: BTreeSet::new(),
-            fetching: BTreeSet::new(),
+            fetching: BTreeMap::new(),
             sessions: BTreeMap::new(),
             refused: Streak::default(),
             created: BTreeMap::new(),

@@ -31,6 +31,7 @@ use crate::random::Random;
 use crate::time::Now;
 use crate::warnings::{Kind, Warnings};
 
+mod abandon;
 mod authentication;
 pub(crate) mod creation;
 mod identity;
@@ -45,7 +46,7 @@ use metadata::{Metadata, Selection};
 use silence::{Activity, Silence};
 
 /// The name that we give ourselves.
-const CLIENT_ID: &str = "sluice-mirror";
+const CLIENT_ID: &str = kafka_lite::wall_clock::MIRROR_CLIENT_ID;
 
 /// Version of ApiVersions that is asked first.
 const API_VERSIONS_VERSION: i16 = 3;
@@ -544,14 +545,12 @@ impl Link {
         self.dials.get(address)?.fault.as_deref()
     }
 
-    /// Any connection that requests may go to.
+    /// Any connection that requests may go to, if possible one without a fetch ahead of them.
     pub(crate) fn any_ready(&self) -> Option<ConnectionId> {
-        let mut ready = self
-            .connections
+        self.connections
             .iter()
-            .filter(|(_, connection)| connection.is_ready);
-        ready
-            .find(|(_, connection)| connection.room() > 0)
+            .filter(|(_, connection)| connection.is_ready && connection.room() > 0)
+            .min_by_key(|(_, connection)| connection.is_fetching())
             .map(|(id, _)| *id)
     }
 

@@ -227,6 +227,42 @@ def test_a_cluster_decides_through_any_node_and_a_failover_holds_nothing(make_cl
     assert held_count(other) == 0
 
 
+def test_a_gateway_that_returns_holds_what_its_spare_has_had(tmp_path, centre):
+    tables = mirror_table(centre.bootstrap)
+    with Broker(tmp_path / "gateway", SETTINGS, tables) as gateway:
+        valve = session(gateway, "valve", "cmd/valve")
+        send(centre, "first")
+        commands_until(valve, "first")
+        wait_for_position(centre, 1)
+        gateway.stop()
+        with Broker(tmp_path / "spare", SETTINGS, tables):
+            send(centre, "purge")
+            wait_for_position(centre, 2)
+        send(centre, "close")
+        gateway.start()
+        assert commands_until(session(gateway, "valve"), "close") == ["close"]
+        assert held_count(gateway) == 1
+
+
+def test_the_commands_that_a_new_centre_already_has_are_held(tmp_path, centre):
+    with (
+        Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway,
+        Broker(tmp_path / "new-centre") as new_centre,
+    ):
+        valve = session(gateway, "valve", "cmd/valve")
+        create_topic(new_centre, TOPIC, {}, 1)
+        for broker in (centre, new_centre):
+            send(broker, "open", "purge")
+        commands_until(valve, "purge")
+        gateway.stop()
+        gateway.tables = mirror_table(new_centre.bootstrap)
+        gateway.start()
+        wait_until_copied(gateway, 4)
+        send(new_centre, "close")
+        assert commands_until(session(gateway, "valve"), "close") == ["close"]
+        assert held_count(gateway) == 2
+
+
 def test_crashes_make_no_command_a_repeat(tmp_path, centre, seeded):
     with Broker(tmp_path / "gateway", SETTINGS, mirror_table(centre.bootstrap)) as gateway:
         session(gateway, "valve", "cmd/valve").disconnect()

@@ -50,6 +50,11 @@ impl Downlink {
         if is_open {
             self.fetch(now);
         }
+        if is_open && let Some(id) = self.blocking_fetch(now) {
+            let lost = self.link.abandon(now, &mut self.random, id);
+            self.handle_lost(id, lost);
+            return self.drive(now);
+        }
         self.refresh();
     }
 
@@ -128,7 +133,7 @@ impl Downlink {
                 self.link.warnings.warn(now, Kind::Destination, &text);
             }
             inlet.succeed();
-            inlet.place(identity);
+            inlet.place(now, identity);
         }
     }
 
@@ -283,7 +288,7 @@ impl Downlink {
             return;
         };
         // Behind a fetch that waits it would wait too.
-        if self.fetching.contains(&id) {
+        if self.fetching.contains_key(&id) {
             return;
         }
         let timestamp = match locating {

@@ -2,7 +2,8 @@
 //!
 //! Invariants        1. a connection has one fetch under way, of all partitions that its broker
 //!                   leads and that are ready. 2. it does not wait long while another partition of
-//!                   that broker will be ready soon, and not beyond the session of SASL.
+//!                   that broker will be ready soon, and not beyond the session of SASL. 3. a fetch
+//!                   that keeps another partition waiting is abandoned.
 
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ const READ_COMMITTED: i8 = 1;
 /// Shortest time that the centre is asked to wait for records.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
+/// A fetch that ends within this time is not worth a new connection.
+const WAIT_TOLERATED: Duration = Duration::from_secs(1);
+
 impl Downlink {
     /// Sends the fetches that may leave.
     pub(super) fn fetch(&mut self, now: &Now) {
@@ -38,7 +42,7 @@ impl Downlink {
             let Some(id) = self.link.connection_to(now, &address) else {
                 continue;
             };
-            if !self.fetching.contains(&id) {
+            if !self.fetching.contains_key(&id) {
                 let keys = self
                     .ready
                     .0
@@ -52,6 +56,22 @@ impl Downlink {
                 self.send_fetch(now, id, keys, wait);
             }
         }
+    }
+
+    /// A connection whose long fetch delays a partition that it does not include, as after a change
+    /// of leaders on either side. A broker responds in order, and Kafka cannot cancel a fetch.
+    pub(super) fn blocking_fetch(&self, now: &Now) -> Option<ConnectionId> {
+        let needs_leaders = !self.link.metadata.is_current();
+        let is_needed = |id| {
+            let mut leaders = self.ready.0.keys().chain(self.busy.0.keys());
+            leaders.any(|address| self.link.ready_connection(address) == Some(id))
+                || needs_leaders && self.link.is_metadata_queued(id)
+        };
+        let long_fetches = self.fetching.iter();
+        long_fetches
+            .filter(|(_, ends_at)| **ends_at > now.monotonic + WAIT_TOLERATED)
+            .map(|(id, _)| *id)
+            .find(|id| is_needed(*id) && !self.link.is_receiving(*id))
     }
 
     /// Notes whether a partition may be fetched, or will be ready in a moment.
@@ -71,7 +91,8 @@ impl Downlink {
         self.identity(inlet).as_ref() == Some(&inlet.cursor.identity)
     }
 
-    /// How long the centre may wait: until a partition of this leader has paused.
+    /// How long the centre may wait: until a partition of this leader has paused, or one without a
+    /// leader is looked up again.
     fn wait_for(&self, now: &Now, address: &Address) -> Duration {
         let is_led = |inlet: &&Inlet| {
             let leader = self.link.metadata.leader(&inlet.topic, inlet.key.partition);
@@ -79,9 +100,20 @@ impl Downlink {
         };
         let paused = self.inlets.values().filter(is_led);
         let paused = paused.filter_map(|inlet| inlet.retry_at);
-        let left = paused.map(|at| at.saturating_sub(now.monotonic)).min();
+        let ends = paused.chain(self.next_leader_lookup(now));
+        let left = ends.map(|at| at.saturating_sub(now.monotonic)).min();
         let wait = left.unwrap_or(self.options.fetch_wait);
         wait.clamp(WAIT_MIN, self.link.fetch_wait(address).max(WAIT_MIN))
+    }
+
+    fn next_leader_lookup(&self, now: &Now) -> Option<Duration> {
+        let metadata = &self.link.metadata;
+        let lacks_leader = |inlet: &Inlet| {
+            metadata.leader(&inlet.topic, inlet.key.partition).is_none() && self.is_placed(inlet)
+        };
+        let soon = now.monotonic + WAIT_TOLERATED;
+        let lookup_at = metadata.poll_timeout().map_or(soon, |at| at.max(soon));
+        self.inlets.values().any(lacks_leader).then_some(lookup_at)
     }
 
     fn send_fetch(
@@ -135,7 +167,7 @@ impl Downlink {
         if self.link.send(now, id, &request, purpose).is_err() {
             return;
         }
-        self.fetching.insert(id);
+        self.fetching.insert(id, now.monotonic + wait);
         for key in keys {
             self.ready.set(key, None);
             if let Some(inlet) = self.inlets.get_mut(&key) {

@@ -99,6 +99,8 @@ pub(super) struct Inlet {
     held_from: i64,
     /// Committed end at the centre for a reader of committed records, as far as it was said.
     pub(super) centre_end: Option<i64>,
+    /// When it began to read another cluster than before, in ms since 1970.
+    pub(super) moved_at_ms: Option<i64>,
     pub(super) last_success_ms: Option<i64>,
     pub(super) fault: Option<Fault>,
     retry: Backoff,
@@ -160,6 +162,7 @@ impl Inlet {
             local_start: start.log_start_offset,
             local_end: start.high_watermark,
             centre_end: None,
+            moved_at_ms: None,
             last_success_ms: None,
             fault: None,
             retry: Backoff::default(),
@@ -175,7 +178,7 @@ impl Inlet {
     }
 
     /// Takes what the centre is now: goes on where it was, or begins with another topic.
-    pub(super) fn place(&mut self, identity: Identity) {
+    pub(super) fn place(&mut self, now: &Now, identity: Identity) {
         if self.cursor.identity != identity {
             if self.is_known {
                 self.cursor.recreations += 1;
@@ -183,7 +186,9 @@ impl Inlet {
             if self.cursor.identity.cluster_id != identity.cluster_id {
                 // It may be an earlier centre, whose records are still in the local log.
                 self.cursor.local_offset = 0;
+                self.moved_at_ms = self.is_known.then_some(now.wall_ms);
             }
+            self.centre_end = None;
             self.cursor.identity = identity;
             self.cursor.next_offset = -1;
             self.cursor.centre_epoch = None;
@@ -287,7 +292,7 @@ impl Inlet {
             && match self.phase {
                 Phase::Unplaced => false,
                 Phase::Scanning(_) | Phase::Finding | Phase::Locating(_) | Phase::Storing => true,
-                Phase::Flowing => !self.is_asking && !self.is_idle(),
+                Phase::Flowing => self.fetched.is_some() || self.appending.is_some(),
             }
     }
 

@@ -52,6 +52,8 @@ pub struct Position {
     pub next_offset: i64,
     /// The end of the committed records.
     pub end_offset: i64,
+    /// When the partition began to read this cluster in place of another, in ms since 1970.
+    pub moved_at_ms: Option<i64>,
 }
 
 impl Downlink {
@@ -63,6 +65,7 @@ impl Downlink {
             topic_id: inlet.cursor.identity.topic_id,
             next_offset: inlet.cursor.next_offset,
             end_offset: inlet.centre_end?,
+            moved_at_ms: inlet.moved_at_ms,
         })
     }
 }
@@ -72,6 +75,9 @@ enum Evidence {
     Awaited,
     /// The site has had exactly the records below this offset.
     Position(i64),
+    /// Another gateway with this site's name has had the records below this offset. It may have
+    /// stood in for this one, or have devices of its own.
+    OtherGateway(i64),
     Missing,
     /// It is missing, and the uplink's records have been searched instead.
     Searched,
@@ -84,6 +90,8 @@ pub struct Repeats {
     /// The position at the first response. Later records are new.
     backlog: Option<Position>,
     evidence: Evidence,
+    /// The first position at a new centre, whose older records may be copies from the last one.
+    moved: Option<Position>,
     /// The latest position, once the partition has caught up.
     committed: Option<(Uuid, i64)>,
 }
@@ -96,12 +104,16 @@ impl Repeats {
             may_have_predecessor,
             backlog: None,
             evidence: Evidence::Awaited,
+            moved: None,
             committed: None,
         }
     }
 
     /// Takes the present position, and returns whether it is to be committed at the centre.
     pub fn handle_position(&mut self, position: Position) -> bool {
+        if position.moved_at_ms != self.moved.and_then(|moved| moved.moved_at_ms) {
+            self.moved = Some(position);
+        }
         let backlog = self.backlog.get_or_insert(position);
         // The centre may lose records meanwhile.
         backlog.end_offset = backlog.end_offset.min(position.end_offset);
@@ -129,13 +141,13 @@ impl Repeats {
     /// Takes what the centre has for this partition, after the first [`Repeats::handle_position`].
     pub fn handle_stored(&mut self, stored: Option<&StoredPosition>) {
         let own_offset = self.backlog.map_or(0, |backlog| backlog.next_offset);
-        let usable = stored
-            // Another running gateway may have the same site name.
-            .filter(|stored| stored.is_own || self.may_have_predecessor)
-            // The commits had stopped before the backup was made.
-            .filter(|stored| stored.next_offset >= own_offset);
+        // Otherwise the commits had stopped before the backup was made.
+        let usable = stored.filter(|stored| stored.next_offset >= own_offset);
         self.evidence = match usable {
-            Some(stored) => Evidence::Position(stored.next_offset),
+            Some(stored) if stored.is_own || self.may_have_predecessor => {
+                Evidence::Position(stored.next_offset)
+            }
+            Some(stored) => Evidence::OtherGateway(stored.next_offset),
             None => Evidence::Missing,
         };
     }
@@ -164,11 +176,20 @@ impl Repeats {
     /// clock: no predecessor has had a record from that time.
     #[must_use]
     pub fn judge(&self, offset: i64, timestamp_ms: i64, run_ms: &Range<i64>) -> Option<Repeat> {
+        let precedes_move = self.moved.is_some_and(|moved| {
+            offset < moved.end_offset && Some(timestamp_ms) < moved.moved_at_ms
+        });
+        self.judge_backlog(offset, timestamp_ms, run_ms)
+            .or_else(|| precedes_move.then_some(Repeat::Possible))
+    }
+
+    fn judge_backlog(&self, offset: i64, timestamp_ms: i64, run_ms: &Range<i64>) -> Option<Repeat> {
         if self.has_caught_up() || offset >= self.backlog?.end_offset {
             return None;
         }
         match self.evidence {
             Evidence::Position(end) => (offset < end).then_some(Repeat::Certain),
+            Evidence::OtherGateway(end) => (offset < end).then_some(Repeat::Possible),
             Evidence::Awaited | Evidence::Missing | Evidence::Searched => {
                 let is_unknown = self.may_have_predecessor && !run_ms.contains(&timestamp_ms);
                 is_unknown.then_some(Repeat::Possible)
@@ -187,6 +208,7 @@ mod tests {
             topic_id: Uuid([1; 16]),
             next_offset,
             end_offset: 8,
+            moved_at_ms: None,
         }
     }
 
@@ -196,7 +218,7 @@ mod tests {
         for (may_have_predecessor, stored, expected) in [
             (false, None, [None; 3]),
             (false, Some((6, true)), [Some(Certain), None, None]),
-            (false, Some((6, false)), [None; 3]),
+            (false, Some((6, false)), [Some(Possible), None, None]),
             (true, Some((6, false)), [Some(Certain), None, None]),
             (true, Some((5, true)), [None; 3]),
             (true, Some((99, true)), [Some(Certain), Some(Certain), None]),
@@ -222,6 +244,23 @@ mod tests {
         repeats.handle_stored(None);
         let verdicts = [99, 150, 200].map(|time_ms| repeats.judge(5, time_ms, &(100..200)));
         assert_eq!(verdicts, [Some(Possible), None, Some(Possible)]);
+    }
+
+    #[test]
+    fn the_older_records_of_a_new_centre_may_be_copies() {
+        let mut repeats = Repeats::new(false);
+        repeats.handle_position(position(8));
+        for (next_offset, end_offset) in [(0, 3), (1, 9)] {
+            repeats.handle_position(Position {
+                topic_id: Uuid([2; 16]),
+                next_offset,
+                end_offset,
+                moved_at_ms: Some(150),
+            });
+        }
+        let records = [(1, 149), (2, 150), (3, 149)];
+        let verdicts = records.map(|(offset, time_ms)| repeats.judge(offset, time_ms, &(100..200)));
+        assert_eq!(verdicts, [Some(Possible), None, None]);
     }
 
     #[test]

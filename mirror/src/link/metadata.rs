@@ -580,7 +580,7 @@ impl Metadata {
     }
 
     /// When something is to be asked.
-    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         let has_reason = self.selection.is_some() || !self.wanted.is_empty();
         if self.is_asked || !has_reason {
             return None;

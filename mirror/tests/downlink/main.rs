@@ -13,6 +13,7 @@
 mod centre;
 mod cost;
 mod latest;
+mod long_fetch;
 mod restore;
 mod thin;
 
