@@ -33,6 +33,8 @@ pub struct ClockStatus {
     pub ahead_of_centre_ms: Option<i64>,
     /// A time service or a centre confirms `shift_ms`, and nothing contradicts it.
     pub is_confirmed: bool,
+    /// The earliest time from which the site is known to have had power until now, by this clock.
+    pub running_since_ms: Option<i64>,
     /// No time service keeps this machine's clock now.
     pub is_in_doubt: bool,
     /// The machine has a time service, whether or not that reaches a server now.

@@ -309,9 +309,18 @@ impl Timeline {
             ahead_of_centre_ms: centre_origin_ms
                 .map(|centre_ms| self.origin_ms.saturating_sub(centre_ms)),
             is_confirmed: !correction.is_marked(),
+            running_since_ms: self.running_since_ms(),
             is_in_doubt: self.synchronized_origin_ms.is_none(),
             has_time_service: self.has_time_service,
         }
+    }
+
+    /// The start of the first period that is related to this boot, on this node or another.
+    fn running_since_ms(&self) -> Option<i64> {
+        let periods = self.table.periods.iter();
+        let starts = periods.filter_map(|period| period.low_ms.checked_sub(period.origin_ms?));
+        let start_ms = starts.min()?.saturating_add_unsigned(STEP_MIN_MS);
+        Some(self.present()?.origin_ms?.saturating_add(start_ms))
     }
 
     const fn wall_ms(&self) -> i64 {

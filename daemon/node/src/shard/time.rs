@@ -129,6 +129,10 @@ impl ExpiryClock for Shard {
             .then(|| self.wall_clock_ms().saturating_add(status.shift_ms))
     }
 
+    fn precedes_boot(&self, timestamp_ms: i64) -> bool {
+        Some(timestamp_ms) < self.clock_status().running_since_ms
+    }
+
     fn age_ms(&self, timestamp_ms: i64) -> Option<i64> {
         self.age_by(timestamp_ms, ClockHistory::age_ms)
     }

@@ -5,6 +5,10 @@ use kafka_lite::wall_clock::ExpiryClock;
 /// How far a timestamp may be ahead of an unconfirmed clock without proving that clock wrong.
 const AHEAD_MS_MAX: i64 = 60_000;
 
+/// What a power cut of unknown length adds to the age of a command. One with a longer expiry may
+/// arrive late rather than be dropped at each boot.
+const POWER_CUT_MS: i64 = 86_400_000;
+
 /// The units of an expiry, in seconds.
 const UNITS: [(&str, u32); 5] = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
 
@@ -28,5 +32,8 @@ pub(crate) fn remote_age_ms(clock: &dyn ExpiryClock, timestamp_ms: i64) -> Optio
         return Some(now_ms.saturating_sub(timestamp_ms));
     }
     let age_ms = clock.now_ms().saturating_sub(timestamp_ms);
+    if clock.precedes_boot(timestamp_ms) {
+        return Some(age_ms.saturating_add(POWER_CUT_MS));
+    }
     (age_ms >= -AHEAD_MS_MAX).then_some(age_ms)
 }

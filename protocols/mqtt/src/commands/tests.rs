@@ -149,6 +149,28 @@ fn a_command_expires_by_the_true_time_and_when_its_age_is_unknown() {
     assert_eq!(command("mqtt.expiry=5").expiry_left(SENT_MS), Ok(Some(5)));
 }
 
+/// An unconfirmed clock that has resumed just after the command was sent.
+struct Resumed;
+
+impl ExpiryClock for Resumed {
+    fn now_ms(&self) -> i64 {
+        SENT_MS + 1000
+    }
+
+    fn precedes_boot(&self, timestamp_ms: i64) -> bool {
+        timestamp_ms < self.now_ms()
+    }
+}
+
+#[test]
+fn a_power_cut_of_unknown_length_counts_as_a_day() {
+    for (expiry, left) in [("1d", Err(Expired)), ("2d", Ok(Some(86_399)))] {
+        let history = History::unrecorded(rules("", &format!("to -> cmd expiry={expiry}")));
+        let stored = decode(&history, "b", "_o=1").unwrap();
+        assert_eq!(stored.expiry_left(Resumed), left);
+    }
+}
+
 #[test]
 fn a_waiting_command_has_the_shorter_of_its_own_and_the_present_expiry() {
     for (before, after) in [
