@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import time
 
 import pytest
 
@@ -120,6 +121,20 @@ def test_two_sites_with_the_same_keys_in_a_compacted_target(centre, start_site):
 
     assert 'headers = "text"' in finding(first, "headers")["detail"]
     assert finding(second, "headers") is None
+
+
+def test_a_target_that_replaces_the_time_of_a_reading(centre, start_site):
+    centre.cli("topic", "create", "t", "-c", "message.timestamp.type=LogAppendTime")
+    gateway = start_site("plant-1", "{topic}")
+    gateway.cli("topic", "create", "t")
+    with Connection(gateway.bootstrap) as kafka:
+        kafka.produce("t", 0, batch([Record(None, b"on", int(time.time() - 3600) * 1000)]))
+    wait_until(lambda: "time of delayed readings" in gateway.status_text(), "the warning")
+    warning = finding(gateway, "timestamps")
+    assert "LogAppendTime for 1 target, such as t:" in warning["detail"]
+    [setting] = re.findall(r"\S+=\S+", warning["advice"])
+    centre.cli("topic", "alter", "t", "--set", setting)
+    assert finding(gateway, "timestamps") is None
 
 
 def test_neither_the_gateway_nor_a_third_cluster_passes_for_the_centre(centre, start_site):

@@ -49,6 +49,24 @@ def test_neither_a_pause_nor_a_wrong_step_moves_a_confirmed_time(stack, tmp_path
     assert marked_check(gateway) == []
 
 
+@pytest.mark.parametrize("keys", [{"status.interval": "1s"}, {}])
+def test_a_hub_with_a_wrong_clock_gives_its_gateways_the_true_time(stack, tmp_path, keys):
+    uplink = Uplink(stack, tmp_path, shows_clock=True)
+    uplink.link.mend()
+    hub, _ = clocked_gateway(tmp_path, uplink, -3 * HOUR)
+    stack.enter_context(hub)
+    uplink.publish(hub, b"hub")
+    assert not is_marked(uplink.received(1)[0])
+    mirror = {"name": "hub", "site": "edge", "bootstrap": hub.bootstrap, "target": "edge"}
+    edge = Broker(tmp_path / "edge", {}, table("mirror", mirror | keys))
+    (tmp_path / "edge-clock").mkdir()
+    edge_clock = WallClock(tmp_path / "edge-clock")
+    edge_clock.boot(0)
+    edge.environment |= edge_clock.environment
+    uplink.publish(stack.enter_context(edge), b"edge")
+    assert uplink.errors(uplink.received(1, "edge")) == [(b"edge", 0, None)]
+
+
 @pytest.mark.parametrize("shards", [1, 3])
 @pytest.mark.parametrize("source", ["status", "request"])
 def test_a_reconnect_after_a_pause_reads_the_centres_clock_first(stack, tmp_path, source, shards):

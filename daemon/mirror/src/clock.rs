@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kafka_lite::partitioner::murmur2;
 use node::clock::CentreReading;
+use node::limit_events::Limit;
 use node::losses::{self, Cause, Certainty, Recipient, RecipientKind};
 use runtime::notify::Notify;
 
@@ -13,6 +14,12 @@ use super::MirrorService;
 use super::connection::Host;
 use super::limits::UNTIMED_WARNING_TIME;
 use super::runner::{Runner, now};
+
+static RESTAMPED: Limit = Limit::new(
+    "mirror_append_time",
+    "the centre replaces the time of delayed readings with that of their arrival",
+    "set message.timestamp.type=CreateTime on the target; `sluice mirror replay` sends them again",
+);
 
 /// What a runner remembers about the clock.
 #[derive(Default)]
@@ -76,6 +83,10 @@ impl Runner {
                 generation: self.clock.generation.get(),
                 until: now(self.shard()).monotonic + UNTIMED_WARNING_TIME,
             }));
+        }
+        if let Some(topic) = mirror.poll_restamped_topic() {
+            let name = &self.config().name;
+            RESTAMPED.reached(format_args!("mirror {name}, topic {topic}"));
         }
         for expired in mirror.poll_expired() {
             let Some(source) = self.sources.active(expired.source) else {

@@ -9,6 +9,8 @@ use kafka_lite::api::init_producer_id::InitProducerIdResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::BatchHeader;
+use kafka_lite::wall_clock::CLOCK_TOLERANCE_MS;
 
 use super::Mirror;
 use crate::fault::{Fault, Right};
@@ -21,6 +23,13 @@ use crate::receipt_check::Truncation;
 use crate::tail::{Landed, TailFault, is_forbidden};
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
+
+/// Whether a target with `LogAppendTime` has moved the time of a batch by more than the tolerance.
+fn has_lost_time(batch: &[u8], append_ms: i64) -> bool {
+    BatchHeader::decode(batch).is_ok_and(|header| {
+        header.base_timestamp >= 0 && header.base_timestamp.abs_diff(append_ms) > CLOCK_TOLERANCE_MS
+    })
+}
 
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
@@ -159,13 +168,18 @@ impl Mirror {
                 let named = refused.record_errors.iter().map(|error| error.batch_index);
                 lane.adaptations.refused_times.set_named(named.collect());
             }
-            let bytes = lane
+            let batch = lane
                 .progress
                 .in_flight
                 .iter()
                 .position(|intent| intent.first_offset == *first_offset)
-                .and_then(|place| lane.batches.get(place)?.bytes.as_ref())
-                .map_or(0, bytes::Bytes::len);
+                .and_then(|place| lane.batches.get(place)?.bytes.as_ref());
+            if let Some(append_ms) = stored.and_then(|stored| stored.log_append_time_ms)
+                && batch.is_some_and(|batch| has_lost_time(batch, append_ms))
+            {
+                self.clocks.restamped_topic = Some(lane.topic.clone());
+            }
+            let bytes = batch.map_or(0, bytes::Bytes::len);
             lane.refused.spent_bytes += EXCHANGE_BYTES + bytes as u64;
             let records = lane.handle_answer(now, *first_offset, result);
             self.due.insert(*key);

@@ -59,6 +59,8 @@ pub(super) struct Clocks {
     pub(super) is_status_untimed: bool,
     /// A topic whose timestamps the centre has refused, until the caller takes it.
     pub(super) untimed_topic: Option<String>,
+    /// The same for a topic whose timestamps the centre has replaced.
+    pub(super) restamped_topic: Option<String>,
     next_read_at: Duration,
     reconnects: Reconnects,
     /// When the request was sent whose response is outstanding.
@@ -200,6 +202,11 @@ impl Mirror {
     /// The topic of which the centre has refused a timestamp since the last call, if there is one.
     pub fn poll_untimed_topic(&mut self) -> Option<String> {
         self.clocks.untimed_topic.take()
+    }
+
+    /// The topic of which delayed records have got the time of their arrival since the last call.
+    pub fn poll_restamped_topic(&mut self) -> Option<String> {
+        self.clocks.restamped_topic.take()
     }
 
     /// Discards batches with outdated timestamps, so that they are rebuilt from their intents.

@@ -75,7 +75,10 @@ fn unknown<'a>(topic: &QuorumTopic<'a>) -> QuorumTopicResult<'a> {
 }
 
 fn describe(shard: &Shard, quorum: &Quorum) -> QuorumPartitionResult<'static> {
-    let (catalog, now_ms) = (shard.catalog(), shard.wall_clock_ms());
+    let catalog = shard.catalog();
+    // A mirror sets its clock by these times.
+    let confirmed_ms = shard.expiry_clock().confirmed_now_ms();
+    let now_ms = confirmed_ms.unwrap_or_else(|| shard.wall_clock_ms());
     let state = |member: &QuorumMember| {
         let node = catalog.nodes().get(&member.node_id);
         let is_caught_up = member.is_up && member.end_offset >= Some(quorum.high_watermark);

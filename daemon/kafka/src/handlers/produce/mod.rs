@@ -47,6 +47,7 @@ pub(super) fn handle(shard: &Rc<Shard>, request: &RequestContext, reply: Reply) 
         .pending_produces
         .add(deadline);
     outcomes.begin(shard, &body, reply);
+    outcomes.set_client_id(request.client_id());
     let urgency = begin_write(shard, request, &body);
     let observer = Rc::clone(&outcomes) as Rc<dyn AppendObserver>;
     append_all(shard, request, &body, urgency, (&observer, 0));

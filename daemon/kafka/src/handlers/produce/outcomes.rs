@@ -12,6 +12,7 @@ use kafka_lite::api::produce::{
     PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use kafka_lite::error_code::ErrorCode;
+use kafka_lite::wall_clock::MIRROR_CLIENT_ID;
 use node::partition::{AppendObserver, AppendResult};
 use node::shard::Shard;
 
@@ -31,6 +32,7 @@ pub(crate) struct Outcomes {
     remaining: Cell<usize>,
     reply: RefCell<Option<Reply>>,
     wants_answer: Cell<bool>,
+    is_from_mirror: Cell<bool>,
     shard: RefCell<Weak<Shard>>,
 }
 
@@ -57,6 +59,11 @@ impl Outcomes {
         self.remaining.set(count + 1);
         self.reply.replace(Some(reply));
         self.wants_answer.set(body.acks != 0);
+    }
+
+    /// Names the client of the request.
+    pub(super) fn set_client_id(&self, client_id: Option<&str>) {
+        self.is_from_mirror.set(client_id == Some(MIRROR_CLIENT_ID));
     }
 
     /// The part of the answer that belongs to the batch at `place` of the request.
@@ -92,6 +99,9 @@ impl Outcomes {
         if let Some(shard) = &shard {
             report_refusal(shard, &response, self.wants_answer.get());
             reply.connection().cadence.end(shard, 1);
+            if self.is_from_mirror.get() {
+                correct_append_times(shard, &mut response);
+            }
         }
         if self.wants_answer.get() {
             if let Some(shard) = shard.filter(|shard| shard.is_clustered()) {
@@ -205,6 +215,18 @@ impl AppendObserver for Outcomes {
         }
         drop(response);
         self.count_down();
+    }
+}
+
+/// A gateway that mirrors through this broker would otherwise take over the error of its clock.
+fn correct_append_times(shard: &Shard, response: &mut ProduceResponse<'_>) {
+    let topics = response.responses.iter_mut();
+    let partitions = topics.flat_map(|topic| &mut topic.partition_responses);
+    for time_ms in partitions.filter_map(|partition| partition.log_append_time_ms.as_mut()) {
+        let status = shard.clock_status();
+        if status.is_confirmed {
+            *time_ms = time_ms.saturating_add(status.shift_ms);
+        }
     }
 }
 
