@@ -19,6 +19,9 @@ use crate::controller::CONTROLLER_SHARD;
 use crate::limits::{DELIVERY_CHECK_INTERVAL, MARKED_WARNING_TIME};
 use crate::shard::Shard;
 
+/// A due time that has passed even in the first seconds of the process.
+const DUE_AT_ONCE: u64 = 1;
+
 impl Shard {
     /// The tag for a batch whose timestamps are from [`Shard::wall_clock_ms`]. To be called after
     /// that, because only a reading of the clock reveals a step.
@@ -59,13 +62,14 @@ impl Shard {
 
     /// Makes a centre's time overdue at once, if it is from a status record.
     pub fn expire_centre_time(&self) {
-        self.process().clock.centre_due_seconds.fetch_min(1, SeqCst);
+        let due_seconds = &self.process().clock.centre_due_seconds;
+        due_seconds.fetch_min(DUE_AT_ONCE, SeqCst);
     }
 
     /// Whether a status record should have shown a centre's clock again by now.
     pub fn is_centre_time_overdue(&self) -> bool {
         let due_seconds = self.process().clock.centre_due_seconds.load(SeqCst);
-        due_seconds != 0 && uptime_seconds(self) > due_seconds
+        due_seconds == DUE_AT_ONCE || due_seconds != 0 && uptime_seconds(self) > due_seconds
     }
 
     /// A mirror or a bridge has forwarded this many records with the mark `_clock`.
