@@ -309,6 +309,8 @@ impl Task {
                     self.restore(now, order, claim, local).await;
                 }
                 Some(Action::Publish(slot, result)) => {
+                    // Whoever reads the result may stop the gateway, and move it to another centre.
+                    self.copy_to_catalog(&ledger).await;
                     self.at_centre(move |link| link.publish(slot, result))
                         .await?;
                 }

@@ -91,9 +91,7 @@ impl Task {
     /// Gives the catalog and the centres the order in force, where they lack it. A failure delays
     /// no order.
     pub(super) async fn keep_copies(&mut self, ledger: Ledger) {
-        if let Some(in_force) = ledger.in_force() {
-            self.copy_to_catalog(&ledger, in_force.serial).await;
-        }
+        self.copy_to_catalog(&ledger).await;
         let retry_at = Instant::now() + lock(&self.link).inbox.backoff_max();
         if lock(&self.link).inbox.poll_correction(&ledger).is_none() {
             self.progress.copy_problem = None;
@@ -111,7 +109,10 @@ impl Task {
         }
     }
 
-    async fn copy_to_catalog(&mut self, ledger: &Ledger, serial: u64) {
+    pub(super) async fn copy_to_catalog(&mut self, ledger: &Ledger) {
+        let Some(InForce { serial, .. }) = ledger.in_force() else {
+            return;
+        };
         if self.local.stored_order.is_some() {
             return;
         }
