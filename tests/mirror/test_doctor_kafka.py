@@ -15,7 +15,8 @@ def test_doctor_logs_in_with_every_mechanism_and_creates_nothing(tmp_path):
         rows = "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
         file = Broker(tmp_path / "gateway", tables="[[mirror]]\n" + rows).write_config()
         result = run_sluice("doctor", "-c", file, "--output", "json", check=False)
-        return json.loads(result.stdout)["checks"][-1]
+        checks = json.loads(result.stdout)["checks"]
+        return next(check for check in checks if check["name"] == "mirror hq")
 
     centre = SecureCentre(tmp_path)
     try:

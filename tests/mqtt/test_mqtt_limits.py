@@ -34,27 +34,34 @@ def test_a_collector_gets_a_whole_batch_before_it_acknowledges(tmp_path, topic_f
         assert topic_filter.startswith("$share") or repeated == batch
 
 
+def connect_collector(broker):
+    """With MQTT 3, a subscriber would get only 18 incomplete deliveries."""
+    return Client5(broker.mqtt_port, "collector", clean=False, session_expiry=3600)
+
+
 def test_a_burst_with_qos_2_arrives_once_at_a_late_collector_over_a_crash(tmp_path):
     numbers = range(1, 501)
     with Broker(tmp_path) as broker:
-        collector = Client(broker.mqtt_port, "collector", clean=False)
+        collector = connect_collector(broker)
         collector.subscribe(1, ("plant/#", 2), *((f"other/{number}", 2) for number in range(100)))
         sensor = Client5(broker.mqtt_port, "node-red")
         for number in numbers:
             sensor.publish("plant/press", str(number), 2, number)
         assert not any(sensor.acknowledged(PUBREC, number) for number in numbers)
         batch = [collector.message(20, acknowledge=False) for _ in numbers]
-        assert [int(message[1]) for message in batch] == list(numbers)
-        for *_, packet_id in batch[:200]:
-            collector.send(packet(PUBREC << 4, struct.pack(">H", packet_id)))
-            collector.expect(PUBREL, packet_id)
+        assert [int(message.payload) for message in batch] == list(numbers)
+        for message in batch[:200]:
+            collector.send(packet(PUBREC << 4, struct.pack(">H", message.packet_id)))
+            assert collector.acknowledged(PUBREL, message.packet_id) == 0
         broker.kill()
         broker.start()
-        collector = Client(broker.mqtt_port, "collector", clean=False)
-        for *_, packet_id in batch[:200]:
-            collector.expect(PUBREL, packet_id)
-            collector.send(packet(PUBCOMP << 4, struct.pack(">H", packet_id)))
-        assert [collector.message(20, acknowledge=False) for _ in batch[200:]] == batch[200:]
+        collector = connect_collector(broker)
+        for message in batch[:200]:
+            assert collector.acknowledged(PUBREL, message.packet_id) == 0
+            collector.send(packet(PUBCOMP << 4, struct.pack(">H", message.packet_id)))
+        for message in batch[200:]:
+            resent = collector.message(20, acknowledge=False)
+            assert (resent.payload, resent.packet_id) == (message.payload, message.packet_id)
 
 
 def test_long_names_many_properties_and_a_large_will_are_taken(tmp_path):

@@ -70,7 +70,7 @@ def test_dropped_messages_are_one_warning(tmp_path, topic, size):
         with contextlib.closing(Client(port, "b7", user="boiler", password="secret")) as sensor:
             for number in (1, 2, 3):
                 sensor.publish(topic, bytes(size), 1, number)
-                assert len(findings(broker, "mqtt clients")) == 1
+                assert len(wait_until(lambda: findings(broker, "mqtt clients"), "a warning")) == 1
                 assert not findings(broker, "refusals")
 
 

@@ -50,8 +50,11 @@ def test_the_keys_below_are_all_new_site_settings():
         return set(re.findall(r"^\| `(\S+)` \|.*\| reload, site \|", page, re.MULTILINE))
 
     page = "docs/reference/keys.md"
-    old = subprocess.check_output(["git", "show", f"809d1856:{page}"], cwd=ROOT, text=True)
-    assert site_keys((ROOT / page).read_text()) - site_keys(old) == set(NEW_KEYS)
+    old, new = (
+        subprocess.check_output(["git", "show", f"{commit}:{page}"], cwd=ROOT, text=True)
+        for commit in ("809d1856", "a9a7af3b")
+    )
+    assert site_keys(new) - site_keys(old) == set(NEW_KEYS)
 
 
 @pytest.mark.parametrize("key", NEW_KEYS)
