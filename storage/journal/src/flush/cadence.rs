@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::rhythm::Rhythm;
-use super::trial::{RESPONSE_TIME_MAX, Trial};
+use super::trial::{RECONNECT_RETRY_INTERVAL, RESPONSE_TIME_MAX, RETRY_INTERVAL_MAX, Trial};
 use super::{LONE_SILENCE, Urgency};
 
 /// A shorter pause may be a response to a delivery, which only a [`Trial`] tells from waiting.
@@ -53,14 +53,24 @@ impl Cadence {
         self.urgency
     }
 
-    /// The same for connections that share an address. After a silence, other clients may be using
-    /// it.
+    /// The same for the first writes of an address's connections.
     pub fn handle_shared_write(&mut self, now: Duration, records: u32) -> Urgency {
+        self.prepare_address(now, RECONNECT_RETRY_INTERVAL);
+        self.handle_write(now, records)
+    }
+
+    /// The same for a pool. Its trials are rare, because new sensors look like one.
+    pub(super) fn handle_pooled_write(&mut self, now: Duration, records: u32) -> Urgency {
+        self.prepare_address(now, RETRY_INTERVAL_MAX);
+        self.handle_write(now, records)
+    }
+
+    /// After a silence, other clients may be using the address.
+    fn prepare_address(&mut self, now: Duration, retry_interval: Duration) {
         if self.written_at.is_some_and(|at| now >= at + LONE_SILENCE) {
             *self = Self::default();
         }
-        self.trial.set_address();
-        self.handle_write(now, records)
+        self.trial.set_address(retry_interval);
     }
 
     fn judge_pause(&mut self, latency: Duration, pause: Duration) -> Option<Urgency> {

@@ -36,14 +36,17 @@ const TRIAL_URGENCY: Urgency = Urgency::Paced(5);
 /// The time between the trials of a connection doubles with each, within these bounds. No interval
 /// divides a second, so that the experiments meet periodic sensors at different phases.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(118);
-const RETRY_INTERVAL_MAX: Duration = RETRY_INTERVAL_MIN.saturating_mul(32);
-const ADDRESS_RETRY_INTERVAL: Duration = RETRY_INTERVAL_MIN.saturating_mul(4);
+pub(super) const RETRY_INTERVAL_MAX: Duration = RETRY_INTERVAL_MIN.saturating_mul(32);
+pub(super) const RECONNECT_RETRY_INTERVAL: Duration = RETRY_INTERVAL_MIN.saturating_mul(4);
 const CHECK_INTERVAL: Duration = Duration::from_millis(4130);
+
+/// A trial that has lasted this long has failed narrowly, and does not double that time.
+const CLOSE_TRIAL_TIME: Duration = STEADY_INTERVAL.saturating_mul(3);
 
 /// An address also gets a trial after so many responses in a row that came so many times sooner
 /// than an independent write would.
 const QUICK_RESPONSES: u8 = 2;
-const QUICK_FACTOR: f64 = 4.0;
+const QUICK_FACTOR: f64 = 8.0;
 
 /// The activity that ends a trial, and that a client must have had since its last check.
 const ACTIVE_TIME: Duration = Duration::from_secs(1);
@@ -141,9 +144,9 @@ impl Trial {
     }
 
     /// The client is an address, whose failed trials may have been those of other programs.
-    pub(super) fn set_address(&mut self) {
+    pub(super) fn set_address(&mut self, retry_interval: Duration) {
         self.is_address = true;
-        self.retry_interval = ADDRESS_RETRY_INTERVAL;
+        self.retry_interval = retry_interval;
     }
 
     /// Another rule gives the client the flushes that it needs, which explains its rate.
@@ -223,8 +226,13 @@ impl Trial {
     }
 
     fn start_trial(&mut self) {
-        let doubled = self.retry_interval * 2;
-        self.retry_interval = doubled.clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
+        let factor = if self.active_time > CLOSE_TRIAL_TIME {
+            1
+        } else {
+            2
+        };
+        let interval = self.retry_interval * factor;
+        self.retry_interval = interval.clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         self.quick_responses = 0;
         self.lead = LEAD_OF_TRIAL * self.window();
         self.serve(State::OnTrial);

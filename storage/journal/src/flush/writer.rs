@@ -35,7 +35,7 @@ impl Writer {
             }
         }
         if self.is_pooled {
-            urgency = urgency.max(pool.handle_shared_write(now, records));
+            urgency = urgency.max(pool.handle_pooled_write(now, records));
         }
         urgency
     }
