@@ -6,6 +6,7 @@ import os
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
+from aiokafka.errors import KafkaConnectionError, NodeNotReadyError
 from aiokafka.structs import OffsetAndMetadata
 from conftest import REPLICAS, fresh
 
@@ -28,12 +29,20 @@ async def until(look):
         await asyncio.sleep(0.02)
 
 
+async def listed_topics(admin):
+    """The admin client asks a random broker, and does not retry if that has just been killed."""
+    try:
+        return await admin.list_topics()
+    except (KafkaConnectionError, NodeNotReadyError):
+        return []
+
+
 async def new_topic(bootstrap, partitions=1):
     topic = fresh("aio")
     admin = AIOKafkaAdminClient(bootstrap_servers=bootstrap)
     await admin.start()
     await admin.create_topics([NewTopic(topic, partitions, REPLICAS)])
-    while topic not in await admin.list_topics():
+    while topic not in await listed_topics(admin):
         await asyncio.sleep(0.02)
     await admin.close()
     return topic
