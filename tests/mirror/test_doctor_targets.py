@@ -128,13 +128,12 @@ def test_a_target_that_replaces_the_time_of_a_reading(centre, start_site):
     gateway = start_site("plant-1", "{topic}")
     gateway.cli("topic", "create", "t")
     with Connection(gateway.bootstrap) as kafka:
-        kafka.produce("t", 0, batch([Record(None, b"on", int(time.time() - 3600) * 1000)]))
+        kafka.produce("t", 0, batch([Record(None, b"fresh", int(time.time()) * 1000)]))
+        wait_for_records(gateway, 1)
+        assert "time of delayed readings" not in gateway.status_text()
+        kafka.produce("t", 0, batch([Record(None, b"late", int(time.time() - 3600) * 1000)]))
     wait_until(lambda: "time of delayed readings" in gateway.status_text(), "the warning")
-    warning = finding(gateway, "timestamps")
-    assert "LogAppendTime for 1 target, such as t:" in warning["detail"]
-    [setting] = re.findall(r"\S+=\S+", warning["advice"])
-    centre.cli("topic", "alter", "t", "--set", setting)
-    assert finding(gateway, "timestamps") is None
+    assert "message.timestamp.type=CreateTime" in gateway.status_text()
 
 
 def test_neither_the_gateway_nor_a_third_cluster_passes_for_the_centre(centre, start_site):

@@ -16,7 +16,6 @@ mod remote;
 mod rights;
 mod sample;
 mod shared_keys;
-mod target_configs;
 mod tier;
 
 use std::fs::File;

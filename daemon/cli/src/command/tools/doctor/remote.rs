@@ -29,7 +29,7 @@ use super::super::broker::Snapshot;
 use super::rights::{self, Subject};
 use super::sample::Sampler;
 use super::shared_keys::{self, Leaders};
-use super::{AS_ROOT, is_denied, joins, target_configs};
+use super::{AS_ROOT, is_denied, joins};
 
 /// Target topics that are checked for each mirror; bounds the traffic on a metered link.
 pub(super) const TOPICS_MAX: usize = 100;
@@ -158,12 +158,10 @@ fn examine_mirror(subject: &Subject<'_>, own_cluster: Option<&str>) -> Vec<Findi
                 subject.status,
                 &targets.partition_counts,
             ));
-            let leaders = &targets.leader_addresses;
-            findings.extend(target_configs::examine(subject, leaders, &mut controller));
             let open = |address: &HostPort| Connection::open(address, &security, &meter);
             findings.extend(shared_keys::examine(
                 subject,
-                leaders,
+                &targets.leader_addresses,
                 &mut controller,
                 &mut Sampler::new(&open),
             ));

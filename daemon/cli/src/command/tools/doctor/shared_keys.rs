@@ -9,13 +9,20 @@ use std::hash::{DefaultHasher, Hasher};
 use config::HostPort;
 use health::Finding;
 use health::text::count;
+use kafka_lite::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
 use kafka_lite::record_batch::Record;
 use mirror::origin::origins;
 use outbound::kafka::{Connection, Problem};
 
 use super::rights::Subject;
 use super::sample::Sampler;
-use super::target_configs;
+
+/// Kafka's resource type of a topic.
+const TOPIC_RESOURCE: i8 = 2;
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
 
 /// Keys and sites that one sample remembers. At either bound, it ends.
 const KEYS_MAX: usize = 100_000;
@@ -83,13 +90,8 @@ pub(super) fn examine(
         return Vec::new();
     }
     let site = subject.mirror.site_name();
-    let policies = target_configs::describe(connection, leaders, "cleanup.policy");
-    let policies = policies.unwrap_or_default();
-    let policy_of = |topic: &str| match policies.get(topic) {
-        Some(value) if value.contains("compact") => Policy::Compact,
-        Some(_) => Policy::Delete,
-        None => Policy::Unknown,
-    };
+    let policies = policies(connection, leaders).unwrap_or_default();
+    let policy_of = |topic: &str| policies.get(topic).copied().unwrap_or(Policy::Unknown);
     let mut suspects = Vec::from_iter(leaders);
     suspects.retain(|(topic, _)| policy_of(topic) != Policy::Delete);
     sampler.plan(suspects.iter().map(|(_, leaders)| leaders.len()).sum());
@@ -172,4 +174,33 @@ fn judge(subject: &Subject<'_>, topic: &str, policy: Policy, writers: &Writers) 
     Some(
         Finding::skipped(&name, detail).advise(format!("if sites can have the same key: {remedy}")),
     )
+}
+
+/// The policies that the centre describes.
+fn policies(
+    connection: &mut Connection,
+    leaders: &Leaders,
+) -> Result<BTreeMap<String, Policy>, Problem> {
+    let resources = leaders.keys().map(|topic| DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: topic.as_str().into(),
+        configuration_keys: Some(vec![CLEANUP_POLICY.into()]),
+    });
+    let frame = connection.call(&DescribeConfigsRequest {
+        resources: resources.collect(),
+        ..DescribeConfigsRequest::default()
+    })?;
+    let response: DescribeConfigsResponse<'_> = frame.decode()?;
+    let mut policies = BTreeMap::new();
+    for result in &response.results {
+        let mut configs = result.configs.iter();
+        let config = configs.find(|config| config.name == CLEANUP_POLICY);
+        let policy = match config.and_then(|config| config.value.as_deref()) {
+            Some(value) if value.contains("compact") => Policy::Compact,
+            Some(_) => Policy::Delete,
+            None => Policy::Unknown,
+        };
+        policies.insert(result.resource_name.to_string(), policy);
+    }
+    Ok(policies)
 }
