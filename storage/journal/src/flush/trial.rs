@@ -24,6 +24,10 @@ pub(super) const RESPONSE_TIME_MAX: Duration = Duration::from_millis(45);
 /// A longer time between two writes is a pause of the client's own, as between two bursts.
 const SPACING_MAX: Duration = Duration::from_millis(125);
 
+/// A run counts for at most so many holds, each of which takes up to this time with its flush.
+const HOLD_MS_MAX: u128 = 100;
+const HOLDS_OF_RUN_MAX: u128 = 4;
+
 /// A client's *lead* is what it has written beyond that gain, in windows. A trial starts with the
 /// first of these and succeeds at the second. Service ends when no lead is left.
 const LEAD_OF_TRIAL: f64 = 0.1;
@@ -208,7 +212,11 @@ impl Trial {
             }
         };
         if shows_window {
-            self.held_runs.add(self.run.records);
+            // A write with several commits, such as a visit with a session, spans several holds.
+            let intervals = latency.as_millis().div_ceil(HOLD_MS_MAX);
+            for _ in 0..intervals.clamp(1, HOLDS_OF_RUN_MAX) {
+                self.held_runs.add(self.run.records);
+            }
         }
         has_grown
     }
