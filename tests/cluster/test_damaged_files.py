@@ -130,6 +130,20 @@ def test_a_damaged_file_costs_no_record(site, name, kind, ending):
     site.assert_nothing_is_lost()
 
 
+@pytest.mark.parametrize("kind", [pytest.param("empty", marks=pytest.mark.default), "missing"])
+def test_a_lost_segment_costs_no_large_batch_that_the_head_does_not_cover(site, kind):
+    """The journal still has the small batch, which looks like the end of the log."""
+    site.write(b"late", b"last" + LARGE)
+    site.intact.kill()
+    site.victim.kill()
+    damage(site.path("head"), "older", older=site.image / HEAD)
+    damage(site.path("segment"), kind)
+    site.victim.spawn()
+    site.lagging.spawn()
+    time.sleep(2 * ELECTION_SECONDS)
+    site.assert_nothing_is_lost()
+
+
 @pytest.mark.parametrize("also", [RING, "journal"])
 def test_a_missing_head_does_not_hide_another_loss(site, also):
     site.write(*(b"late-%d" % number for number in range(20)))

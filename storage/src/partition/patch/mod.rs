@@ -197,7 +197,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
     }
 
     /// Follows the intact batches from `end` on, where recovery may not have come. Also returns
-    /// whether the log certainly ends after them: its last batch is intact, and nothing follows.
+    /// whether the log certainly ends after them: its last batch is intact, so is the last one that
+    /// the segments are known to have had, and nothing follows.
     async fn follow_tail(&self, mut end: i64) -> Result<(i64, bool), ChangeError> {
         let (mut cache, start) = (IntactCache::default(), self.log_start_offset());
         let mut read = async |offset: i64| match self.term_run(offset) {
@@ -207,7 +208,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
         while let Holding::Batches(_, next_offset) = read(end).await? {
             end = next_offset;
         }
-        let mut is_certain = end <= start || matches!(read(end - 1).await?, Holding::Batches(..));
+        // The last batch may come from the journal, which lacks the large batches of a cut segment.
+        let segments_end = self.log.state.borrow().marked_end_offset;
+        let mut is_certain = true;
+        for offset in [segments_end, end] {
+            is_certain &=
+                offset <= start || matches!(read(offset - 1).await?, Holding::Batches(..));
+        }
         for file in self.segment_files().await? {
             if file.offsets.end > end {
                 let mut file = IntactFile::open(&self.shared.store, file).await?;
