@@ -1,5 +1,6 @@
 """No copy, restore or wipe founds a second cluster, displaces a member or has a vote counted."""
 
+import re
 import shutil
 
 import pytest
@@ -221,6 +222,11 @@ def with_a_spare(make_cluster):
     return cluster, member, spare
 
 
+def counted_starts(node):
+    progress = (node.data_dir / "sluice.progress").read_text()
+    return int(re.search(r"^starts=(\d+)$", progress, re.MULTILINE)[1])
+
+
 def as_a_disk_image(node):
     """Makes copied files pass for the originals, as a copy of the whole disk does."""
     file = node.data_dir / "sluice.progress"
@@ -306,8 +312,12 @@ def test_a_founder_from_before_the_growth_stops_when_the_others_return(make_clus
     founder.pause()
     shutil.copytree(founder.data_dir, tmp_path / "image")
     founder.resume()
+    starts_alone = counted_starts(founder)
     cluster.start()
     wait_until_whole(cluster)
+    wait_until(lambda: counted_starts(founder) > starts_alone, "the founder to count a join")
+    # The controller commits this change after the founder's report of that count.
+    founder.cli("topic", "create", "later")
     send(cluster, b"two")
     for node in cluster.nodes:
         node.kill()
