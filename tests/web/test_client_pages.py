@@ -150,6 +150,8 @@ def test_the_page_shows_usable_addresses_and_units_and_folds_internal_topics(tmp
     keys = {"name": "plant", "protocol": "kafka", "listen": f"0.0.0.0:{port}"}
     keys |= {"authentication": "none", "advertise": f"gateway-7.example:{port}"}
     with Broker(tmp_path, tables=table("listener", keys)) as broker:
+        # A new node is listed once its registration is committed.
+        wait_until(lambda: get(broker, "/ui/cluster").rows, "the node's row")
         assert get(broker, "/ui/cluster").rows[0][3] == f"gateway-7.example:{port} plant"
         assert f":{port}" in get(broker, "/").text and "0.0.0.0" not in get(broker, "/").text
         broker.cli("topic", "create", "raw", "-c", "retention.ms=2592000000")
