@@ -7,7 +7,7 @@ import pytest
 from support import Broker, losses, tiered, wait_until
 from support.cluster import Cluster
 from support.s3 import Bucket, error
-from support.tier_steps import DENIED, end_of, keep_locally, spoil, upload
+from support.tier_steps import DENIED, end_of, keep_locally, report, spoil, upload
 from support.tiered import BEGAN_MS, EARLIEST_LOCAL
 
 
@@ -45,6 +45,32 @@ def test_a_lost_object_costs_its_records_until_it_returns(broker, bucket, damage
     broker.start()
     tiered.assert_whole(broker, "t", 1200)
     losses.wait_for_entries(broker)
+
+
+@pytest.mark.default
+def test_a_rehearsal_skips_a_lost_object_only_while_the_site_has_a_claim(tmp_path, broker, bucket):
+    tiered.create(broker, "t")
+    upload(broker, 0, 1200)
+    tiered.wait_until_evicted(broker, "t")
+    key, before = bucket.log_keys()[-2:]
+    lost = range(end_of(before), end_of(key))
+    broker.cli("tier", "flush")
+    broker.stop()
+    spare = Broker(tmp_path / "spare", bucket.settings)
+    report(spare, "restore", "--read-only")
+    spoil(bucket, key, "missing")
+    claims = {key: bucket.objects.pop(key) for key in list(bucket.objects) if "/owner/" in key}
+    with spare:
+        restore_entry = ("t", 1200, None, "all", "", "recovery", "possible")
+        for _ in range(4):
+            assert not tiered.fetch(spare, "t", lost.start).records
+            time.sleep(0.5)
+        losses.wait_for_entries(spare, restore_entry)
+        bucket.objects.update(claims)
+        expected = [(offset, tiered.value(offset)) for offset in range(1200) if offset not in lost]
+        assert tiered.consume(spare.bootstrap, "t") == expected
+        object_entry = ("t", lost[0], lost[-1], "all", "", "object_lost", "lost")
+        losses.wait_for_entries(spare, restore_entry, object_entry)
 
 
 @pytest.mark.parametrize("fault", [DENIED, error(404, "NoSuchKey")], ids=["denied", "not_found"])

@@ -120,6 +120,24 @@ impl Ownership {
         self.list_verified(store, site).await.map(drop)
     }
 
+    /// Checks that this is the site's bucket, so that a reader may believe what it lacks. A restore
+    /// for a rehearsal has no claim of its own, and accepts that of the broker in service.
+    pub(crate) async fn verify_bucket(
+        &self,
+        store: &impl Store,
+        site: &Site,
+    ) -> Result<(), TierError> {
+        let Some(restored) = self.confirmed.filter(|own| own.generation >= self.floor) else {
+            return self.verify(store, site).await;
+        };
+        let listed = list(store, site).await?;
+        let is_current = |claim: &Claim| claim.generation >= restored.generation;
+        match listed.iter().any(is_current) {
+            true => Ok(()),
+            false => self.check(&[], site),
+        }
+    }
+
     /// A claim that the bucket has lost is written again, if the site's newest data is from it.
     async fn list_verified(
         &self,

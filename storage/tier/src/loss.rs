@@ -196,13 +196,13 @@ impl Suspects {
             return Err(unreadable.error());
         }
         // Only a bucket with the site's claim is the right one, before and after its listings.
-        ownership.verify(reader.store, site).await?;
+        ownership.verify_bucket(reader.store, site).await?;
         let mut is_lost = true;
         for failure in failures {
             is_lost &= failure.is_gone(reader).await? || self.check(now, reader, failure).await;
         }
         match is_lost {
-            true => ownership.verify(reader.store, site).await,
+            true => ownership.verify_bucket(reader.store, site).await,
             false => Err(unreadable.error()),
         }
     }
