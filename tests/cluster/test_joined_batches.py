@@ -46,22 +46,22 @@ def batch_count(site, topic=TOPIC, start=0):
 
 
 class Steady(NamedTuple):
-    """What a site has stored since each device sent its first reading."""
+    """What a site has stored after the warm-up."""
 
     readings: int
     batches: dict[str, int]
     batches_max: float
 
 
-def run_sensors(site, qos=1, retain=False):
-    """300 devices send three readings each. The flush budget serves many first ones at once."""
+def run_sensors(site, qos=1, retain=False, warm_up_seconds=1, seconds=2):
+    """300 devices send a reading a second. The flush budget serves many first ones at once."""
     topics = [TOPIC, "__mqtt_retained"] if retain else [TOPIC]
     ports = [node.mqtt_port for node in site.nodes]
     with Sensors(ports, qos, retain, count=300, own_addresses=True) as load:
-        wait_until(lambda: site.end_offset(TOPIC) > 300, "the first readings")
+        wait_until(lambda: site.end_offset(TOPIC) > 300 * warm_up_seconds, "the first readings")
         before = commits(site), commits(site, "prompt_commits")
         starts = {topic: site.end_offset(topic) for topic in topics}
-        wait_until(lambda: load.sent > starts[TOPIC] + 600, "the readings")
+        wait_until(lambda: load.sent > starts[TOPIC] + 300 * seconds, "the readings")
     wait_until(lambda: site.end_offset(TOPIC) == load.sent, "all readings in the log")
     # A reading that is served at once ends the wait, and follows the joined batch.
     batches_max = (commits(site) - before[0]) * BATCHES_PER_COMMIT[len(site.nodes)]
@@ -104,7 +104,8 @@ def test_retained_readings_form_one_batch_for_each_commit(tmp_path, nodes):
 @pytest.mark.parametrize("qos", [0, 1])
 def test_a_batch_has_the_readings_of_a_flush_interval(tmp_path, nodes, qos):
     with site_of(tmp_path, nodes) as site:
-        steady = run_sensors(site, qos)
+        # New devices get their first trials within four seconds.
+        steady = run_sensors(site, qos, warm_up_seconds=4, seconds=6)
         records = site.read(TOPIC)
         assert steady.readings / steady.batches[TOPIC] >= 8
         delays = [one.timestamp - json.loads(one.value)["time"] * 1000 for one in records[1:]]
