@@ -58,8 +58,8 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 
     /// Runs one round of compaction over the closed segments. One round of a log at a time.
     ///
-    /// Appends, reads and retention go on meanwhile; a round that retention or an install overtakes
-    /// stops early.
+    /// Appends, reads and retention go on meanwhile; a round that retention, packing or an install
+    /// overtakes stops early.
     ///
     /// # Errors
     /// [`ChangeError::Disk`]: what was switched stays, the rest is for a later round;
@@ -141,11 +141,13 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
 }
 
 impl<D: Disk, C: Clock> PartitionLog<D, C> {
-    /// Whether retention has removed a segment that the round was about to read.
+    /// Whether retention has removed, or packing has replaced, a segment that the round was about
+    /// to read.
     fn was_overtaken(&self, closed: &[ClosedSegment], error: &SegmentError) -> bool {
         let start = self.log_start_offset();
         let is_removed = closed.iter().any(|segment| segment.next_offset <= start);
-        is_removed && matches!(error, SegmentError::Disk(DiskError::NotFound { .. }))
+        let is_missing = matches!(error, SegmentError::Disk(DiskError::NotFound { .. }));
+        is_removed && is_missing || matches!(error, SegmentError::Replaced)
     }
 
     /// The last offset of each producer. A rewritten segment no longer has every batch of a

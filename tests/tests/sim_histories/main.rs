@@ -143,14 +143,21 @@ fn no_history_loses_what_was_acknowledged_or_shows_what_was_not_appended() {
 
 #[test]
 fn neither_does_one_in_which_segments_are_packed() {
-    search(30, |seed| {
-        let mut history = History::random(seed);
-        for life in &mut history.lives {
-            life.settings.packs = life.seed % 4 > 0;
-        }
-        history
-    });
+    search(30, history_with_packing);
     assert!(steps::PACKED_COUNT.get() > 0, "no segment was packed");
+}
+
+#[test]
+fn a_compaction_that_packing_overtakes_stops_without_an_error() {
+    run(&history_with_packing(124));
+}
+
+fn history_with_packing(seed: u64) -> History {
+    let mut history = History::random(seed);
+    for life in &mut history.lives {
+        life.settings.packs = life.seed % 4 > 0;
+    }
+    history
 }
 
 fn search(usual_count: u64, history_of: fn(u64) -> History) {
