@@ -397,6 +397,10 @@ impl<D: Disk, C: Clock> PartitionLog<D, C> {
                 ReadError::Disk(refused(damage.file))
             }
             SegmentError::Corrupt(damage) => {
+                // A failed flush may have dropped bytes of the file, which the journal still has.
+                if let Some(AppendError::Poisoned(error)) = self.failure() {
+                    return ReadError::Disk(error);
+                }
                 self.halt_unless_stepping_over(&damage);
                 ReadError::Corrupt(damage)
             }

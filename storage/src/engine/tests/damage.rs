@@ -185,6 +185,21 @@ fn a_cut_that_fails_halfway_stops_the_log_and_is_finished_by_the_next_start() {
 }
 
 #[test]
+fn missing_bytes_after_a_failed_flush_are_a_disk_error_and_not_corruption() {
+    let disk = written();
+    let (mut harness, log) = opened(&disk);
+    start_term(&log, 2);
+    append(&log, batch(2, 2_400, 9));
+    harness.settle();
+    disk.fail_next_sync();
+    assert!(harness.run(log.write_back()).is_err());
+    assert!(matches!(log.failure(), Some(AppendError::Poisoned(_))));
+    disk.set_content(FIRST_LOG, &[]);
+    let error = harness.run(log.read(0, 2, 1, true)).err();
+    assert!(matches!(error, Some(ReadError::Disk(_))), "{error:?}");
+}
+
+#[test]
 fn a_log_whose_truncation_stopped_at_a_corrupt_segment_stays_halted_after_a_checkpoint() {
     let disk = written();
     let intact = disk.content(FIRST_LOG).unwrap();
