@@ -180,7 +180,7 @@ def waiting_writer(site, kind):
     def write(number):
         if settings:
             producer.begin_transaction()
-        producer.produce(TOPIC, b"1", partition=number % 3)
+        producer.produce(TOPIC, b"1", partition=0 if kind == "kafka" else number % 3)
         assert producer.flush(30) == 0
         if settings:
             producer.commit_transaction()
@@ -222,6 +222,21 @@ def test_a_waiting_producer_is_not_throttled_beside_steady_traffic(site, kind):
     # With the budget, each would take 90 ms.
     assert sum(one > 0.07 for one in times) <= 10
     assert commits(site.nodes[0], "prompt_commits") - before > 40
+
+
+@pytest.mark.timed
+def test_a_waiting_producer_that_changes_partitions_is_served_within_ten_seconds(site):
+    """Each leader judges the producer separately, so the first seconds may be slow."""
+    with Sensors(site.ports, 1):
+        write = waiting_writer(site, "kafka-partitions")
+        time.sleep(1.2)
+        deadline = time.monotonic() + 10
+        is_held = []
+        while len(is_held) < 100 or sum(is_held[-100:]) > 10:
+            started = time.monotonic()
+            assert started < deadline, is_held
+            write(len(is_held))
+            is_held.append(time.monotonic() - started > 0.07)
 
 
 @pytest.mark.timed
