@@ -25,6 +25,8 @@ def drain(directory: Path, batches: int, translates: bool) -> float:
     """Records per second from `resume` until the centre has them all."""
     centre = Broker(directory / "centre", {"memory": "1G"})
     table = f'[[mirror]]\nname = "hq"\nbootstrap = "{centre.bootstrap}"\nlinger.ms = 0\n'
+    # gzip is so slow on these records that it would hide the cost of the translation.
+    table += 'compression = "zstd"\n'
     table += f'schemas.url = "{listen(centre).url}"\n' * translates
     gateway = Broker(directory / "gateway", tables=table)
     registry, generator = listen(gateway), random.Random(1)
