@@ -56,6 +56,8 @@ class Machine(Container):
         (self.root / "etc/hosts").write_text(hosts)
         (self.root / "etc/hostname").write_text(name)
         (self.root / "etc/sudoers.d/pi").write_text("pi ALL=(ALL) NOPASSWD: ALL\n")
+        # apt would read PASSWORD as a refusal of its question.
+        (self.root / "etc/apt/apt.conf.d/90assume-yes").write_text('APT::Get::Assume-Yes "true";\n')
 
     def try_typing(self, text):
         """Runs commands as the user, who answers every prompt with PASSWORD."""
