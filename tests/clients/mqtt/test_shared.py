@@ -10,7 +10,7 @@ import pytest
 
 from conftest import eventually, fresh
 from support.mqtt5_client import Client5
-from support.mqtt_client import PUBACK, Client, Closed, packet, string
+from support.mqtt_client import PROMPT, PUBACK, Client, Closed, packet, string
 
 
 def publish(port, topic, payloads, qos=1):
@@ -251,6 +251,10 @@ def test_while_one_member_is_away_the_others_get_everything(port):
     for one in (away, here):
         one.subscribe(1, (f"$share/{group}/{topic}", 1))
     away.disconnect()
+    # DISCONNECT has no response. Until the group has processed it, the member keeps its turn, and
+    # the message of that turn arrives late.
+    publish(port, topic, ["probe", "probe"])
+    assert [here.message(PROMPT)[1] for _ in range(2)] == [b"probe", b"probe"]
     publish(port, topic, numbers(30))
     assert drain(here) == numbers(30)
     here.disconnect()
