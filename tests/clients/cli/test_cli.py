@@ -643,10 +643,11 @@ def test_wrong_calls_and_absent_brokers_have_their_own_codes(binary, sluice):
 
 @pytest.mark.parametrize("silence", [[], ["--quiet"]])
 def test_a_terminal_shows_how_far_long_work_is_where_its_output_goes_elsewhere(
-        binary, bootstrap, topic, silence):
+        binary, bootstrap, topic, records, silence):
+    name = topic()
     near, far = pty.openpty()
     process = subprocess.Popen(
-        [binary, "produce", topic(), "-b", bootstrap, *silence],
+        [binary, "produce", name, "-b", bootstrap, *silence],
         stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=far,
     )
     os.close(far)
@@ -655,6 +656,7 @@ def test_a_terminal_shows_how_far_long_work_is_where_its_output_goes_elsewhere(
     try:
         process.stdin.write(b"early\n")
         process.stdin.flush()
+        eventually(lambda: records(name), what="the first record")
         time.sleep(1.5)  # A line comes once a second.
         process.stdin.write(b"late\n")
         process.stdin.close()
