@@ -413,8 +413,12 @@ def punished_node(life, chance):
     punisher = Punisher(life.plant, chance, names)
     life.plant.wait_until_whole()
     life.write(1)
-    punisher.strike(chance.choice(life.plant.nodes))
+    node = chance.choice(life.plant.nodes)
+    punisher.strike(node)
+    # Most of these faults stop the node until they are healed.
+    life.plant.dead = None if node.is_running() else node
     life.write(1)
+    life.plant.dead = None
     punisher.heal()
 
 
