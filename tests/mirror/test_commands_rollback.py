@@ -15,7 +15,7 @@ def test_commands_continue_after_a_rollback_and_the_next_upgrade(tmp_path):
             send(centre, "first")
             commands_until(valve, "first")
             change(gateway, {"mqtt.publish.rules": RULE}, "restart")
-            for command, program in [("old", old_binary()), ("new", gateway.program)]:
+            for command, program in [("old", old_binary("a9a7af3b")), ("new", gateway.program)]:
                 gateway.stop()
                 send(centre, command)
                 gateway.program = program

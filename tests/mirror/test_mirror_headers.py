@@ -110,7 +110,7 @@ def test_a_batch_in_flight_during_the_upgrade_and_a_change_of_form_arrives_once(
     relay = Relay(centre.bootstrap)
     centre.settings["kafka.advertise"] = relay.bootstrap
     gateway = Broker(tmp_path / "gateway", tables=mirror("plant", relay))
-    gateway.program = old_binary()
+    gateway.program = old_binary("a9a7af3b")
     with centre, gateway:
         stored.publish(gateway, "t", "0")
         records(centre, 1)

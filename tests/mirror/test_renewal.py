@@ -269,11 +269,11 @@ def test_a_rollout_stops_at_a_refusal_and_an_offline_site_is_listed(site, operat
         second.wait_until_listed("proven")
 
 
-def test_the_last_release_goes_on_and_is_listed(operator):
+def test_release_0_4_goes_on_and_is_listed(operator):
     site = new_site(operator)
     site.edit("mirror.toml", 'headers = "text"\n', "")
     [gateway] = site.gateways
-    gateway.program = old_binary()
+    gateway.program = old_binary("a9a7af3b")
     gateway.write_config()
     join = [gateway.program, "site", "join", site.bundle(gateway), "--root", gateway.root]
     subprocess.run(join, check=True)
@@ -289,13 +289,13 @@ def test_the_last_release_goes_on_and_is_listed(operator):
         site.wait_until_listed("proven")
         change_password(site)
         gateway.stop()
-        gateway.program = old_binary()
+        gateway.program = old_binary("a9a7af3b")
         assert gateway.try_start() == 2
         gateway.program = None
         gateway.join(site.bundle(gateway))
         gateway.start()
         gateway.stop()
-        gateway.program = old_binary()
+        gateway.program = old_binary("a9a7af3b")
         gateway.start()
         site.forwards()
 
