@@ -18,7 +18,7 @@ mod read_points;
 
 pub use storage_journal::journal;
 use storage_journal::{checkpoint, options, second_copy, side_table};
-pub use storage_policy::{age, losses, packing, readers, room};
+pub use storage_policy::{age, log_cursor, losses, packing, readers, room, scrub_order};
 pub use storage_segments::{
     aligned_buffer, block, buffer_pool, cache, compaction, disk, disk_budget, error, limits, lost,
     notify, retention, scrub, segment,
@@ -39,7 +39,7 @@ pub use log_key::LogKey;
 pub use options::{CommitInterval, LogConfig, OnCorruption, Options};
 pub use partition::{
     AppendedEntry, CompactionRequest, Entry, Gap, Install, IntactCache, LogRead, Manifest,
-    ManifestError, PackOutcome, PartitionLog, Patch, SegmentFacts, join_parts,
+    ManifestError, PackOutcome, PartitionLog, Patch, SegmentFacts, for_each_batch, join_parts,
 };
 pub use segment::Holding;
 pub use shared_disk::SharedDisk;

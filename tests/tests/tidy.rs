@@ -342,7 +342,6 @@ fn only_the_node_compiles_the_engine() {
         "append.rs",
         "leader_call.rs",
         "partition/observe.rs",
-        "partition/remote_waits.rs",
         "peers/calls.rs",
         "peers/tunnel.rs",
         "shard/",
@@ -461,6 +460,27 @@ fn crates_have_a_bounded_size() {
     }
     check(
         &format!("split a crate of more than {CRATE_LINES_MAX} lines"),
+        &faults,
+    );
+}
+
+#[test]
+fn a_crate_without_a_test_program_has_no_tests() {
+    let files = files();
+    let mut faults = Vec::new();
+    for directory in files
+        .iter()
+        .filter_map(|path| path.strip_suffix("Cargo.toml"))
+    {
+        if !read(&format!("{directory}Cargo.toml")).contains("[lib]\ntest = false") {
+            continue;
+        }
+        let source = format!("{directory}src/");
+        let has_test = |path: &&String| path.starts_with(&source) && read(path).contains("#[test]");
+        faults.extend(files.iter().filter(has_test).cloned());
+    }
+    check(
+        "these tests would never run; move the rule to a core",
         &faults,
     );
 }

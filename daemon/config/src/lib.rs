@@ -13,6 +13,7 @@ pub mod check;
 pub mod client_listeners;
 pub mod cluster;
 pub mod downlink;
+pub mod engine_plan;
 pub mod environment;
 pub mod fleet;
 pub mod hint;

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use admin_api::mirror_merge::{STORED_MONTH_BYTES, merge_nodes, rank};
 use admin_api::mirror_status as api;
 use kafka_lite::order::StableSort;
 use mirror::downlink::{DownlinkStatus, InletStatus};
@@ -15,15 +16,6 @@ use super::held_back::HeldBack;
 use super::metrics::last_success_seconds;
 use super::selection::left_out;
 use super::{MirrorReport, MirrorService};
-
-/// States of the link, the worst first.
-const LINK_STATES: [&str; 6] = ["down", "connecting", "waiting", "paused", "up", "idle"];
-
-/// In the report of a cluster's node: the month's bytes of all nodes, as far as they are stored.
-const STORED_MONTH_BYTES: &str = "stored_month_bytes";
-
-/// The list of the private topics that a mirror leaves out. Each node has the whole list.
-const LEFT_OUT: &str = "left_out";
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -116,69 +108,6 @@ impl Months {
             nodes.push((*node, vec![json!({"name": name, "month_bytes": bytes})]));
         }
     }
-}
-
-fn merge_nodes(nodes: Vec<(i32, Vec<Value>)>) -> Vec<Value> {
-    let mut by_name: BTreeMap<String, Value> = BTreeMap::new();
-    for (node, mirrors) in nodes {
-        for mut mirror in mirrors {
-            for path in ["/lanes", "/downlink/lanes"] {
-                let lanes = mirror.pointer_mut(path).and_then(Value::as_array_mut);
-                for lane in lanes.into_iter().flatten().filter_map(Value::as_object_mut) {
-                    lane.insert("node".to_owned(), node.into());
-                }
-            }
-            let name = mirror
-                .get("name")
-                .and_then(Value::as_str)
-                .unwrap_or_default();
-            merge("", by_name.entry(name.to_owned()).or_default(), mirror);
-        }
-    }
-    by_name.values_mut().for_each(count_absent_nodes);
-    by_name.into_values().collect()
-}
-
-/// The nodes that report know their own bytes exactly, and only the stored ones cover the others.
-fn count_absent_nodes(mirror: &mut Value) {
-    let fields = mirror.as_object_mut();
-    let stored = fields.and_then(|fields| fields.remove(STORED_MONTH_BYTES));
-    if let Some((bytes, stored)) = mirror.get_mut("month_bytes").zip(stored)
-        && stored.as_u64() > bytes.as_u64()
-    {
-        *bytes = stored;
-    }
-}
-
-/// Counts add up, lists join, times take the larger value, and the worst link speaks for all.
-fn merge(field: &str, total: &mut Value, part: Value) {
-    match (total, part) {
-        (total @ Value::Null, part) => *total = part,
-        (Value::Object(total), Value::Object(part)) => {
-            for (field, value) in part {
-                merge(&field, total.entry(&field).or_insert(Value::Null), value);
-            }
-        }
-        (Value::Array(_), Value::Array(_)) if field == LEFT_OUT => {}
-        (Value::Array(total), Value::Array(part)) => total.extend(part),
-        (Value::Number(total), Value::Number(part)) => {
-            let (one, other) = (total.as_u64().unwrap_or(0), part.as_u64().unwrap_or(0));
-            *total = match field.ends_with("_seconds") || field == STORED_MONTH_BYTES {
-                true => one.max(other).into(),
-                false => one.saturating_add(other).into(),
-            };
-        }
-        (Value::String(total), Value::String(part))
-            if field == "link" && rank(&part) < rank(total) =>
-        {
-            *total = part;
-        }
-        _ => {}
-    }
-}
-
-fn rank(link: &str) -> Option<usize> {
-    LINK_STATES.iter().position(|one| *one == link)
 }
 
 /// The shard with the worst link speaks for all.
@@ -371,33 +300,5 @@ fn describe_lane(mirror: &str, user: Option<&str>, lane: &LaneStatus) -> api::La
             next_offset: replay.next_offset,
             end_offset: replay.end_offset,
         }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::merge_nodes;
-
-    #[test]
-    fn the_reports_of_nodes_become_one() {
-        let report = |link, fault, lag, age| {
-            vec![json!({
-                "name": "m", "link": link, "link_fault": fault, "lag_records": lag,
-                "oldest_unmirrored_age_seconds": age, "lanes": [{ "cursor": lag }],
-            })]
-        };
-        let nodes = vec![
-            (1, report("up", None, 2, 9)),
-            (2, report("down", Some("timeout"), 3, 4)),
-            (3, report("idle", None, 0, 0)),
-        ];
-        let lanes = [(1, 2), (2, 3), (3, 0)].map(|(node, at)| json!({"node": node, "cursor": at}));
-        let expected = json!({
-            "name": "m", "link": "down", "link_fault": "timeout", "lag_records": 5,
-            "oldest_unmirrored_age_seconds": 9, "lanes": lanes,
-        });
-        assert_eq!(merge_nodes(nodes), [expected]);
     }
 }

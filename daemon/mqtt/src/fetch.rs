@@ -19,7 +19,7 @@ use node::limits::{MQTT_FETCH_BYTES, TIER_READ_TIMEOUT};
 use node::partition::{Isolation, Partition, ReadSignal};
 use node::shard::Shard;
 use runtime::task;
-use storage::{LogRead, ReadError, join_parts};
+use storage::{LogRead, ReadError, for_each_batch};
 use tracing::{error, warn};
 
 use crate::leader_reads::{self, Query};
@@ -364,18 +364,6 @@ async fn intact(
     }
 }
 
-/// The batches of pieces, one after the other; each piece holds whole ones.
-fn batches(pieces: &[Bytes]) -> impl Iterator<Item = BatchView<'_>> {
-    pieces.iter().flat_map(|piece| {
-        let mut rest: &[u8] = piece;
-        std::iter::from_fn(move || {
-            let (view, after) = BatchView::split_first(rest).ok().flatten()?;
-            rest = after;
-            Some(view)
-        })
-    })
-}
-
 /// Calls `look` with every record of the pieces at `from` or behind it. Returns the offset behind
 /// the last batch, or `from`.
 pub(super) fn for_each_record(
@@ -394,19 +382,19 @@ pub(super) fn for_each_record_of(
     mut look: impl FnMut(&BatchHeader, &Record<'_>),
 ) -> i64 {
     let mut next = from;
-    for view in batches(&join_parts(pieces)) {
+    for_each_batch(pieces, |view| {
         next = next.max(view.header().next_offset());
         if view.header().is_control() || !is_wanted(view.header()) {
-            continue;
+            return;
         }
         if let Err(error) = view.check_crc() {
             let offset = view.header().base_offset;
             error!(offset, %error, "{CORRUPT_STATE}");
-            continue;
+            return;
         }
         let mut scratch = Vec::new();
         let Ok(records) = view.records(&DecompressLimits::default(), &mut scratch) else {
-            continue;
+            return;
         };
         for record in records
             .map_while(Result::ok)
@@ -414,30 +402,6 @@ pub(super) fn for_each_record_of(
         {
             look(view.header(), &record);
         }
-    }
+    });
     next
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    fn batch(base_offset: i64) -> Bytes {
-        use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
-        let mut builder = BatchBuilder::new(BatchOptions {
-            base_offset,
-            ..BatchOptions::default()
-        });
-        builder.append(1, None, Some(b"value"), &[]).unwrap();
-        builder.finish().unwrap().into()
-    }
-
-    #[test]
-    fn a_batch_that_came_in_two_parts_is_not_passed_over() {
-        let mut rest = batch(1);
-        let head = rest.split_to(16);
-        let mut seen = Vec::new();
-        let pieces = vec![batch(0), head, rest, batch(2)];
-        let next = for_each_record(pieces, 0, |record| seen.push(record.offset));
-        assert_eq!((seen, next), (vec![0, 1, 2], 3));
-    }
 }

@@ -11,15 +11,14 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, Once};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use health::incidents::LimitFacts;
+use runtime::event_rate::EventRate;
+pub use runtime::event_rate::WARNING_INTERVAL;
 use runtime::lock::lock;
 use runtime::metrics::{Collector, Family, Kind};
 use tracing::warn;
-
-/// Least time between two warnings about one limit: refused clients retry many times a second.
-pub const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Least time between two updates of a limit's example, which each format a detail and take a lock.
 const EXAMPLE_INTERVAL_MS: u64 = 1000;
@@ -45,7 +44,7 @@ pub struct Limit {
     pub effect: &'static str,
     /// What the operator can do, with the key to change.
     pub remedy: &'static str,
-    events: Events,
+    events: EventRate,
     /// The detail of a recent event, for `sluice status`.
     example: Mutex<String>,
     next_example_ms: AtomicU64,
@@ -59,7 +58,7 @@ impl Limit {
             name,
             effect,
             remedy,
-            events: Events::new(),
+            events: EventRate::new(),
             example: Mutex::new(String::new()),
             next_example_ms: AtomicU64::new(0),
             registration: Once::new(),
@@ -88,7 +87,7 @@ impl Limit {
     /// Counts one event without logging it, for a caller with its own rate-limited line.
     pub fn count(&'static self) {
         self.register();
-        self.events.total.fetch_add(1, Ordering::Relaxed);
+        self.events.count();
     }
 
     /// As [`Limit::count`], with a detail that `sluice status` shows.
@@ -124,7 +123,7 @@ pub fn log_suppressed() {
 /// Adds the counters of all limits; they belong to the process, not to a shard.
 pub fn collect(collector: &mut Collector) {
     for limit in registered() {
-        let total = limit.events.total.load(Ordering::Relaxed);
+        let total = limit.events.total();
         collector.number(&REACHED, &[("limit", limit.name)], total);
     }
 }
@@ -142,74 +141,4 @@ pub fn describe(name: &str) -> Option<LimitFacts> {
 
 fn registered() -> Vec<&'static Limit> {
     lock(&REGISTERED).clone()
-}
-
-/// The rate rule: counts events and decides when a warning is due. It takes no lock, because a
-/// limit may be reached for every record, on all shards.
-#[derive(Debug)]
-struct Events {
-    total: AtomicU64,
-    suppressed: AtomicU64,
-    next_warning_ms: AtomicU64,
-}
-
-impl Events {
-    const fn new() -> Self {
-        Self {
-            total: AtomicU64::new(0),
-            suppressed: AtomicU64::new(0),
-            next_warning_ms: AtomicU64::new(0),
-        }
-    }
-
-    /// Counts an event. If it is to be logged, returns how many were suppressed before it.
-    fn record(&self, now: Duration) -> Option<u64> {
-        self.total.fetch_add(1, Ordering::Relaxed);
-        let due = self.take_if_due(now);
-        if due.is_none() {
-            self.suppressed.fetch_add(1, Ordering::Relaxed);
-        }
-        due
-    }
-
-    /// Returns how many events were suppressed, if there are any and a warning is due.
-    fn take_overdue(&self, now: Duration) -> Option<u64> {
-        (self.suppressed.load(Ordering::Relaxed) > 0).then(|| self.take_if_due(now))?
-    }
-
-    fn take_if_due(&self, now: Duration) -> Option<u64> {
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let postpone = |due_ms| (ms(now) >= due_ms).then(|| ms(now + WARNING_INTERVAL));
-        let order = Ordering::Relaxed;
-        let taken = self.next_warning_ms.fetch_update(order, order, postpone);
-        taken.ok().map(|_| self.suppressed.swap(0, order))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::Events;
-
-    #[test]
-    fn a_flood_is_logged_at_once_and_then_once_a_minute_with_the_suppressed_count() {
-        let events = Events::new();
-        let lines: Vec<(u64, u64)> = (5..=130)
-            .filter_map(|second| Some((second, events.record(Duration::from_secs(second))?)))
-            .collect();
-        assert_eq!(lines, [(5, 0), (65, 59), (125, 59)]);
-        assert_eq!(events.total.into_inner(), 126);
-    }
-
-    #[test]
-    fn the_rest_of_a_burst_is_reported_once_when_the_interval_has_passed() {
-        let events = Events::new();
-        assert_eq!(events.take_overdue(Duration::ZERO), None);
-        let burst = [(); 3].map(|()| events.record(Duration::ZERO));
-        assert_eq!(burst, [Some(0), None, None]);
-        let checks = [59, 60, 61, 500].map(|at| events.take_overdue(Duration::from_secs(at)));
-        assert_eq!(checks, [None, Some(2), None, None]);
-        assert_eq!(events.record(Duration::from_secs(501)), Some(0));
-    }
 }

@@ -12,3 +12,4 @@ mod connections;
 mod process;
 mod start;
 mod stop;
+mod visit;

@@ -34,6 +34,7 @@ macro_rules! planted {
 pub mod activity;
 pub mod commands;
 pub mod connection;
+pub mod deadlines;
 pub mod encode;
 pub mod filter;
 pub mod filter_set;

@@ -7,10 +7,12 @@
 extern crate storage_segments;
 
 pub mod age;
+pub mod log_cursor;
 pub mod losses;
 pub mod packing;
 pub mod readers;
 pub mod room;
+pub mod scrub_order;
 
 use storage_segments::log_key::{self, LogKey};
 use storage_segments::segment::{self, SegmentFacts};

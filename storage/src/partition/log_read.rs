@@ -82,11 +82,22 @@ pub fn join_parts(pieces: Vec<Bytes>) -> Vec<Bytes> {
     whole.collect()
 }
 
+/// Calls `visit` with each batch of the pieces of a read, in order.
+pub fn for_each_batch(pieces: Vec<Bytes>, mut visit: impl FnMut(BatchView<'_>)) {
+    for piece in join_parts(pieces) {
+        let mut rest: &[u8] = &piece;
+        while let Ok(Some((batch, after))) = BatchView::split_first(rest) {
+            visit(batch);
+            rest = after;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
-    use super::{LogRead, join_parts};
+    use super::{LogRead, for_each_batch, join_parts};
     use crate::partition::append_buffer::HEAD_BYTES;
     use crate::testing::batches::plain_batch;
 
@@ -134,6 +145,16 @@ mod tests {
         assert_eq!(whole.concat(), parts.concat());
         let places = [&parts[0], &parts[3]].map(|piece| piece.as_ptr());
         assert_eq!([&whole[0], &whole[2]].map(|piece| piece.as_ptr()), places);
+    }
+
+    #[test]
+    fn a_batch_that_came_in_two_parts_is_visited() {
+        let (read, _) = batch_in_parts();
+        let mut valid_count = 0;
+        for_each_batch(read.pieces, |batch| {
+            valid_count += u32::from(batch.check_crc().is_ok())
+        });
+        assert_eq!(valid_count, 3);
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub use compact::CompactionRequest;
 pub use install::Install;
 pub use intact::IntactCache;
 pub use log::{AppendedEntry, Entry, PartitionLog};
-pub use log_read::{LogRead, join_parts};
+pub use log_read::{LogRead, for_each_batch, join_parts};
 pub use manifest::{Manifest, ManifestError};
 pub use pack::PackOutcome;
 pub use patch::{Gap, Patch};

@@ -51,6 +51,7 @@ pub(crate) const ARROWS: [(&str, &[&str]); 41] = [
             "mqtt",
             "schema",
             "security",
+            "storage",
             "tier",
             "transform",
         ],

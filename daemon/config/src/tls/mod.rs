@@ -5,6 +5,7 @@
 //! certificates expire.
 
 pub mod ciphers;
+pub mod cluster;
 pub mod file_set;
 pub(crate) mod identity;
 pub mod revocation;

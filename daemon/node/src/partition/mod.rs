@@ -13,7 +13,6 @@ mod log_config;
 mod observe;
 mod queue;
 mod read;
-mod remote_waits;
 mod search;
 pub mod set;
 mod tiered;
@@ -40,10 +39,9 @@ use storage::{AppendError, ChangeError};
 pub use self::append::{AppendRequest, AppendedBatch, Author};
 pub(crate) use self::log_config::log_config;
 pub(crate) use self::observe::ShardHost;
-pub use self::observe::{AppendFault, AppendObserver, AppendResult, ReadSignal};
+pub use self::observe::{AppendFault, AppendObserver, AppendResult};
 use self::queue::WaitingAppend;
 pub use self::read::{DownloadPause, Isolation, Records};
-pub use self::remote_waits::RemoteWaits;
 pub use self::search::SearchError;
 pub use self::tiered::RemoteRead;
 pub(crate) use self::tiered::remote_log;
@@ -51,6 +49,7 @@ use crate::losses::Cause;
 use crate::readers::PartitionReaders;
 use crate::repair;
 use crate::shard::Shard;
+pub use runtime::remote_waits::{ReadSignal, RemoteWaits};
 
 /// The log engine of this process.
 pub(crate) type LogEngine = storage::Engine<FileDisk, ShardClock>;

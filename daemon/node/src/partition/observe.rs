@@ -1,6 +1,5 @@
 //! Who hears what became of an append, and who hears that there is something to read.
 
-use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -9,7 +8,6 @@ use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::ProduceFault;
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
-use runtime::notify::Notify;
 use runtime::task;
 use storage::AppendError;
 
@@ -172,37 +170,5 @@ impl Host for ShardHost {
             })
         });
         waiter.observer.handle_append(waiter.place, result);
-    }
-}
-
-/// Wakes one fetch that waits for records of any of its partitions.
-#[derive(Debug, Default)]
-pub struct ReadSignal {
-    raised: Cell<bool>,
-    notify: Notify,
-}
-
-impl ReadSignal {
-    /// A signal that is not raised.
-    pub fn new() -> Rc<Self> {
-        Rc::default()
-    }
-
-    /// Raises the signal; once raised it stays so.
-    pub fn signal(&self) {
-        self.raised.set(true);
-        self.notify.notify();
-    }
-
-    /// Whether there is news.
-    pub fn is_raised(&self) -> bool {
-        self.raised.get()
-    }
-
-    /// Waits until the signal is raised.
-    pub async fn raised(&self) {
-        while !self.raised.get() {
-            self.notify.wait().await;
-        }
     }
 }

@@ -28,7 +28,6 @@ mod session;
 pub mod status;
 mod survival;
 mod time;
-mod tls;
 mod tunnel;
 mod visit;
 
@@ -39,6 +38,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use config::tls::cluster as tls;
 use kafka_lite::order::CollectByInsert;
 use replication::NodeId;
 use runtime::notify::Step;

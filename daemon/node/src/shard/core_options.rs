@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use config::engine_plan::{EngineFacts, engine_sizes};
 use kafka_lite::catalog::Catalog;
 use kafka_lite::topic_config::ConfigMap;
 use storage::{CommitInterval, Options};
 
 use super::Shard;
-use super::engine_plan::{EngineFacts, engine_sizes};
 
 /// The options of the log engine.
 pub(crate) fn engine_options(shard: &Shard, static_configs: &ConfigMap) -> Options {

@@ -13,8 +13,6 @@
 pub mod budgets;
 pub mod control;
 pub(crate) mod core_options;
-pub mod engine_plan;
-pub mod failure;
 pub(crate) mod long_work;
 pub mod pace;
 mod pressure;
@@ -35,6 +33,7 @@ use config::{Config, HostPort};
 use kafka_lite::catalog::CatalogSnapshot;
 use kafka_lite::topic_config::ConfigMap;
 use runtime::data_directory::Identity;
+use runtime::failure::Failure;
 use runtime::io::clock::ShardClock;
 use runtime::io::disk::FileDisk;
 use runtime::io::helper_thread::{Completion, Helper};
@@ -48,7 +47,6 @@ use runtime::task;
 use storage::disk_budget::DiskUse;
 
 use self::budgets::ShardBudgets;
-use self::failure::Failure;
 use self::pressure::Pressure;
 use self::service::{Service, Services};
 use crate::controller::Controller;

@@ -7,9 +7,10 @@
 //!                   [`RING_FILE_BYTES_MIN`] per file.
 //! Source            docs/reference/memory.md.
 
-use config::limits::SMALL_MEMORY_BYTES;
-use config::plan::ShardPlan;
 use storage::Options;
+
+use crate::limits::SMALL_MEMORY_BYTES;
+use crate::plan::ShardPlan;
 
 /// Least bytes of one file of a journal's ring.
 const RING_FILE_BYTES_MIN: u64 = 256 * 1024;
@@ -131,9 +132,8 @@ fn memory_length(bytes: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use config::plan::ShardPlan;
-
     use super::{EngineFacts, engine_sizes};
+    use crate::plan::ShardPlan;
 
     const GATEWAY: EngineFacts = EngineFacts {
         shard: 0,

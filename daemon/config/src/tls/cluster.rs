@@ -9,8 +9,6 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use config::cluster::ClusterSecrets;
-use config::tls::ciphers;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{
@@ -27,6 +25,9 @@ use rustls::{
     Error, PeerIncompatible, ServerConfig, SignatureScheme,
 };
 
+use super::ciphers;
+use crate::cluster::ClusterSecrets;
+
 const SALT: &[u8] = b"sluice cluster links 1";
 
 /// Rounds of PBKDF2: they slow down guessing, and take some tens of milliseconds on a gateway.
@@ -39,13 +40,19 @@ const PKCS8_PREFIX: [u8; 16] = [
 
 /// Both roles of a node.
 #[derive(Clone, Debug)]
-pub(super) struct Tls {
-    pub(super) client: Arc<ClientConfig>,
-    pub(super) server: Arc<ServerConfig>,
+pub struct Tls {
+    /// For the connections that it opens.
+    pub client: Arc<ClientConfig>,
+    /// For those that it accepts.
+    pub server: Arc<ServerConfig>,
 }
 
 impl Tls {
-    pub(super) fn from_secrets(secrets: &ClusterSecrets) -> Result<Self, Error> {
+    /// Derives the keys.
+    ///
+    /// # Errors
+    /// The cryptographic provider lacks Ed25519 or TLS 1.3.
+    pub fn from_secrets(secrets: &ClusterSecrets) -> Result<Self, Error> {
         let provider = ciphers::provider();
         let own = Arc::new(derive_key(&provider, &secrets.own)?);
         let mut public_keys = own.cert.clone();
@@ -90,12 +97,12 @@ fn derive_key(provider: &CryptoProvider, secret: &str) -> Result<CertifiedKey, E
 }
 
 /// rustls wants a name. It is not checked, and an address is not even sent.
-pub(super) fn server_name() -> ServerName<'static> {
+pub fn server_name() -> ServerName<'static> {
     ServerName::from(Ipv4Addr::UNSPECIFIED)
 }
 
 /// Whether a handshake failed because one end did not accept the other's key.
-pub(super) fn is_wrong_secret(error: &io::Error) -> bool {
+pub fn is_wrong_secret(error: &io::Error) -> bool {
     matches!(
         error
             .get_ref()
@@ -198,4 +205,42 @@ impl ClientCertVerifier for SameKey {
     }
 
     signature_methods!();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::os::unix::net::UnixStream;
+
+    use rustls::{ClientConfig, ClientConnection, ServerConnection};
+
+    use super::{ClusterSecrets, Tls, is_wrong_secret, server_name};
+
+    fn tls(secret: &str) -> Tls {
+        let secrets = ClusterSecrets {
+            own: secret.to_owned(),
+            accepted: None,
+        };
+        Tls::from_secrets(&secrets).unwrap()
+    }
+
+    /// The result of a handshake at the host.
+    fn accept(host: &Tls, client: ClientConfig) -> io::Result<()> {
+        let (mut host_socket, mut client_socket) = UnixStream::pair()?;
+        let mut client = ClientConnection::new(client.into(), server_name()).unwrap();
+        let mut server = ServerConnection::new(host.server.clone()).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| client.complete_io(&mut client_socket));
+            server.complete_io(&mut host_socket).map(drop)
+        })
+    }
+
+    #[test]
+    fn a_visitor_that_accepts_the_host_still_needs_the_key() {
+        let host = tls("one");
+        let mut client = (*host.client).clone();
+        accept(&host, client.clone()).unwrap();
+        client.client_auth_cert_resolver = tls("other").client.client_auth_cert_resolver.clone();
+        assert!(is_wrong_secret(&accept(&host, client).unwrap_err()));
+    }
 }

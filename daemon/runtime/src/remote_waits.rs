@@ -4,18 +4,48 @@
 //!                   would be a message for each; the next one of its connection ends its wait.
 //! Invariant         a reader leaves one wait at most, and none when it has gone.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use runtime::task;
+use crate::notify::Notify;
+use crate::task;
 
-use super::ReadSignal;
-use crate::shard::ShardId;
+/// Wakes one fetch that waits for records of any of its partitions.
+#[derive(Debug, Default)]
+pub struct ReadSignal {
+    raised: Cell<bool>,
+    notify: Notify,
+}
+
+impl ReadSignal {
+    /// A signal that is not raised.
+    pub fn new() -> Rc<Self> {
+        Rc::default()
+    }
+
+    /// Raises the signal; once raised it stays so.
+    pub fn signal(&self) {
+        self.raised.set(true);
+        self.notify.notify();
+    }
+
+    /// Whether there is news.
+    pub fn is_raised(&self) -> bool {
+        self.raised.get()
+    }
+
+    /// Waits until the signal is raised.
+    pub async fn raised(&self) {
+        while !self.raised.get() {
+            self.notify.wait().await;
+        }
+    }
+}
 
 /// A reader: its shard, and its number there.
-pub(crate) type Waiter = (ShardId, u64);
+pub type Waiter = (u16, u64);
 
 /// The waits on one shard.
 #[derive(Default)]
