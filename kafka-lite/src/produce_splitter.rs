@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn every_version_is_split_as_it_is_decoded_and_a_short_frame_is_an_error() {
         for version in API.first_accepted..=API.last {
-            for seed in 0..24 {
+            for seed in test_seeds::shifted(0..24) {
                 let sample = Request::sample(ApiKey::Produce, &mut Generator::new(seed, version));
                 let frame = sample.encode(7, Some("client"), version).unwrap().to_vec();
                 let Request::Produce(mut expected) = sample else {

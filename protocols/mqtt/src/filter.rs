@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn filters_that_match_the_same_name_never_diverge() {
-        let (mut random, mut diverging_count) = (Random(3), 0);
+        let (mut random, mut diverging_count) = (Random(test_seeds::single(3)), 0);
         for _ in 0..20_000 {
             let [left, right] = [(); 2].map(|()| random_filter(&mut random));
             let name = random_topic(&mut random);

@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn a_long_list_matches_like_a_short_one() {
-        let (mut random, mut subscriptions) = (Random(1), Subscriptions::default());
+        let (mut random, mut subscriptions) =
+            (Random(test_seeds::single(1)), Subscriptions::default());
         for identifier in 0..1000 {
             let subscription = Subscription {
                 filter: random_filter(&mut random),

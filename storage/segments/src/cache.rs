@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_limit_holds_whatever_is_inserted() {
-        let mut random = Random::new(5);
+        let mut random = Random::new(test_seeds::single(5));
         let mut cache = BatchCache::new(50_000);
         for _ in 0..2000 {
             let slot = u32::try_from(random.below(5)).unwrap();

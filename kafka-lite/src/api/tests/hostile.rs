@@ -58,7 +58,7 @@ impl std::fmt::Display for Sampled {
 fn every_message(seeds: u64, mut check: impl FnMut(&Sampled, &mut Generator)) {
     for &key in ApiKey::ALL {
         for version in key.table().first_accepted..=key.table().last {
-            for seed in 0..seeds {
+            for seed in test_seeds::shifted(0..seeds) {
                 for is_request in [true, false] {
                     let mut generator = Generator::new(seed + 1000, version);
                     let mut encoder = Encoder::new();

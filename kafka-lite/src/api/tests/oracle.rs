@@ -108,7 +108,7 @@ fn every_version(mut check: impl FnMut(ApiKey, i16, u64)) {
         // The oracle lacks Fetch 3, as Kafka 4 does.
         let table = key.table();
         for version in table.first_accepted.max(table.first_advertised)..=table.last {
-            for seed in 0..SEEDS {
+            for seed in test_seeds::shifted(0..SEEDS) {
                 check(key, version, seed);
             }
         }

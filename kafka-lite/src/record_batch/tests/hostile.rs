@@ -17,7 +17,7 @@ fn mutated_batches_never_panic_and_accepted_ones_keep_the_promise() {
         .map(|codec| sample(codec, 12))
         .chain([bytes_of(GOLDEN)])
         .collect();
-    let mut random = Random(0x5eed_0001);
+    let mut random = Random(test_seeds::single(0x5eed_0001));
     let mut accepted = 0;
     for round in 0..ROUNDS {
         for seed in &seeds {

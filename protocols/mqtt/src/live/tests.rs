@@ -426,7 +426,7 @@ fn no_gap_no_reordering_and_no_duplicate() {
             ..Scenario::default()
         };
         let mut live_count = 0;
-        for seed in 0..SEEDS {
+        for seed in test_seeds::shifted(0..SEEDS) {
             let result = run(scenario, seed);
             live_count += result.unwrap_or_else(|it| panic!("{it}: seed {seed}, {scenario:?}"));
         }
@@ -471,7 +471,7 @@ fn late_announcements_keep_these_guarantees() {
             ..Scenario::default()
         };
         let mut live_count = 0;
-        for seed in 0..4 * SEEDS {
+        for seed in test_seeds::shifted(0..4 * SEEDS) {
             live_count +=
                 run(scenario, seed).unwrap_or_else(|it| panic!("{it}: seed {seed}, {late:?}"));
         }

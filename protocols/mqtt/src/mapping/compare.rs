@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn every_message_that_moves_is_reported() {
-        let mut random = Random(5);
+        let mut random = Random(test_seeds::single(5));
         for _ in 0..300 {
             let [old, new] = [(); 2].map(|()| {
                 let rule = |_| {

@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_filter_reaches_the_topic_of_every_message_that_it_matches() {
-        let (mut random, mut matched_count) = (Random(1), 0);
+        let (mut random, mut matched_count) = (Random(test_seeds::single(1)), 0);
         let templates = ["{topic}", "t.{1}", "{1}{2}.x", "{2}.{client}", "{1}", "t"];
         for _ in 0..3000 {
             let mut rule = || {

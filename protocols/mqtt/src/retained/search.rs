@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_search_in_steps_of_any_size_finds_what_a_scan_finds() {
-        let mut random = Random(1);
+        let mut random = Random(test_seeds::single(1));
         for count in 0..150 {
             let topics: BTreeSet<_> = (0..count).map(|_| random_topic(&mut random)).collect();
             for visits_max in 1..=30 {

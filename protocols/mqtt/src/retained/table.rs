@@ -132,7 +132,11 @@ mod tests {
 
     #[test]
     fn it_agrees_with_a_b_tree_and_frees_the_memory_of_a_burst() {
-        let (mut random, mut table, mut model) = (Random(1), Table::default(), BTreeMap::new());
+        let (mut random, mut table, mut model) = (
+            Random(test_seeds::single(1)),
+            Table::default(),
+            BTreeMap::new(),
+        );
         for step in 0..10_000 {
             let key = Bytes::from(random.below(3000).to_string());
             assert_eq!(Table::<Bytes, i32>::get(&table, &key[..]), model.get(&key));

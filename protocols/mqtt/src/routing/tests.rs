@@ -304,13 +304,15 @@ fn check(seed: u64, world: &mut World, clients: &[Client]) {
 
 #[test]
 fn each_subscriber_gets_its_records_once_and_in_order() {
-    let full_count = (0..30).filter(|seed| run(*seed, None)).count();
+    let full_count = test_seeds::shifted(0..30)
+        .filter(|seed| run(*seed, None))
+        .count();
     assert!(full_count >= 10, "{full_count}");
 }
 
 #[test]
 fn subscribers_miss_nothing_if_another_shard_selects_their_records() {
-    for (seed, filters_max) in (0..40).zip([3, 100, 100].into_iter().cycle()) {
+    for (seed, filters_max) in test_seeds::shifted(0..40).zip([3, 100, 100].into_iter().cycle()) {
         let dispatcher = Dispatcher {
             filters_max,
             ..Dispatcher::default()
@@ -351,7 +353,7 @@ fn a_shard_without_a_match_learns_only_of_lag_checkpoints_and_losses() {
 
 #[test]
 fn the_index_finds_the_filters_that_match() {
-    let mut random = Random(1);
+    let mut random = Random(test_seeds::single(1));
     for _ in 0..100 {
         let filters: Vec<Arc<str>> = (0..30).map(|_| random_filter(&mut random).into()).collect();
         let mut index = FilterIndex::default();

@@ -15,11 +15,11 @@ fn beside_sensors(client: Client, sensors: usize) -> Vec<Client> {
 /// Runs the clients on three disks, from one address and from many.
 fn check(clients: &[Client], holds: impl Fn(&Figures, Setup) -> bool) {
     for flush_time in [US * 300, US * 1500, MS * 6] {
-        for seed in [1, 2] {
+        for seed in test_seeds::shifted(1..3) {
             let setup = Setup {
                 flush_time,
                 has_budget: true,
-                has_one_address: seed == 2,
+                has_one_address: seed.is_multiple_of(2),
                 seed,
             };
             let figures = run(clients, setup);
@@ -121,7 +121,7 @@ fn a_commit_for_each_record_that_is_not_awaited_causes_no_peak() {
         window: 999,
         is_live: false,
     };
-    for seed in 1..=20 {
+    for seed in test_seeds::shifted(1..21) {
         let setup = Setup {
             flush_time: MS,
             has_budget: true,
@@ -305,7 +305,7 @@ fn a_lone_command_waits_only_for_the_flush_in_progress() {
                 flush_time: MS,
                 has_budget: true,
                 has_one_address: true,
-                seed: 1,
+                seed: test_seeds::single(1),
             },
         );
         assert!(figures.records > 1 && figures.wait_max <= MS, "{figures:?}");

@@ -271,7 +271,7 @@ impl World {
         let (world, bytes) = (self.clone(), batch(0, value_bytes));
         self.executor.spawn(async move {
             // The arrivals are the workload of a figure, so they are the same with every seed.
-            let mut random = Random::new(1, 7);
+            let mut random = Random::new(test_seeds::single(1), 7);
             for partition in 0.. {
                 let uniform = (random.below(10_000) + 1) as f64 / 10_000.0;
                 let gap = Duration::from_secs_f64(-uniform.ln() / f64::from(per_second));

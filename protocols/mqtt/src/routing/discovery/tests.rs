@@ -113,7 +113,7 @@ impl World {
 #[test]
 fn each_member_gets_its_first_message_of_each_partition_through_crashes() {
     let mut found_count = 0;
-    for seed in 0..40 {
+    for seed in test_seeds::shifted(0..40) {
         let (mut random, mut world) = (Random(seed), World::default());
         for _ in 0..600 {
             let (index, name) = (random.below(PARTITIONS), random.below(8).to_string());

@@ -85,7 +85,7 @@ pub(super) fn check_lookups(
 
 #[test]
 fn every_lookup_agrees_with_a_walk_active_closed_and_recovered() {
-    for seed in 1..4 {
+    for seed in test_seeds::shifted(1..4) {
         let world = world();
         let segment = world.create(70);
         let bytes = append_random(&segment, &mut Random::new(seed), 120);
@@ -143,7 +143,7 @@ fn the_indexes_of_active_segments_share_a_bound_and_find_everything() {
 
 #[test]
 fn a_damaged_index_costs_time_and_never_an_answer() {
-    for seed in 0..80 {
+    for seed in test_seeds::shifted(0..80) {
         let world = world();
         let segment = world.create(0);
         let mut random = Random::new(seed);

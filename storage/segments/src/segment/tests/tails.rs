@@ -103,7 +103,7 @@ fn a_tail_scan_says_why_it_stops() {
 
 #[test]
 fn hostile_tails_never_yield_a_batch_with_a_wrong_crc() {
-    for seed in 0..400 {
+    for seed in test_seeds::shifted(0..400) {
         let mut random = Random::new(seed);
         let world = world();
         let segment = world.create(0);
