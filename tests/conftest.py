@@ -3,17 +3,22 @@
 import contextlib
 import os
 import random
+import re
 import signal
 
 import pytest
 
 from support import installed, network
+from support.broker import Broker
 from support.cluster import Cluster
 from support.flag_broker import broker_with_flags
 from support import fault_disk as faulty
 from support.mirror import Mirrored
 from support.loop_disk import LoopDisk, why_not
 from support.mosquitto import Mosquitto, table
+from support.wall_clock import WallClock
+
+CLOCKS = ("synchronised", "unsynchronised")
 
 installed.install_on_first_use()
 
@@ -29,6 +34,24 @@ def without_inherited_settings(monkeypatch):
     """The binary would take the caller's SLUICE_* variables as settings, or warn of them."""
     for name in [name for name in os.environ if name.startswith("SLUICE_")]:
         monkeypatch.delenv(name)
+
+
+def pytest_generate_tests(metafunc):
+    """The long suite runs the cases of the mirror and of the bridge with both kinds of clock."""
+    path = metafunc.definition.path
+    has_uplink = path.parent.name == "mirror" or re.search("mirror|bridge|forward", path.name)
+    if os.environ.get("TEST_SUITE") == "long" and (has_uplink or "bridged" in metafunc.fixturenames):
+        metafunc.parametrize("kernel_clock", CLOCKS, indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def kernel_clock(request, monkeypatch, tmp_path_factory):
+    """The clock of the brokers whose test does not set one; by default that of the machine."""
+    if kind := getattr(request, "param", os.environ.get("TEST_CLOCK")):
+        assert kind in CLOCKS, f"TEST_CLOCK must be one of {CLOCKS}"
+        clock = WallClock(tmp_path_factory.mktemp("clock"))
+        clock.set(0, is_synchronized=kind == "synchronised")
+        monkeypatch.setattr(Broker, "clock_environment", clock.environment)
 
 
 @pytest.fixture

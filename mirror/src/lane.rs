@@ -19,6 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::producer::batch_headers;
+use kafka_lite::record_batch::BatchHeader;
+use kafka_lite::wall_clock::CLOCK_TOLERANCE_MS;
 
 use crate::fault::Fault;
 use crate::outcomes::Outcome;
@@ -84,6 +86,8 @@ pub(crate) struct Batch {
     pub(crate) is_counted: bool,
     /// An earlier batch with the same first sequence has other records of its range.
     pub(crate) is_replacement: bool,
+    /// An earlier build of it may have had other timestamps.
+    may_have_other_times: bool,
     /// Its records that are marked as unverified.
     pub(crate) marked: u32,
     /// The intent is durable when this version of the progress is.
@@ -103,9 +107,25 @@ impl Batch {
             appended_at: None,
             is_counted: false,
             is_replacement: false,
+            may_have_other_times: true,
             marked: 0,
             version,
         }
+    }
+
+    /// Whether the append time in a response shows that the target has replaced the timestamps.
+    ///
+    /// For a duplicate, Kafka returns the highest timestamp of its stored copy as the append time,
+    /// also on a topic with `CreateTime`.
+    pub(crate) fn has_lost_time(&self, append_ms: i64) -> bool {
+        let Some(Ok(header)) = self.bytes.as_deref().map(BatchHeader::decode) else {
+            return false;
+        };
+        let may_be_own_time =
+            append_ms == header.max_timestamp || (self.is_in_doubt && self.may_have_other_times);
+        !may_be_own_time
+            && header.base_timestamp >= 0
+            && header.base_timestamp.abs_diff(append_ms) > CLOCK_TOLERANCE_MS
     }
 }
 

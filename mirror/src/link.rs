@@ -331,9 +331,7 @@ impl Link {
             self.last_fault = None;
             self.failed_step = None;
         }
-        if matches!(answer.purpose, Purpose::Produce(..) | Purpose::Status) {
-            self.handle_produce_response(id);
-        }
+        self.review_refusals(id, &answer.purpose);
         match answer.purpose {
             Purpose::Versions(asked) => self.handle_versions(now, id, asked, &answer)?,
             Purpose::Handshake => self.handle_handshake(now, id, &answer.read()?)?,
@@ -585,6 +583,12 @@ impl Link {
                 return;
             }
         }
+    }
+
+    /// Whether a request on this connection has no response yet.
+    pub(crate) fn is_busy(&self, id: ConnectionId) -> bool {
+        let connection = self.connections.get(&id);
+        connection.is_some_and(|connection| !connection.pending.is_empty())
     }
 
     /// How many more requests the connection takes.

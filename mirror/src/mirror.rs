@@ -732,19 +732,13 @@ impl Mirror {
         for lane in self.lanes.values_mut() {
             lane.handle_disconnected();
         }
-        if let Some(Purpose::Produce(batches, _)) = lost.first() {
-            for (key, first_offset) in batches {
-                if let Some(lane) = self.lanes.get_mut(key) {
-                    lane.handle_dropped(*first_offset);
-                }
-            }
-        }
         for purpose in lost {
             match purpose {
                 Purpose::Produce(batches, load) => {
                     self.pace.handle_lost(load);
                     for (key, first_offset) in batches {
                         if let Some(lane) = self.lanes.get_mut(&key) {
+                            lane.handle_dropped(first_offset);
                             lane.handle_lost(first_offset);
                         }
                         self.counters.retries += 1;

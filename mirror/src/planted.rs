@@ -56,6 +56,8 @@ pub enum Bug {
     ForgetsWrittenLane,
     /// Any number of lanes read at once.
     IgnoresReadLimit,
+    /// A batch that the link cannot carry is sent again if it had to be rebuilt.
+    ResendsRebuiltOversize,
 }
 
 thread_local! {

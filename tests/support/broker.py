@@ -25,6 +25,9 @@ class Broker:
     it at the end.
     """
 
+    # Set by the fixture `kernel_clock`.
+    clock_environment: Mapping[str, str] = {}
+
     def __init__(
         self,
         directory: Path,
@@ -93,10 +96,11 @@ class Broker:
         if self.is_running():
             raise AssertionError("the broker is already running")
         program = self.program or binary()
+        variables = {**self.environment, **(variables or {})}
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.prefix, program, "start", *self._setting_flags(), *self.flags, *flags],
-                env=environment({**self.environment, **(variables or {})}),
+                env=environment({**self.clock_environment, **variables}),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

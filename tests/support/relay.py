@@ -5,6 +5,7 @@
     relay.stall(True)                      # takes nothing more, says nothing: a black hole
     relay.cut() / relay.mend()             # ends every connection and refuses new ones
     relay.forget(), relay.idle_timeout     # as a NAT: open or idle connections carry nothing more
+    relay.request_bytes_max = 50_000       # a larger request ends its connection
     relay.arm("hold")                      # what happens to the next produce request, see ACTIONS
 
 Shaping stands in front of the socket to the receiver: what has left may be in a queue of QUEUE_CHUNKS.
@@ -42,6 +43,7 @@ class Relay:
         self.connections = 0
         self.refused = 0
         self.idle_timeout = float("inf")
+        self.request_bytes_max = float("inf")
         self._forgotten_at = 0.0
         # Requests that a late copy was kept of, as frames with their length prefix.
         self.late = []
@@ -241,6 +243,8 @@ class Requests:
 
     def _begin(self, key, size):
         relay, connection = self.connection.relay, self.connection
+        if size > relay.request_bytes_max:
+            raise ConnectionResetError
         action = relay._take_action() if key == PRODUCE and relay._action else None
         if action in ("drop", "part"):
             connection.is_lost = True

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -77,6 +77,16 @@ def rust_cases(artifact: dict) -> list[Case]:
     ]
 
 
+def with_each_clock(cases: list[Case]) -> list[Case]:
+    """The mirror's simulator draws the clock from the seed, which is fixed in a scripted test."""
+    return [
+        replace(case, name=f"{case.name}[{clock}]", variables={"TEST_CLOCK": clock})
+        for case in cases
+        if case.name.startswith("mirror/tests/simulation/")
+        for clock in ("synchronised", "unsynchronised")
+    ]
+
+
 def unit() -> list[Case]:
     build = ["cargo", "test", *WORKSPACE, "--tests", "--no-run"]
     output = subprocess.check_output([*build, "--message-format=json-render-diagnostics"], cwd=ROOT)
@@ -85,8 +95,10 @@ def unit() -> list[Case]:
         entry for entry in artifacts if entry.get("executable") and entry["profile"]["test"]
     ]
     programs.sort(key=lambda entry: entry["target"]["src_path"])
+    cases = [case for program in programs for case in rust_cases(program)]
     return [
-        *(case for program in programs for case in rust_cases(program)),
+        *cases,
+        *with_each_clock(cases),
         Case("unit: examples in comments", ["cargo", "test", *WORKSPACE, "--doc"]),
         shell("unit: benchmark", "cargo test --locked -p benchmark"),
     ]

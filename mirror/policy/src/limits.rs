@@ -247,8 +247,7 @@ pub const EXCHANGE_BYTES: u64 = 400;
 /// Estimated bytes of a connection up to the end of its login, with TLS.
 pub const HANDSHAKE_BYTES: u64 = 8 << 10;
 
-/// Connections in a row that end with a Produce request before that counts as a refusal. Above
-/// [`LOSSES_BEFORE_DEAD_LETTER`].
+/// Connections in a row that end with a Produce request before that counts as a refusal.
 pub const DROPPED_PRODUCES_MAX: u32 = 20;
 
 /// Bytes of a list of all topics up to which a downlink asks for it with every Metadata request.

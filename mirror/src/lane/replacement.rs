@@ -53,6 +53,7 @@ impl Lane {
         batch.bytes = Some(built.batch.into());
         batch.marked = built.marked;
         batch.is_replacement = true;
+        batch.may_have_other_times = true;
         self.handle_skipping();
         true
     }

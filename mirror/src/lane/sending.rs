@@ -86,6 +86,7 @@ impl Lane {
             appended_at: None,
             is_counted: false,
             is_replacement: false,
+            may_have_other_times: false,
             marked,
             version,
         });
@@ -95,12 +96,13 @@ impl Lane {
     /// and forgets the producer by the older one, so the intent must say that before it is sent.
     pub(crate) fn handle_rebuilt(&mut self, index: usize, max_timestamp: i64) {
         let intent = self.progress.in_flight.get_mut(index);
-        if let Some(intent) = intent.filter(|intent| max_timestamp < intent.max_timestamp) {
+        let Some((intent, batch)) = intent.zip(self.batches.get_mut(index)) else {
+            return;
+        };
+        batch.may_have_other_times |= max_timestamp != intent.max_timestamp;
+        if max_timestamp < intent.max_timestamp {
             intent.max_timestamp = max_timestamp;
-            let version = self.touch();
-            if let Some(batch) = self.batches.get_mut(index) {
-                batch.version = version;
-            }
+            batch.version = self.durability.touch();
         }
     }
 

@@ -2,7 +2,7 @@
 
 use kafka_lite::api::ApiKey;
 
-use super::{Connection, Link};
+use super::{Connection, Link, Purpose};
 use crate::limits::{DROPPED_PRODUCES_MAX, EXCHANGE_BYTES, HANDSHAKE_BYTES};
 use crate::output::{Address, CloseCause, ConnectionId};
 use crate::refusal::Streak;
@@ -14,6 +14,8 @@ pub(super) struct Refused {
     streak: Streak,
     /// Connections in a row that ended with a Produce request, and delivered none.
     dropped_produces: u32,
+    /// A record was undeliverable, and none has been delivered since.
+    has_given_up: bool,
 }
 
 impl Link {
@@ -57,11 +59,25 @@ impl Link {
         }
     }
 
-    /// A broker has responded to records.
-    pub(super) fn handle_produce_response(&mut self, id: ConnectionId) {
+    /// A response to records ends a refusal. So does one to a probe, because the search for an
+    /// oversized record needs many connections. If the record after it fails too, the link may be
+    /// at fault, and the pauses keep it from making a dead letter of each record.
+    pub(super) fn review_refusals(&mut self, id: ConnectionId, answered: &Purpose) {
         let connection = self.connections.get(&id);
-        if let Some(dial) = connection.and_then(|one| self.dials.get_mut(&one.address)) {
+        let Some(dial) = connection.and_then(|connection| self.dials.get_mut(&connection.address))
+        else {
+            return;
+        };
+        let is_search = matches!(answered, Purpose::Probe(_)) && !dial.refused.has_given_up;
+        if is_search || matches!(answered, Purpose::Produce(..) | Purpose::Status) {
             dial.refused = Refused::default();
+        }
+    }
+
+    /// A record becomes a dead letter because its connections were lost.
+    pub(crate) fn handle_undeliverable(&mut self) {
+        for dial in self.dials.values_mut() {
+            dial.refused.has_given_up = true;
         }
     }
 }

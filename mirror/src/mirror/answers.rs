@@ -9,8 +9,6 @@ use kafka_lite::api::init_producer_id::InitProducerIdResponse;
 use kafka_lite::api::list_offsets::ListOffsetsResponse;
 use kafka_lite::api::produce::{PartitionProduceResponse, ProduceResponse};
 use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::BatchHeader;
-use kafka_lite::wall_clock::CLOCK_TOLERANCE_MS;
 
 use super::Mirror;
 use crate::fault::{Fault, Right};
@@ -23,13 +21,6 @@ use crate::receipt_check::Truncation;
 use crate::tail::{Landed, TailFault, is_forbidden};
 use crate::time::Now;
 use crate::warnings::{Kind, Limit};
-
-/// Whether a target with `LogAppendTime` has moved the time of a batch by more than the tolerance.
-fn has_lost_time(batch: &[u8], append_ms: i64) -> bool {
-    BatchHeader::decode(batch).is_ok_and(|header| {
-        header.base_timestamp >= 0 && header.base_timestamp.abs_diff(append_ms) > CLOCK_TOLERANCE_MS
-    })
-}
 
 impl Mirror {
     /// Gives an answer to whom it is for. Errors: it is not Kafka's.
@@ -173,13 +164,15 @@ impl Mirror {
                 .in_flight
                 .iter()
                 .position(|intent| intent.first_offset == *first_offset)
-                .and_then(|place| lane.batches.get(place)?.bytes.as_ref());
+                .and_then(|place| lane.batches.get(place));
             if let Some(append_ms) = stored.and_then(|stored| stored.log_append_time_ms)
-                && batch.is_some_and(|batch| has_lost_time(batch, append_ms))
+                && batch.is_some_and(|batch| batch.has_lost_time(append_ms))
             {
                 self.clocks.restamped_topic = Some(lane.topic.clone());
             }
-            let bytes = batch.map_or(0, bytes::Bytes::len);
+            let bytes = batch
+                .and_then(|batch| batch.bytes.as_ref())
+                .map_or(0, bytes::Bytes::len);
             lane.refused.spent_bytes += EXCHANGE_BYTES + bytes as u64;
             let records = lane.handle_answer(now, *first_offset, result);
             self.due.insert(*key);
@@ -403,6 +396,9 @@ impl Mirror {
             return lane.enter_placing();
         }
         lane.prepare_resend(is_unknown, is_recognised);
+        if undeliverable == Some(1) {
+            self.link.handle_undeliverable();
+        }
         if undeliverable.is_some() {
             let reason = "the connection is lost whenever this record is sent; it may exceed the \
                           request size limit of the centre";

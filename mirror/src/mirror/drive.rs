@@ -457,6 +457,7 @@ impl Mirror {
                 }
                 Ok(pieces) if reading.is_rebuild => {
                     self.rebuild(now, &mut lane, reading, &pieces);
+                    lane.check_if_undeliverable(now);
                 }
                 Ok(pieces) if matches!(lane.phase, Phase::Placing) => {
                     self.handle_surveyed(now, &mut lane, reading, &pieces);

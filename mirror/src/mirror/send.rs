@@ -43,6 +43,8 @@ struct Load {
     topic_id: Uuid,
     partition: i32,
     bytes: Bytes,
+    /// A copy was sent on a connection that has been lost.
+    is_resend: bool,
 }
 
 impl Mirror {
@@ -155,6 +157,10 @@ impl Mirror {
             let Some(connection) = self.link.connection_to(now, &address) else {
                 continue;
             };
+            // Later lanes wait too, or the connection might never become idle.
+            if self.lanes.get(&key).is_some_and(Lane::is_suspect) && self.link.is_busy(connection) {
+                return None;
+            }
             if self.link.room(connection) > 0 {
                 return Some((key, address, connection));
             }
@@ -195,8 +201,13 @@ impl Mirror {
             let Some(load) = self.load(now, key) else {
                 continue;
             };
+            // The size of the whole request may have cost the connection, so a resend goes alone.
+            if load.is_resend && loads.is_empty() {
+                return vec![load];
+            }
             let all = bytes + load.bytes.len();
-            let passes = all <= REQUEST_BYTES_MAX.min(self.schedule.batch_bytes_max())
+            let passes = !load.is_resend
+                && all <= REQUEST_BYTES_MAX.min(self.schedule.batch_bytes_max())
                 && (self.is_urgent(key) || self.pace.has_room(all));
             if (loads.is_empty() || passes)
                 && partitions.insert((load.topic.clone(), load.partition))
@@ -220,6 +231,7 @@ impl Mirror {
             topic_id: target.topic_id,
             partition: target.partition,
             bytes: lane.batches.get(place)?.bytes.clone()?,
+            is_resend: lane.batches.get(place)?.may_arrive_late,
         })
     }
 

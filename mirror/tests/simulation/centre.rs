@@ -32,6 +32,7 @@ use mirror::Origin;
 
 use super::random::Random;
 
+mod clock;
 mod fetching;
 mod loss;
 mod refusal;
@@ -126,6 +127,11 @@ pub(crate) struct Centre {
     pub(crate) is_alone: bool,
     /// If given: the value that was sent under each producer id, epoch and sequence.
     pub(crate) sequences: Option<BTreeMap<(i64, i16, i32), u64>>,
+    /// DescribeQuorum and the responses to status records show the centre's clock.
+    pub(crate) reveals_clock: bool,
+    /// Responses are those of topics with `LogAppendTime`.
+    pub(crate) has_append_time: bool,
+    pub(crate) duplicate_batches: u64,
     pub(crate) produced_requests: u64,
     pub(crate) metadata_requests: u64,
     pub(crate) fetch_requests: u64,
@@ -159,6 +165,9 @@ impl Centre {
             listed_partitions_max: usize::MAX,
             is_alone: false,
             sequences: None,
+            reveals_clock: true,
+            has_append_time: false,
+            duplicate_batches: 0,
             produced_requests: 0,
             metadata_requests: 0,
             fetch_requests: 0,
@@ -259,6 +268,7 @@ impl Centre {
                 self.alter_fetched(&request, &mut response);
                 encode_response(id, version, &response)
             }
+            Request::DescribeQuorum(_) => encode_response(id, version, &self.describe_quorum()),
             other => panic!("the mirror sent {:?}", other.key()),
         };
         Some(frame.expect("an answer").to_vec().split_off(4))
@@ -432,8 +442,15 @@ impl Centre {
             answer.error_code = code;
             return answer;
         }
+        let end_offset = self.partition(&name, index).end_offset;
         match self.append(&name, index, records) {
-            Ok(offset) => answer.base_offset = offset,
+            Ok(offset) => {
+                answer.base_offset = offset;
+                answer.log_append_time_ms = match offset < end_offset {
+                    true => self.duplicate_append_time(&name, index, offset),
+                    false => self.append_time(&name),
+                };
+            }
             Err(code) => answer.error_code = code,
         }
         let is_replicated = answer.base_offset < self.partition(&name, index).high_watermark;

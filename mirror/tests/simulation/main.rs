@@ -12,6 +12,7 @@
     reason = "a simulation that does not hold together fails, and says its seed"
 )]
 
+mod append_time;
 mod centre;
 mod changes;
 mod cost;
@@ -25,6 +26,7 @@ mod link;
 mod loss;
 mod mapping;
 mod origin;
+mod oversize;
 mod past;
 mod random;
 mod receipts;

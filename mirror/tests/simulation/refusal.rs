@@ -73,31 +73,6 @@ fn nothing_is_produced_during_the_throttle_time() {
 }
 
 #[test]
-fn a_record_on_which_the_centre_closes_the_connection_blocks_nothing() {
-    let mut world = World::new(4, 1, Weather::CALM, |_| {});
-    world.centre.request_bytes_max = 50_000;
-    for _ in 0..30 {
-        world.append_large(0, 10_000);
-    }
-    let large = world.append_large(0, 60_000);
-    world.append(0, 10);
-    world.finish(120_000);
-    assert_eq!(world.judge(&[large].into()), 40);
-    assert_eq!(world.dead_letters.len(), 1);
-}
-
-#[test]
-fn a_centre_that_closes_the_connection_on_every_produce_makes_no_dead_letter() {
-    let mut world = World::new(5, 1, Weather::CALM, |_| {});
-    world.centre.drops_produce = true;
-    world.append_large(0, 60_000);
-    world.run_until(120_000);
-    world.centre.drops_produce = false;
-    world.finish(120_000);
-    assert_eq!(world.judge(&BTreeSet::new()), 1);
-}
-
-#[test]
 fn a_record_that_takes_longer_than_the_request_timeout_gets_through() {
     let weather = Weather {
         bytes_per_second: 1250,

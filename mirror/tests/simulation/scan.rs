@@ -57,17 +57,15 @@ fn after_an_outage(partitions: i32, batches_before: u64, month_bytes_max: Option
         world.append(partition, 1);
     }
     world.finish(10_000);
-    let arrived = world.centre.seen(TOPIC).len();
+    let arrived = world.centre.produced_requests;
     for partition in 0..partitions {
         world
             .centre
             .append_foreign(TOPIC, partition, batches_before, 100_000);
         world.append(partition, 1);
     }
-    while world.centre.seen(TOPIC).len() == arrived {
-        world.step();
-    }
-    world.cut_once(60_000);
+    world.run_while(u64::MAX, |world| world.centre.produced_requests == arrived);
+    world.cut_for(60_000);
     world.run_until(world.now_ms + 5_000);
     world.centre.forget_producers();
     for partition in 0..partitions {

@@ -16,6 +16,7 @@ use mirror::{
 use crate::centre::Centre;
 use crate::random::Random;
 
+mod clock;
 mod image;
 mod judge;
 mod log;
@@ -24,6 +25,7 @@ mod scene;
 mod source;
 mod trouble;
 
+pub(crate) use clock::ClockKind;
 pub(crate) use image::Image;
 
 pub(crate) const TOPIC: &str = "sensors";
@@ -102,6 +104,7 @@ pub(crate) struct Source {
     pub(crate) start: i64,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct World {
     pub(crate) now_ms: u64,
     events: BTreeMap<(u64, u64), Event>,
@@ -132,7 +135,11 @@ pub(crate) struct World {
     pub(crate) cuts: u64,
     pub(crate) appends_left: u64,
     timestamp_back_ms: i64,
-    pub(crate) is_synchronised: bool,
+    clock: clock::Clock,
+    /// The mirror has reported that the centre replaces timestamps.
+    pub(crate) has_reported_append_time: bool,
+    /// Waiting batches are discarded after each connection, as by a gateway that takes orders.
+    pub(crate) takes_orders: bool,
     /// The most bytes of batches that the mirror kept at once.
     pub(crate) kept_bytes_most: usize,
     /// Bytes on the link, with estimates for TLS, TCP and IP.
@@ -203,7 +210,9 @@ impl World {
             cuts: 0,
             appends_left: 0,
             timestamp_back_ms: 0,
-            is_synchronised: true,
+            clock: clock::Clock::default(),
+            has_reported_append_time: false,
+            takes_orders: false,
             kept_bytes_most: 0,
             wire_bytes: 0,
             is_reloading: false,
@@ -223,6 +232,7 @@ impl World {
                 },
             );
         }
+        world.set_clock(ClockKind::draw(seed));
         world.start_mirror();
         if weather.cut_every_ms > 0 {
             world.later(weather.cut_every_ms, Event::Cut);
@@ -238,7 +248,7 @@ impl World {
         Now {
             monotonic: Duration::from_millis(self.now_ms),
             wall_ms,
-            is_synchronised: self.is_synchronised,
+            is_synchronised: true,
             is_disputed: false,
         }
     }
@@ -272,6 +282,7 @@ impl World {
         self.open.clear();
         let now = self.now();
         self.mirror = Mirror::new(&now, self.options.clone(), Usage::default(), self.life);
+        self.follow_clock();
         let partitions = i32::try_from(self.sources.len()).expect("few");
         for partition in 0..partitions {
             let source = &self.sources[&partition];
@@ -331,6 +342,7 @@ impl World {
         self.carry_out_schemas();
         self.warnings
             .extend(std::iter::from_fn(|| self.mirror.poll_warning()));
+        self.follow_clock();
     }
 
     fn carry_out_one(&mut self, output: Output) {
@@ -430,7 +442,12 @@ impl World {
 
     /// Runs until nothing is left to do before `until_ms`.
     pub(crate) fn run_until(&mut self, until_ms: u64) {
-        loop {
+        self.run_while(until_ms, |_| true);
+    }
+
+    /// As [`Self::run_until`], but stops after the event that ends the condition.
+    pub(crate) fn run_while(&mut self, until_ms: u64, condition: impl Fn(&Self) -> bool) {
+        while condition(self) {
             let next_event = self.events.keys().next().map(|(time, _)| *time);
             let timeout = self.mirror.poll_timeout();
             let timeout = timeout.map(|at| u64::try_from(at.as_millis()).expect("short") + 1);
@@ -497,13 +514,13 @@ impl World {
             } if life == present => {
                 if is_open && self.open.contains(&connection) {
                     self.mirror.handle_connected(&now, connection);
+                    if self.takes_orders {
+                        self.mirror.discard_waiting_batches(&now);
+                    }
                 } else {
-                    self.mirror.handle_closed(
-                        &now,
-                        connection,
-                        mirror::CloseCause::Other,
-                        "refused",
-                    );
+                    let cause = mirror::CloseCause::Other;
+                    self.mirror
+                        .handle_closed(&now, connection, cause, "refused");
                 }
             }
             Event::Lost { life, connection } if life == present => {

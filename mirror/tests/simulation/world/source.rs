@@ -82,6 +82,7 @@ impl World {
             producer,
             ..BatchOptions::default()
         });
+        builder.set_clock_tag(self.clock.status.tag);
         let timestamp =
             WALL_START_MS + i64::try_from(self.now_ms).expect("short") - self.timestamp_back_ms;
         for _ in 0..count {

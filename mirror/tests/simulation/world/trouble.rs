@@ -87,6 +87,12 @@ impl World {
         self.weather.cut_every_ms = 0;
     }
 
+    /// Cuts the link for exactly this time. No response that is on its way arrives.
+    pub(crate) fn cut_for(&mut self, outage_ms: u64) {
+        self.link_down_until = self.now_ms + outage_ms;
+        self.cut_at_once();
+    }
+
     pub(crate) fn crash(&mut self) {
         if self.weather.crash_every_ms == 0 {
             return;
