@@ -1,6 +1,6 @@
 //! Bugs that the mirror's simulators must find: the proof that their checks can fail.
 //!
-//! This module exists only with the feature `planted-bugs`, which only `tests` enables. Even then
+//! This module exists only with the feature `planted-bugs`, which only tests enable. Even then
 //! no bug is active until a test plants one on its own thread.
 
 use std::cell::Cell;

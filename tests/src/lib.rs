@@ -6,4 +6,5 @@
 //! What it is not    part of the product: nothing here is linked into `sluice`.
 
 pub mod fuzz;
-pub mod sim;
+
+pub use test_sim as sim;

@@ -8,8 +8,8 @@ use storage::{
     AppendError, Engine, Entry, LogConfig, LogEvents, LogKey, Options, PartitionLog, SideKind,
     join_parts,
 };
-use tests::sim::disk::SimDisk;
-use tests::sim::executor::Executor;
+use test_sim::disk::SimDisk;
+use test_sim::executor::Executor;
 
 pub(super) struct Log {
     executor: Executor,

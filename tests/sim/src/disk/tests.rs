@@ -4,7 +4,7 @@ use storage::aligned_buffer::AlignedBuffer;
 use storage::disk::{Disk, DiskError, OpenMode, Operation, Resize};
 
 use super::{Faults, LOSSES, Loss, SimDisk};
-use crate::sim::executor::Executor;
+use crate::executor::Executor;
 
 const VOLATILE: OpenMode = OpenMode {
     create: true,

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::model::Queue;
 use super::{Counts, DiskModel, Faults, Loss};
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// Whether a read of this path fails.
 type ReadFault = Rc<dyn Fn(&str) -> bool>;
