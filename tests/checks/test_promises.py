@@ -1,14 +1,17 @@
-"""Every promise of the README has a case in the default suite (docs/internals/testing.md)."""
+"""Every promise of the README has cases in the suites that docs/internals/testing.md names."""
 
 import functools
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
+# Resident code counts, so its test needs the optimised build of `more`.
+ONLY_IN_MORE = "Memory stays within the limit"
 
 
 def section(page, heading):
@@ -27,8 +30,11 @@ def promises():
 
 def cases_by_promise():
     table = section("docs/internals/testing.md", "Promises")
-    rows = re.findall(r"^\| (.+?) \| (.*) \|$", table, re.M)
-    return {label: re.findall(r"`(.+?)`", cases) for label, cases in rows[1:] if "--" not in label}
+    rows = re.findall(r"^\| (.+?) \|(.*)\|(.*)\|$", table, re.M)
+    return {
+        label: {"default": re.findall(r"`(.+?)`", default), "more": re.findall(r"`(.+?)`", more)}
+        for label, default, more in rows[1:]
+    }
 
 
 @functools.cache
@@ -40,26 +46,37 @@ def sources(*patterns):
 
 
 @functools.cache
-def marked_default(file):
-    """The functions of a file of which `tests/run` selects at least one case."""
-    marks = "default and promise"
+def marked(file, marks):
+    """The functions of a file of which these marks select at least one case."""
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", marks, file]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     return set(re.findall(r"::(\w+)", result.stdout))
 
 
-def is_default_case(name):
-    """A folder of client tests, a pytest function or a Rust test that `tests/run` runs."""
-    if name.startswith("tests/clients/"):
-        return (ROOT / name).is_dir()
+def is_quick_rust_test(path, name):
+    """Whether the default suite tests the crate of this file, and does not skip the name."""
+    manifest = ROOT / re.split("/(?:src|tests)/", path)[0] / "Cargo.toml"
+    package = tomllib.loads(manifest.read_text())["package"]["name"]
+    selection = re.search(r"quick_packages=\((.*?)\)", (ROOT / "tests/run").read_text(), re.DOTALL)
+    slow_tests = (ROOT / "tests/tools/slow-tests.txt").read_text().splitlines()
+    return package in selection[1].split() and not any(part in name for part in slow_tests)
+
+
+def suite_of(name):
+    """The first short suite that runs a folder of clients, a pytest function or a Rust test."""
+    if name.startswith("tests/clients/") and (ROOT / name).is_dir():
+        return "default" if name == "tests/clients/python" else "more"
     for path, text in sources("*/test_*.py").items():
         if f"def {name}(" in text:
-            runs_whole = path.startswith(("tests/checks/", "tests/clients/", "tests/release/"))
-            return runs_whole or name in marked_default(path)
+            if name in marked(path, "default and promise"):
+                return "default"
+            return "more" if name in marked(path, "default") else None
     # No other attribute, such as `ignore`, before or after `#[test]`.
     rust_test = re.compile(rf"(?<!\])\n *#\[test\]\s+fn {re.escape(name)}\(")
-    texts = sources("*.rs", ":!tests/benchmark").values()
-    return any(name in text and rust_test.search(text) for text in texts)
+    for path, text in sources("*.rs", ":!tests/benchmark").items():
+        if name in text and rust_test.search(text):
+            return "default" if is_quick_rust_test(path, name) else "more"
+    return None
 
 
 def test_the_table_lists_the_promises_of_the_readme():
@@ -67,20 +84,20 @@ def test_the_table_lists_the_promises_of_the_readme():
 
 
 @pytest.mark.parametrize("promise", promises())
-def test_the_cases_of_a_promise_are_in_the_default_suite(promise):
-    cases = cases_by_promise().get(promise)
-    assert cases, f"docs/internals/testing.md names no case for `{promise}`"
-    assert [name for name in cases if not is_default_case(name)] == []
+def test_the_cases_of_a_promise_are_in_their_suites(promise):
+    cases = cases_by_promise()[promise]
+    assert cases["more" if promise == ONLY_IN_MORE else "default"]
+    for suite, names in cases.items():
+        assert {name: suite_of(name) for name in names} == dict.fromkeys(names, suite)
 
 
 @pytest.mark.parametrize(
     "name",
     [
         "test_a_slow_link_is_used_and_not_given_up",
-        "test_status_names_a_missing_field",
         "test_missing",
         "crash_and_recover",
     ],
 )
-def test_a_case_of_another_suite_a_missing_case_and_a_plain_function_do_not_count(name):
-    assert not is_default_case(name)
+def test_a_case_of_the_long_suite_a_missing_case_and_a_plain_function_do_not_count(name):
+    assert suite_of(name) is None

@@ -87,7 +87,6 @@ def consume(broker, expected):
 
 
 @pytest.mark.parametrize("ending", ["stop", pytest.param("kill", marks=pytest.mark.default)])
-@pytest.mark.promise
 def test_ten_thousand_partitions_stay_inside_the_memory_limit(start_broker, ending):
     broker = start_broker(flags=FLAGS)
     admin = create(broker)

@@ -17,10 +17,26 @@ from support.workload import Workload
 AT_THE_KILL = ("hold", "drop", "part", "pass")
 
 
-@pytest.mark.parametrize("kind", ["kafka", pytest.param("sluice", marks=pytest.mark.default)])
-@pytest.mark.promise
+def judge_without_java(gateway, centre, workload):
+    """The centre has the records of each partition, once and in order."""
+    stored = read_messages(gateway.bootstrap, workload.topic)
+    arrived = read_messages(centre.bootstrap, workload.topic)
+    for partition in {message.partition() for message in stored}:
+        values = [message.value() for message in stored if message.partition() == partition]
+        known = set(values)
+        assert [message.value() for message in arrived if message.value() in known] == values
+    assert len(arrived) == len(stored)
+    missing = set(map(workload.value_of, workload.acknowledged)) - {message.value() for message in arrived}
+    return {"records": len(arrived), "missing": len(missing)}
+
+
+@pytest.mark.parametrize(("kind", "judge"), [
+    ("kafka", judge_mirror),
+    pytest.param("sluice", judge_mirror, marks=pytest.mark.default),
+    pytest.param("sluice", judge_without_java, marks=[pytest.mark.default, pytest.mark.promise]),
+])
 def test_everything_arrives_once_though_the_gateway_dies_between_send_and_acknowledgement(
-        mirrored, kind, seeded, request):
+        mirrored, kind, judge, seeded, request):
     kills = request.config.getoption("--kills") or 100
     pair = mirrored(kind, relay=True)
     gateway, relay = pair.gateway, pair.relay
@@ -41,7 +57,7 @@ def test_everything_arrives_once_though_the_gateway_dies_between_send_and_acknow
         gateway.start()
     workload.finish()
     mirrored_to = wait_until_mirrored(gateway)
-    counts = judge_mirror(gateway, pair.centre, workload)
+    counts = judge(gateway, pair.centre, workload)
     assert counts["records"] >= len(workload.acknowledged) > kills and counts["missing"] == 0
     assert kills < 20 or landed > 0, "no kill fell between the centre's write and its answer"
     assert mirrored_to["possible_duplicates"] == 0

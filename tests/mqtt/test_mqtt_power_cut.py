@@ -24,7 +24,6 @@ def cut_power_under(publishers, broker, disk, seeded, cycles):
 
 
 @pytest.mark.default
-@pytest.mark.promise
 def test_power_cuts_keep_qos_1_at_least_once_and_qos_2_exactly_once(
         request, seeded, start_broker, loop_disk):
     cycles = request.config.getoption("--cycles") or 10

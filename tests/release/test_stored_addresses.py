@@ -25,6 +25,7 @@ def record(directory):
             archive.add(file, file.relative_to(directory), filter=without_owner)
 
 
+@pytest.mark.root
 def test_stored_addresses_lead_to_the_listeners_and_the_peers(tmp_path):
     if reason := network.why_not():
         pytest.skip(reason)

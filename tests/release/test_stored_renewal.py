@@ -44,6 +44,7 @@ def users(gateway):
     return [row["user"] for row in json.loads(gateway.cli("user", "list", "--output=json").stdout)]
 
 
+@pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="a private /etc needs root")
 def test_both_logins_and_the_users_of_the_bundle_are_known(tmp_path):
     gateway = Gateway(tmp_path / "gw1", "127.19.51.1")

@@ -31,7 +31,6 @@ def watch_the_end(broker, seconds=30):
     ("write", "journal/"),
     ("fsync", ""),
 ])
-@pytest.mark.promise
 def test_a_failed_flush_ends_the_broker_and_the_next_start_has_everything(
         seeded, start_broker, fault_disk, fault, path):
     disk = fault_disk()

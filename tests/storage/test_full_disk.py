@@ -47,7 +47,6 @@ def committed(consumer, topic):
 
 # With small segments there are closed ones, which nobody may take for room that is missing.
 @pytest.mark.parametrize("segment_bytes", [16 << 20, pytest.param(256 << 10, marks=pytest.mark.default)])
-@pytest.mark.promise
 def test_disk_full_at_a_random_moment_recovers_by_itself_when_room_is_made(
         seeded, start_broker, loop_disk, segment_bytes):
     disk = loop_disk(megabytes=256)

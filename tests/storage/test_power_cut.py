@@ -11,7 +11,6 @@ from support.workload import Workload, judge, read_all
 
 
 @pytest.mark.default
-@pytest.mark.promise
 def test_power_cut_under_load_keeps_every_acknowledged_record_once(
         request, seeded, start_broker, loop_disk):
     cycles = request.config.getoption("--cycles") or 30

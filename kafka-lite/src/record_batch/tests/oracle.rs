@@ -1,4 +1,6 @@
 //! What we build the `kafka-protocol` crate reads, and the reverse, with every codec.
+//!
+//! That crate is built without zstd, and calls the library through its hook for other codecs.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::records as oracle;
@@ -19,7 +21,12 @@ fn oracle_codec(codec: Compression) -> oracle::Compression {
 fn oracle_reads_what_we_build() {
     for codec in Compression::ALL {
         let bytes = sample(codec, 500);
-        let set = oracle::RecordBatchDecoder::decode(&mut Bytes::from(bytes.clone())).unwrap();
+        let decompress = |compressed: &mut Bytes, _| Ok(zstd::decode_all(&compressed[..])?.into());
+        let set = oracle::RecordBatchDecoder::decode_with_custom_compression(
+            &mut Bytes::from(bytes.clone()),
+            (codec == Compression::Zstd).then_some(decompress),
+        )
+        .unwrap();
         assert_eq!(set.compression, oracle_codec(codec));
         read_all(&bytes, |records| {
             assert_eq!((records.len(), set.records.len()), (500, 500));
@@ -47,7 +54,17 @@ fn we_read_what_the_oracle_builds() {
             compression: oracle_codec(codec),
         };
         let mut encoded = BytesMut::new();
-        oracle::RecordBatchEncoder::encode(&mut encoded, &records, &options).unwrap();
+        let compress = |plain: &mut BytesMut, output: &mut BytesMut, _| {
+            output.extend(zstd::encode_all(&plain[..], 0)?);
+            Ok(())
+        };
+        oracle::RecordBatchEncoder::encode_with_custom_compression(
+            &mut encoded,
+            &records,
+            &options,
+            (codec == Compression::Zstd).then_some(compress),
+        )
+        .unwrap();
         let (batch, rest) = BatchView::split_first(&encoded).unwrap().unwrap();
         assert!(rest.is_empty());
         assert_eq!(batch.header().compression().unwrap(), codec);
