@@ -17,17 +17,18 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::filter::is_topic_name;
 use mqtt::mapping::{Publisher, Target};
 use mqtt::message::Message;
+use mqtt_server::bridging::DirectBatch;
 use mqtt_server::bridging::retained::{self, Retaining};
 use mqtt_server::bridging::topics::{self, Found};
 use mqtt_server::bridging::{OwnRecord, is_rejected, place_of, retaining};
-use mqtt_server::{MqttService, home, refusals, rules};
+use mqtt_server::{MqttService, refusals, rules};
 use node::append::Location;
 use node::health;
 use node::ingest::judges_records;
 use node::partition::AppendResult;
+use node::partition::Author;
 use node::peers::Sequence;
 use node::shard::Shard;
-use runtime::promise::promise;
 use storage::Urgency;
 
 use crate::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
@@ -179,7 +180,19 @@ fn start_all(
                 retained.get_mut(number).into_iter(),
             );
         }
-        start(shard, group.place, &sequence, &group.members, urgency)
+        let retaining = group
+            .members
+            .iter()
+            .filter_map(|(number, ..)| retained.get(number));
+        let tickets = retaining.map(Retaining::ticket).collect();
+        start(
+            shard,
+            group.place,
+            &sequence,
+            &group.members,
+            tickets,
+            urgency,
+        )
     }))
 }
 
@@ -189,9 +202,9 @@ fn start(
     place: Location,
     sequence: &Sequence,
     members: &[Member],
+    retained: Vec<retained::Ticket>,
     urgency: Urgency,
 ) -> impl Future<Output = Result<AppendResult, String>> + use<> {
-    let (told, result) = promise();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     let now_ms = shard.wall_clock_ms();
     builder.set_clock_tag(shard.clock_tag());
@@ -199,20 +212,18 @@ fn start(
     for (_, _, record) in members {
         built = built.and_then(|()| record.append_to(&mut builder, now_ms));
     }
-    match built.and_then(|()| builder.finish()) {
-        Ok(batch) => home::append(
-            shard,
+    let appended = built.and_then(|()| builder.finish()).map(|bytes| {
+        let batch = DirectBatch {
             place,
-            sequence,
-            Bytes::from(batch),
+            author: Author::MqttClient,
+            sequence: sequence.clone(),
+            bytes: Bytes::from(bytes),
             urgency,
-            move |result| {
-                told.fulfil(Ok(result));
-            },
-        ),
-        Err(error) => told.fulfil(Err(error.to_string())),
-    }
-    result
+            retained,
+        };
+        batch.append(shard)
+    });
+    async move { Ok(appended.map_err(|error| error.to_string())?.await) }
 }
 
 /// Notes what became of a group. One that is too large for its topic is tried again message by
@@ -263,6 +274,7 @@ async fn append_one(
         place,
         &sequence,
         slice::from_ref(member),
+        Vec::new(),
         Urgency::Prompt,
     )
     .await;
@@ -293,6 +305,7 @@ async fn append_one(
         place,
         &sequence,
         slice::from_ref(&member),
+        Vec::new(),
         Urgency::Prompt,
     )
     .await;

@@ -99,10 +99,6 @@ impl Service for BridgeService {
         }
     }
 
-    fn may_return_leadership(&self, shard: &Shard, partition: &Partition, node: i32) -> bool {
-        super::uplink::may_return(shard, partition, node)
-    }
-
     fn position_store(&self) -> Option<&dyn PositionStore> {
         Some(self)
     }

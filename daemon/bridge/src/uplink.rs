@@ -12,7 +12,6 @@ use mirror::handover::{Handover, Step, Uplink};
 use mirror::limits::{LINK_CHECK_TIME, LINK_PROOF_TIME};
 use mirror::refusal::Streak;
 use node::append::Location;
-use node::partition::Partition;
 use node::peers::{self, Call, CallError};
 use node::shard::Shard;
 use node::shard::control::Control;
@@ -90,15 +89,12 @@ impl BridgeTask {
             tokio::time::sleep(MQTT_FORWARD_UPLINK_INTERVAL).await;
             let is_cut_off = !self.has_uplink();
             let step = lock(&self.uplinks.handover).poll(self.started.elapsed(), is_cut_off);
-            let preferred = Vec::from_iter(lock(&self.uplinks.handover).take_preferred());
             if step == Step::Redial {
                 self.uplinks.check_wanted.notify_one();
             }
-            if step != Step::Wait || !preferred.is_empty() {
+            if step != Step::Wait {
                 let bridge = Arc::clone(self);
-                let taken = control.ask(self.shard, |shard| {
-                    take_step(shard, bridge, step, preferred)
-                });
+                let taken = control.ask(self.shard, |shard| take_step(shard, bridge, step));
                 // The next step follows in any case.
                 let _silent = taken.await;
             }
@@ -107,7 +103,7 @@ impl BridgeTask {
 }
 
 /// Goes to the shard that leads `__mqtt_sessions`, and asks the other nodes or hands over there.
-fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step, mut nodes: Vec<i32>) {
+fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step) {
     let catalog = shard.catalog();
     let topic = catalog.topic(MQTT_SESSIONS_TOPIC);
     let Some(place) = topic.and_then(|topic| Location::find(shard, topic, 0)) else {
@@ -117,16 +113,14 @@ fn take_step(shard: &Rc<Shard>, bridge: Arc<BridgeTask>, step: Step, mut nodes: 
         let Some(partition) = there.state().partitions().get(place.topic_id, 0) else {
             return;
         };
-        if step != Step::Wait {
-            let catalog = there.catalog();
-            let all = catalog.nodes().keys().copied();
-            nodes.extend(all.filter(|node| partition.can_hand_over_to(*node)));
-            if let Step::HandOver(heirs) = step
-                && let Some(node) = partition.hand_over_to(&heirs)
-            {
-                let bridge = &bridge.config.name;
-                warn!(%bridge, node, "this node cannot reach the broker; moving the MQTT home");
-            }
+        let catalog = there.catalog();
+        let all = catalog.nodes().keys().copied();
+        let nodes = Vec::from_iter(all.filter(|node| partition.can_hand_over_to(*node)));
+        if let Step::HandOver(heirs) = step
+            && let Some(node) = partition.hand_over_to(&heirs)
+        {
+            let bridge = &bridge.config.name;
+            warn!(%bridge, node, "this node cannot reach the broker; moving the MQTT home");
         }
         for node in nodes {
             if lock(&bridge.uplinks.handover).poll_ask(bridge.started.elapsed(), node) {
@@ -179,14 +173,4 @@ pub(super) fn register(shard: &Shard) {
         }
         (Some(bridge.has_uplink()), Bytes::new())
     });
-}
-
-/// Whether the home may return to its preferred node: only if that reaches all the brokers.
-pub(crate) fn may_return(shard: &Shard, partition: &Partition, node: i32) -> bool {
-    let bridges = forwarding(shard).bridges.borrow();
-    let is_refused = |one: &&Arc<BridgeTask>| {
-        !lock(&one.uplinks.handover).may_return(one.started.elapsed(), node)
-    };
-    // Each one has to note the node, so none is skipped.
-    &**partition.topic() != MQTT_SESSIONS_TOPIC || bridges.iter().filter(is_refused).count() == 0
 }

@@ -4,6 +4,7 @@
 use mqtt::session::{Cursor, PartitionName};
 
 pub use crate::commands::withhold_restored;
+pub use crate::direct::DirectBatch;
 pub use crate::messages::{Deliverable, Tail};
 pub use crate::publish::{OwnRecord, is_rejected, place_of, retaining};
 pub use crate::registry::owner_of;
@@ -12,8 +13,8 @@ pub use crate::sys::set_bridge_state;
 /// The index of retained messages.
 pub mod retained {
     pub use crate::retained::{
-        Admission, Admitted, Retaining, admit, list_retained, read, retain, wait_until_loaded,
-        write_ahead,
+        Admission, Admitted, Retaining, Ticket, admit, list_retained, read, retain,
+        wait_until_loaded, write_ahead,
     };
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kafka_lite::catalog::is_internal;
 use kafka_lite::primitive::Uuid;
-use kafka_lite::record_batch::{BatchHeader, BatchView, DecompressLimits, Record};
+use kafka_lite::record_batch::{BatchHeader, DecompressLimits, Record};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::housekeeping;
@@ -118,8 +118,18 @@ pub(super) async fn end_offset(shard: &Rc<Shard>, place: Location) -> Result<i64
     Ok(fetched.high_watermark)
 }
 
-/// Where a new subscription starts: after everything that is appended now. That is committed first,
-/// because a stored cursor above the high watermark would skip new messages after a crash.
+/// The end of the committed records. A stored cursor above it would skip messages after a crash.
+pub(super) async fn high_watermark(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
+    if shard.is_clustered() {
+        return start_offset(shard, place).await;
+    }
+    let fetched = shard.call_async(place.shard, move |there| async move {
+        fetch_here(&there, place, Isolation::ReadUncommitted, i64::MAX, 0).await
+    });
+    Ok(fetched.await?.high_watermark)
+}
+
+/// The same after a brief wait for the commit of everything that is appended now.
 pub(super) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     if shard.is_clustered() {
         let start = leader_reads::ask(shard, place, Query::Start).await?;

@@ -16,21 +16,20 @@ use kafka_lite::primitive::Uuid;
 use mqtt::ordering::home::{Role, Shards, Tenure};
 use mqtt::ordering::{self, Turns};
 use mqtt::reason::ReasonCode;
-use node::append::{Location, append_request, own_request, verdict};
+use node::append::{Location, append_request, own_request};
 use node::controller;
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author, Leadership, Partition};
-use node::peers::{FencedWriter, OnAccepted, Order, Sequence, append_fenced};
+use node::peers::{FencedWriter, OnAccepted, Order, append_fenced};
 use node::route::{Route, route};
 use node::shard::Shard;
 use node::state::{self, Acks};
 use runtime::task;
 use storage::Urgency;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::host::ShardHost;
-use super::limits::{MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
-use super::rules::Appending;
-use super::{MqttService, live, refusals, retained, sessions, shares, wills};
+use super::limits::{MQTT_HAND_OVER_WAIT, MQTT_HOME_RETRY_PAUSE, MQTT_LEADER_POLL_INTERVAL};
+use super::{MqttService, refusals, retained, sessions, shares, wills};
 
 /// What one shard knows of this node's role.
 #[derive(Default)]
@@ -100,73 +99,7 @@ pub(super) fn locate(shard: &Shard, topic: &Topic, index: i32) -> Option<Locatio
     })
 }
 
-/// Appends clients' messages, on whichever node leads the partition; `then` gets the result.
-pub fn append(
-    shard: &Rc<Shard>,
-    place: Location,
-    sequence: &Sequence,
-    batch: impl Into<Bytes>,
-    urgency: Urgency,
-    then: impl FnOnce(AppendResult) + 'static,
-) {
-    append_as(
-        shard,
-        place,
-        (Author::MqttClient, sequence),
-        batch,
-        urgency,
-        then,
-    );
-}
-
-/// As [`append`]. A transform on ingest does not see the batches of [`Author::Broker`].
-pub(super) fn append_as(
-    shard: &Rc<Shard>,
-    place: Location,
-    (author, sequence): (Author, &Sequence),
-    batch: impl Into<Bytes>,
-    urgency: Urgency,
-    then: impl FnOnce(AppendResult) + 'static,
-) {
-    let appending = Appending::new(shard);
-    let batch: Bytes = batch.into();
-    let live_id = live::publisher::announce_batch(shard, place, author, &batch);
-    let own = Rc::clone(shard);
-    let then = move |result: AppendResult| {
-        drop(appending);
-        if let Some(live_id) = live_id {
-            live::publisher::close(&own, live_id, &result, Vec::new());
-        }
-        then(result);
-    };
-    if !shard.is_clustered() {
-        let request = AppendRequest {
-            urgency,
-            sequence: Some(sequence.clone()),
-            ..own_request(shard, author, batch)
-        };
-        if let Some(id) = live_id.filter(|id| live::checked::is_awaited(shard, *id)) {
-            let result = live::checked::append(shard, place, id, request);
-            return task::spawn(async move { then(result.await) });
-        }
-        let sequence = sequence.clone();
-        return append_request(shard, place, request, move |result| {
-            sequence.handle_verdict(verdict(&result));
-            then(result);
-        });
-    }
-    let on_accepted = live_id.and_then(|id| live::checked::on_accepted(shard, id));
-    forward(
-        shard,
-        place,
-        (author, Order::Sequence(sequence.clone()), on_accepted),
-        batch,
-        urgency,
-        then,
-    );
-}
-
-/// Appends in a cluster, under the home's fence. The caller holds an [`Appending`].
+/// Appends in a cluster, under the home's fence.
 pub(super) fn forward(
     shard: &Rc<Shard>,
     place: Location,
@@ -246,6 +179,23 @@ pub(super) fn resign(shard: &Rc<Shard>) {
     shard.service::<MqttService>().sessions.log.take();
     let turn = home(shard).changes.take();
     task::spawn(ordering::home::resign(ShardHost::new(shard), turn));
+}
+
+/// The node is about to stop. If it is the home of a cluster, this shard disconnects its clients and
+/// stores their sessions, which it could not do after the leadership has moved.
+pub async fn prepare_hand_over(shard: Rc<Shard>) {
+    let Role::Serving(term) = role(&shard) else {
+        return;
+    };
+    home(&shard).role.set(Role::Loaded(term));
+    shard.service::<MqttService>().begin_stop(&shard);
+    let host = ShardHost::new(&shard);
+    if task::timeout(MQTT_HAND_OVER_WAIT, host.drained(shard.id()))
+        .await
+        .is_err()
+    {
+        warn!("timeout while storing the MQTT sessions; clients may get their last messages again");
+    }
 }
 
 struct SessionsLeader {

@@ -22,6 +22,7 @@ pub mod clients;
 mod commands;
 mod connection;
 mod deliver;
+mod direct;
 mod exact;
 mod fetch;
 pub mod home;
@@ -33,6 +34,7 @@ mod login;
 mod member;
 mod messages;
 pub mod metrics;
+mod notices;
 mod open;
 mod owed;
 mod publish;
@@ -205,7 +207,8 @@ impl MqttService {
     pub fn begin_stop(&self, shard: &Rc<Shard>) {
         self.stopping.set(true);
         wills::delete_published(shard);
-        router::offline::save_cursors(shard, true);
+        router::offline::save_cursors(shard);
+        retained::write_unstored(shard, usize::MAX);
         task::spawn(router::scanner::save(Rc::clone(shard)));
         for connection in self.connections() {
             connection.end_when_idle(shard);
@@ -361,6 +364,11 @@ impl Service for MqttService {
         }
     }
 
+    /// A move of the home disconnects all clients.
+    fn may_return_leadership(&self, _shard: &Shard, partition: &Partition, _node: i32) -> bool {
+        &**partition.topic() != MQTT_SESSIONS_TOPIC
+    }
+
     fn handle_catalog_changed(&self) {
         self.batch_limits.take();
         self.live.settings_changed.notify();
@@ -402,7 +410,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
         sessions::expire(&shard).await;
         users::sweep(&shard).await;
         router::offline::sweep(&shard);
-        router::offline::save_cursors(&shard, false);
+        live::successors::sweep(&shard);
         Box::pin(router::scanner::save(Rc::clone(&shard))).await;
         Box::pin(shares::open_loaded(&shard)).await;
         Box::pin(router::misses::check_offline_sessions(&shard)).await;

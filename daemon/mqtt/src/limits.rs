@@ -98,14 +98,6 @@ pub(crate) const MQTT_OFFLINE_ENTRY_BYTES: u64 = 200;
 /// Memory in bytes of each partition of a subscriber or an offline session, with all its ranges.
 pub(crate) const MQTT_PARTITION_READER_BYTES: u64 = 800;
 
-/// Records by which the cursor of an offline session moves before it is stored again. After a
-/// crash they are matched again, which takes some ten milliseconds.
-pub(crate) const MQTT_OFFLINE_SAVE_RECORDS_MIN: i64 = 16 * 1024;
-
-/// The same for each offline session of the shard, so that the writes of many stay a small part of
-/// those of the records.
-pub(crate) const MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION: i64 = 64;
-
 /// Bytes of messages to one subscriber that are collected for one write.
 pub(crate) const MQTT_COALESCED_BYTES_MAX: usize = 16 * 1024;
 
@@ -339,3 +331,20 @@ pub(crate) const MQTT_LIVE_BACKLOG_MAX: i64 = 256;
 /// Longest time that a closed connection waits for the commit of the messages that it got live.
 /// After it, its session may get them again.
 pub(crate) const MQTT_LIVE_CLOSING_WAIT: Duration = Duration::from_secs(2);
+
+/// Time between two checks whether a full disk has space again.
+pub(crate) const MQTT_FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Bytes of refused retained values that are written in each such interval.
+pub(crate) const MQTT_UNSTORED_WRITE_BYTES: usize = 256 * 1024;
+
+/// Open publishes with which a client stays connected until a full disk has space, although one of
+/// them could not be kept. It is above the windows of the usual libraries.
+pub(crate) const MQTT_UNKEPT_PUBLISHES_MAX: usize = 100;
+
+/// Memory of a SUBSCRIBE or UNSUBSCRIBE in progress, without its filters. If that is not available,
+/// the connection is not read until the response has left.
+pub(crate) const MQTT_REQUEST_BYTES: usize = 2 * 1024;
+
+/// Time in which a home that stops has to store the sessions, before it hands over.
+pub(crate) const MQTT_HAND_OVER_WAIT: Duration = Duration::from_secs(4);

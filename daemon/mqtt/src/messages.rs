@@ -88,6 +88,8 @@ pub(super) struct Messages {
     /// The offset after the last record that was decoded.
     pub(super) end: i64,
     pub(super) high_watermark: i64,
+    /// The size of the batches that were read.
+    pub(super) log_bytes: usize,
     pub(super) gone: Gone,
 }
 
@@ -119,6 +121,7 @@ impl Messages {
     /// The read from `start` on with only these messages, and without large payloads.
     pub(super) fn selection(&self, start: i64, messages: Vec<Read>) -> Self {
         Self {
+            log_bytes: self.log_bytes,
             messages,
             payloads: Vec::new(),
             start,
@@ -410,11 +413,13 @@ async fn fetch_all(
         }
         messages.push((offset, Arc::new(Deliverable { stored, tail })));
     };
+    let log_bytes = fetched.pieces.iter().map(Bytes::len).sum();
     let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
     service.reads.count.set(service.reads.count.get() + 1);
     let read = Messages {
         messages,
         payloads,
+        log_bytes,
         start: from,
         end: rest.unwrap_or(behind).max(fetched.log_start_offset),
         high_watermark: fetched.high_watermark,

@@ -393,7 +393,7 @@ impl Closed for Ended<'_> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.shard.is_stopping()
+        self.shard.service::<MqttService>().stopping.get()
     }
 
     async fn end_will(&self, is_due: bool) {

@@ -3,14 +3,17 @@
 //! The position is a [`Backlog`]. The index is asked for a page of messages when the client can
 //! take some, and what it cannot take is dropped again, so a slow client holds no memory.
 //!
-//! Invariant: a subscriber gets the messages that waited before its SUBSCRIBE, then the retained
-//! messages, and only then what was published later, on any topic.
+//! Invariant: for each cut, a subscriber gets the messages from before it, then the retained
+//! messages, and only then what was published later, on any topic. Most clients subscribe again at
+//! each connect, and would otherwise see each topic's last value and then its past.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use mqtt::encode::Delivery;
+use mqtt::live::CutId;
 use mqtt::message::Qos;
 use mqtt::retained::{Backlog, Missing, Snapshot};
 use mqtt::session::{PartitionName, Subscription};
@@ -20,25 +23,22 @@ use runtime::task;
 use storage::disk::Clock as _;
 
 use super::connection::MqttConnection;
-use super::deliver::{Deliveries, EarlierEnds, coalesce, schedule_save, send, wait_for_room};
+use super::deliver::{Deliveries, coalesce, schedule_save, send, wait_for_room};
 use super::limits::{
     MQTT_EARLIER_POLL_INTERVAL, MQTT_EARLIER_STALL_MAX, MQTT_FILTERS_PER_TURN,
     MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_REMOTE_PAGES,
 };
-use super::live::LiveSubscriber;
+use super::live::Receiver as _;
+use super::live::cut::Offsets;
 use super::messages::Deliverable;
-use super::retained::{self, LoadedPage, Uncommitted};
+use super::retained::{self, LoadedPage, StateAtCut};
 
 /// The retained messages that a connection still has to send.
 #[derive(Default)]
 pub(super) struct Owed {
     pub(super) backlog: RefCell<Backlog>,
-    /// The newest one that the backlog refers to, which keeps the values of the others too.
-    snapshot: Cell<Option<Snapshot>>,
-    uncommitted: Uncommitted,
-    earlier_ends: RefCell<EarlierEnds>,
-    /// From a SUBSCRIBE to its SUBACK, and while a session with a backlog resumes.
-    is_subscribing: Cell<bool>,
+    /// The oldest first. Messages from after its cut wait.
+    stages: RefCell<VecDeque<Stage>>,
     is_sending: Cell<bool>,
     /// The retained messages of `$SYS` are due, which [`super::sys`] sends.
     pub(super) has_statistics: Cell<bool>,
@@ -47,12 +47,21 @@ pub(super) struct Owed {
     pub(super) room: Notify,
 }
 
+/// One SUBSCRIBE, from its cut until its retained messages have been sent.
+struct Stage {
+    cut: CutId,
+    /// For each partition with unsent messages from before the cut, the offset after them.
+    earlier_ends: Offsets,
+    snapshot: Option<Arc<Snapshot>>,
+    /// Its SUBACK has left.
+    is_acknowledged: bool,
+}
+
 impl Owed {
     /// The backlog of a stored session; nothing is sent before it is looked up again.
     pub(super) fn new(saved: &[(String, String)]) -> Self {
         Self {
             backlog: RefCell::new(Backlog::resume(saved)),
-            is_subscribing: Cell::new(!saved.is_empty()),
             ..Self::default()
         }
     }
@@ -60,28 +69,41 @@ impl Owed {
     /// Looks up what is retained for filters, each from a topic on, until [`start`] sends it.
     pub(super) async fn look_up(
         &self,
-        shard: &Rc<Shard>,
-        live: &LiveSubscriber,
+        shard: &Shard,
+        state: StateAtCut,
         wanted: &[(Arc<str>, &str)],
     ) {
+        let cut = state.cut;
+        let filters = wanted.iter().map(|(filter, _)| Arc::clone(filter));
+        let (snapshot, candidates) = state.take(filters.collect()).await.unzip();
+        self.update(cut, |stage| stage.snapshot = snapshot.map(Arc::new));
+        let mut candidates = candidates.into_iter().flatten();
         for (index, chunk) in wanted.chunks(MQTT_FILTERS_PER_TURN).enumerate() {
             if index > 0 {
                 shard.yield_if_due().await;
             }
-            let filters = chunk.iter().map(|(filter, _)| Arc::clone(filter));
-            let taken = self.uncommitted.snapshot(shard, live, filters.collect());
-            let Some((snapshot, candidates)) = taken.await else {
-                return;
-            };
-            for ((filter, from), may_match) in chunk.iter().zip(candidates) {
-                let missing = may_match.then(|| Missing {
+            for (filter, from) in chunk {
+                let missing = (candidates.next() == Some(true)).then(|| Missing {
                     from: (*from).into(),
-                    end: snapshot.end,
+                    cut,
                 });
                 self.backlog.borrow_mut().set(filter, missing);
             }
-            self.snapshot.set(Some(snapshot));
         }
+    }
+
+    /// The records of a partition below `end` precede a cut.
+    pub(super) fn handle_earlier(&self, cut: CutId, name: PartitionName, end: i64) {
+        self.update(cut, |stage| {
+            let known = stage.earlier_ends.entry(name).or_default();
+            *known = end.max(*known);
+        });
+        self.room.notify();
+    }
+
+    fn update<T>(&self, cut: CutId, change: impl FnOnce(&mut Stage) -> T) -> Option<T> {
+        let mut stages = self.stages.borrow_mut();
+        stages.iter_mut().find(|stage| stage.cut == cut).map(change)
     }
 
     /// Whether newly published messages have to wait.
@@ -91,7 +113,7 @@ impl Owed {
 
     /// As [`Owed::is_pending`], without regard to `$SYS`.
     pub(super) fn is_backlog_pending(&self) -> bool {
-        (self.is_subscribing.get() || self.is_sending.get()) && !self.has_ended.get()
+        !self.stages.borrow().is_empty() && !self.has_ended.get()
     }
 
     /// The offset from which the records of a partition have to wait.
@@ -99,7 +121,11 @@ impl Owed {
         if !self.is_pending() {
             return i64::MAX;
         }
-        self.earlier_ends.borrow().get(&name).copied().unwrap_or(0)
+        let stages = self.stages.borrow();
+        let end = stages
+            .front()
+            .and_then(|stage| stage.earlier_ends.get(&name));
+        end.copied().unwrap_or(0)
     }
 
     /// Waits until nothing is pending. The caller must not keep earlier messages from being sent.
@@ -112,59 +138,73 @@ impl Owed {
         self.has_ended.set(true);
     }
 
-    fn first(&self) -> Option<(Arc<str>, Missing)> {
-        self.backlog.borrow().first()
+    /// The filter to serve next, if it belongs to this cut.
+    fn first(&self, cut: CutId) -> Option<(Arc<str>, Missing)> {
+        self.backlog
+            .borrow()
+            .first()
+            .filter(|(_, missing)| missing.cut == cut)
     }
 }
 
-/// A SUBSCRIBE has arrived: later messages wait until [`start`] has done its work.
-pub(super) fn hold_later_messages(deliveries: &Deliveries) {
+/// Messages from after a new cut wait until [`start`] has done its work.
+pub(super) fn hold_later_messages(deliveries: &Deliveries, cut: CutId) {
+    let stage = Stage {
+        cut,
+        earlier_ends: deliveries.backlog_ends(),
+        snapshot: None,
+        is_acknowledged: false,
+    };
+    deliveries.owed.stages.borrow_mut().push_back(stage);
+    advance(deliveries);
+}
+
+/// Ends the stages that have nothing left to send. Returns the first cut if it can be served.
+fn advance(deliveries: &Deliveries) -> Option<CutId> {
     let owed = &deliveries.owed;
-    if !owed.is_pending() {
-        owed.earlier_ends.replace(deliveries.earlier_ends());
-    }
-    owed.is_subscribing.set(true);
+    let mut stages = owed.stages.borrow_mut();
+    stages.retain(|stage| !stage.is_acknowledged || owed.backlog.borrow().has_missing(stage.cut));
+    stages.shrink_to_fit();
+    deliveries
+        .live()
+        .hold_from(stages.front().map(|stage| stage.cut));
+    deliveries.give_room();
+    let first = stages.front()?;
+    (first.is_acknowledged && !deliveries.has_ended()).then_some(first.cut)
 }
 
-/// Sends what was looked up, in a task of its own: the client must be heard meanwhile, since its
-/// acknowledgements make room.
+/// Sends what was looked up for a cut, in a task of its own: the client must be read meanwhile,
+/// since its acknowledgements free the window.
 pub(super) fn start(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
+    cut: CutId,
 ) {
-    let owed = &deliveries.owed;
-    owed.is_subscribing.set(false);
-    if owed.is_sending.replace(true) {
-        return deliveries.give_room();
-    }
-    if owed.first().is_none() {
-        return finish(deliveries);
+    deliveries
+        .owed
+        .update(cut, |stage| stage.is_acknowledged = true);
+    if advance(deliveries).is_none() || deliveries.owed.is_sending.replace(true) {
+        return;
     }
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     let deliveries = Rc::clone(deliveries);
     task::spawn(async move {
-        let mut transfer = Transfer {
-            shard: &shard,
-            connection: &connection,
-            deliveries: &deliveries,
-            page_count: MQTT_RETAINED_AT_ONCE,
-            needs_window: false,
-        };
-        transfer.wait_for_earlier_messages().await;
-        transfer.send_all().await;
+        while let Some(cut) = advance(&deliveries) {
+            let mut transfer = Transfer {
+                shard: &shard,
+                connection: &connection,
+                deliveries: &deliveries,
+                cut,
+                page_count: MQTT_RETAINED_AT_ONCE,
+                needs_window: false,
+            };
+            transfer.wait_for_earlier_messages().await;
+            transfer.send_all().await;
+        }
         schedule_save(&shard, &deliveries);
-        finish(&deliveries);
+        deliveries.owed.is_sending.set(false);
     });
-}
-
-fn finish(deliveries: &Deliveries) {
-    let owed = &deliveries.owed;
-    owed.is_sending.set(false);
-    owed.snapshot.set(None);
-    owed.uncommitted.clear();
-    owed.earlier_ends.take();
-    deliveries.give_room();
 }
 
 /// The task that sends a subscriber's backlog.
@@ -172,6 +212,7 @@ struct Transfer<'a> {
     shard: &'a Rc<Shard>,
     connection: &'a Rc<MqttConnection>,
     deliveries: &'a Rc<Deliveries>,
+    cut: CutId,
     /// Messages to ask for. It follows the number that the client takes at a time.
     page_count: usize,
     /// The last message that was tried has QoS 1 or 2, and did not fit.
@@ -183,18 +224,33 @@ impl Transfer<'_> {
     async fn wait_for_earlier_messages(&self) {
         let deliveries = self.deliveries;
         let owed = &deliveries.owed;
-        let count = || deliveries.earlier_count(&owed.earlier_ends.borrow());
-        let mut left_count = count();
+        let mut left_count = self.earlier_count();
         let mut progress_at = self.shard.clock().now();
         while left_count > 0 && self.shard.clock().now() < progress_at + MQTT_EARLIER_STALL_MAX {
             wait_for_room(self.connection, deliveries, (&owed.room, true)).await;
             task::sleep(MQTT_EARLIER_POLL_INTERVAL).await;
-            let count_before = std::mem::replace(&mut left_count, count());
+            let count_before = std::mem::replace(&mut left_count, self.earlier_count());
             if left_count < count_before {
                 progress_at = self.shard.clock().now();
             }
         }
-        owed.earlier_ends.take();
+        owed.update(self.cut, |stage| stage.earlier_ends.clear());
+    }
+
+    /// The number of records, and of batches in flight, that have to be sent first.
+    fn earlier_count(&self) -> i64 {
+        let deliveries = self.deliveries;
+        // A record must not be read before all filters that it may match are active.
+        let may_read = deliveries.subscriptions.borrow().open_cuts().is_empty();
+        let mut count = 0;
+        for (name, end) in deliveries.live().unsent_ends() {
+            match end.filter(|_| may_read) {
+                Some(end) => deliveries.owed.handle_earlier(self.cut, name, end),
+                None => count += 1,
+            }
+        }
+        let with_records = |stage: &mut Stage| count + deliveries.unread_count(&stage.earlier_ends);
+        deliveries.owed.update(self.cut, with_records).unwrap_or(0)
     }
 
     /// Returns when all is sent, or the connection has ended.
@@ -202,12 +258,7 @@ impl Transfer<'_> {
         let deliveries = self.deliveries;
         let owed = &deliveries.owed;
         while !deliveries.has_ended() {
-            if owed.is_subscribing.get() {
-                // What is new comes after its SUBACK.
-                owed.room.wait().await;
-                continue;
-            }
-            let Some((filter, missing)) = owed.first() else {
+            let Some((filter, missing)) = owed.first(self.cut) else {
                 return;
             };
             wait_for_room(self.connection, deliveries, (&owed.room, self.needs_window)).await;
@@ -221,11 +272,13 @@ impl Transfer<'_> {
         let deliveries = self.deliveries;
         let owed = &deliveries.owed;
         let count = self.page_count;
-        let mut page =
-            retained::load_page(shard, Arc::clone(&filter), missing.clone(), count).await;
-        owed.uncommitted.apply(&filter, &missing.from, &mut page);
+        let snapshot = owed
+            .update(self.cut, |stage| stage.snapshot.clone())
+            .flatten();
+        let from = Arc::clone(&missing.from);
+        let page = retained::load_page(shard, Arc::clone(&filter), from, snapshot, count).await;
         shard.yield_if_due().await;
-        if owed.is_subscribing.get() || owed.first() != Some((Arc::clone(&filter), missing)) {
+        if owed.first(self.cut) != Some((Arc::clone(&filter), missing)) {
             return;
         }
         let Some(subscription) = deliveries.subscription(&filter) else {

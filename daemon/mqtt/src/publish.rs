@@ -256,6 +256,7 @@ impl<'a> Intake<'a> {
         };
         let (connection, memory) = (Rc::clone(connection), Some(memory));
         let member = Member {
+            is_kept: false,
             connection,
             token,
             retained,
@@ -299,7 +300,7 @@ impl<'a> Intake<'a> {
         }
     }
 
-    /// A stalled disk must not stop live subscribers.
+    /// A stalled disk must neither stop live subscribers nor leave an outdated retained value.
     fn deliver_unstored(&self, message: MessageView<'_>, place: Location, target: &Target) {
         let record = RecordParts {
             message,
@@ -309,7 +310,13 @@ impl<'a> Intake<'a> {
             delivery: None,
             timestamp_ms: self.shard.wall_clock_ms(),
         };
-        live::publisher::add_unstored(self.shard, place, &record);
+        let admission = message
+            .retain
+            .then(|| retained::try_admit(self.shard, &message))
+            .flatten();
+        let retaining = admission
+            .and_then(|it| retaining(self.shard, it, &message.to_message(), &self.client_id));
+        live::publisher::add_unstored(self.shard, place, &record, retaining);
     }
 
     /// Reserves memory for a message; if there is none and it may wait, asks to be tried again.

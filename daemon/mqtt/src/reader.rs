@@ -20,7 +20,9 @@ use super::open;
 use super::router::offline;
 use super::sender::Sender;
 use crate::MqttService;
+use crate::batcher;
 use crate::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
+use crate::live::stall;
 
 /// What stands between the bytes of a socket and those of MQTT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,8 +69,11 @@ pub fn serve(
 async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     connection.finish_held().await;
     connection.handle_lost(shard);
+    if stall::is_disk_full(shard) {
+        batcher::withdraw_closed(shard);
+    }
     open::finish(shard, connection).await;
-    if connection.expiry_seconds.get() > 0 && !shard.is_stopping() {
+    if connection.expiry_seconds.get() > 0 && !shard.service::<MqttService>().stopping.get() {
         offline::handle_disconnected(shard, connection.client_id());
     }
     connection.finish_sending().await;

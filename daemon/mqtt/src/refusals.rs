@@ -54,6 +54,8 @@ limits! {
         "check the disk and storage.bytes.max, and in a cluster `sluice cluster health`";
     DISK_STALL = "mqtt_disk_stall", "the disk stalls: MQTT clients are served from memory",
         "check the disk; a crash now loses the latest subscriptions, wills and QoS 0 messages";
+    SESSION_CLAIMS = "mqtt_session_claims", "an MQTT session may get its last messages again",
+        "check the disk, or raise memory";
     REJECTED = "mqtt_rejected", "dropping a rejected MQTT message that can never be stored",
         "fix the client, or the ACL, limit, schema or transform that the log names";
     WILL_UNSTORED = "mqtt_will_unstored", "a last will is not stored and would not survive a crash",

@@ -260,7 +260,8 @@ async fn admit(
         return None;
     }
     let deadline = shard.clock().now() + MQTT_LOADING_WAIT;
-    while !home::is_here(shard) && shard.clock().now() < deadline {
+    let stopping = &shard.service::<MqttService>().stopping;
+    while !home::is_here(shard) && !stopping.get() && shard.clock().now() < deadline {
         task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
     }
     if !home::is_here(shard) || shard.is_stopping() {

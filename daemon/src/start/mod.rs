@@ -504,7 +504,10 @@ async fn stop(
 ) -> Result<(), NotStarted> {
     let stopping = tokio::time::timeout(STOP_TIMEOUT, async {
         control.run_on_all(mirror_service::store_progress).await?;
-        // Clients are served until no shard leads what another node can take.
+        control
+            .run_on_all(mqtt_server::home::prepare_hand_over)
+            .await?;
+        // Other clients are served until no shard leads what another node can take.
         control.run_on_all(node::peers::hand_over).await?;
         // A rollback may follow the last change at once.
         guard.update().await;

@@ -77,9 +77,12 @@ pub const UNINDEXED_SUBSCRIPTIONS_MAX: usize = 100;
 /// filter.
 pub const SUBSCRIPTION_BYTES: usize = 170;
 
-/// Records of a partition after which the cursors of connected sessions are stored although nothing
-/// matched. It bounds what is read for them after a crash.
-pub const CHECKPOINT_RECORDS: i64 = 1 << 20;
+/// Bytes of the log after which the cursors of sessions are stored although nothing matched. It
+/// bounds what is read for them after a crash: about a second on an SD card.
+pub const CHECKPOINT_BYTES: u64 = 8 * 1024 * 1024;
+
+/// The same for each session, if that is more. Their records then add a few percent to the writes.
+pub const CHECKPOINT_BYTES_PER_SESSION: u64 = 4 * 1024;
 
 /// Committed records of a partition that may wait to be routed. Beyond it publishers are paused.
 pub const ROUTING_LAG_RECORDS_MAX: i64 = 1024;
@@ -225,3 +228,11 @@ pub const LIVE_IDLE_CAPACITY: usize = 4;
 
 /// Batches with an unknown outcome that a subscriber remembers. It may get others twice.
 pub const LIVE_UNKNOWN_BATCHES_MAX: usize = 256;
+
+/// Bytes of unfinished retained publishes that all new subscriptions may hold. Beyond it a
+/// subscription waits until those publishes are in the index.
+pub const RETAINED_UNINDEXED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Size of a retained message that stays in memory if the log refuses it. A larger one clears its
+/// topic.
+pub const RETAINED_UNSTORED_BYTES_MAX: usize = 64 * 1024;

@@ -231,6 +231,16 @@ impl Outbound {
         if let Some(sent) = all.find(|sent| sent.offset == id && sent.name == PartitionName::LIVE) {
             sent.name = name;
             sent.offset = offset;
+        } else {
+            self.handle_delivered(name, offset);
+        }
+    }
+
+    /// The client has a message. If an earlier one keeps the cursor below it, it must not repeat.
+    fn handle_delivered(&mut self, name: PartitionName, offset: i64) {
+        if name.is_partition() && self.oldest(name).is_some_and(|oldest| oldest < offset) {
+            let end = self.sent.entry(name).or_default();
+            *end = (offset + 1).max(*end);
         }
     }
 
@@ -265,6 +275,9 @@ impl Outbound {
         let mut all = self.in_flight.iter();
         let index = all.position(|sent| sent.packet_id == packet_id);
         let removed = index.and_then(|index| self.in_flight.remove(index));
+        if let Some(sent) = removed.filter(|_| index != Some(0)) {
+            self.handle_delivered(sent.name, sent.offset);
+        }
         let needed = self.in_flight.len().max(SEND_WINDOW_OWN);
         if self.in_flight.capacity() >= 4 * needed {
             self.in_flight.shrink_to(needed);
@@ -415,6 +428,18 @@ mod tests {
         outbound.handle_passed(NAME, 5);
         outbound.last_id = u16::MAX;
         assert_eq!(outbound.handle_delivery(NAME, 6), (4, false));
+    }
+
+    #[test]
+    fn only_the_unacknowledged_messages_repeat_above_the_cursor() {
+        let mut outbound = Outbound::new(10, []);
+        let packet_ids = [4, 5, 6].map(|offset| outbound.handle_delivery(NAME, offset).0);
+        assert!(outbound.handle_acknowledged(packet_ids[1]));
+        let mut session = Session::default();
+        session.set_window(outbound.window());
+        let resumed = Outbound::resume(ReceiveLimits::stated(10), &session);
+        let delivered = [4, 5, 6, 7].map(|offset| resumed.was_delivered(NAME, offset));
+        assert_eq!(delivered, [false, true, false, false]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::cell::OnceCell;
 
 use crate::filter::matches;
 use crate::limits::{BEGINS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
+use crate::live::CutId;
 use crate::message::Qos;
 use crate::routing::FilterIndex;
 use crate::session::{Begin, PartitionName, Session, Subscription, subscriptions_before};
@@ -29,8 +30,10 @@ pub struct Match {
 pub struct Subscriptions {
     list: Vec<Subscription>,
     /// The first so many are active. The partitions of the others have no cursor yet, so they match
-    /// nothing and are not stored: the next connection would read those from the beginning.
+    /// no record and are not stored: the next connection would read those from the beginning.
     active: usize,
+    /// The cuts of the following ones, as far as they have one.
+    cuts: Vec<CutId>,
     begins: Vec<Begin>,
     /// Positions in a long `list`; built when a message needs it.
     index: OnceCell<Box<FilterIndex<usize>>>,
@@ -43,6 +46,7 @@ impl Subscriptions {
         Self {
             list: session.subscriptions.clone(),
             active: session.subscriptions.len(),
+            cuts: Vec::new(),
             begins: session.begins.clone(),
             index: OnceCell::new(),
         }
@@ -54,10 +58,35 @@ impl Subscriptions {
         &self.list
     }
 
-    /// Those that are not active yet.
+    /// Those whose partitions have cursors.
     #[must_use]
-    pub fn inactive(&self) -> &[Subscription] {
-        self.list.get(self.active..).unwrap_or_default()
+    pub fn active(&self) -> &[Subscription] {
+        self.list.get(..self.active).unwrap_or_default()
+    }
+
+    /// Those that have started by a cut, and are not active yet.
+    #[must_use]
+    pub fn inactive(&self, cut: CutId) -> &[Subscription] {
+        self.list
+            .get(self.active..self.count_by(cut))
+            .unwrap_or_default()
+    }
+
+    /// The cuts of the subscriptions that are not active yet, ascending.
+    #[must_use]
+    pub fn open_cuts(&self) -> Vec<CutId> {
+        let mut cuts = self.cuts.clone();
+        cuts.dedup();
+        cuts
+    }
+
+    /// The subscriptions that were added since the last cut start at this one.
+    pub fn handle_cut(&mut self, cut: CutId) {
+        self.cuts.resize(self.list.len() - self.active, cut);
+    }
+
+    fn count_by(&self, cut: CutId) -> usize {
+        self.active + self.cuts.partition_point(|own| *own <= cut)
     }
 
     /// The subscription to a filter.
@@ -89,6 +118,9 @@ impl Subscriptions {
         };
         self.list.remove(index);
         self.index.take();
+        if (self.active..self.active + self.cuts.len()).contains(&index) {
+            self.cuts.remove(index - self.active);
+        }
         let without = |count: usize| count - usize::from(index < count);
         self.active = without(self.active);
         for begin in &mut self.begins {
@@ -115,9 +147,11 @@ impl Subscriptions {
         fits
     }
 
-    /// Every partition of the new filters has a cursor now.
-    pub fn activate(&mut self) {
-        self.active = self.list.len();
+    /// Every partition of the filters of a cut has a cursor now.
+    pub fn activate(&mut self, cut: CutId) {
+        let count = self.count_by(cut);
+        self.cuts = self.cuts.split_off(count - self.active);
+        self.active = count;
     }
 
     /// Matches the message at an offset; `is_own` if this client published it.
@@ -129,6 +163,16 @@ impl Subscriptions {
         (name, offset): (PartitionName, i64),
     ) -> Option<Match> {
         let count = subscriptions_before(&self.begins, name, offset).min(self.active);
+        self.matching_first(count, topic, is_own)
+    }
+
+    /// Matches an announced message that follows this cut and no later one.
+    #[must_use]
+    pub fn matching_announced(&self, topic: &str, is_own: bool, last_cut: CutId) -> Option<Match> {
+        self.matching_first(self.count_by(last_cut), topic, is_own)
+    }
+
+    fn matching_first(&self, count: usize, topic: &str, is_own: bool) -> Option<Match> {
         let mut found: Option<Match> = None;
         let mut add = |one: &Subscription| {
             if !one.is_shared() && matches(&one.filter, topic) && !(one.no_local && is_own) {
@@ -194,7 +238,8 @@ mod tests {
             if random.one_in(5) {
                 subscriptions.remove(&random_filter(&mut random));
             }
-            subscriptions.activate();
+            subscriptions.handle_cut(0);
+            subscriptions.activate(0);
             let topic = random_topic(&mut random);
             let all = subscriptions.all().iter();
             let matching = all.filter(|one| matches(&one.filter, &topic));

@@ -23,7 +23,7 @@ use std::time::Duration;
 use replication::planted;
 use serde::{Deserialize, Serialize};
 
-pub use self::local::LocalChains;
+pub use self::local::{LocalChains, Released};
 
 /// No batch is added to those in flight above this size. It bounds the leader's memory. The number
 /// of calls has no limit of its own, because a slow disk takes hundreds in one flush.

@@ -47,8 +47,9 @@ use super::turn::UnderWay;
 use super::{deliver, exact, now_ms, open, refusals, subscribe, unstorable};
 use crate::MqttService;
 use crate::limits::MQTT_READ_AHEAD_BYTES;
+use crate::live::stall;
 
-/// The first byte of a DISCONNECT, which has to follow the postponed publishes.
+/// The first byte of a DISCONNECT, which has to follow postponed publishes and subscriptions.
 const DISCONNECT: u8 = 0xe0;
 
 /// One connection; its tasks and its unfinished publishes share it.
@@ -79,6 +80,8 @@ pub(super) struct MqttConnection {
     pub(super) appends: UnderWay,
     /// Keeps its messages from overtaking one that the client has to send again.
     pub(super) sequence: Sequence,
+    /// A full disk has refused one of its messages, which could not be kept.
+    pub(super) must_resend: Cell<bool>,
     /// How long its writes may wait for others on flash.
     pub(super) cadence: WriteCadence,
     /// Of the writes that begin and end its session.
@@ -137,6 +140,7 @@ impl MqttConnection {
             intents: RefCell::default(),
             appends: UnderWay::default(),
             sequence: Sequence::default(),
+            must_resend: Cell::new(false),
             cadence: WriteCadence::default(),
             session_urgency: Cell::default(),
             pending: RefCell::default(),
@@ -348,7 +352,10 @@ impl MqttConnection {
                 let first_byte = *frame.first()?;
                 let can_take = core.can_take(first_byte)
                     || (service.live.is_stalled() && core.can_take_while_stalled(first_byte));
-                if !can_take || (first_byte == DISCONNECT && !self.postponed.is_empty()) {
+                if !can_take
+                    || (first_byte == DISCONNECT
+                        && (self.has_open_requests() || !self.postponed.is_empty()))
+                {
                     return None;
                 }
                 let accepted = core.accept_frame(now_ms, frame);
@@ -395,16 +402,8 @@ impl MqttConnection {
                 Output::Open(connect) => open::start(shard, self, connect),
                 Output::Close(closing) => self.handle_close(shard, closing),
                 Output::Release(packet_id) => exact::release(shard, self, packet_id),
-                Output::Subscribe(packet) => {
-                    self.carry_out_later(shard, async move |shard, this| {
-                        subscribe::subscribe(&shard, &this, packet).await;
-                    })
-                }
-                Output::Unsubscribe(packet) => {
-                    self.carry_out_later(shard, async move |shard, this| {
-                        subscribe::unsubscribe(&shard, &this, packet).await;
-                    });
-                }
+                Output::Subscribe(packet) => subscribe::subscribe(shard, self, packet),
+                Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
                 Output::Delivered(packet_id) => {
                     if let Some(deliveries) = self.deliveries_if_any() {
                         deliveries.handle_acknowledged(shard, packet_id);
@@ -516,6 +515,11 @@ impl MqttConnection {
         if outcome.is_error() && shard.is_stopping() {
             outcome = ReasonCode::ServerUnavailable;
         }
+        let is_unkept = outcome == ReasonCode::ServerUnavailable
+            && (self.must_resend.get() || stall::is_disk_full(shard));
+        if is_unkept {
+            return self.end_when_disk_has_space(shard);
+        }
         {
             let mut core = self.core.borrow_mut();
             for token in tokens {
@@ -621,9 +625,18 @@ impl MqttConnection {
         let _late: Result<(), task::Elapsed> = task::timeout(EOF_GRACE, finished).await;
     }
 
+    /// Whether a SUBSCRIBE or an UNSUBSCRIBE has no response yet.
+    fn has_open_requests(&self) -> bool {
+        self.deliveries_if_any()
+            .is_some_and(|it| !it.response_turns.is_idle())
+    }
+
     fn has_held(&self) -> bool {
         let core = self.core.borrow();
-        let waits = core.is_opening() || self.waits.get() || core.waiting_publishes() > 0;
+        let waits = core.is_opening()
+            || self.waits.get()
+            || self.has_open_requests()
+            || core.waiting_publishes() > 0;
         self.held.borrow().is_some()
             || !self.postponed.is_empty()
             || waits && !self.pending.borrow().is_empty()

@@ -13,11 +13,14 @@ use mqtt::connection::Output;
 use mqtt::inbound::PublishToken;
 use mqtt::limits::RECEIVED_IDS_MAX;
 use mqtt::message::{Message, Qos};
+use mqtt::reason::ReasonCode;
 use mqtt::view::MessageView;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
+use runtime::task;
 
 use super::MqttConnection;
+use crate::limits::{MQTT_COMMIT_WAIT, MQTT_UNKEPT_PUBLISHES_MAX};
 use crate::live::stall::{self, Purpose};
 use crate::refusals;
 
@@ -92,6 +95,29 @@ impl MqttConnection {
         } else {
             queue.push_back(publish);
         }
+    }
+
+    /// A message could not be kept, so the client has to reconnect and send it again. That is of no
+    /// use while the disk is full, and would cost it its QoS 0 messages and its deliveries.
+    pub(super) fn end_when_disk_has_space(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.sequence.abort();
+        if self.core.borrow().waiting_publishes() > MQTT_UNKEPT_PUBLISHES_MAX {
+            return self.end(shard, ReasonCode::ServerUnavailable);
+        }
+        if self.must_resend.replace(true) {
+            return;
+        }
+        let shard = Rc::clone(shard);
+        let connection = Rc::clone(self);
+        task::spawn(async move {
+            connection
+                .unless_closed(stall::wait_for_space(&shard))
+                .await;
+            // Its earlier messages get their acknowledgements.
+            let _elapsed: Result<(), _> =
+                task::timeout(MQTT_COMMIT_WAIT, connection.appends.ended()).await;
+            connection.end(&shard, ReasonCode::ServerUnavailable);
+        });
     }
 
     /// The oldest postponed publish, once the stall has ended.

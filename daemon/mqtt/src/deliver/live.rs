@@ -3,10 +3,10 @@
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use kafka_lite::order::CollectByInsert;
 use mqtt::live::Interest;
 use mqtt::message::Qos;
 use mqtt::session::PartitionName;
+use mqtt::subscriptions::Match;
 use node::shard::Shard;
 use runtime::task;
 
@@ -34,10 +34,7 @@ impl Receiver for Deliveries {
             return Interest::None;
         };
         let is_own = message.publisher == connection.client_id();
-        if self
-            .matching(&message.topic, is_own, (PartitionName::LIVE, 0))
-            .is_none()
-        {
+        if self.matching_announced(message, is_own).is_none() {
             return Interest::None;
         }
         interest_within(message, connection.live_bytes_max())
@@ -50,7 +47,9 @@ impl Receiver for Deliveries {
 
     fn send_live(self: Rc<Self>, shard: &Rc<Shard>, messages: &[Arc<Announcement>]) -> usize {
         let connection = self.connection.get().and_then(Weak::upgrade);
-        let Some(connection) = connection.filter(|_| !self.owed.is_pending()) else {
+        // For retained messages, the queue itself holds the later ones.
+        let awaits_statistics = self.owed.is_pending() && !self.owed.is_backlog_pending();
+        let Some(connection) = connection.filter(|_| !awaits_statistics) else {
             return 0;
         };
         let sent_count = outbox::coalesce(shard, &connection, &self, || {
@@ -74,6 +73,14 @@ impl Receiver for Deliveries {
 }
 
 impl Deliveries {
+    fn matching_announced(&self, message: &Announcement, is_own: bool) -> Option<Match> {
+        self.subscriptions.borrow().matching_announced(
+            &message.topic,
+            is_own,
+            message.ticket.last_cut,
+        )
+    }
+
     /// Whether there is memory to send a message. A large payload that is not streamed from the
     /// log is copied for each connection.
     pub(crate) fn may_copy(&self, shard: &Shard, message: &Deliverable) -> bool {
@@ -119,7 +126,7 @@ fn send_message(
     };
     let place = (PartitionName::LIVE, message.id());
     let is_own = message.publisher == connection.client_id();
-    let found = deliveries.matching(&message.topic, is_own, place);
+    let found = deliveries.matching_announced(message, is_own);
     let expiry = content.stored.expiry_left(shard.expiry_clock());
     let (Some(found), Ok(expiry_seconds)) = (found, expiry) else {
         return true;
@@ -162,8 +169,7 @@ pub(crate) async fn settle(
     }
     if connection.expiry_seconds.get() > 0 {
         let window = deliveries.outbound.borrow().unacknowledged();
-        let sent_live = window.iter().filter(|it| it.name == PartitionName::LIVE);
-        let unacknowledged = sent_live.map(|it| it.offset).collect_by_insert();
+        let unacknowledged = Vec::from_iter(window.iter().map(|it| (it.name, it.offset)));
         successors::leave(shard, connection.client_id(), live, &unacknowledged);
     }
 }

@@ -8,7 +8,6 @@
 //!                      is kept never passes a message that was not acknowledged.
 //! Reading order     [`super::subscribe`], [`sources`], [`pending`], [`super::owed`].
 
-mod earlier;
 mod live;
 mod outbox;
 mod pending;
@@ -17,20 +16,21 @@ mod saving;
 mod sources;
 mod window;
 
-pub(super) use self::earlier::EarlierEnds;
 pub(super) use self::live::settle;
 pub(super) use self::outbox::{coalesce, release, send};
 pub(super) use self::saving::{Unsaved, schedule_save};
-pub(super) use self::sources::{handle_rules_changed, handle_topic_created, open_sources};
+pub(super) use self::sources::{
+    handle_rules_changed, handle_topic_created, resume_sources, start_filters,
+};
 pub(super) use self::window::SharedWindow;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 
 use mqtt::encode::Delivery;
 use mqtt::message::Qos;
+use mqtt::ordering::Turns;
 use mqtt::outbound::{Outbound, ReceiveLimits};
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, PartitionName, Session, Subscription};
@@ -46,17 +46,23 @@ use self::window::Window;
 use super::clients::Backlog;
 use super::connection::MqttConnection;
 use super::live::LiveSubscriber;
+use super::live::cut::Offsets;
 use super::member::Memberships;
 use super::owed::Owed;
-use super::refusals;
+use super::router::membership::Found;
 use super::router::{Registration, Subscriber, misses};
 use super::rules::order::Gate;
-use super::sessions::name_of;
 use super::sys::SysFeed;
 
 /// What a connection with subscriptions keeps.
 pub(super) struct Deliveries {
     pub(super) subscriptions: RefCell<Subscriptions>,
+    /// Orders the requests that find their cursors.
+    pub(super) opening_turns: Turns,
+    /// Orders the responses to SUBSCRIBE and UNSUBSCRIBE.
+    pub(super) response_turns: Turns,
+    /// What the scan has found while new filters have no start yet.
+    found: RefCell<Vec<Found>>,
     outbound: Window,
     outbox: Outbox,
     pub(super) sys: OnceCell<Rc<SysFeed>>,
@@ -106,6 +112,9 @@ impl Deliveries {
         Rc::new(Self {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
             outbound: Window::new(shard, Outbound::resume(limits, session)),
+            opening_turns: Turns::default(),
+            response_turns: Turns::default(),
+            found: RefCell::default(),
             outbox: Outbox::default(),
             sys: OnceCell::new(),
             sources: RefCell::default(),
@@ -329,21 +338,35 @@ impl Deliveries {
     }
 
     /// Calls `visit` with the filters that are not shared.
-    fn with_filters<T>(&self, visit: impl FnOnce(&[&str]) -> T) -> T {
+    pub(super) fn with_filters<T>(&self, visit: impl FnOnce(&[&str]) -> T) -> T {
         let subscriptions = self.subscriptions.borrow();
         let own = subscriptions.all().iter().filter(|one| !one.is_shared());
         visit(&Vec::from_iter(own.map(|one| one.filter.as_str())))
     }
 
-    /// The filters, not shared, whose partitions are not read yet: all while the session resumes.
-    fn unopened_filters(&self) -> Vec<Arc<str>> {
-        let subscriptions = self.subscriptions.borrow();
-        let unopened = match self.made_behind.get() {
-            u64::MAX => subscriptions.inactive(),
-            _ => subscriptions.all(),
+    /// For each partition with records that wait now, the offset after the last.
+    pub(super) fn backlog_ends(&self) -> Offsets {
+        let mut ends = Offsets::new();
+        let Some(registration) = self.registration.get() else {
+            return ends;
         };
-        let own = unopened.iter().filter(|it| !it.is_shared());
-        own.map(|it| it.filter.as_str().into()).collect()
+        for (&name, source) in &*self.sources.borrow() {
+            if let Some(end) = registration.head(name).max(source.live_from)
+                && registration.cursor(name).is_some_and(|next| next < end)
+            {
+                ends.insert(name, end);
+            }
+        }
+        ends
+    }
+
+    /// How many records below these ends are neither sent nor skipped yet.
+    pub(super) fn unread_count(&self, ends: &Offsets) -> i64 {
+        let of_partition = |(name, end): (&PartitionName, &i64)| {
+            let next = self.registration.get()?.cursor(*name)?;
+            Some((end - next).max(0))
+        };
+        ends.iter().filter_map(of_partition).sum()
     }
 
     /// How the message at an offset is delivered; `None` when no subscription matches.
@@ -354,17 +377,6 @@ impl Deliveries {
         place: (PartitionName, i64),
     ) -> Option<Match> {
         self.subscriptions.borrow().matching(topic, is_own, place)
-    }
-
-    /// New filters begin at the end of a partition, of which older messages may still wait.
-    fn begin_opening(&self, source: &Source, end: i64) {
-        let name = name_of(source.place);
-        let Some(oldest) = self.oldest(name) else {
-            return;
-        };
-        if !self.subscriptions.borrow_mut().begin_at(name, oldest, end) {
-            refusals::SUBSCRIPTION_START.reached(format_args!("{} messages", end - oldest));
-        }
     }
 
     async fn wait_for_end(&self) {

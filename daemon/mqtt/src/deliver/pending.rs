@@ -117,7 +117,9 @@ pub(super) fn serve(
     // A partition that waits for the window is not overtaken by the others.
     let read = read.filter(|_| deliveries.turn.used_bytes() == 0);
     match (context.sendable(), read) {
-        (Some(Ok(Pending { offsets, .. })), Some(read)) if read.holds(offsets.start) => {
+        (Some(Ok(Pending { offsets, .. })), Some(read))
+            if read.holds(offsets.start) && !context.follows_retained(offsets.start) =>
+        {
             let end = offsets.end.min(read.end);
             let messages = read.range(offsets.start..end);
             let rest = context.send_run(messages, end);
@@ -170,10 +172,20 @@ impl Context<'_> {
         if self.source.has_stopped.get() {
             return None;
         }
-        let (deliveries, pending) = (self.deliveries, (self.name(), self.pending()?));
-        Some(deliveries.gate.admit(self.shard, pending, |name| {
-            deliveries.position(self.shard, name)
-        }))
+        let deliveries = self.deliveries;
+        let mut pending = self.pending()?;
+        // Later records may match a filter that is not active yet.
+        let limit = deliveries.owed.limit(self.name());
+        if pending.offsets.contains(&(limit - 1)) {
+            pending.offsets.end = limit;
+        }
+        Some(
+            deliveries
+                .gate
+                .admit(self.shard, (self.name(), pending), |name| {
+                    deliveries.position(self.shard, name)
+                }),
+        )
     }
 
     /// The pending records below `end` are sent or skipped.
@@ -307,16 +319,7 @@ impl Context<'_> {
 
     fn verdict(self, (offset, message): &Read) -> Verdict {
         let live = &self.deliveries.live;
-        let verdict = || live.verdict(self.shard, (self.name(), *offset), &message.stored);
-        let first = verdict();
-        let precedes_retained =
-            || self.deliveries.owed.is_pending() && !self.follows_retained(*offset);
-        if first == Verdict::Wait && live.has_queued() && precedes_retained() {
-            // The queue waits for the retained messages, and those wait for this record.
-            live.fall_back(self.shard);
-            return verdict();
-        }
-        first
+        live.verdict(self.shard, (self.name(), *offset), &message.stored)
     }
 
     /// Sends a message or skips it.
@@ -332,7 +335,7 @@ impl Context<'_> {
             Verdict::Wait => return Err(Blocked::InLiveQueue),
             Verdict::Skip(_) if self.connection.expiry_seconds.get() == 0 => {}
             Verdict::Skip(id) => {
-                if let Some(id) = id {
+                if let Some(id) = id.filter(|_| stored.message.qos != Qos::AtMostOnce) {
                     deliveries
                         .outbound
                         .update(|window| window.handle_located(id, place));

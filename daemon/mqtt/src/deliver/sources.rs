@@ -12,19 +12,19 @@ use kafka_lite::catalog::Topic;
 use mqtt::history::History;
 use mqtt::reason::ReasonCode;
 use mqtt::routing::Progress;
-use mqtt::session::{Cursor, PartitionName, Session};
+use mqtt::session::{Cursor, PartitionName, Session, Subscription};
 use node::append::Location;
 use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, Source, pending, quota};
 use crate::connection::MqttConnection;
-use crate::fetch::{Unreadable, end_offset, start_offset};
+use crate::fetch::{Unreadable, end_offset, high_watermark};
 use crate::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
+use crate::live::cut::{Cut, Offsets};
 use crate::live::joining;
 use crate::router::membership::{self, Found, Request};
-use crate::router::offline::{self, Known};
-use crate::router::remote::confirm_filters;
+use crate::router::offline;
 use crate::rules::order;
 use crate::sessions::name_of;
 use crate::{MqttService, home, messages, refusals, rules};
@@ -116,9 +116,21 @@ fn add_gained(
 /// The scan has found a subscriber's first message in a partition.
 pub(super) fn handle_found(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, found: Found) {
     let deliveries = connection.deliveries(shard);
+    if !deliveries.subscriptions.borrow().open_cuts().is_empty() {
+        return deliveries.found.borrow_mut().push(found);
+    }
+    add_found(shard, connection, &deliveries, found);
+}
+
+fn add_found(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    found: Found,
+) {
     let next = deliveries.cursor(name_of(found.place));
     let range = (next.unwrap_or(found.offset), found.live_from);
-    add_source(shard, connection, &deliveries, found.place, range, None);
+    add_source(shard, connection, deliveries, found.place, range, None);
 }
 
 fn request(connection: &MqttConnection, deliveries: &Deliveries) -> Request {
@@ -156,13 +168,13 @@ fn places(
         .collect()
 }
 
-/// Reads the partitions that may hold messages of the subscriber: from its cursors where it has
-/// some, from their first such message those that it gained while it was away, else from the end.
-pub(crate) async fn open_sources(
+/// Reads the partitions that may hold messages of a session: from its cursors where it has some,
+/// from their first such message those that it gained while it was away, else from the end.
+pub(crate) async fn resume_sources(
     shard: &Rc<Shard>,
     connection: &Rc<MqttConnection>,
     deliveries: &Rc<Deliveries>,
-    resumed: Option<&Session>,
+    session: &Session,
 ) {
     if deliveries.has_ended() {
         return;
@@ -170,31 +182,14 @@ pub(crate) async fn open_sources(
     let registration = deliveries.register(shard, connection);
     quota::charge(shard, connection, deliveries, 0);
     let request = Request {
-        filters: deliveries.unopened_filters(),
-        may_release: resumed.is_some(),
+        filters: own_filters(deliveries.subscriptions.borrow().all()),
+        may_release: true,
         ..request(connection, deliveries)
     };
-    if resumed.is_none() && !request.filters.is_empty() {
-        let is_first = deliveries.with_filters(|all| all.len() == request.filters.len());
-        let receiver = Rc::<Deliveries>::clone(deliveries);
-        Box::pin(joining::subscribe(
-            shard,
-            receiver,
-            &request.filters,
-            is_first,
-        ))
-        .await;
-    }
     let Some(openings) = Box::pin(registration.openings(shard, request)).await else {
         return give_up(shard, connection);
     };
-    let mut progress = match resumed {
-        Some(session) => offline::take(shard, connection.client_id(), session).await,
-        None => {
-            begin_filters(shard, deliveries).await;
-            Known::new()
-        }
-    };
+    let mut progress = offline::take(shard, connection.client_id(), session).await;
     let last_cut = |name| rules::history(shard).last_cut(name);
     for opening in openings {
         let (place, name) = (opening.place, name_of(opening.place));
@@ -203,7 +198,7 @@ pub(crate) async fn open_sources(
         }
         let end = match opening.start {
             Some(_) => end_offset(shard, place).await,
-            None => start_offset(shard, place).await,
+            None => high_watermark(shard, place).await,
         };
         let range = match (opening.start, end) {
             (Some(next), Ok(end)) if opening.is_retired && next >= end.max(last_cut(name)) => {
@@ -222,24 +217,106 @@ pub(crate) async fn open_sources(
     // When the connection has ended meanwhile, they are still to be kept.
     if !deliveries.ended.get() && !connection.is_closed() {
         deliveries.cursors.take();
-        deliveries.subscriptions.borrow_mut().activate();
         deliveries.made_behind.set(u64::MAX);
         deliveries.gate.wake();
-        if resumed.is_some() {
-            joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
-        }
+        joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
     }
 }
 
-/// Finds out where new filters begin in the partitions that are read already.
-async fn begin_filters(shard: &Rc<Shard>, deliveries: &Deliveries) {
-    let sources: Vec<Rc<Source>> = deliveries.sources.borrow().values().cloned().collect();
-    confirm_filters(shard, sources.iter().map(|one| name_of(one.place))).await;
-    for source in sources {
-        if let Ok(end) = start_offset(shard, source.place).await {
-            deliveries.begin_opening(&source, end);
+/// The filters that are not shared.
+fn own_filters(subscriptions: &[Subscription]) -> Vec<Arc<str>> {
+    let own = subscriptions.iter().filter(|it| !it.is_shared());
+    own.map(|it| it.filter.as_str().into()).collect()
+}
+
+/// Finds the place of a cut in each partition of the subscriber, and activates its new filters.
+pub(crate) async fn start_filters(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    cut: Cut,
+    is_changed: bool,
+) {
+    let deliveries = &connection.deliveries(shard);
+    let subscriptions = &deliveries.subscriptions;
+    let cut_id = cut.id;
+    let filters = own_filters(subscriptions.borrow().inactive(cut_id));
+    let has_new_filters = !filters.is_empty();
+    let Some(ends) = find_ends(shard, connection, is_changed.then_some(filters)).await else {
+        return give_up(shard, connection);
+    };
+    let is_due = |topic: Option<&str>| match topic {
+        Some(topic) => deliveries
+            .matching(topic, false, (PartitionName::LIVE, 0))
+            .is_some(),
+        None => !subscriptions.borrow().active().is_empty(),
+    };
+    let open_cuts = subscriptions.borrow().open_cuts();
+    let starts = cut.find_starts(ends, &open_cuts, is_due).await;
+    for mut found in deliveries.found.take() {
+        if let Some(&start) = starts
+            .get(&name_of(found.place))
+            .filter(|it| **it < found.offset)
+        {
+            found.offset = start;
+            found.live_from = Some(start);
+        }
+        add_found(shard, connection, deliveries, found);
+    }
+    for (name, start) in starts {
+        let oldest = deliveries.oldest(name);
+        if let Some(oldest) = oldest.filter(|oldest| *oldest < start) {
+            deliveries.owed.handle_earlier(cut_id, name, start);
+            if has_new_filters && !subscriptions.borrow_mut().begin_at(name, oldest, start) {
+                refusals::SUBSCRIPTION_START.reached(format_args!("{} messages", start - oldest));
+            }
+        } else if has_new_filters && let Some(place) = membership::locate(shard, name) {
+            add_source(
+                shard,
+                connection,
+                deliveries,
+                place,
+                (start, Some(start)),
+                None,
+            );
         }
     }
+    if !connection.is_closed() {
+        subscriptions.borrow_mut().activate(cut_id);
+        deliveries.gate.wake();
+    }
+}
+
+/// The high watermarks of the partitions that a subscriber reads, or has to read for new filters.
+/// `None` if it cannot get these.
+async fn find_ends(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    new_filters: Option<Vec<Arc<str>>>,
+) -> Option<Offsets> {
+    let deliveries = &connection.deliveries(shard);
+    let mut places = Vec::from_iter(deliveries.sources.borrow().values().map(|it| it.place));
+    if let Some(filters) = new_filters.filter(|_| !deliveries.has_ended()) {
+        let registration = deliveries.register(shard, connection);
+        quota::charge(shard, connection, deliveries, 0);
+        let request = Request {
+            filters,
+            ..request(connection, deliveries)
+        };
+        let openings = Box::pin(registration.openings(shard, request)).await?;
+        let unread = openings.iter().filter(|opening| opening.start.is_none());
+        places.extend(unread.map(|opening| opening.place));
+    }
+    let mut ends = Offsets::new();
+    for place in places {
+        let name = name_of(place);
+        if let Ok(end) = high_watermark(shard, place).await {
+            ends.insert(name, end);
+        } else if shard.is_clustered() && !deliveries.sources.borrow().contains_key(&name) {
+            // The partition may get a leader again, and must not be missed then.
+            return None;
+        }
+    }
+    Some(ends)
 }
 
 fn add_source(

@@ -328,6 +328,7 @@ impl Publication for ExactMessage<'_> {
             timestamp_ms: shard.wall_clock_ms(),
         };
         let member = Member {
+            is_kept: false,
             connection: Rc::clone(connection),
             token: None,
             retained: ready.retained,

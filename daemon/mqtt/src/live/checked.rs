@@ -21,6 +21,7 @@ use super::publisher::{self, BatchId, Check, Publisher};
 use super::stall::{self, Purpose};
 use super::{Announcement, Receiver, state};
 use crate::limits::MQTT_DEFERRED_WRITE_BYTES;
+use crate::retained::{self, Retaining};
 use crate::{MqttService, messages, now_ms, topics};
 
 /// On the partition's shard, for one batch.
@@ -109,7 +110,12 @@ fn submit(
 }
 
 /// Passes a QoS 0 message that will not be stored through its transform and its schema.
-pub(super) fn dry_run(shard: &Rc<Shard>, place: Location, record: &RecordParts<'_>) {
+pub(super) fn dry_run(
+    shard: &Rc<Shard>,
+    place: Location,
+    record: &RecordParts<'_>,
+    retaining: Option<Retaining>,
+) {
     if !stall::is_watched(shard) {
         return;
     }
@@ -122,6 +128,9 @@ pub(super) fn dry_run(shard: &Rc<Shard>, place: Location, record: &RecordParts<'
     };
     let id = publisher::open(shard, place, true);
     publisher::add(shard, id, record, batch.len());
+    if let Some(retaining) = &retaining {
+        publisher::add_retained(shard, id, retaining.ticket(), batch.len());
+    }
     let shard = Rc::clone(shard);
     task::spawn(async move {
         // The earlier messages reach the transform first.
@@ -130,7 +139,7 @@ pub(super) fn dry_run(shard: &Rc<Shard>, place: Location, record: &RecordParts<'
         let _refused: AppendResult = submit(&shard, place, id, request, true).await;
         crate::batcher::flush(&shard);
         publisher::close_unstored(&shard, id);
-        drop(memory);
+        drop((memory, retaining));
     });
 }
 
@@ -150,6 +159,9 @@ pub(crate) fn handle_accepted(shard: &Rc<Shard>, id: BatchId, bytes: &Bytes) {
             announce_renamed(shard, &mut publisher, id, stored);
         }
         stored => {
+            if let Some((ticket, stored)) = batch.unchecked_retained.zip(stored.as_ref()) {
+                retained::accept_checked(shard, ticket, stored);
+            }
             if let Some(announced) = &mut batch.announced {
                 match (stored, announced.unaccepted.take()) {
                     // Only a publish rule can make a message of this record, from the log.
@@ -177,8 +189,6 @@ fn announce_renamed(shard: &Shard, publisher: &mut Publisher, id: BatchId, store
     };
     let original_topic = batch.topics().next().map(Arc::from);
     batch.add_topic(&stored.message.topic);
-    // Such a message is not retained.
-    batch.has_retained = false;
     let announced = batch.announce(id, &publisher.targets);
     let mut message = publisher::announce_again(shard, (&announced.ticket, 0), stored);
     message.original_topic = original_topic;

@@ -1,4 +1,4 @@
-//! How a subscriber becomes live: at once with its first subscription, or after its backlog.
+//! How a subscriber that reads the log becomes live, after its backlog.
 //!
 //! Invariant: a subscriber that has a position takes no announcement before all publishers know its
 //! filters. It would otherwise claim a batch of which it has not been offered everything.
@@ -15,35 +15,9 @@ use runtime::task;
 use super::{
     LiveSubscriber, Receiver, is_enabled, publisher, receive, replay, stall, state, subscriber,
 };
-use crate::fetch::{Unreadable, start_offset};
+use crate::fetch::{Unreadable, high_watermark};
 use crate::limits::{MQTT_LIVE_BACKLOG_MAX, MQTT_LIVE_RETRY_PAUSE};
 use crate::router::{Registration, membership, remote, scanner};
-
-/// Starts new filters, which the router has already. The subscriber determines their start in the
-/// log after this. `is_first` if it has no others.
-pub(crate) async fn subscribe(
-    shard: &Rc<Shard>,
-    receiver: Rc<dyn Receiver>,
-    filters: &[Arc<str>],
-    is_first: bool,
-) {
-    let Some(registration) = receiver.registration() else {
-        return;
-    };
-    subscriber::enter(shard, &receiver, registration.id);
-    let live = receiver.live();
-    if is_first && is_enabled(shard) {
-        live.set_listening(true);
-        live.queue.borrow_mut().set_mode(Mode::Live);
-    }
-    live.has_new_filters.set(true);
-    if !live.is_listening() {
-        return;
-    }
-    for ticket in batches_in_flight(shard, filters).await {
-        live.queue.borrow_mut().handle_earlier_batch(&ticket);
-    }
-}
 
 /// Starts a subscriber that continues at stored positions, and reads its partitions already.
 pub(crate) fn resume(shard: &Rc<Shard>, receiver: Rc<dyn Receiver>) {
@@ -92,16 +66,9 @@ async fn attempt(shard: &Rc<Shard>, live: &LiveSubscriber, registration: &Regist
         return;
     }
     live.queue.borrow_mut().set_mode(Mode::CatchingUp);
-    loop {
-        live.has_new_filters.set(false);
-        if !pass_earlier_messages(shard, live, registration).await {
-            return;
-        }
-        // Otherwise it has not waited for the batches that those match.
-        if !live.has_new_filters.get() {
-            live.queue.borrow_mut().set_mode(Mode::Live);
-            return live.changed.notify();
-        }
+    if pass_earlier_messages(shard, live, registration).await {
+        live.queue.borrow_mut().set_mode(Mode::Live);
+        live.changed.notify();
     }
 }
 
@@ -126,6 +93,8 @@ async fn pass_earlier_messages(
     {
         wait_for_outcomes().await;
     }
+    // The partitions of its new filters have no cursors yet.
+    live.changed.until(|| live.open_cut_count.get() == 0).await;
     if registration.is_member() && !scanner::has_found_all(shard).await {
         return false;
     }
@@ -133,7 +102,7 @@ async fn pass_earlier_messages(
         let Some(place) = membership::locate(shard, name).filter(|_| is_catching_up()) else {
             continue;
         };
-        let end = match start_offset(shard, place).await {
+        let end = match high_watermark(shard, place).await {
             Ok(end) => end,
             // It may get a leader again, and then has older messages.
             Err(Unreadable) if shard.is_clustered() => return false,
@@ -152,10 +121,8 @@ async fn pass_earlier_messages(
 async fn batches_in_flight(shard: &Rc<Shard>, filters: &[Arc<str>]) -> Vec<Arc<Ticket>> {
     let wanted = filter_set(filters);
     let mut responses = Vec::new();
+    remote::announce_to_all(shard);
     for target in 0..shard.shard_count() {
-        if target != shard.id() {
-            remote::announce(shard, target);
-        }
         let listener = (shard.id(), Arc::clone(&state(shard).inbox.shared));
         let wanted = Arc::clone(&wanted);
         responses.push(shard.call(target, move |there| {

@@ -8,6 +8,7 @@
 //! Source: docs/internals/decisions/live-delivery.md.
 
 pub(crate) mod checked;
+pub(crate) mod cut;
 mod inbox;
 pub(crate) mod joining;
 pub(crate) mod publisher;
@@ -180,8 +181,9 @@ pub(crate) fn receive(shard: &Rc<Shard>) {
         let mut queue = receiver.live().queue.borrow_mut();
         for message in messages {
             let mut interest = receiver.interest(message);
-            if message.original_topic.is_some()
-                && !checked::is_in_reach(shard, &**receiver, message)
+            let is_renamed = message.original_topic.is_some();
+            if message.ticket.last_cut < receiver.live().first_cut.get()
+                || (is_renamed && !checked::is_in_reach(shard, &**receiver, message))
             {
                 interest = Interest::None;
             }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions};
 use mqtt::filter_set::FilterSet;
-use mqtt::live::{Fingerprint, Outcome, Ticket};
+use mqtt::live::{Boundary, CutId, Fingerprint, OpenCuts, Outcome, Ticket};
 use mqtt::message::{Message, Qos};
 use mqtt::record::{Provenance, RecordParts, StoredMessage};
 use mqtt::session::PartitionName;
@@ -33,6 +33,8 @@ use crate::batcher::{self, Spares};
 use crate::fetch::for_each_record;
 use crate::limits::{MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX, MQTT_SHARED_BATCH_BYTES};
 use crate::messages::Deliverable;
+use crate::notices;
+use crate::retained::{self, Retaining};
 use crate::sessions::name_of;
 use crate::{MqttService, now_ms, topics};
 
@@ -56,8 +58,11 @@ pub(super) struct Publisher {
     pub(super) batches: BTreeMap<BatchId, Batch>,
     opened_count: i64,
     partitions: BTreeMap<PartitionName, LastResult>,
-    /// Of the shards that have had a live subscriber.
+    /// Of the shards that have had a subscriber.
     inboxes: BTreeMap<ShardId, Arc<Inbox>>,
+    /// One of those has taken announcements.
+    has_had_listener: bool,
+    pub(super) cuts: OpenCuts,
     unreleased: BTreeMap<ShardId, Vec<Arc<Announcement>>>,
     spare_topics: Spares<String>,
     spare_records: Spares<Vec<u8>>,
@@ -98,7 +103,11 @@ pub(super) struct Batch {
     pub(super) place: Location,
     earlier: LastResult,
     pub(super) check: Check,
-    pub(super) has_retained: bool,
+    last_cut: CutId,
+    /// The retained publish that takes effect when the batch has passed.
+    pub(super) unchecked_retained: Option<retained::Ticket>,
+    /// A publisher sends one of its messages again after a refusal.
+    has_retried: bool,
     records: Option<Records>,
     /// The size above which its topic refuses it.
     bytes_max: OnceCell<usize>,
@@ -131,6 +140,16 @@ impl Batch {
         self.topics.split_terminator(SEPARATOR)
     }
 
+    /// See [`mqtt::live::EarlierBatch::topics`].
+    pub(super) fn final_topics(&self) -> Vec<Option<Box<str>>> {
+        if self.count > 1 {
+            return self.topics().map(|topic| Some(topic.into())).collect();
+        }
+        // A transform adds the topic that it has set.
+        let topic = self.topics().last().filter(|_| self.check == Check::Passed);
+        vec![topic.map(Box::from)]
+    }
+
     pub(super) fn add_topic(&mut self, topic: &str) {
         self.topics.push_str(topic);
         self.topics.push(SEPARATOR);
@@ -150,7 +169,12 @@ impl Batch {
     /// These shards get to know it.
     pub(super) fn announce(&mut self, id: BatchId, shards: &[ShardId]) -> &mut Announced {
         let announced = self.announced.get_or_insert_with(|| {
-            let ticket = Ticket::new(id.0, name_of(self.place), self.earlier.end_offset);
+            let ticket = Ticket::new(
+                id.0,
+                name_of(self.place),
+                self.earlier.end_offset,
+                self.last_cut,
+            );
             Box::new(Announced {
                 ticket: Arc::new(ticket),
                 shards: Vec::new(),
@@ -174,10 +198,15 @@ impl Batch {
         !would_repeat
             && message.qos != Qos::ExactlyOnce
             && message.payload.len() <= payload_bytes_max(shard)
-            && candidate.batch_bytes
-                <= *self
-                    .bytes_max
-                    .get_or_init(|| topics::accepted_bytes_max(shard, self.place))
+            && self.fits(shard, candidate.batch_bytes)
+    }
+
+    /// Whether its topic takes a batch of this size.
+    fn fits(&self, shard: &Shard, batch_bytes: usize) -> bool {
+        batch_bytes
+            <= *self
+                .bytes_max
+                .get_or_init(|| topics::accepted_bytes_max(shard, self.place))
     }
 }
 
@@ -202,6 +231,31 @@ impl Announced {
 }
 
 impl Publisher {
+    /// A shard has a new subscriber, or new filters.
+    pub(super) fn add_inbox(&mut self, listener: ShardId, inbox: &Arc<Inbox>, is_listening: bool) {
+        self.inboxes.insert(listener, Arc::clone(inbox));
+        self.has_had_listener |= is_listening;
+        self.previous = None;
+    }
+
+    /// See [`OpenCuts::close`].
+    pub(super) fn close_cut(&mut self, cut: CutId, next: &[CutId], listener: ShardId) -> Boundary {
+        let mut later = Vec::new();
+        let newest_first = self.batches.iter_mut().rev();
+        for (id, batch) in newest_first.take_while(|(_, batch)| batch.last_cut >= cut) {
+            let preceding = self.cuts.preceding(batch.last_cut, batch.topics());
+            if preceding
+                .iter()
+                .any(|other| *other == cut || next.contains(other))
+            {
+                later.push(Arc::clone(&batch.announce(*id, &[listener]).ticket));
+            }
+        }
+        let mut boundary = self.cuts.close(cut, next);
+        boundary.later = later;
+        boundary
+    }
+
     /// Queues an announcement for [`release`].
     pub(super) fn queue(&mut self, message: &Arc<Announcement>) {
         for target in &self.targets {
@@ -234,7 +288,7 @@ impl Publisher {
             .previous
             .take()
             .filter(|it| *it.topic == *record.message.topic && *it.publisher == *record.client_id);
-        if previous.is_none() && !self.inboxes.is_empty() {
+        if previous.is_none() && self.has_had_listener {
             self.find_targets(shard, record.message.topic);
         }
         let Some(batch) = self.batches.get_mut(&id) else {
@@ -244,10 +298,10 @@ impl Publisher {
         let index = batch.count;
         batch.count += 1;
         batch.add_topic(record.message.topic);
-        batch.has_retained |= record.message.retain;
+        batch.has_retried |= candidate.is_retried;
         // A transform may give it a topic that has subscribers.
         if batch.check == Check::Unobserved
-            && (!self.inboxes.is_empty() || batch.has_retained)
+            && self.has_had_listener
             && super::is_enabled(shard)
             && batch.may_be_live(shard, candidate)
         {
@@ -395,7 +449,8 @@ pub(super) fn first_message(batch: Bytes) -> Option<StoredMessage> {
 }
 
 /// Begins a batch. `is_checked` if a transform or a schema has to accept it.
-pub(crate) fn open(shard: &Shard, place: Location, is_checked: bool) -> BatchId {
+pub(crate) fn open(shard: &Rc<Shard>, place: Location, is_checked: bool) -> BatchId {
+    notices::follow(shard);
     let mut publisher = state(shard).publisher.borrow_mut();
     publisher.opened_count += 1;
     let id =
@@ -412,7 +467,9 @@ pub(crate) fn open(shard: &Shard, place: Location, is_checked: bool) -> BatchId 
         } else {
             Check::Passed
         },
-        has_retained: false,
+        last_cut: notices::followed(),
+        unchecked_retained: None,
+        has_retried: false,
         records: None,
         bytes_max: OnceCell::new(),
         topics: publisher.spare_topics.take().unwrap_or_default(),
@@ -446,14 +503,29 @@ pub(crate) fn has_failing_batch(shard: &Shard) -> bool {
     publisher.batches.values().any(is_failing)
 }
 
-/// A batch is complete. Keeps its records if a subscriber may ask for them in a stall; the memory
-/// that its messages have reserved covers that.
+/// Messages for a partition were refused, and their publishers will send them again.
+pub(crate) fn handle_refused(shard: &Shard, place: Location) {
+    let mut publisher = state(shard).publisher.borrow_mut();
+    publisher
+        .partitions
+        .entry(name_of(place))
+        .or_default()
+        .is_failing = true;
+}
+
+/// What [`handle_encoded`] has kept.
+pub(crate) fn records(shard: &Shard, id: BatchId) -> Option<Bytes> {
+    state(shard).publisher.borrow().batches.get(&id)?.records()
+}
+
+/// A batch is complete. Keeps its records for a stalled or full disk; the memory that its messages
+/// have reserved covers that.
 pub(crate) fn handle_encoded(shard: &Shard, id: BatchId, bytes: &Bytes) {
     let publisher = &mut *state(shard).publisher.borrow_mut();
     let Some(batch) = publisher.batches.get_mut(&id) else {
         return;
     };
-    let is_needed = !publisher.inboxes.is_empty() || batch.has_retained || stall::is_stalled(shard);
+    let is_needed = publisher.has_had_listener || batch.has_retried || stall::is_stalled(shard);
     if !is_needed || batch.check != Check::Passed || !stall::is_watched(shard) {
         return;
     }
@@ -480,22 +552,51 @@ pub(crate) fn add(shard: &Shard, id: BatchId, record: &RecordParts<'_>, batch_by
         .add(shard, id, &candidate);
 }
 
-/// Announces a QoS 0 message that will not be appended.
-pub(crate) fn add_unstored(shard: &Rc<Shard>, place: Location, record: &RecordParts<'_>) {
-    if !state(shard)
+/// The message that was added last is to be retained. With live delivery that takes effect now, or
+/// when the message has passed its transform and schema.
+pub(crate) fn add_retained(
+    shard: &Rc<Shard>,
+    id: BatchId,
+    ticket: retained::Ticket,
+    batch_bytes: usize,
+) {
+    let mut publisher = state(shard).publisher.borrow_mut();
+    let Some(batch) = publisher.batches.get_mut(&id) else {
+        return;
+    };
+    let is_live = super::is_enabled(shard) && batch.fits(shard, batch_bytes);
+    if is_live && batch.check != Check::Passed {
+        batch.check = Check::Awaited;
+        batch.unchecked_retained = Some(ticket);
+    }
+    retained::accept(shard, ticket, is_live && batch.check == Check::Passed);
+}
+
+/// Lets a QoS 0 message take effect that will not be appended.
+pub(crate) fn add_unstored(
+    shard: &Rc<Shard>,
+    place: Location,
+    record: &RecordParts<'_>,
+    retaining: Option<Retaining>,
+) {
+    notices::follow(shard);
+    let has_listeners = state(shard)
         .publisher
         .borrow()
         .inboxes
         .values()
-        .any(|it| it.has_listeners())
-    {
+        .any(|inbox| inbox.has_listeners());
+    if !has_listeners && retaining.is_none() {
         return;
     }
     if judges_records(shard, place.topic_id) {
-        return checked::dry_run(shard, place, record);
+        return checked::dry_run(shard, place, record, retaining);
     }
     let id = open(shard, place, false);
     add(shard, id, record, record.message.payload.len());
+    if let Some(retaining) = retaining {
+        add_retained(shard, id, retaining.ticket(), record.message.payload.len());
+    }
     close_unstored(shard, id);
     shard.service::<MqttService>().batcher.request_flush();
 }
@@ -515,15 +616,11 @@ pub(crate) fn announce_batch(
     place: Location,
     author: Author,
     bytes: &Bytes,
+    retained: &[retained::Ticket],
 ) -> Option<BatchId> {
-    let is_internal = shard
-        .catalog()
-        .topic_by_id(&place.topic_id.0)?
-        .is_internal();
     let count = BatchHeader::decode(bytes).ok()?.records_count;
-    let is_checked =
-        !is_internal && author != Author::Broker && judges_records(shard, place.topic_id);
-    if is_internal || (is_checked && count > 1) {
+    let is_checked = author != Author::Broker && judges_records(shard, place.topic_id);
+    if is_checked && count > 1 {
         return None;
     }
     // Closes the open batches, whose announcements are released with these.
@@ -551,6 +648,9 @@ pub(crate) fn announce_batch(
             .borrow_mut()
             .add(shard, id, &candidate);
     });
+    for ticket in retained {
+        add_retained(shard, id, *ticket, bytes.len());
+    }
     handle_encoded(shard, id, bytes);
     release(shard);
     Some(id)
@@ -582,7 +682,12 @@ pub(crate) fn release(shard: &Rc<Shard>) -> bool {
 
 /// A batch has its result. The messages with the ascending indexes `withdrawn` were not in it.
 pub(crate) fn close(shard: &Rc<Shard>, id: BatchId, result: &AppendResult, withdrawn: Vec<u32>) {
-    let mut publisher = state(shard).publisher.borrow_mut();
+    notices::follow(shard);
+    let publisher = &mut *state(shard).publisher.borrow_mut();
+    let preceding_cuts = match publisher.batches.get(&id) {
+        Some(batch) => publisher.cuts.preceding(batch.last_cut, batch.topics()),
+        None => Vec::new(),
+    };
     let Some(batch) = publisher.remove(id) else {
         return;
     };
@@ -601,9 +706,12 @@ pub(crate) fn close(shard: &Rc<Shard>, id: BatchId, result: &AppendResult, withd
             let offsets = appended.base_offset..appended.base_offset + count;
             last.end_offset = offsets.end;
             last.is_failing = false;
+            publisher
+                .cuts
+                .handle_stored(&preceding_cuts, name_of(batch.place), offsets.start);
             outcome = Outcome::Stored { offsets, withdrawn };
         }
-        Err(fault) => last.is_failing |= fault.is_temporary(),
+        Err(fault) => last.is_failing |= fault.is_temporary() && batch.has_retried,
     }
     if batch.check == Check::Awaited && outcome != Outcome::Absent {
         publisher.unreported_ms = Some(now_ms(shard));
@@ -628,8 +736,7 @@ pub(super) fn handle_listener(
     state(shard)
         .publisher
         .borrow_mut()
-        .inboxes
-        .insert(listener, inbox);
+        .add_inbox(listener, &inbox, true);
     batcher::flush(shard);
     let mut tickets = Vec::new();
     for (id, batch) in &mut state(shard).publisher.borrow_mut().batches {

@@ -2,7 +2,6 @@
 //!
 //! They would otherwise wait for the commit, and find these messages in the log.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -17,15 +16,6 @@ use super::publisher::{self, Batch};
 use super::{Announcement, LiveSubscriber, receive, stall, state, subscriber};
 use crate::fetch::for_each_record;
 use crate::{batcher, now_ms, refusals};
-
-/// Which messages of its filters a subscriber needs.
-#[derive(Clone, Copy)]
-enum Selection {
-    /// All, but QoS 0 only from this time on.
-    Missed { since_ms: i64 },
-    /// The last retained message of each topic.
-    Retained,
-}
 
 #[derive(Default)]
 struct Replay {
@@ -43,7 +33,7 @@ pub(super) async fn offer_missed(
     filters: &[Arc<str>],
 ) -> bool {
     let since_ms = live.connected_at_ms.get();
-    let replay = collect(shard, &filter_set(filters), Selection::Missed { since_ms }).await;
+    let replay = collect(shard, &filter_set(filters), since_ms).await;
     let Some((replay, receiver)) = replay.zip(live.receiver()) else {
         return false;
     };
@@ -67,32 +57,14 @@ pub(super) async fn offer_missed(
     true
 }
 
-/// The retained messages in flight, the oldest first. `None` if they are too many.
-pub(crate) async fn retained(
-    shard: &Rc<Shard>,
-    filters: &Arc<FilterSet>,
-) -> Option<Vec<Arc<Announcement>>> {
-    let replay = collect(shard, filters, Selection::Retained).await?;
-    Some(
-        replay
-            .messages
-            .into_iter()
-            .map(|(_, message)| message)
-            .collect(),
-    )
-}
-
-async fn collect(
-    shard: &Rc<Shard>,
-    filters: &Arc<FilterSet>,
-    selection: Selection,
-) -> Option<Replay> {
+/// The messages in flight for these filters, but QoS 0 only from this time on.
+async fn collect(shard: &Rc<Shard>, filters: &Arc<FilterSet>, since_ms: i64) -> Option<Replay> {
     let mut all = Replay::default();
     let listener = shard.id();
     for target in 0..shard.shard_count() {
         let filters = Arc::clone(filters);
         let found = shard.call(target, move |there| {
-            select(there, listener, &filters, selection)
+            select(there, listener, &filters, since_ms)
         });
         let found = found.await;
         all.size_bytes += found.size_bytes;
@@ -122,22 +94,15 @@ fn merge<T>(first: Vec<(i64, T)>, second: Vec<(i64, T)>) -> Vec<(i64, T)> {
 }
 
 /// Examines the batches of this shard, the newest first, and stops at the limit of memory.
-fn select(
-    shard: &Rc<Shard>,
-    listener: ShardId,
-    filters: &FilterSet,
-    selection: Selection,
-) -> Replay {
+fn select(shard: &Rc<Shard>, listener: ShardId, filters: &FilterSet, since_ms: i64) -> Replay {
     batcher::flush(shard);
     let mut replay = Replay::default();
-    let mut retained_topics = BTreeSet::new();
     let mut publisher = state(shard).publisher.borrow_mut();
     for (id, batch) in publisher.batches.iter_mut().rev() {
         if replay.size_bytes > stall::bytes_max(shard) {
             break;
         }
-        let is_candidate = batch.has_retained || matches!(selection, Selection::Missed { .. });
-        if !is_candidate || !batch.matches(filters) {
+        if !batch.matches(filters) {
             continue;
         }
         let Some(messages) = decode(batch) else {
@@ -146,16 +111,8 @@ fn select(
         let ticket = Arc::clone(&batch.announce(*id, &[listener]).ticket);
         for (index, stored) in messages.into_iter().rev() {
             let message = &stored.message;
-            let is_selected = filters.matches(&message.topic)
-                && match selection {
-                    Selection::Missed { since_ms } => {
-                        message.qos != Qos::AtMostOnce || stored.timestamp_ms >= since_ms
-                    }
-                    Selection::Retained => {
-                        message.retain && retained_topics.insert(Arc::clone(&message.topic))
-                    }
-                };
-            if is_selected {
+            let is_due = message.qos != Qos::AtMostOnce || stored.timestamp_ms >= since_ms;
+            if is_due && filters.matches(&message.topic) {
                 let timestamp_ms = stored.timestamp_ms;
                 let again = publisher::announce_again(shard, (&ticket, index), stored);
                 replay.size_bytes += again.size_bytes;

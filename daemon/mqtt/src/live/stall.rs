@@ -1,4 +1,4 @@
-//! Detects that the disk of a single node stalls, and ends the waits of clients for it.
+//! Detects that the disk of a single node stalls or is full, and ends the waits of clients for it.
 //!
 //! A disk that is only slow completes commits, and everything waits for them as usual. In a cluster
 //! the home moves instead. Without live delivery, the disk never counts as stalled.
@@ -25,24 +25,32 @@ use crate::{MqttService, exact, refusals};
 #[derive(Default)]
 pub(super) struct StallState {
     is_stalled: Cell<bool>,
+    /// A partition refuses the messages of this shard for lack of space.
+    is_disk_full: Cell<bool>,
     changed: Notify,
     /// On shard 0: [`examine`] is running.
     is_examining: Cell<bool>,
     /// See [`handle_writing`].
     writing: Notify,
-    budgets: OnceCell<[Rc<MemoryBudget>; 3]>,
+    budgets: OnceCell<[Rc<MemoryBudget>; 6]>,
 }
 
 /// What needs memory when the appends have used up theirs. Each has its own, so that no flood of
 /// messages keeps clients from connecting.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
-    /// Writes and claims of sessions and wills, until the stall ends.
+    /// Writes of sessions and wills, until the stall ends.
     Sessions,
+    /// What offline sessions have got live beyond their cursors.
+    Claims,
+    /// Batches that a full disk has refused.
+    Kept,
     /// Publishes that wait for its end.
     Postponed,
     /// Messages that are only passing through.
     Transit,
+    /// Subscriptions in progress, during which their connections are read.
+    Requests,
 }
 
 fn state(shard: &Shard) -> &StallState {
@@ -59,14 +67,34 @@ pub(crate) fn is_stalled(shard: &Shard) -> bool {
     state(shard).is_stalled.get()
 }
 
+/// Whether this shard keeps its batches until the disk has space.
+pub(crate) fn is_disk_full(shard: &Shard) -> bool {
+    state(shard).is_disk_full.get()
+}
+
+/// A full disk counts as stalled, on all shards, for as long as any shard reports it.
+pub(crate) fn set_disk_full(shard: &Rc<Shard>, is_full: bool) {
+    if state(shard).is_disk_full.replace(is_full) != is_full {
+        state(shard).changed.notify();
+    }
+    if is_full && !is_stalled(shard) {
+        suspect(shard);
+    }
+}
+
 /// Whether a stall would be detected.
-pub(super) fn is_watched(shard: &Shard) -> bool {
+pub(crate) fn is_watched(shard: &Shard) -> bool {
     !shard.is_clustered() && is_enabled(shard)
 }
 
 /// Returns at once unless the disk stalls.
 pub(crate) async fn wait_for_end(shard: &Shard) {
     state(shard).changed.until(|| !is_stalled(shard)).await;
+}
+
+/// Returns at once unless [`is_disk_full`].
+pub(crate) async fn wait_for_space(shard: &Shard) {
+    state(shard).changed.until(|| !is_disk_full(shard)).await;
 }
 
 /// The most memory that one purpose may take.
@@ -77,11 +105,15 @@ pub(super) fn bytes_max(shard: &Shard) -> usize {
 pub(crate) fn try_reserve(shard: &Shard, purpose: Purpose, bytes: usize) -> Option<Reservation> {
     let limit_bytes = u64::try_from(bytes_max(shard)).ok()?;
     let budgets = || std::array::from_fn(|_| MemoryBudget::new("mqtt stall", limit_bytes));
-    let [sessions, postponed, transit] = state(shard).budgets.get_or_init(budgets);
+    let [sessions, claims, kept, postponed, transit, requests] =
+        state(shard).budgets.get_or_init(budgets);
     let budget = match purpose {
         Purpose::Sessions => sessions,
+        Purpose::Claims => claims,
+        Purpose::Kept => kept,
         Purpose::Postponed => postponed,
         Purpose::Transit => transit,
+        Purpose::Requests => requests,
     };
     budget.try_reserve(u64::try_from(bytes).ok().filter(|it| *it <= limit_bytes)?)
 }
@@ -184,10 +216,12 @@ async fn examine(shard: Rc<Shard>) {
         task::sleep(MQTT_STALL_POLL_INTERVAL).await;
         let due = due_journals(&shard, waiting.iter().map(|(id, _)| *id).collect()).await;
         waiting.retain(|journal| due.contains(journal));
-        if is_overdue
-            && !is_stalled(&shard)
-            && let Some((id, _)) = waiting.first()
-        {
+        if is_stalled(&shard) {
+            continue;
+        }
+        if waiting.iter().any(|(_, commits)| commits.is_none()) {
+            broadcast(&shard, true);
+        } else if is_overdue && let Some((id, _)) = waiting.first() {
             refusals::DISK_STALL.reached(format_args!("shard {id} completes no flush"));
             broadcast(&shard, true);
         }
@@ -198,13 +232,15 @@ async fn examine(shard: Rc<Shard>) {
     state(&shard).is_examining.set(false);
 }
 
-/// Those of these shards that have a commit due, with the number of their completed commits.
-async fn due_journals(shard: &Rc<Shard>, ids: Vec<ShardId>) -> Vec<(ShardId, u64)> {
+/// Those of these shards that wait for the disk, each with the number of its completed commits, or
+/// with `None` if it waits for space.
+async fn due_journals(shard: &Rc<Shard>, ids: Vec<ShardId>) -> Vec<(ShardId, Option<u64>)> {
     let mut due = Vec::new();
     for id in ids {
-        let (commits, is_due) = shard.call(id, |there| journal_progress(there)).await;
-        if is_due {
-            due.push((id, commits));
+        let progress = shard.call(id, |there| (journal_progress(there), is_disk_full(there)));
+        let ((commits, is_due), is_full) = progress.await;
+        if is_due || is_full {
+            due.push((id, (!is_full).then_some(commits)));
         }
     }
     due
@@ -213,9 +249,6 @@ async fn due_journals(shard: &Rc<Shard>, ids: Vec<ShardId>) -> Vec<(ShardId, u64
 fn broadcast(shard: &Rc<Shard>, is_stalled: bool) {
     for id in 0..shard.shard_count() {
         shard.send(id, move |there| {
-            if is_stalled {
-                super::successors::remove_settled(there);
-            }
             state(there).is_stalled.set(is_stalled);
             state(there).changed.notify();
             for connection in there.service::<MqttService>().connections() {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-use mqtt::live::{Interest, LiveQueue, MessageId, Mode, Verdict};
+use mqtt::live::{CutId, Interest, LiveQueue, MessageId, Mode, Outcome, Verdict};
 use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
 use mqtt::session::PartitionName;
@@ -47,8 +47,10 @@ pub(crate) struct LiveSubscriber {
     is_listening: Cell<bool>,
     is_draining: Cell<bool>,
     pub(super) is_joining: Cell<bool>,
-    /// It has subscribed since its catch-up began.
-    pub(super) has_new_filters: Cell<bool>,
+    /// It gets no message from before this cut.
+    pub(super) first_cut: Cell<CutId>,
+    /// Its [`super::cut::Cut`]s.
+    pub(super) open_cut_count: Cell<u32>,
     /// The wall clock when its client, or the first member of its group, connected.
     pub(crate) connected_at_ms: Cell<i64>,
     /// Its queue is shorter, or its client may take more.
@@ -215,6 +217,26 @@ impl LiveSubscriber {
         if let Some(receiver) = self.receiver() {
             serve(shard, &receiver);
         }
+    }
+
+    /// See [`LiveQueue::hold_from`].
+    pub(crate) fn hold_from(&self, cut: Option<CutId>) {
+        self.queue.borrow_mut().hold_from(cut);
+    }
+
+    /// The end of each batch with an unsent message that is not held; `None` while it is in flight.
+    pub(crate) fn unsent_ends(&self) -> Vec<(PartitionName, Option<i64>)> {
+        let queue = self.queue.borrow();
+        let ends = queue
+            .unsent_batches()
+            .filter_map(|ticket| match ticket.outcome() {
+                None => Some((ticket.partition(), None)),
+                Some(Outcome::Stored { offsets, .. }) => {
+                    Some((ticket.partition(), Some(offsets.end)))
+                }
+                Some(Outcome::Absent | Outcome::Unknown(_)) => None,
+            });
+        ends.collect()
     }
 
     /// See [`LiveQueue::is_settled`].

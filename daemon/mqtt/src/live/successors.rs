@@ -1,14 +1,15 @@
 //! Passes the claims of a persistent session from one connection to the next.
 //!
-//! While the disk stalls, the session's cursors cannot pass the commands that it has got. Without
-//! the claims it would get them all again with each reconnect.
+//! The session's cursors cannot pass a message that it got live while that is not committed, or
+//! follows one that it has not got. Without the claims it would get such a message again.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::live::{LiveQueue, MessageId};
+use mqtt::live::LiveQueue;
+use mqtt::session::PartitionName;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 
@@ -17,6 +18,7 @@ use super::{LiveSubscriber, state};
 use crate::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::messages::Deliverable;
 use crate::registry::owner_of;
+use crate::{MqttService, refusals};
 
 /// By client identifier, on the shard that owns it.
 pub(super) type Successors =
@@ -27,28 +29,27 @@ pub(crate) fn leave(
     shard: &Rc<Shard>,
     client_id: Arc<str>,
     live: &LiveSubscriber,
-    unacknowledged: &BTreeSet<MessageId>,
+    unacknowledged: &[(PartitionName, i64)],
 ) {
     let queue = live.queue.borrow().successor(unacknowledged);
-    if queue.size_bytes() == 0 || !stall::is_watched(shard) {
+    if queue.size_bytes() == 0 {
         return;
     }
     shard.send(owner_of(shard, &client_id), move |there| {
         let bytes = queue.size_bytes() + MQTT_DEFERRED_WRITE_BYTES;
-        if let Some(memory) = stall::try_reserve(there, Purpose::Sessions, bytes) {
+        if let Some(memory) = stall::try_reserve(there, Purpose::Claims, bytes) {
             state(there)
                 .successors
                 .borrow_mut()
                 .insert(client_id, (queue, memory));
+        } else {
+            refusals::SESSION_CLAIMS.reached(format_args!("client {client_id:?}"));
         }
     });
 }
 
 /// A session resumes, and has read nothing yet.
 pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, live: &LiveSubscriber) {
-    if !stall::is_watched(shard) {
-        return;
-    }
     let taken = shard.call(owner_of(shard, &client_id), move |there| {
         let entry = state(there).successors.borrow_mut().remove(&client_id);
         entry.map(|(queue, _)| queue)
@@ -58,8 +59,20 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, live: &LiveSubs
     }
 }
 
-/// Frees the claims of earlier stalls, whose clients have not returned.
-pub(super) fn remove_settled(shard: &Shard) {
-    let mut successors = state(shard).successors.borrow_mut();
-    successors.retain(|_, (queue, _)| !queue.is_settled(|_, _| true));
+/// Frees the claims of sessions that have ended, or whose cursors have passed them.
+pub(crate) fn sweep(shard: &Shard) {
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    state(shard)
+        .successors
+        .borrow_mut()
+        .retain(|client_id, (queue, _)| {
+            store.session(client_id).is_some_and(|session| {
+                !queue.is_settled(|name, end| {
+                    session
+                        .cursors
+                        .iter()
+                        .any(|cursor| cursor.name == name && cursor.offset >= end)
+                })
+            })
+        });
 }

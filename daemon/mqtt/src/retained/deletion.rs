@@ -13,12 +13,12 @@ use mqtt::message::{Message, Qos};
 use node::partition::Author;
 use node::peers::Sequence;
 use node::shard::Shard;
-use runtime::promise::promise;
 use serde::{Deserialize, Serialize};
 use storage::Urgency;
 
 use super::reader::current;
 use super::{admit, retain, wait_until_loaded};
+use crate::direct::DirectBatch;
 use crate::publish::{OwnRecord, place_of, retaining};
 use crate::{home, rules};
 
@@ -82,11 +82,15 @@ async fn publish(
         .append_to(&mut builder, shard.wall_clock_ms())
         .and_then(|()| builder.finish())
         .map_err(|_| ErrorCode::RecordListTooLarge)?;
-    let (fulfil, appended) = promise();
-    let writer = (Author::MqttClient, &Sequence::default());
-    home::append_as(shard, place, writer, batch, Urgency::Prompt, |result| {
-        fulfil.fulfil(result)
-    });
+    let batch = DirectBatch {
+        place,
+        author: Author::MqttClient,
+        sequence: Sequence::default(),
+        bytes: batch.into(),
+        urgency: Urgency::Prompt,
+        retained: vec![retained.ticket()],
+    };
+    let appended = batch.append(shard);
     let offset = appended.await.map_err(|fault| fault.error)?.base_offset;
     retain(shard, place, vec![(offset, retained)]).await
 }

@@ -11,7 +11,6 @@ mod deletion;
 mod pages;
 mod publisher;
 mod reader;
-mod uncommitted;
 mod writer;
 
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
@@ -26,7 +25,8 @@ use kafka_lite::record_batch::Record;
 use mqtt::message::Message;
 use mqtt::packed::PackedMessage;
 use mqtt::record::{RETAIN, StoredMessage};
-use mqtt::retained::{IndexFull, Retained, RetainedLimits, Ticket, Tickets};
+pub use mqtt::retained::Ticket;
+use mqtt::retained::{IndexFull, Retained, RetainedLimits, Tickets};
 use mqtt::view::MessageView;
 use node::append::Location;
 use node::controller;
@@ -39,11 +39,13 @@ use runtime::task;
 pub use self::deletion::{Deletion, delete_retained};
 pub(super) use self::pages::{LoadedPage, load_page};
 pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
-pub(super) use self::publisher::{retain_member, write_accepted};
-use self::reader::snapshot;
+pub(super) use self::publisher::{
+    accept, accept_checked, confirm_reports, retain_member, write_accepted,
+};
+pub(super) use self::reader::{StateAtCut, open_cut};
 pub use self::reader::{list_retained, read};
-pub(super) use self::uncommitted::Uncommitted;
 use self::writer::Report;
+pub(super) use self::writer::write_unstored;
 use super::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use super::limits::{MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP};
 use super::live::stall;
@@ -232,6 +234,7 @@ pub async fn wait_until_loaded(shard: &Rc<Shard>) -> bool {
 }
 
 fn finish_loading(shard: &Shard) {
+    index(shard).core().handle_loaded();
     index(shard).is_loaded.set(true);
     index(shard).loaded.take();
 }

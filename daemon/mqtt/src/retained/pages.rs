@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_lite::order::StableSort as _;
-use mqtt::retained::{Located, Missing, Page, PageLimits};
+use mqtt::retained::{Located, Page, PageLimits, Snapshot};
 use node::append::Location;
 use node::limits::MQTT_FETCH_BYTES;
 use node::shard::Shard;
@@ -31,7 +31,8 @@ pub(crate) struct LoadedPage {
 pub(crate) async fn load_page(
     shard: &Rc<Shard>,
     filter: Arc<str>,
-    missing: Missing,
+    from: Arc<str>,
+    snapshot: Option<Arc<Snapshot>>,
     count: usize,
 ) -> LoadedPage {
     let owner = place(shard).map_or_else(|| shard.id(), |place| place.shard);
@@ -47,7 +48,7 @@ pub(crate) async fn load_page(
         bytes: page_count * MQTT_RETAINED_PAGE_BYTES,
     };
     let found = shard.call_async(owner, move |there| async move {
-        let mut page = reader::page(&there, filter, missing, limits).await;
+        let mut page = reader::page(&there, filter, from, snapshot, limits).await;
         if let Some(place) = place(&there) {
             read_contents(&there, place, &mut page).await;
         }

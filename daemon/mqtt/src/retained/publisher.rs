@@ -4,7 +4,7 @@
 //! list of tickets for each batch that it has written.
 //!
 //! Invariants:
-//! 1. Reports keep their order. Only an admission waits, briefly, for another to travel with.
+//! 1. Reports keep their order. Only those from before the append wait, briefly, for others.
 //! 2. Each ticket ends with one report: `Committed`, which gets a result, or `Abandoned`.
 
 use std::cell::{Cell, RefCell};
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_lite::error_code::ErrorCode;
+use mqtt::live::CutId;
 use mqtt::packed::PackedMessage;
 use mqtt::record::StoredMessage;
 use mqtt::retained::{Table, Ticket};
@@ -34,6 +35,7 @@ use crate::limits::{
     MQTT_ADMISSION_DELAY, MQTT_RETAINED_AHEAD_BYTES_MAX, MQTT_RETAINED_AHEAD_SPACE_BYTES,
     MQTT_SPARE_BATCHES,
 };
+use crate::notices;
 use crate::sessions::name_of;
 
 /// Whether a message is retained.
@@ -58,6 +60,8 @@ struct Publish {
     /// That of its batch.
     urgency: Urgency,
     is_written_ahead: bool,
+    /// The last cut before its batch, once it has joined one.
+    last_cut: Option<CutId>,
 }
 
 enum Waiter {
@@ -103,6 +107,7 @@ impl Admitted {
                     message,
                     urgency: Urgency::Prompt,
                     is_written_ahead: false,
+                    last_cut: None,
                 },
             );
         }
@@ -110,6 +115,13 @@ impl Admitted {
             admitted: self,
             offset: 0,
         }
+    }
+}
+
+impl Retaining {
+    /// Names the publish.
+    pub const fn ticket(&self) -> Ticket {
+        self.admitted.ticket
     }
 }
 
@@ -127,7 +139,7 @@ pub(super) fn report(shard: &Rc<Shard>, ticket: Ticket, report: Report) {
         return writer::handle_report(shard, shard.id(), ticket, report);
     }
     let (publishes, known) = (publishes(shard), publishes(shard).due.get());
-    let due = match matches!(report, Report::Reserved { .. }) {
+    let due = match matches!(report, Report::Reserved { .. } | Report::Accepted(..)) {
         true => known.unwrap_or_else(|| shard.clock().now() + MQTT_ADMISSION_DELAY),
         false => Duration::ZERO,
     };
@@ -155,10 +167,42 @@ pub(super) fn send_reports(shard: &Rc<Shard>) {
             .reports
             .replace(Vec::with_capacity(count.min(MQTT_SPARE_BATCHES)));
         shard.send(publishes.owner.get(), move |there| {
+            notices::follow(there);
             for (ticket, report) in reports {
                 writer::handle_report(there, from, ticket, report);
             }
         });
+    }
+}
+
+/// Returns when the index has all reports that this shard has made so far.
+pub(crate) async fn confirm_reports(shard: &Rc<Shard>) {
+    send_reports(shard);
+    let owner = publishes(shard).owner.get();
+    if owner != shard.id() && index(shard).tickets.get().is_some() {
+        shard.call(owner, |_| ()).await;
+    }
+}
+
+/// A publish has just joined a batch. It takes effect now, or else with its commit.
+pub(crate) fn accept(shard: &Rc<Shard>, ticket: Ticket, takes_effect: bool) {
+    let mut messages = publishes(shard).messages.borrow_mut();
+    if let Some(publish) = messages.get_mut(&ticket).filter(|it| it.last_cut.is_none()) {
+        let last_cut = *publish.last_cut.insert(notices::followed());
+        let message = takes_effect.then(|| publish.message.clone());
+        report(shard, ticket, Report::Accepted(last_cut, message));
+    }
+}
+
+/// Such a publish has passed its transform and schema, and takes effect in this form.
+pub(crate) fn accept_checked(shard: &Rc<Shard>, ticket: Ticket, stored: &StoredMessage) {
+    let messages = publishes(shard).messages.borrow();
+    if let Some(last_cut) = messages.get(&ticket).and_then(|publish| publish.last_cut) {
+        report(
+            shard,
+            ticket,
+            Report::Accepted(last_cut, Some(pack(shard, stored))),
+        );
     }
 }
 
@@ -256,6 +300,9 @@ pub async fn retain(
                 continue;
             }
         }
+        // A publish that is restored has joined no batch.
+        notices::follow(shard);
+        accept(shard, message.ticket(), false);
         let (fulfil, written) = promise();
         commit(
             shard,

@@ -3,47 +3,91 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::retained::{Located, Missing, Page, PageLimits, Retained, Snapshot};
+use mqtt::filter_set::FilterSet;
+use mqtt::live::CutId;
+use mqtt::retained::{Located, Page, PageLimits, Retained, Snapshot};
 use node::shard::Shard;
 
 use super::{index, place};
-use crate::limits::{MQTT_RETAINED_FIRST_STEP, MQTT_RETAINED_PAGE_BYTES, MQTT_RETAINED_PER_STEP};
+use crate::limits::{
+    MQTT_FILTERS_PER_TURN, MQTT_RETAINED_FIRST_STEP, MQTT_RETAINED_PAGE_BYTES,
+    MQTT_RETAINED_PER_STEP,
+};
+use crate::live::stall;
 use crate::messages::{self, Deliverable};
-use crate::{home, refusals};
+use crate::{notices, refusals};
 
-/// The snapshot for new subscriptions, after the publishes that are in progress for their filters,
-/// and for each filter whether it may match a message. `None` if nothing was ever retained.
-pub(crate) async fn snapshot(
-    shard: &Rc<Shard>,
-    filters: Vec<Arc<str>>,
-) -> Option<(Snapshot, Vec<bool>)> {
-    let taken = shard.call_async(place(shard)?.shard, move |there| {
-        let barrier = index(&there).core().barrier();
-        async move {
-            let index = index(&there);
-            let term = home::term(&there);
-            let is_over = || !home::is_loaded(&there) || home::term(&there) != term;
-            for filter in &filters {
-                let is_settled = || is_over() || index.core().is_settled(filter, barrier);
-                index.finished.until(is_settled).await;
-            }
-            let mut core = index.core();
-            let may_match = |filter: &Arc<str>| core.may_match(filter, MQTT_RETAINED_FIRST_STEP);
-            let candidates: Vec<bool> = filters.iter().map(may_match).collect();
-            (core.snapshot(), candidates)
-        }
-    });
-    Some(taken.await)
+/// This shard has learned of a cut whose subscriber wants the retained messages of these filters.
+pub(crate) fn open_cut(shard: &Shard, cut: CutId, filters: &Arc<FilterSet>) {
+    if place(shard).is_some_and(|place| place.shard == shard.id()) {
+        index(shard).core().open_cut(cut, Arc::clone(filters));
+    }
 }
 
-/// One step of a search: the next missing messages of a filter, in the order of topics.
+/// The retained state at such a cut, which the index keeps until this is dropped.
+pub(crate) struct StateAtCut {
+    pub(crate) shard: Rc<Shard>,
+    pub(crate) cut: CutId,
+}
+
+impl StateAtCut {
+    /// The snapshot, and for each filter whether it may match a message; `None` if nothing was ever
+    /// retained. All shards must have confirmed their reports since the cut.
+    pub(crate) async fn take(self, filters: Vec<Arc<str>>) -> Option<(Snapshot, Vec<bool>)> {
+        let cut = self.cut;
+        let taken = self
+            .shard
+            .call_async(place(&self.shard)?.shard, move |there| async move {
+                let index = index(&there);
+                let complete = |is_stalled| {
+                    index
+                        .finished
+                        .until(move || index.core().is_complete(cut, is_stalled))
+                };
+                stall::unless_stalled(&there, complete(false)).await;
+                complete(true).await;
+                let snapshot = index.core().close_cut(cut)?;
+                let mut candidates = Vec::new();
+                for chunk in filters.chunks(MQTT_FILTERS_PER_TURN) {
+                    if !candidates.is_empty() {
+                        there.yield_if_due().await;
+                    }
+                    let may_match = |filter: &Arc<str>| {
+                        snapshot.has_unindexed()
+                            || index.core().may_match(filter, MQTT_RETAINED_FIRST_STEP)
+                    };
+                    candidates.extend(chunk.iter().map(may_match));
+                }
+                Some((snapshot, candidates))
+            });
+        taken.await
+    }
+}
+
+impl Drop for StateAtCut {
+    fn drop(&mut self) {
+        let cut = self.cut;
+        if let Some(place) = place(&self.shard) {
+            self.shard.send(place.shard, move |there| {
+                notices::follow(there);
+                index(there).core().close_cut(cut);
+            });
+        }
+    }
+}
+
+/// One step of a search: see [`Retained::page`].
 pub(super) async fn page(
     shard: &Rc<Shard>,
     filter: Arc<str>,
-    missing: Missing,
+    from: Arc<str>,
+    snapshot: Option<Arc<Snapshot>>,
     limits: PageLimits,
 ) -> Page {
-    ask(shard, move |core| core.page(&filter, &missing, limits)).await
+    ask(shard, move |core| {
+        core.page(&filter, &from, snapshot.as_deref(), limits)
+    })
+    .await
 }
 
 /// The retained message of a topic.
@@ -63,16 +107,12 @@ pub async fn list_retained(
     // The next name in the order of the index, since no topic contains NUL.
     let mut next: Option<Arc<str>> = Some(format!("{after}\0").into());
     while let Some(from) = next.take().filter(|_| listed.len() < count) {
-        let missing = Missing {
-            from,
-            end: i64::MAX,
-        };
         let limits = PageLimits {
             visits: MQTT_RETAINED_PER_STEP,
             messages: count - listed.len(),
             bytes: MQTT_RETAINED_PAGE_BYTES,
         };
-        let found = page(shard, filter.into(), missing, limits).await;
+        let found = page(shard, filter.into(), from, None, limits).await;
         listed.extend(found.messages);
         next = found.next;
     }

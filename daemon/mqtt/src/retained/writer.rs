@@ -8,20 +8,22 @@
 //! 3. The index changes in the callback of a commit, and so in the order of the log.
 //! 4. On a full disk, the write of a committed message and the undoing of a refused one wait.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::MQTT_RETAINED_TOPIC;
 use kafka_lite::error_code::ErrorCode;
+use mqtt::live::CutId;
 use mqtt::packed::PackedMessage;
 use mqtt::record::StoredMessage;
 use mqtt::retained::{Key, Table, Ticket, Undo};
 use mqtt::session::PartitionName;
 use node::append::own_request;
+use node::health;
 use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
-use node::peers::Sequence;
+use node::peers::{Order, Sequence};
 use node::shard::{Shard, ShardId};
 use runtime::task;
 use storage::Urgency;
@@ -30,7 +32,11 @@ use super::publisher::{Written, handle_results};
 use super::{index, pack, place};
 use crate::appender::{Appender, Handler};
 use crate::fetch::scan;
-use crate::limits::{MQTT_RETAINED_BATCH_BYTES, MQTT_SPARE_BATCHES, MQTT_SPARE_LISTS_MAX};
+use crate::limits::{
+    MQTT_FULL_DISK_RETRY_INTERVAL, MQTT_RETAINED_BATCH_BYTES, MQTT_SPARE_BATCHES,
+    MQTT_SPARE_LISTS_MAX, MQTT_UNSTORED_WRITE_BYTES,
+};
+use crate::live::stall;
 use crate::{home, refusals};
 
 /// A step of a publish.
@@ -40,6 +46,8 @@ pub(super) enum Report {
         topic: Bytes,
         clears: bool,
     },
+    /// See [`mqtt::retained::Retained::handle_accepted`].
+    Accepted(CutId, Option<PackedMessage>),
     /// It is being appended, and is to be written at the same time.
     Ahead(PackedMessage, Urgency),
     Committed(Commit),
@@ -63,6 +71,8 @@ pub(super) struct Writer {
     spare: RefCell<Vec<Batch>>,
     appender: Appender<Batch>,
     early: RefCell<Table<Ticket, EarlyWrite>>,
+    /// [`write_when_possible`] is running.
+    is_retrying: Cell<bool>,
     /// By shard, the tickets that have succeeded in this round.
     succeeded: RefCell<Vec<Vec<Ticket>>>,
 }
@@ -83,6 +93,8 @@ enum Purpose {
     /// For a publisher on this shard.
     Commit(ShardId),
     Undo,
+    /// A value that its partition has refused.
+    Unstored,
 }
 
 #[derive(Default)]
@@ -99,18 +111,24 @@ fn writer(shard: &Shard) -> &Writer {
 /// Only queues appends and results, so the caller may hold the state of the batcher.
 pub(super) fn handle_report(shard: &Rc<Shard>, from: ShardId, ticket: Ticket, report: Report) {
     let (index, mut early) = (index(shard), writer(shard).early.borrow_mut());
-    if let Some(write) = early
-        .get_mut(&ticket)
-        .filter(|one| one.is_committed.is_none())
-    {
-        write.deferred = Some((from, report));
-        return;
+    let mut is_written = None;
+    if matches!(report, Report::Committed(_) | Report::Abandoned) {
+        if let Some(write) = early
+            .get_mut(&ticket)
+            .filter(|write| write.is_committed.is_none())
+        {
+            write.deferred = Some((from, report));
+            return;
+        }
+        is_written = early.remove(&ticket).and_then(|write| write.is_committed);
     }
-    let is_written = early.remove(&ticket).and_then(|one| one.is_committed);
+    index.finished.notify();
     match report {
         Report::Reserved { topic, clears } => {
             index.core().handle_reserved(ticket, &topic, clears);
-            index.finished.notify();
+        }
+        Report::Accepted(last_cut, message) => {
+            index.core().handle_accepted(ticket, last_cut, message)
         }
         Report::Ahead(message, urgency) => {
             // The index of a later home does not know the ticket.
@@ -137,8 +155,40 @@ pub(super) fn handle_report(shard: &Rc<Shard>, from: ShardId, ticket: Ticket, re
                 None => complete(shard, (from, ticket), Ok(())),
             }
         }
-        Report::Abandoned if is_written.is_some() => task::spawn(undo(Rc::clone(shard), ticket)),
-        Report::Abandoned => finish(shard, ticket),
+        Report::Abandoned => handle_abandoned(shard, ticket, is_written.is_some()),
+    }
+}
+
+fn handle_abandoned(shard: &Rc<Shard>, ticket: Ticket, has_early_write: bool) {
+    let stays = index(shard).core().handle_failed(ticket);
+    if has_early_write && !stays {
+        return task::spawn(undo(Rc::clone(shard), ticket));
+    }
+    finish(shard, ticket);
+    if stays && !writer(shard).is_retrying.replace(true) {
+        task::spawn(write_when_possible(Rc::clone(shard)));
+    }
+}
+
+/// Writes the values that the log lacks. It leaves the reserve of a full disk to the sessions.
+async fn write_when_possible(shard: Rc<Shard>) {
+    while index(&shard).core().has_unstored() {
+        task::sleep(MQTT_FULL_DISK_RETRY_INTERVAL).await;
+        stall::wait_for_end(&shard).await;
+        if health::has_space(&shard, 0) {
+            write_unstored(&shard, MQTT_UNSTORED_WRITE_BYTES);
+        }
+    }
+    writer(&shard).is_retrying.set(false);
+}
+
+/// Queues the writes of about this many bytes of those values.
+pub(crate) fn write_unstored(shard: &Shard, bytes_max: usize) {
+    let values = index(shard)
+        .core()
+        .poll_unstored(shard.wall_clock_ms(), bytes_max);
+    for (ticket, message) in values {
+        add(shard, message, Urgency::Prompt, (ticket, Purpose::Unstored));
     }
 }
 
@@ -195,8 +245,9 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
             .try_for_each(|(_, one)| one.retained_record().append_to(builder))
     });
     let place = place(shard).filter(|_| batch.term == home::term(shard));
-    let is_early = |(_, purpose): &(Ticket, Purpose)| matches!(purpose, Purpose::Ahead);
-    let author = match batch.purposes.iter().all(is_early) {
+    let may_fail =
+        |(_, purpose): &(Ticket, Purpose)| matches!(purpose, Purpose::Ahead | Purpose::Unstored);
+    let author = match batch.purposes.iter().all(may_fail) {
         true => Author::MqttClient,
         false => Author::Retainer,
     };
@@ -206,7 +257,15 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
         (Some(place), Ok(bytes)) if shard.is_clustered() => {
             let own = Rc::clone(shard);
             let then = move |result| handle_result(&own, number, result);
-            home::append(shard, place, &Sequence::default(), bytes, urgency, then);
+            let order = Order::Sequence(Sequence::default());
+            home::forward(
+                shard,
+                place,
+                (Author::MqttClient, order, None),
+                bytes,
+                urgency,
+                then,
+            );
         }
         (Some(place), Ok(bytes)) => {
             let request = AppendRequest {
@@ -255,6 +314,9 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
                 }
             }
             Purpose::Commit(from) => complete(shard, (from, ticket), result),
+            Purpose::Unstored => index(shard)
+                .core()
+                .handle_unstored_result(ticket, result.is_ok()),
             Purpose::Undo => finish_undo(shard, ticket, result.is_ok()),
         }
     }

@@ -224,6 +224,8 @@ impl Dispatcher {
 
     /// Returns the number of messages that were compared.
     fn dispatch(&self, shard: &Rc<Shard>, read: &Messages) -> usize {
+        crate::notices::follow(shard);
+        super::checkpoint::handle_read(shard, read);
         let (dispatchers, from) = (&router(shard).dispatchers, self.position());
         let live = LiveRead {
             span: from..read.end,

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use kafka_lite::topic_config::is_tiered;
 use mqtt::limits::{OFFLINE_CATCH_UP_RECORDS_MAX, OFFLINE_TIERED_CATCH_UP_RECORDS_MAX};
-use mqtt::routing::{ReadKind, passes_checkpoint};
+use mqtt::routing::ReadKind;
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::losses::Cause;
@@ -176,6 +176,7 @@ async fn advance(shard: &Rc<Shard>, feed: &Feed, from: i64, kind: ReadKind) -> O
         return Some(from);
     };
     let (end, high_watermark) = (read.end, read.high_watermark);
+    super::checkpoint::handle_read(shard, &read);
     route(shard, feed, read, from, kind).await;
     if kind == ReadKind::CatchUp && !router.core.borrow().is_catch_up_awaited(name) {
         // Publishers are not paused for offline sessions.
@@ -205,14 +206,7 @@ pub(super) async fn route(
             .handle_routed(*offset, message.stored.message.qos);
         (*offset, &*message.stored.message.topic)
     });
-    let head = router.core.borrow().head(name);
     let notified = router.core.borrow_mut().route(name, from..end, topics);
-    if head.is_some_and(|head| passes_checkpoint(&(head..end))) {
-        let all = router.core.borrow().subscribers_of(name);
-        for subscriber in all.into_iter().filter_map(|id| router.subscriber(id)) {
-            subscriber.handle_checkpoint(shard);
-        }
-    }
     if kind == ReadKind::Live && !notified.is_empty() {
         router.report(|backpressure| backpressure.handle_live_read(name, end..high_watermark));
     } else if kind == ReadKind::Live {

@@ -8,6 +8,7 @@
 //! 1. A partition has a feed exactly while the core has subscribers for it.
 //! 2. The core is not borrowed while a [`Subscriber`] is called.
 
+mod checkpoint;
 mod dispatch;
 mod feed;
 pub(super) mod lagging;
@@ -84,6 +85,7 @@ pub(super) struct Router {
     offline: OfflineSessions,
     scanner: RefCell<Rc<Scanner>>,
     scan_status: ScanStatus,
+    checkpoints: checkpoint::CheckpointState,
     lagging: Lagging,
     feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
     dispatchers: Dispatchers,

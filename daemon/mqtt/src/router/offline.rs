@@ -26,8 +26,7 @@ use super::membership::{self, Found, Request};
 use super::{Registration, misses, router, scanner};
 use crate::clients::Backlog;
 use crate::limits::{
-    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SAVE_RECORDS_MIN, MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION,
-    MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
+    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
 };
 use crate::registry::owner_of;
 use crate::sessions::name_of;
@@ -56,6 +55,10 @@ struct Entry {
 }
 
 impl OfflineSessions {
+    pub(super) fn count(&self) -> usize {
+        self.entries.borrow().len()
+    }
+
     /// Counts memory against half of the shard's plan for MQTT; false if it does not fit.
     fn reserve(&self, shard: &Shard, bytes: u64) -> bool {
         let used_bytes = self.used_bytes.get() + bytes;
@@ -98,7 +101,7 @@ impl Entry {
     }
 
     /// The offline session with its cursors at its first matches, if one moves by `distance_min`.
-    fn advanced(&self, shard: &Shard, session: &Session, distance_min: i64) -> Option<Session> {
+    fn advanced(&self, shard: &Shard, session: &Session) -> Option<Session> {
         let is_current = self
             .filters()
             .iter()
@@ -109,7 +112,8 @@ impl Entry {
         }
         let cursors = session.cursors.iter().map(|it| (it.name, it.offset));
         let mut cursors: BTreeMap<_, _> = cursors.collect_by_insert();
-        let (history, mut distance) = (rules::history(shard), 0);
+        let history = rules::history(shard);
+        let mut has_moved = false;
         for &Cursor {
             name,
             offset: start,
@@ -123,13 +127,13 @@ impl Entry {
             let in_flight = session.in_flight.iter().filter(|it| it.name == name);
             let offset = self.registration.cursor(name).unwrap_or(0);
             let offset = in_flight.fold(offset, |offset, it| offset.min(it.offset));
-            if let Some(stored) = stored.filter(|stored| (start..offset).contains(stored)) {
-                distance = distance.max(offset - stored);
+            if stored.is_some_and(|stored| (start..offset).contains(&stored)) {
+                has_moved = true;
                 cursors.insert(name, offset);
             }
         }
         let cursor = |(name, offset)| Cursor { name, offset };
-        (distance >= distance_min).then(|| Session {
+        has_moved.then(|| Session {
             cursors: cursors.into_iter().map(cursor).collect(),
             ..session.clone()
         })
@@ -333,20 +337,17 @@ fn add_all(shard: &Rc<Shard>) {
     }
 }
 
-/// Stores the cursors of the offline sessions that have moved far.
-pub(crate) fn save_cursors(shard: &Rc<Shard>, is_stopping: bool) {
+/// Stores the cursors of the offline sessions that have moved.
+pub(crate) fn save_cursors(shard: &Rc<Shard>) {
     if !home::is_loaded(shard) {
         return;
     }
     let entries = router(shard).offline.entries.borrow();
-    let count = i64::try_from(entries.len()).unwrap_or(0) * i64::from(!is_stopping);
-    let distance_min =
-        MQTT_OFFLINE_SAVE_RECORDS_MIN.max(count * MQTT_OFFLINE_SAVE_RECORDS_PER_SESSION);
     let mut changes = Vec::new();
     let mut store = shard.service::<MqttService>().sessions.store.borrow_mut();
     for (client_id, entry) in entries.iter() {
         let session = store.session(client_id);
-        if let Some(session) = session.and_then(|it| entry.advanced(shard, it, distance_min)) {
+        if let Some(session) = session.and_then(|it| entry.advanced(shard, it)) {
             changes.push(store.save(client_id, session));
         }
     }

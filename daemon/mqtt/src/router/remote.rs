@@ -21,6 +21,7 @@ use super::feed::{self, Feed};
 use super::{Router, misses, router};
 use crate::limits::MQTT_LEADER_POLL_INTERVAL;
 use crate::messages::{Messages, Reserved};
+use crate::notices;
 use crate::sessions::name_of;
 use crate::{MqttService, rules};
 
@@ -77,25 +78,37 @@ impl Remote {
     }
 }
 
-fn announce_to(shard: &Rc<Shard>, target: ShardId, changes: Arc<[FilterChange]>) {
+fn announce_to(shard: &Rc<Shard>, targets: &BTreeSet<ShardId>, changes: Vec<FilterChange>) {
     let from = shard.id();
-    shard.send(target, move |there| {
+    notices::post(targets.iter().copied(), move |there, _| {
         dispatch::handle_changes(there, from, &changes)
     });
+    for target in targets {
+        shard.send(*target, notices::follow);
+    }
 }
 
-fn announce_changes(shard: &Rc<Shard>) {
+/// The present filters apply to all that the shards which know them accept or read from now on.
+pub(crate) fn announce_changes(shard: &Rc<Shard>) {
     let changes = router(shard).core.borrow_mut().take_filter_changes();
     if !changes.is_empty() {
-        let changes = Arc::from(changes);
-        for target in router(shard).announcements.targets.borrow().iter() {
-            announce_to(shard, *target, Arc::clone(&changes));
-        }
+        announce_to(
+            shard,
+            &router(shard).announcements.targets.borrow(),
+            changes,
+        );
+    }
+}
+
+/// The same on all shards.
+pub(crate) fn announce_to_all(shard: &Rc<Shard>) {
+    for target in (0..shard.shard_count()).filter(|target| *target != shard.id()) {
+        announce(shard, target);
     }
 }
 
 /// Sends `target` the filters that it lacks, and from now on all changes.
-pub(crate) fn announce(shard: &Rc<Shard>, target: ShardId) {
+fn announce(shard: &Rc<Shard>, target: ShardId) {
     announce_changes(shard);
     let mut targets = router(shard).announcements.targets.borrow_mut();
     if targets.is_empty() {
@@ -109,7 +122,7 @@ pub(crate) fn announce(shard: &Rc<Shard>, target: ShardId) {
     }
     if targets.insert(target) {
         let all = router(shard).core.borrow_mut().track_filters();
-        announce_to(shard, target, all.into());
+        announce_to(shard, &BTreeSet::from([target]), all);
     }
 }
 

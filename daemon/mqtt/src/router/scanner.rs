@@ -24,7 +24,7 @@ use runtime::task;
 use super::membership::{self, Claim, Found, Joined, Request};
 use super::remote::confirm_filters;
 use super::{Registration, Subscriber, router};
-use crate::fetch::{Unreadable, stable_ends, start_offset, wait_until_retry};
+use crate::fetch::{Unreadable, high_watermark, stable_ends, wait_until_retry};
 use crate::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT};
 use crate::messages::{self, Messages};
 use crate::registry::owner_of;
@@ -363,7 +363,7 @@ impl Scanner {
             if registration.cursor(name).is_some() {
                 continue;
             }
-            match start_offset(shard, place).await {
+            match high_watermark(shard, place).await {
                 Ok(end) => registration.attach(shard, place, Progress::at(end)),
                 // The partition may get a leader again, and must not be missed then.
                 Err(Unreadable) if shard.is_clustered() && !own.contains_key(&name) => return None,

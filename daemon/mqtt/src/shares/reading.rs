@@ -23,7 +23,7 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use runtime::task;
 
-use super::super::fetch::{start_offset, wait_until_retry};
+use super::super::fetch::{high_watermark, wait_until_retry};
 use super::super::messages::{self, Deliverable, Messages};
 use super::super::router::membership::{self, Found, Request};
 use super::super::router::{Registration, Subscriber, lagging, misses};
@@ -31,6 +31,7 @@ use super::super::rules::order::{self, Opening};
 use super::super::sessions::name_of;
 use super::{Group, kept};
 use crate::limits::MQTT_UNREADABLE_PAUSE;
+use crate::live::cut::{Cut, Offsets};
 use crate::live::joining;
 
 /// A partition that is read for a group.
@@ -54,29 +55,34 @@ pub(super) async fn open(shard: &Rc<Shard>, group: &Rc<Group>, was_idle: bool) -
     let Some(registration) = group.register(shard) else {
         return true;
     };
-    if is_new {
-        let filters = [Arc::clone(&group.filter)];
-        joining::subscribe(shard, Rc::<Group>::clone(group), &filters, true).await;
-    }
+    let filters = [Arc::clone(&group.filter)];
+    let cut = is_new.then(|| Cut::make(shard, Rc::<Group>::clone(group), &filters, true, false));
     let Some(openings) = Box::pin(registration.openings(shard, group.request())).await else {
         return false;
     };
+    let mut ends = Offsets::new();
     for Opening { place, start, .. } in openings {
         let name = name_of(place);
         if let Some(start) = start {
             let _next: i64 = group.rules.borrow_mut().handle_opened(name, start);
         }
-        let Ok(end) = start_offset(shard, place).await else {
+        let Ok(end) = high_watermark(shard, place).await else {
             if shard.is_clustered() {
                 return false;
             }
             continue;
         };
+        ends.insert(name, end);
+    }
+    if let Some(cut) = cut {
+        ends = Box::pin(cut.find_starts(ends, &[], |_| false)).await;
+    }
+    for (name, end) in ends {
         let known = group.sources.borrow().get(&name).cloned();
-        match known {
-            Some(source) if was_idle => source.live_from.set(end),
-            Some(_) => {}
-            None => add_source(shard, group, place, (end, end)),
+        match (known, membership::locate(shard, name)) {
+            (Some(source), _) if was_idle => source.live_from.set(end),
+            (None, Some(place)) => add_source(shard, group, place, (end, end)),
+            (Some(_), _) | (None, None) => {}
         }
     }
     group.made_behind.set(u64::MAX);

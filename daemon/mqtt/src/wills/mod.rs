@@ -263,6 +263,7 @@ pub(super) async fn follow_messages(
     // Between nodes each shard has its own pipelines, and after a failure batches are held back.
     let keeps_order = live::is_enabled(shard)
         && (is_owner || !shard.is_clustered())
+        && !stall::is_disk_full(shard)
         && !live::publisher::has_failing_batch(shard);
     if !keeps_order {
         stall::unless_stalled(shard, connection.appends.ended()).await;

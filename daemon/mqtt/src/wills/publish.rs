@@ -20,17 +20,18 @@ use node::append::Location;
 use node::partition::{AppendFault, AppendResult, Author};
 use node::peers::Sequence;
 use node::shard::Shard;
-use runtime::promise::{Promise, promise};
+use runtime::promise::Promise;
 use security::acl::Operation;
 use security::revocation;
 
+use crate::direct::DirectBatch;
 use crate::host::ShardHost;
 use crate::live::stall;
 use crate::publish::{
     OwnRecord, RULES_POSTPONED, is_without_controller, outcome_of, place_of, report, retaining,
 };
 use crate::retained::{self, Retaining};
-use crate::{MqttService, home, refusals, rules, sessions};
+use crate::{MqttService, refusals, rules, sessions};
 
 /// Publishes the will, unless the `unsettled` attempt has done so or its user may no longer.
 pub(super) async fn attempt(
@@ -139,7 +140,15 @@ impl Publication for RoutedWill<'_> {
             delivery,
         );
         if let Ok((author, batch)) = built {
-            self.result = Some(append(shard, place, author, batch));
+            let batch = DirectBatch {
+                place,
+                author,
+                sequence: Sequence::default(),
+                bytes: batch.into(),
+                urgency: storage::Urgency::Lone,
+                retained: self.retained.iter().map(Retaining::ticket).collect(),
+            };
+            self.result = Some(batch.append(shard));
         }
     }
 
@@ -210,20 +219,6 @@ fn batch_of(
     let value = record.has_value.then_some(&will.message.payload[..]);
     builder.append(now_ms, record.key.as_deref(), value, &headers)?;
     Ok((Author::Broker, builder.finish()?))
-}
-
-fn append(
-    shard: &Rc<Shard>,
-    place: Location,
-    author: Author,
-    batch: Vec<u8>,
-) -> Promise<AppendResult> {
-    let (fulfil, result) = promise();
-    let writer = (author, &Sequence::default());
-    home::append_as(shard, place, writer, batch, storage::Urgency::Lone, |one| {
-        fulfil.fulfil(one)
-    });
-    result
 }
 
 fn failed(

@@ -179,9 +179,15 @@ impl Partition {
     /// Whether a batch that finds no room is not to wait for some.
     fn is_refused(&self, request: &AppendRequest) -> bool {
         let is_message = request.author.gives_up_on_full_disk();
-        let full_since = self.replica.engine().full_since();
         request.author != Author::Retainer && self.log().is_reserve_spent(request.batch.len())
-            || is_message && full_since.is_some() && full_since == self.stays_full.get()
+            || is_message && self.stays_full()
+    }
+
+    /// Whether the disk has been full for so long that messages no longer wait for space here.
+    #[inline(never)]
+    pub fn stays_full(&self) -> bool {
+        let full_since = self.replica.engine().full_since();
+        full_since.is_some() && full_since == self.stays_full.get()
     }
 
     /// Checks and appends; the log has space for `stored_bytes`. Returns the append, with its real

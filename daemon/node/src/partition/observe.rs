@@ -24,6 +24,8 @@ pub struct AppendFault {
     pub record_errors: Vec<(i32, String)>,
     /// The batch reached the log and may still be committed. Never treat it as refused.
     pub is_unknown: bool,
+    /// This node has refused the batch for lack of space.
+    pub is_disk_full: bool,
 }
 
 /// Outcome of an append.
@@ -52,6 +54,7 @@ impl AppendFault {
             message: None,
             record_errors: Vec::new(),
             is_unknown: false,
+            is_disk_full: false,
         }
     }
 
@@ -101,16 +104,19 @@ impl AppendFault {
             }
             AppendError::Malformed(_) => ErrorCode::InvalidRecord,
         };
-        Self::with_message(code, error.to_string())
+        Self {
+            is_disk_full: matches!(error, AppendError::DiskFull),
+            ..Self::with_message(code, error.to_string())
+        }
     }
 
     /// What a client is told while the disk is full: "not stored", after which every client sends
     /// again. Older ones (aiokafka, Sarama) give up at KAFKA_STORAGE_ERROR.
     pub(super) fn disk_full() -> Self {
-        Self::with_message(
-            ErrorCode::NotEnoughReplicas,
-            AppendError::DiskFull.to_string(),
-        )
+        Self {
+            error: ErrorCode::NotEnoughReplicas,
+            ..Self::of_log(&AppendError::DiskFull)
+        }
     }
 
     /// The same retriable code for a disk that has space but is too slow.
@@ -131,6 +137,7 @@ impl AppendFault {
                 .map(|one| (one.record_number(), one.to_string()))
                 .collect(),
             is_unknown: false,
+            is_disk_full: false,
         }
     }
 }

@@ -52,9 +52,10 @@ impl Rules {
     }
 
     /// Whether a subscriber of `filter` has to read a Kafka topic. See [`Mapping::may_route`].
+    /// Under a publish rule, a record can name any MQTT topic in its header.
     #[must_use]
     pub fn may_deliver(&self, topic: &str, filter: &str) -> bool {
-        self.incoming.may_route(topic, filter) || self.outgoing.may_feed(topic, filter)
+        self.incoming.may_route(topic, filter) || self.outgoing.rule(topic).is_some()
     }
 
     fn meaning(&self, topic: &str) -> Meaning {
@@ -239,7 +240,10 @@ impl History {
 
     /// As [`Rules::may_deliver`], for the records of a span.
     fn may_deliver(&self, topic: &str, span: &Span, filters: &[&str]) -> bool {
-        let is_exact = span.basis == Basis::Recorded && span.meaning.publish_rule.is_none();
+        if span.meaning.publish_rule.is_some() {
+            return !filters.is_empty();
+        }
+        let is_exact = span.basis == Basis::Recorded;
         let rules = self.replaced.get(&span.closed_at).filter(|_| is_exact);
         span.may_feed(filters)
             && rules.is_none_or(|rules| filters.iter().any(|filter| rules.may_route(topic, filter)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kafka_lite::order::CollectByInsert;
 
-use super::ticket::{Fingerprint, MessageId, Outcome, Ticket};
+use super::ticket::{Fingerprint, MessageId, Outcome, Ticket, first_id};
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_UNKNOWN_BATCHES_MAX};
 use crate::session::PartitionName;
 
@@ -21,7 +21,7 @@ pub(super) enum Claim {
     Done(MessageId),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
     /// Those that had no outcome when they were last examined.
     open: VecDeque<Arc<Ticket>>,
@@ -75,15 +75,29 @@ impl Claims {
         tickets.map(|it| it.ids().start).collect_by_insert()
     }
 
-    /// The claims of the batches in flight, in which `unacknowledged` count as unsent.
-    pub(super) fn in_flight(&self, unacknowledged: &BTreeSet<MessageId>) -> Self {
-        let mut claims = Self::default();
-        for ticket in self.open.iter().filter(|it| it.outcome().is_none()) {
-            claims.open.push_back(Arc::clone(ticket));
-            claims.unsent.extend(self.unsent.range(ticket.ids()));
-            claims.unsent.extend(unacknowledged.range(ticket.ids()));
+    /// The claimed batches that have an unsent message.
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = &Ticket> {
+        let tickets = self
+            .open
+            .iter()
+            .chain(self.stored.values())
+            .map(Arc::as_ref);
+        tickets.filter(|ticket| self.unsent.range(ticket.ids()).next().is_some())
+    }
+
+    /// The messages at these places of the send window have to be sent again.
+    pub(super) fn handle_unacknowledged(&mut self, places: &[(PartitionName, i64)]) {
+        self.examine_all();
+        let claimed = self.first_ids();
+        for &(name, offset) in places {
+            let id = match name {
+                PartitionName::LIVE => Some(offset).filter(|id| claimed.contains(&first_id(*id))),
+                _ => self.id_at(name, offset),
+            };
+            self.unsent.extend(id);
         }
-        claims
+        // Nothing says which of their messages were acknowledged.
+        self.unknown.clear();
     }
 
     pub(super) fn find(&mut self, name: PartitionName, offset: i64) -> Claim {

@@ -93,12 +93,14 @@ impl<M> LiveQueue<M> {
         }
     }
 
-    /// The queue for the session's next connection, which skips the uncommitted messages that the
-    /// client has got on this one, except for the `unacknowledged` ones.
+    /// The queue for the session's next connection, which skips the messages that the client has
+    /// got on this one, except for those at the `unacknowledged` places of its send window.
     #[must_use]
-    pub fn successor(&self, unacknowledged: &BTreeSet<MessageId>) -> Self {
+    pub fn successor(&self, unacknowledged: &[(PartitionName, i64)]) -> Self {
+        let mut claims = self.claims.clone();
+        claims.handle_unacknowledged(unacknowledged);
         Self {
-            claims: self.claims.in_flight(unacknowledged),
+            claims,
             ..Self::default()
         }
     }

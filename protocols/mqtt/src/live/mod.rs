@@ -12,6 +12,7 @@
 //! Source: docs/internals/decisions/live-delivery.md.
 
 mod claims;
+mod cut;
 mod late;
 mod loans;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::claims::{Claim, Claims};
+pub use self::cut::{Boundary, CutId, EarlierBatch, OpenCuts};
 use self::late::UnclaimedReads;
 pub use self::loans::Loans;
 use self::ticket::Fate;
@@ -77,6 +79,8 @@ pub struct LiveQueue<M> {
     entry_bytes: usize,
     claims: Claims,
     unclaimed: UnclaimedReads,
+    /// See [`LiveQueue::hold_from`].
+    held_from: Option<CutId>,
     /// When the first entry last left, or waited only for the client.
     front: LastEvent,
     /// When a message was last sent.
@@ -120,6 +124,7 @@ impl<M> Default for LiveQueue<M> {
             entry_bytes: 0,
             claims: Claims::default(),
             unclaimed: UnclaimedReads::default(),
+            held_from: None,
             front: LastEvent::default(),
             sent: LastEvent::default(),
         }
@@ -209,13 +214,6 @@ impl<M> LiveQueue<M> {
         });
     }
 
-    /// A batch is older than a new subscription. Its messages for other subscriptions were offered.
-    pub fn handle_earlier_batch(&mut self, ticket: &Arc<Ticket>) {
-        if self.mode == Mode::Live {
-            self.claims.add(ticket, None);
-        }
-    }
-
     /// A message that was sent has to be sent again, first. The log has not passed it.
     pub fn handle_returned(&mut self, now_ms: u64, message: &Arc<Announcement<M>>) {
         if self.mode == Mode::Log {
@@ -246,6 +244,9 @@ impl<M> LiveQueue<M> {
         let mut waiting: Vec<&Entry<M>> = Vec::new();
         for (position, entry) in self.entries.iter().enumerate() {
             let message = &entry.message;
+            if self.is_held(&message.ticket) {
+                continue;
+            }
             if entry.is_obsolete(self.mode, &cursor) {
                 obsolete.push(position);
             } else if !entry.is_ready(self.mode) {
@@ -322,6 +323,9 @@ impl<M> LiveQueue<M> {
         let cutoff_ms = self.cutoff_ms(now_ms);
         let mut must_wait = false;
         for earlier in self.entries.range(..position) {
+            if self.is_held(&earlier.message.ticket) {
+                continue;
+            }
             if !earlier.is_ready(self.mode) {
                 let is_same_log = earlier.message.ticket.name == own.message.ticket.name;
                 match earlier.message.fate() {

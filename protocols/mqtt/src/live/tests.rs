@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use super::{
-    Announcement, Fingerprint, Interest, LiveQueue, Loans, Mode, Outcome, Ticket, Verdict,
+    Announcement, CutId, EarlierBatch, Fingerprint, Interest, LiveQueue, Loans, Mode, OpenCuts,
+    Outcome, Ticket, Verdict,
 };
 use crate::limits::{LIVE_LAG_MS_MAX, LIVE_ORDER_WAIT_MS};
 use crate::simulation::{Random, offset, partition};
@@ -15,6 +16,7 @@ use crate::simulation::{Random, offset, partition};
 const PARTITIONS: usize = 3;
 const PUBLISHERS: usize = 4;
 const SEEDS: u64 = 50;
+const CUT: CutId = 1;
 
 /// A mistake of the caller that the simulator has to find.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -24,6 +26,9 @@ enum Bug {
     GoesLiveWithBatchesInFlight,
     GoesLiveWithBacklog,
     TakesEarlierBatches,
+    StartsAtTheEnds,
+    StartsBeforeTheOutcomes,
+    ForgetsClaimsAtReconnect,
     SkipsUnsent,
     ReplaysNoMessages,
     TakesRenamedAsNew,
@@ -76,6 +81,8 @@ struct World {
     required: BTreeSet<usize>,
     inbox: Vec<Message>,
     reported: BTreeSet<usize>,
+    last_cut: CutId,
+    cuts: OpenCuts,
     queue: LiveQueue<usize>,
     cursors: [usize; PARTITIONS],
     /// What a catch-up waits for: first batches, then offsets.
@@ -123,7 +130,12 @@ impl World {
             let known_end = self.links.entry((shard, target)).or_default().known_end;
             let number = self.published.len();
             let batch = batches.entry(target).or_insert_with(|| Batch {
-                ticket: Arc::new(Ticket::new(offset(number), partition(target), known_end)),
+                ticket: Arc::new(Ticket::new(
+                    offset(number),
+                    partition(target),
+                    known_end,
+                    self.last_cut,
+                )),
                 numbers: Vec::new(),
             });
             let publisher = shard * PUBLISHERS + random.below(PUBLISHERS);
@@ -155,7 +167,12 @@ impl World {
     /// A Kafka producer writes a record, which nobody announces.
     fn produce(&mut self, target: usize) {
         let number = self.published.len();
-        let ticket = Arc::new(Ticket::new(offset(number), partition(target), 0));
+        let ticket = Arc::new(Ticket::new(
+            offset(number),
+            partition(target),
+            0,
+            self.last_cut,
+        ));
         self.published
             .push(Arc::new(announcement(&ticket, 0, 100 + target)));
         self.logs[target].push(number);
@@ -203,6 +220,13 @@ impl World {
         if let Some((batch, outcome)) = link.results.pop_front() {
             if let Outcome::Stored { offsets, .. } = &outcome {
                 link.known_end = offsets.end;
+                let topics = batch
+                    .numbers
+                    .iter()
+                    .map(|number| &*self.published[*number].topic);
+                let cuts = self.cuts.preceding(batch.ticket.last_cut, topics);
+                self.cuts
+                    .handle_stored(&cuts, batch.ticket.name, offsets.start);
             }
             batch.ticket.resolve(outcome);
         }
@@ -245,16 +269,64 @@ impl World {
         open.cloned().collect()
     }
 
-    fn subscribe(&mut self) {
+    /// Makes the cut, and finds the cursors while the publishers continue.
+    fn subscribe(&mut self, random: &mut Random) {
         self.inbox.clear();
         self.reported.extend(0..self.published.len());
         self.queue.set_mode(Mode::Live);
+        let earlier = self.in_flight().into_iter().map(|ticket| EarlierBatch {
+            ticket,
+            topics: Vec::new(),
+        });
+        self.cuts.open(CUT, ["#".into()].into(), earlier.collect());
+        self.last_cut = CUT;
+
+        self.run_publishers(random);
+        let ends = (0..PARTITIONS).map(|index| (partition(index), offset(self.logs[index].len())));
+        let ends = BTreeMap::from_iter(ends);
+        self.run_publishers(random);
+        let mut boundary = self.cuts.close(CUT, &[]);
+        boundary.later = self.in_flight();
+        boundary.later.retain(|ticket| ticket.last_cut == CUT);
+        while !boundary.is_decided(&ends) && !self.has(Bug::StartsBeforeTheOutcomes) {
+            self.run_publishers(random);
+        }
+
+        self.receive();
         if !self.has(Bug::TakesEarlierBatches) {
-            for ticket in self.in_flight() {
-                self.queue.handle_earlier_batch(&ticket);
+            self.queue
+                .handle_earlier_batches(&boundary.earlier, |_| false);
+        }
+        let starts = match self.has(Bug::StartsAtTheEnds) {
+            true => ends,
+            false => boundary.starts(ends),
+        };
+        self.cursors = std::array::from_fn(|index| starts[&partition(index)].try_into().unwrap());
+    }
+
+    /// Some steps without the subscriber.
+    fn run_publishers(&mut self, random: &mut Random) {
+        for _ in 0..random.below(60) {
+            let key = (random.below(self.scenario.shards), random.below(PARTITIONS));
+            match random.below(12) {
+                0 => self.publish(random),
+                1..=7 => self.commit(random, key),
+                _ => {
+                    if self.scenario.late == Some(Late::Renamed) {
+                        self.report(key);
+                    }
+                    self.resolve(key);
+                }
             }
         }
-        self.cursors = self.logs.each_ref().map(Vec::len);
+    }
+
+    /// The client has acknowledged everything, and resumes its session at its cursors.
+    fn reconnect(&mut self) {
+        self.queue = match self.has(Bug::ForgetsClaimsAtReconnect) {
+            true => LiveQueue::default(),
+            false => self.queue.successor(&[]),
+        };
     }
 
     fn receive(&mut self) {
@@ -340,7 +412,10 @@ impl World {
             0 if !is_ending => self.publish(random),
             1 if !is_ending && random.one_in(3) => self.produce(key.1),
             2 if !is_ending && self.scenario.falls_back && random.one_in(6) => {
-                self.queue.set_mode(Mode::Log);
+                match random.one_in(2) {
+                    true => self.queue.set_mode(Mode::Log),
+                    false => self.reconnect(),
+                }
             }
             3..=6 => self.commit(random, key),
             7..=11 if self.scenario.late == Some(Late::Renamed) => {
@@ -404,7 +479,7 @@ fn run(scenario: Scenario, seed: u64) -> Result<usize, &'static str> {
     };
     world.publish(random);
     let first = world.published.len();
-    world.subscribe();
+    world.subscribe(random);
     for step in 0..3000 {
         world.step(random, step > 1000);
     }
@@ -442,10 +517,14 @@ fn the_simulator_finds_each_planted_bug() {
         (Bug::GoesLiveWithBatchesInFlight, "reordered"),
         (Bug::GoesLiveWithBacklog, "reordered"),
         (Bug::TakesEarlierBatches, "older than the subscription"),
+        (Bug::StartsAtTheEnds, "gap"),
+        (Bug::StartsBeforeTheOutcomes, "gap"),
+        (Bug::ForgetsClaimsAtReconnect, "duplicate"),
         (Bug::SkipsUnsent, "gap"),
     ] {
         let scenario = Scenario {
             shards: 2,
+            has_slow_messages: matches!(bug, Bug::StartsAtTheEnds | Bug::StartsBeforeTheOutcomes),
             falls_back: true,
             bug: Some(bug),
             ..Scenario::default()
@@ -492,7 +571,7 @@ fn stalled_queue(messages: &[(usize, usize)]) -> LiveQueue<usize> {
     let mut queue = LiveQueue::default();
     queue.set_mode(Mode::Live);
     for (number, &(publisher, target)) in messages.iter().enumerate() {
-        let ticket = Arc::new(Ticket::new(offset(number), partition(target), 0));
+        let ticket = Arc::new(Ticket::new(offset(number), partition(target), 0, CUT));
         let message = announcement(&ticket, 0, publisher);
         if number > 0 {
             message.content.set(number).unwrap();
@@ -515,6 +594,15 @@ fn a_stalled_message_holds_its_publisher_briefly_and_its_topic_for_good() {
     let mut queue = stalled_queue(&[(0, 0), (0, 0), (0, 1), (1, 0)]);
     assert_eq!(sendable(&mut queue, LIVE_ORDER_WAIT_MS - 1), [3]);
     assert_eq!(sendable(&mut queue, LIVE_ORDER_WAIT_MS), [2, 3]);
+}
+
+#[test]
+fn only_the_messages_after_a_cut_wait_for_its_retained_messages() {
+    let mut queue = stalled_queue(&[(0, 0), (1, 1)]);
+    queue.hold_from(Some(CUT));
+    assert!(sendable(&mut queue, 0).is_empty());
+    queue.hold_from(Some(CUT + 1));
+    assert_eq!(sendable(&mut queue, 0), [1]);
 }
 
 #[test]

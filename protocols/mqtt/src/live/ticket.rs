@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use super::CutId;
 use crate::session::PartitionName;
 
 /// The part of a [`MessageId`] that is the index in its batch.
@@ -10,6 +11,11 @@ const INDEX_BITS: u32 = 20;
 
 /// Names a message within this process, before it has an offset.
 pub type MessageId = i64;
+
+/// The id of the first message in the batch of this one.
+pub(super) const fn first_id(id: MessageId) -> MessageId {
+    id >> INDEX_BITS << INDEX_BITS
+}
 
 /// Recognises the record of a message whose offset is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,17 +49,20 @@ pub struct Ticket {
     pub(super) name: PartitionName,
     /// None of its records can get a lower offset.
     pub(super) offset_min: i64,
+    /// The batch follows this cut, and precedes all later ones.
+    pub last_cut: CutId,
     outcome: OnceLock<Outcome>,
 }
 
 impl Ticket {
     /// `number` must be unique in the process.
     #[must_use]
-    pub const fn new(number: i64, name: PartitionName, offset_min: i64) -> Self {
+    pub const fn new(number: i64, name: PartitionName, offset_min: i64, last_cut: CutId) -> Self {
         Self {
             number,
             name,
             offset_min,
+            last_cut,
             outcome: OnceLock::new(),
         }
     }

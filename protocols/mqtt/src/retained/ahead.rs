@@ -19,6 +19,13 @@ pub(super) struct Ahead {
     last: Option<Ticket>,
 }
 
+impl Ahead {
+    /// Another write takes effect after all early ones so far.
+    pub(super) const fn handle_overwritten(&mut self) {
+        self.corrections += 1;
+    }
+}
+
 /// What replaces the early write of a publish that has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Undo {
@@ -82,7 +89,7 @@ impl Retained {
             if own == Some(updates.ahead.corrections) && is_written && is_last_right {
                 return None;
             }
-            updates.ahead.corrections += 1;
+            updates.ahead.handle_overwritten();
         }
         Some(newest)
     }
@@ -106,7 +113,7 @@ impl Retained {
         if let Some(publish) = self.tickets.get(&ticket)
             && let Some(updates) = self.updates.get_mut(&publish.topic)
         {
-            updates.ahead.corrections += 1;
+            updates.ahead.handle_overwritten();
         }
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use kafka_lite::order::CollectByInsert;
 
 use super::Missing;
+use crate::live::CutId;
 
 /// The backlog of one subscriber.
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ impl Backlog {
     pub fn resume(saved: &[(String, String)]) -> Self {
         let missing = saved.iter().map(|(filter, from)| {
             let from = from.as_str().into();
-            (filter.as_str().into(), Missing { from, end: 0 })
+            (filter.as_str().into(), Missing { from, cut: 0 })
         });
         Self {
             missing: missing.collect(),
@@ -64,6 +65,12 @@ impl Backlog {
     #[must_use]
     pub fn first(&self) -> Option<(Arc<str>, Missing)> {
         self.missing.front().cloned()
+    }
+
+    /// Whether messages of a cut are missing.
+    #[must_use]
+    pub fn has_missing(&self, cut: CutId) -> bool {
+        self.missing.iter().any(|(_, missing)| missing.cut == cut)
     }
 
     /// The messages of that filter before the topic `next` were sent or skipped; all with `None`.

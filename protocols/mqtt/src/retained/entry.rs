@@ -23,6 +23,17 @@ const ALIGNMENT_BYTES: usize = 8;
 /// Bytes of replaced entries that are kept for reuse.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
 
+/// The offset of a value that exists only in the cache.
+pub(super) const NO_OFFSET: i64 = -1;
+
+/// Whether an entry can hold the whole message: it has no properties.
+pub(super) fn can_cache(stored: &PackedMessage) -> bool {
+    let mut has_user_properties = false;
+    let message = stored.view();
+    let single = message.properties(&mut |_, _| has_user_properties = true);
+    !has_user_properties && single.is_empty()
+}
+
 /// Makes entries in the memory of those that were replaced.
 #[derive(Debug, Default)]
 pub(super) struct EntryPool {
@@ -38,6 +49,8 @@ pub(super) struct Entry(Box<[u8]>);
 #[derive(Default, Serialize, Deserialize)]
 struct Fields<'a> {
     offset: i64,
+    /// The number of changes of the index before this one.
+    version: i64,
     timestamp_ms: i64,
     expiry_seconds: Option<u32>,
     size_bytes: usize,
@@ -70,16 +83,18 @@ impl EntryPool {
         topic: &str,
         stored: &PackedMessage,
         offset: i64,
+        version: i64,
         caches: bool,
     ) -> Entry {
-        let (message, mut has_user_properties) = (stored.view(), false);
-        let single = message.properties(&mut |_, _| has_user_properties = true);
+        let message = stored.view();
+        let single = message.properties(&mut |_, _| {});
         let fields = Fields {
             offset,
+            version,
             timestamp_ms: stored.timestamp_ms,
             expiry_seconds: single.expiry_seconds,
             size_bytes: stored.size_bytes(),
-            cached: (caches && !has_user_properties && single.is_empty()).then(|| Cached {
+            cached: (caches && can_cache(stored)).then(|| Cached {
                 qos: message.qos.level(),
                 client_id: stored.client_id(),
                 payload: message.payload,
@@ -132,6 +147,10 @@ impl Entry {
 
     pub(super) fn offset(&self) -> i64 {
         self.fields().offset
+    }
+
+    pub(super) fn version(&self) -> i64 {
+        self.fields().version
     }
 
     pub(super) fn is_expired(&self, clock: impl ExpiryClock) -> bool {

@@ -5,9 +5,10 @@
 //!
 //! 1. [`Retained::admit`], before the first append. It reserves memory or refuses the message.
 //!    Other shards use [`Tickets`], and wait for the index only when it is nearly full.
-//! 2. [`Retained::handle_appended`], after the first commit. It returns the message to write.
-//! 3. [`Retained::handle_written`], after the second commit, in the order of that log.
-//! 4. [`Retained::finish_committed`], and the acknowledgement; or at any step [`Retained::finish`].
+//! 2. [`Retained::handle_accepted`], when it joins a batch. With live delivery it takes effect.
+//! 3. [`Retained::handle_appended`], after the first commit. It returns the message to write.
+//! 4. [`Retained::handle_written`], after the second commit, in the order of that log.
+//! 5. [`Retained::finish_committed`], and the acknowledgement; or at any step [`Retained::finish`].
 //!
 //! On flash both commits share one flush: see `ahead.rs`.
 //!
@@ -16,13 +17,13 @@
 //!    report their commits. Between partitions the order of admission decides.
 //! 2. An admitted message is never dropped for lack of memory, and a topic that has a retained
 //!    message can always be updated or cleared.
-//! 3. A subscriber that waits for [`Retained::is_settled`] finds every retained message that was
-//!    committed in its partition before [`Retained::barrier`].
+//! 3. A subscription gets the values from before its cut, and none from after it (`cuts.rs`).
 //!
 //! Source: MQTT 5.0 §3.3.1.3.
 
 mod ahead;
 mod backlog;
+mod cuts;
 mod entry;
 mod search;
 mod snapshot;
@@ -30,6 +31,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod unstored;
 
 use std::collections::{BTreeSet, VecDeque, btree_set};
 use std::ops::{Bound, ControlFlow};
@@ -41,14 +43,16 @@ use bytes::Bytes;
 use kafka_lite::wall_clock::ExpiryClock;
 use smallvec::SmallVec;
 
-use self::entry::{Entry, EntryPool};
+use self::cuts::{Effect, OpenCuts};
+use self::entry::{Entry, EntryPool, NO_OFFSET};
 use self::snapshot::Replaced;
 pub use self::snapshot::Snapshot;
 pub use self::table::{Key, Table};
 use self::tickets::Reported;
 pub use self::tickets::{Ticket, Tickets};
-use crate::filter::matches;
+use self::unstored::Unstored;
 use crate::limits::{RETAINED_CACHED_PAYLOAD_BYTES_MAX, RETAINED_ENTRY_BYTES};
+use crate::live::CutId;
 use crate::packed::{PackedMessage, Packer};
 use crate::record::StoredMessage;
 use crate::session::PartitionName;
@@ -85,8 +89,8 @@ pub struct IndexFull;
 pub struct Missing {
     /// Topics that sort before this one have been sent.
     pub from: Arc<str>,
-    /// Updates at or above this offset of `__mqtt_retained` reach the subscriber as live messages.
-    pub end: i64,
+    /// Later updates reach the subscriber as ordinary messages.
+    pub cut: CutId,
 }
 
 /// A retained message in the index.
@@ -131,8 +135,10 @@ pub struct Retained {
     /// Covers each topic that has an entry or a reservation, once.
     index_bytes: usize,
     cache_bytes: usize,
-    /// Offset after the last record that was applied.
+    /// The number of changes so far, and so the version of the next one.
     end: i64,
+    cuts: OpenCuts,
+    unstored: Unstored,
     tickets: Table<Ticket, Publish>,
     updates: Table<Bytes, Updates>,
     pool: EntryPool,
@@ -149,6 +155,8 @@ pub struct Retained {
 #[derive(Debug)]
 struct Publish {
     topic: Bytes,
+    /// `None` until it has joined a batch.
+    effect: Option<Effect>,
     /// From its early write to its outcome: the corrections of its topic before that write.
     written_ahead: Option<u64>,
 }
@@ -178,6 +186,8 @@ impl Retained {
             index_bytes: 0,
             cache_bytes: 0,
             end: 0,
+            cuts: OpenCuts::new(),
+            unstored: Unstored::default(),
             tickets: Table::default(),
             updates: Table::default(),
             pool: EntryPool::default(),
@@ -312,6 +322,7 @@ impl Retained {
             ticket,
             Publish {
                 topic: topic.clone(),
+                effect: None,
                 written_ahead: None,
             },
         );
@@ -338,10 +349,16 @@ impl Retained {
         if let Some((newest_ticket, newest_name, newest)) = &updates.newest
             && (is_overtaken || (name != *newest_name && ticket < *newest_ticket))
         {
-            return newest.clone();
+            let newest = newest.clone();
+            self.commit_in_cuts(ticket, None);
+            return newest;
         }
         updates.newest = Some((ticket, name, message.clone()));
         updates.ahead.before = None;
+        self.commit_in_cuts(ticket, Some(&message));
+        if self.has_unstored() {
+            self.end_unstored(message.view().topic, ticket);
+        }
         message
     }
 
@@ -349,6 +366,9 @@ impl Retained {
     /// `__mqtt_retained`.
     pub fn handle_written(&mut self, stored: &PackedMessage, offset: i64) {
         let message = stored.view();
+        if self.is_unstored(message.topic) {
+            return;
+        }
         self.apply(
             message.topic,
             (!message.payload.is_empty()).then_some(stored),
@@ -359,7 +379,7 @@ impl Retained {
     /// Finishes a committed publish once all tickets so far are reported. One of them may have an
     /// earlier offset, and must find this publish, or it would replace its message.
     pub fn finish_committed(&mut self, ticket: Ticket) {
-        self.lingering.push_back((ticket, self.barrier()));
+        self.lingering.push_back((ticket, self.shared.next()));
         self.finish_lingering();
     }
 
@@ -374,9 +394,11 @@ impl Retained {
 
     /// The publish has failed, or was never appended.
     pub fn finish(&mut self, ticket: Ticket) {
-        let Some(Publish { topic, .. }) = self.tickets.remove(&ticket) else {
+        let Some(publish) = self.tickets.remove(&ticket) else {
             return;
         };
+        self.finish_in_cuts(ticket, publish.written_ahead.is_some());
+        let topic = publish.topic;
         let removed = match self.updates.get_mut(&topic) {
             Some(updates) if updates.count > 1 => {
                 updates.count -= 1;
@@ -407,38 +429,13 @@ impl Retained {
             let expired = expired.map(|entry| entry.topic().to_owned());
             next = entries.next().map(|entry| entry.topic().to_owned());
             if let Some(topic) = expired {
-                self.apply(&topic, None, self.end - 1);
+                self.apply(&topic, None, NO_OFFSET);
             }
         }
         next
     }
 
-    /// Separates the publishes that were admitted so far from later ones.
-    #[must_use]
-    pub fn barrier(&self) -> Ticket {
-        self.shared.next()
-    }
-
-    /// Whether all publishes before the barrier that match the filter have finished.
-    #[must_use]
-    pub fn is_settled(&self, filter: &str, barrier: Ticket) -> bool {
-        let mut earlier = self.tickets.entries().filter(|one| one.0 < barrier);
-        self.reported.has_all_below(barrier)
-            && !earlier.any(|(_, one)| matches(filter, text(&one.topic)))
-    }
-
-    /// The newest message of each topic that is committed in its partition, and perhaps not yet in
-    /// the index.
-    pub fn unindexed(&self) -> impl Iterator<Item = &PackedMessage> {
-        let newest = self
-            .updates
-            .entries()
-            .filter_map(|(_, updates)| updates.newest.as_ref());
-        newest.map(|(.., message)| message)
-    }
-
-    /// The messages that a new subscription is due.
-    pub fn snapshot(&mut self) -> Snapshot {
+    fn snapshot(&mut self) -> Snapshot {
         self.replaced.snapshot(self.end)
     }
 
@@ -455,26 +452,38 @@ impl Retained {
             .is_some()
     }
 
-    /// The next missing messages of a filter. A topic that was cleared meanwhile is left out.
+    /// The messages of a filter from the topic `from` on, in a snapshot or else now. A topic that
+    /// was cleared since the snapshot is left out.
     #[must_use]
-    pub fn page(&self, filter: &str, missing: &Missing, limits: PageLimits) -> Page {
+    pub fn page(
+        &self,
+        filter: &str,
+        from: &str,
+        snapshot: Option<&Snapshot>,
+        limits: PageLimits,
+    ) -> Page {
+        let end = snapshot.map_or(self.end, |snapshot| snapshot.end);
         let mut messages = Vec::new();
         let mut bytes = 0;
-        let next = self.search(filter, (&missing.from, limits.visits), |current| {
+        let next = self.search(filter, (from, limits.visits), |current| {
             if messages.len() >= limits.messages || bytes >= limits.bytes {
                 return ControlFlow::Break(());
             }
-            if let Some(entry) = self.replaced.value_at(current, missing.end) {
+            if let Some(entry) = self.replaced.value_at(current, end) {
                 let located = entry.located();
                 bytes += located.size_bytes;
                 messages.push(located);
             }
             ControlFlow::Continue(())
         });
-        Page {
+        let mut page = Page {
             messages,
             next: next.map(Arc::from),
+        };
+        if let Some(snapshot) = snapshot {
+            snapshot.complete(&mut page, filter, from, limits.messages);
         }
+        page
     }
 
     fn search<'a>(
@@ -493,12 +502,13 @@ impl Retained {
     }
 
     fn apply(&mut self, topic: &str, message: Option<&PackedMessage>, offset: i64) {
-        self.end = self.end.max(offset + 1);
+        let version = self.end;
+        self.end += 1;
         let previous = match message {
             Some(stored) => {
                 let is_small = stored.view().payload.len() <= RETAINED_CACHED_PAYLOAD_BYTES_MAX;
-                let caches = is_small && self.may_cache(topic);
-                let entry = self.pool.make(topic, stored, offset, caches);
+                let caches = offset == NO_OFFSET || (is_small && self.may_cache(topic));
+                let entry = self.pool.make(topic, stored, offset, version, caches);
                 self.cache_bytes += entry.cache_bytes();
                 self.entries.replace(entry)
             }
@@ -512,7 +522,7 @@ impl Retained {
         }
         if let Some(previous) = previous {
             self.cache_bytes -= previous.cache_bytes();
-            if let Some(unneeded) = self.replaced.keep(previous, offset) {
+            if let Some(unneeded) = self.replaced.keep(previous, version) {
                 self.pool.recycle(unneeded);
             }
         }

@@ -1,11 +1,11 @@
 //! The retained index against its model: a topic retains its last message in the partition.
 
+mod cuts;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::{
-    Backlog, IndexFull, Missing, PageLimits, Retained, RetainedLimits, Ticket, Undo, entry_bytes,
-};
+use super::{IndexFull, PageLimits, Retained, RetainedLimits, Snapshot, Ticket, Undo, entry_bytes};
 use crate::message::MessageProperties;
 use crate::packed::{PackedMessage, Packer};
 use crate::record::StoredMessage;
@@ -192,64 +192,6 @@ fn the_retained_value_is_the_last_in_the_log_under_any_interleaving() {
 }
 
 #[test]
-fn a_subscriber_ends_with_the_last_value_whenever_it_subscribes() {
-    for seed in test_seeds::shifted(0..400) {
-        let (mut random, mut world) = (Random(seed), World::new(4));
-        let step = |world: &mut World, random: &mut Random, number| match random.one_in(5) {
-            true => world.admit(random, number),
-            false => world.advance(random),
-        };
-        (0..random.below(100)).for_each(|number| step(&mut world, &mut random, number));
-        let (mut cursor, barrier) = (world.partition.len(), world.retained.barrier());
-        while !world.retained.is_settled("a/#", barrier) {
-            step(&mut world, &mut random, 100);
-        }
-        let (mut backlog, filter) = (Backlog::default(), Arc::from("a/#"));
-        let snapshot = world.retained.snapshot();
-        let values = BTreeMap::from(TOPICS.map(|topic| (topic, world.value(topic))));
-        let missing = Missing {
-            from: "".into(),
-            end: snapshot.end,
-        };
-        backlog.set(&filter, Some(missing));
-        let mut seen = BTreeMap::new();
-        for number in 101..700 {
-            match random.below(4) {
-                0 => {
-                    let Some((_, missing)) = backlog.first() else {
-                        continue;
-                    };
-                    let page = world.retained.page(&filter, &missing, SMALL_PAGE);
-                    for located in page.messages {
-                        let stored = &world.retained_log[usize::try_from(located.offset).unwrap()];
-                        assert_eq!(
-                            values[&*located.topic].as_ref(),
-                            Some(stored),
-                            "seed {seed}"
-                        );
-                        seen.insert(located.topic, stored.clone());
-                    }
-                    backlog.advance(page.next);
-                }
-                1 if cursor < world.partition.len() && backlog.first().is_none() => {
-                    let live = &world.partition[cursor];
-                    seen.insert(Arc::clone(&live.message.topic), live.clone());
-                    cursor += 1;
-                }
-                _ if number < 200 => step(&mut world, &mut random, number),
-                _ => world.advance(&mut random),
-            }
-        }
-        assert_eq!((cursor, backlog.first()), (world.partition.len(), None));
-        for topic in TOPICS {
-            let is_value = |one: &&StoredMessage| !one.message.payload.is_empty();
-            let expected = world.last(topic, cursor).filter(is_value);
-            assert_eq!(seen.get(topic).filter(is_value), expected, "seed {seed}");
-        }
-    }
-}
-
-#[test]
 fn between_partitions_the_order_of_admission_decides() {
     let mut retained = index(1, 0);
     let topic = "a/0".into();
@@ -302,12 +244,17 @@ fn what_has_expired_makes_room() {
     assert_eq!(retained.index_bytes(), 2 * entry_bytes("a/0"));
 }
 
-/// The topics and offsets of a filter in the snapshot with this end.
-fn search(retained: &Retained, filter: &str, from: &str, end: i64) -> Vec<(Arc<str>, i64)> {
+/// The topics and offsets of a filter in a snapshot.
+fn search(
+    retained: &Retained,
+    filter: &str,
+    from: &str,
+    snapshot: &Snapshot,
+) -> Vec<(Arc<str>, i64)> {
     let mut found = Vec::new();
-    let mut next = Some(from.into());
+    let mut next = Some(Arc::from(from));
     while let Some(from) = next {
-        let page = retained.page(filter, &Missing { from, end }, SMALL_PAGE);
+        let page = retained.page(filter, &from, Some(snapshot), SMALL_PAGE);
         assert!(page.messages.len() <= SMALL_PAGE.messages);
         let messages = page.messages.into_iter();
         found.extend(messages.map(|located| (located.topic, located.offset)));
@@ -320,18 +267,20 @@ fn search(retained: &Retained, filter: &str, from: &str, end: i64) -> Vec<(Arc<s
 fn each_snapshot_keeps_its_values_until_the_memory_for_them_is_full() {
     let mut retained = index(20, 10_000);
     let mut snapshots = vec![retained.snapshot()];
-    let mut update = |retained: &mut Retained, count| {
+    let update = |retained: &mut Retained, snapshots: &mut Vec<Snapshot>, count| {
         for _ in 0..count {
             publish(retained, &retained_message("a/0", &"x".repeat(1000)), 0).unwrap();
             snapshots.push(retained.snapshot());
         }
     };
-    let offset_at = |retained: &Retained, end| Some(search(retained, "#", "", end).pop()?.1);
-    update(&mut retained, 3);
-    let offsets = [0, 1, 2, 3].map(|end| offset_at(&retained, end));
+    let offset_at = |retained: &Retained, snapshot: &Snapshot| {
+        Some(search(retained, "#", "", snapshot).pop()?.1)
+    };
+    update(&mut retained, &mut snapshots, 3);
+    let offsets = [0, 1, 2, 3].map(|end| offset_at(&retained, &snapshots[end]));
     assert_eq!(offsets, [None, Some(0), Some(1), Some(2)]);
-    update(&mut retained, 997);
-    let offsets = [1, 999].map(|end| offset_at(&retained, end));
+    update(&mut retained, &mut snapshots, 997);
+    let offsets = [1, 999].map(|end| offset_at(&retained, &snapshots[end]));
     assert_eq!(offsets, [Some(999), Some(998)]);
 }
 
@@ -347,7 +296,7 @@ fn what_is_missing_comes_in_the_order_of_topics() {
         publish(&mut retained, &retained_message(topic, "y"), 0).unwrap();
     }
     let topics = |filter: &str, from: &str| {
-        let found = search(&retained, filter, from, snapshot.end);
+        let found = search(&retained, filter, from, &snapshot);
         assert!(found.iter().all(|(_, offset)| *offset < snapshot.end));
         Vec::from_iter(found.into_iter().map(|(topic, _)| topic)).join(" ")
     };
@@ -360,18 +309,6 @@ fn what_is_missing_comes_in_the_order_of_topics() {
     assert_eq!(topics("$SYS/#", ""), "$SYS/a");
     let candidates = ["a/c", "c/+", "a/#", "+/z"].map(|filter| retained.may_match(filter, 2));
     assert_eq!(candidates, [false, false, true, true]);
-}
-
-#[test]
-fn a_subscription_waits_for_what_was_under_way_when_it_came() {
-    let mut retained = index(9, 0);
-    let first = retained.admit(&"a/b".into(), false, 0).unwrap();
-    retained.admit(&"x".into(), false, 0).unwrap();
-    let barrier = retained.barrier();
-    retained.admit(&"a/c".into(), false, 0).unwrap();
-    assert!(!retained.is_settled("a/#", barrier) && retained.is_settled("b", barrier));
-    retained.finish(first);
-    assert!(retained.is_settled("a/#", barrier));
 }
 
 #[test]
@@ -403,18 +340,14 @@ fn a_gateway_retains_a_hundred_thousand_topics_of_120_bytes() {
 }
 
 #[test]
-fn a_subscription_waits_for_tickets_that_have_not_reached_the_index() {
+fn a_ticket_of_an_earlier_home_leaves_no_reservation() {
     let mut retained = index(9, 0);
     let [first, second] = ["a/0", "b/0"].map(|one| retained.tickets().try_reserve(one, false));
-    let barrier = retained.barrier();
     retained.handle_reserved(second.unwrap(), &"b/0".into(), false);
-    assert!(!retained.is_settled("a/#", barrier));
     // A new home starts with an empty index, while a ticket of the old one is still on its way.
     retained.clear();
     retained.handle_reserved(first.unwrap(), &"a/0".into(), false);
-    assert!(!retained.is_settled("a/#", barrier) && retained.is_settled("b/#", barrier));
     retained.finish(first.unwrap());
-    assert!(retained.is_settled("#", barrier));
     assert_eq!(retained.index_bytes(), 0);
 }
 
@@ -430,7 +363,7 @@ fn an_earlier_message_loses_even_if_the_index_hears_of_it_last() {
         retained.handle_written(&write, retained.end);
         retained.finish_committed(ticket);
     }
-    assert!(retained.is_settled("#", retained.barrier()) && retained.updates.is_empty());
+    assert!(retained.tickets.is_empty() && retained.updates.is_empty());
 }
 
 #[test]
@@ -448,7 +381,7 @@ fn other_shards_admit_until_the_index_is_nearly_full() {
         |topic: &'static str| retained.admit_ticket(tickets.draw(), &topic.into(), false, 0);
     let answers = ["a/f", "b/0", "a/0"].map(&mut ask);
     assert_eq!(answers, [Ok(()), Err(IndexFull), Ok(())]);
-    assert!(retained.is_settled("b/#", retained.barrier()));
+    assert!(!retained.is_reserved("b/0"));
     assert!(tickets.try_reserve("a/0", true).is_some());
     for (ticket, _) in reserved {
         retained.finish(ticket);

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::FilterIndex;
-use crate::limits::{CHECKPOINT_RECORDS, ROUTING_LAG_RECORDS_MAX};
+use crate::limits::ROUTING_LAG_RECORDS_MAX;
 
 /// A change of the set of distinct filters on one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,12 +71,6 @@ pub struct LiveRead {
     pub has_losses: bool,
 }
 
-/// Whether stored cursors are due after a read of these offsets, even if nothing matched.
-#[must_use]
-pub fn passes_checkpoint(span: &Range<i64>) -> bool {
-    span.start.div_euclid(CHECKPOINT_RECORDS) < span.end.div_euclid(CHECKPOINT_RECORDS)
-}
-
 /// The shards that follow one partition, each with the caller's link to it.
 #[derive(Debug)]
 pub struct Followers<L> {
@@ -99,7 +93,7 @@ impl<L> Default for Followers<L> {
 
 impl<L> Followers<L> {
     /// The shards that must learn of a read, each with its messages in order. A shard without a
-    /// match is among them only to end its backpressure, to store cursors or to record losses.
+    /// match is among them only to end its backpressure or to record losses.
     pub fn select<M: Clone>(
         &mut self,
         interests: &Interests,
@@ -124,7 +118,7 @@ impl<L> Followers<L> {
         }
         let has_deletions = read.log_start_offset > self.log_start_offset;
         self.log_start_offset = self.log_start_offset.max(read.log_start_offset);
-        if has_deletions || read.has_losses || passes_checkpoint(&read.span) {
+        if has_deletions || read.has_losses {
             others.extend(self.links.keys());
         }
         for shard in others {

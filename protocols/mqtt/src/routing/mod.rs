@@ -20,6 +20,7 @@
 //! [`MATCHED_RANGES_MAX`]: crate::limits::MATCHED_RANGES_MAX
 
 mod backpressure;
+mod checkpoint;
 mod discovery;
 mod dispatch;
 mod index;
@@ -34,8 +35,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub use self::backpressure::{Backpressure, ReadKind};
+pub use self::checkpoint::Checkpoints;
 pub use self::discovery::{Discovery, Holder};
-pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead, passes_checkpoint};
+pub use self::dispatch::{FilterChange, Followers, Interests, LiveRead};
 pub(crate) use self::index::FilterIndex;
 pub use self::lag::Lag;
 use self::partition::Partition;

@@ -9,7 +9,7 @@ use super::{
     FilterChange, FilterIndex, Followers, Interests, LiveRead, Progress, Router, SubscriberId,
 };
 use crate::filter::matches;
-use crate::limits::{CHECKPOINT_RECORDS, MATCHED_RANGES_MAX, ROUTING_LAG_RECORDS_MAX};
+use crate::limits::{MATCHED_RANGES_MAX, ROUTING_LAG_RECORDS_MAX};
 use crate::session::PartitionName;
 use crate::simulation::{Random, offset, partition, random_filter, random_topic};
 
@@ -343,10 +343,6 @@ fn a_shard_without_a_match_learns_only_of_lag_checkpoints_and_losses() {
     read.log_start_offset = 1;
     assert_eq!(counts(&interests, &read, "x/y"), all);
     assert_eq!(counts(&interests, &read, "x/y"), []);
-    assert_eq!(
-        counts(&interests, &live_read(0..CHECKPOINT_RECORDS), "x/y"),
-        all
-    );
     read.has_losses = true;
     assert_eq!(counts(&interests, &read, "x/y"), all);
 }

@@ -590,7 +590,8 @@ fn a_subscription_matches_only_what_was_published_after_it() {
                     };
                     assert!(subscriptions.put(subscription, 3));
                     assert!(subscriptions.begin_at(partition(0), cursor, end));
-                    subscriptions.activate();
+                    subscriptions.handle_cut(0);
+                    subscriptions.activate(0);
                     model.entry(filter).or_insert(end);
                 }
                 1 => assert_eq!(subscriptions.remove(filter), model.remove(filter).is_some()),

@@ -10,12 +10,14 @@
 //! 4. No message overtakes one of its connection and partition that the client has to send again.
 //!    The partition refuses the batches in flight, and the others wait for these results.
 
+mod full_disk;
+
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use cluster::forward::LocalChains;
+use cluster::forward::{LocalChains, Released};
 use kafka_lite::catalog::TopicId;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
@@ -33,6 +35,7 @@ use runtime::notify::Notify;
 use runtime::task;
 use storage::Urgency;
 
+pub(super) use self::full_disk::withdraw_closed;
 use crate::appender::{Handler, LocalRoute, append_observed};
 use crate::connection::MqttConnection;
 use crate::exact::Worker;
@@ -43,6 +46,8 @@ use crate::limits::{
 };
 use crate::live::checked;
 use crate::live::publisher::{self as live, BatchId};
+use crate::live::stall;
+use crate::notices;
 use crate::publish::report;
 use crate::retained::{self, Retaining};
 use crate::router::spread;
@@ -69,7 +74,11 @@ struct State {
     sent: Vec<Option<Batch>>,
     free_numbers: Vec<usize>,
     /// On a single node. In a cluster, forwarding keeps the chains.
-    chains: LocalChains<(TopicId, i32), OpenBatch>,
+    chains: LocalChains<(TopicId, i32), (usize, Bytes)>,
+    /// The batches that their chain has released, by their number. They precede `open`.
+    released: VecDeque<(usize, Bytes)>,
+    /// The partitions that refuse messages for lack of space.
+    full_partitions: Vec<Location>,
     spare_builders: Spares<BatchBuilder>,
     spare_members: Spares<Vec<Member>>,
     /// Reused when the log has copied the last batch.
@@ -79,12 +88,20 @@ struct State {
 struct OpenBatch {
     builder: BatchBuilder,
     bytes_max: usize,
-    urgency: Urgency,
+    /// It takes no message after a further [notice](notices), which may be a cut.
+    last_notice: u64,
     batch: Batch,
 }
 
 struct Batch {
     place: Location,
+    urgency: Urgency,
+    /// Its records, if they are not the [`live::records`].
+    bytes: Option<Bytes>,
+    /// Its memory, once a full disk has refused it.
+    kept_memory: Option<Reservation>,
+    /// It waits for space, and is not in flight.
+    is_waiting: bool,
     /// One for each record.
     members: Vec<Member>,
     /// Those that were taken out again.
@@ -103,9 +120,26 @@ pub(super) struct Member {
     /// The task of a QoS 2 publish, which gets the outcome and holds the token.
     pub(super) worker: Option<Rc<Worker>>,
     pub(super) memory: Option<Reservation>,
+    /// A full disk has refused it, and it waits for space.
+    pub(super) is_kept: bool,
 }
 
 impl Member {
+    /// Whether its client waits for a response, and sends the message again without one.
+    const fn is_acknowledged(&self) -> bool {
+        self.token.is_some() || self.worker.is_some()
+    }
+
+    /// Whether it must not be appended, because its client sends it or an earlier one again.
+    fn has_failed(&self) -> bool {
+        let connection = &self.connection;
+        if self.is_kept {
+            return connection.is_closed();
+        }
+        connection.sequence.is_aborted()
+            && (self.is_acknowledged() || !connection.must_resend.get())
+    }
+
     /// Counts it as under way for its connection, until [`respond`].
     fn begin(&self, shard: &Shard) -> Urgency {
         let connection = &self.connection;
@@ -164,20 +198,6 @@ impl Batcher {
         self.opened.notify();
     }
 
-    /// Gives a result to its chain, and reopens the batches that have waited for it.
-    fn advance_chain(&self, place: Location, result: &AppendResult) {
-        let mut state = self.state.borrow_mut();
-        let held = state.chains.handle_result(&key_of(place), verdict(result));
-        if held.is_empty() {
-            return;
-        }
-        state.newest.clear();
-        for open in held.into_iter().rev() {
-            state.open.push_front(open);
-        }
-        self.opened.notify();
-    }
-
     /// Adds a message after the others of its partition. Its connection gets the outcome later.
     pub(super) fn add(
         &self,
@@ -186,6 +206,7 @@ impl Batcher {
         record: &RecordParts<'_>,
         member: Member,
     ) -> Result<(), BuildError> {
+        notices::follow(shard);
         let state = &mut *self.state.borrow_mut();
         let key = key_of(place);
         let found = state.newest.binary_search_by_key(&key, |(key, _)| *key);
@@ -193,17 +214,11 @@ impl Batcher {
         if let Some(open) = newest
             .as_ref()
             .and_then(|(_, index)| state.open.get_mut(*index))
+            && open.last_notice == notices::followed()
             && open.builder.clock_tag() == shard.clock_tag()
             && record.append_within(&mut open.builder, open.bytes_max)?
         {
-            open.urgency = open.urgency.max(member.begin(shard));
-            open.batch.members.push(member);
-            live::add(
-                shard,
-                open.batch.live_id,
-                record,
-                open.builder.uncompressed_bytes(),
-            );
+            open.push(shard, record, member);
             return Ok(());
         }
         let spare = state.spare_builders.take();
@@ -215,32 +230,52 @@ impl Batcher {
         } else if let Err(at) = found {
             state.newest.insert(at, (key, state.open.len()));
         }
-        let mut members = state.spare_members.take().unwrap_or_default();
-        let urgency = member.begin(shard);
-        members.push(member);
         let is_checked = judges_records(shard, place.topic_id);
         let live_id = live::open(shard, place, is_checked);
-        live::add(shard, live_id, record, builder.uncompressed_bytes());
         let bytes_max = match is_checked {
             true => 0,
             false => topics::batch_bytes_max(shard, place),
         };
         let batch = Batch {
             place,
-            members,
+            urgency: Urgency::Prompt,
+            bytes: None,
+            kept_memory: None,
+            is_waiting: false,
+            members: state.spare_members.take().unwrap_or_default(),
             withdrawn: Vec::new(),
             withdrawn_indexes: Vec::new(),
             live_id,
             appending: Appending::new(shard),
         };
-        state.open.push_back(OpenBatch {
+        let mut open = OpenBatch {
             builder,
             bytes_max,
-            urgency,
+            last_notice: notices::followed(),
             batch,
-        });
+        };
+        open.push(shard, record, member);
+        state.open.push_back(open);
         self.opened.notify();
         Ok(())
+    }
+}
+
+impl OpenBatch {
+    /// The builder has taken a message, which takes effect now.
+    fn push(&mut self, shard: &Rc<Shard>, record: &RecordParts<'_>, member: Member) {
+        let batch = &mut self.batch;
+        let urgency = member.begin(shard);
+        batch.urgency = match batch.members.is_empty() {
+            true => urgency,
+            false => batch.urgency.max(urgency),
+        };
+        let batch_bytes = self.builder.uncompressed_bytes();
+        live::add(shard, batch.live_id, record, batch_bytes);
+        if let Some(retaining) = &member.retained {
+            live::add_retained(shard, batch.live_id, retaining.ticket(), batch_bytes);
+        }
+        batch.members.push(member);
     }
 }
 
@@ -266,6 +301,10 @@ impl State {
             None => self.sent.push(Some(batch)),
         }
         number
+    }
+
+    fn batch(&mut self, number: usize) -> Option<&mut Batch> {
+        self.sent.get_mut(number)?.as_mut()
     }
 
     fn remove_sent(&mut self, number: usize) -> Option<Batch> {
@@ -297,7 +336,7 @@ async fn linger(shard: &Shard) {
         let state = batcher.state.borrow();
         state.sent.len() - state.free_numbers.len() < MQTT_LINGER_BATCHES_MIN
     };
-    if !may_send() && spread::current(shard).has_spare_shards() {
+    if !may_send() && !stall::is_stalled(shard) && spread::current(shard).has_spare_shards() {
         let completed = batcher.completed.until(may_send);
         let _elapsed: Result<(), _> = task::timeout(MQTT_LINGER_MAX, completed).await;
     }
@@ -312,6 +351,13 @@ pub(super) fn flush(shard: &Rc<Shard>) {
             continue;
         }
         let mut state = state(shard).borrow_mut();
+        if let Some((number, mut bytes)) = state.released.pop_front() {
+            drop(state);
+            if withdraw_or_end(shard, number, &mut bytes) {
+                append_locally(shard, number, bytes);
+            }
+            continue;
+        }
         let Some(open) = state.open.pop_front() else {
             state.newest.shrink_to(MQTT_SPARE_BATCHES);
             return state.open.shrink_to(MQTT_SPARE_BATCHES);
@@ -319,15 +365,15 @@ pub(super) fn flush(shard: &Rc<Shard>) {
         drop(state);
         if shard.is_clustered() {
             forward(shard, open);
-        } else {
-            append_locally(shard, open);
+        } else if let Some((number, bytes)) = prepare(shard, open) {
+            append_locally(shard, number, bytes);
         }
     }
 }
 
 fn forward(shard: &Rc<Shard>, open: OpenBatch) {
     let place = open.batch.place;
-    let urgency = open.urgency;
+    let urgency = open.batch.urgency;
     let live_id = open.batch.live_id;
     let Some((number, bytes)) = prepare(shard, open) else {
         return;
@@ -346,20 +392,22 @@ fn forward(shard: &Rc<Shard>, open: OpenBatch) {
     );
 }
 
-fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
-    let place = open.batch.place;
-    let urgency = open.urgency;
-    let live_id = open.batch.live_id;
-    let admitted = state(shard)
-        .borrow_mut()
-        .chains
-        .handle_batch(key_of(place), open);
-    let Some((open, sequence)) = admitted else {
+fn append_locally(shard: &Rc<Shard>, number: usize, bytes: Bytes) {
+    let mut state = state(shard).borrow_mut();
+    let Some(&mut Batch {
+        place,
+        urgency,
+        live_id,
+        ..
+    }) = state.batch(number)
+    else {
         return;
     };
-    let Some((number, bytes)) = prepare(shard, open) else {
+    let Some(((_, bytes), sequence)) = state.chains.handle_batch(key_of(place), (number, bytes))
+    else {
         return;
     };
+    drop(state);
     let request = AppendRequest {
         urgency,
         sequence: Some(sequence),
@@ -373,10 +421,12 @@ fn append_locally(shard: &Rc<Shard>, open: OpenBatch) {
 }
 
 /// Returns the number and the bytes of a batch's append; `None` if it has its result already.
-fn prepare(shard: &Rc<Shard>, open: OpenBatch) -> Option<(usize, Bytes)> {
+fn prepare(shard: &Rc<Shard>, mut open: OpenBatch) -> Option<(usize, Bytes)> {
     let encoded = state(shard).borrow_mut().encode(open.builder);
     if let Ok(bytes) = &encoded {
         live::handle_encoded(shard, open.batch.live_id, bytes);
+        let is_checked = open.bytes_max == 0;
+        open.batch.bytes = is_checked.then(|| bytes.clone());
     }
     let number = state(shard).borrow_mut().insert_sent(open.batch);
     let mut bytes = match encoded {
@@ -387,18 +437,28 @@ fn prepare(shard: &Rc<Shard>, open: OpenBatch) -> Option<(usize, Bytes)> {
             return None;
         }
     };
-    if !withdraw(shard, number, &mut bytes) {
-        // No temporary fault, which would abort the batches of other connections.
-        let fault = AppendFault::code(ErrorCode::UnknownServerError);
-        handle_result(shard, number, Err(fault));
+    if !withdraw_or_end(shard, number, &mut bytes) {
         return None;
     }
     if let Some(Some(batch)) = state(shard).borrow_mut().sent.get_mut(number) {
         let members = batch.members.iter_mut();
         let retaining = members.filter_map(|member| member.retained.as_mut());
-        retained::write_ahead(shard, batch.place, open.urgency, retaining);
+        retained::write_ahead(shard, batch.place, batch.urgency, retaining);
     }
     Some((number, bytes))
+}
+
+/// As [`withdraw`], and ends the batch if no message is left.
+fn withdraw_or_end(shard: &Rc<Shard>, number: usize, bytes: &mut Bytes) -> bool {
+    let has_messages = withdraw(shard, number, bytes);
+    if !has_messages {
+        handle_result(
+            shard,
+            number,
+            Err(AppendFault::code(ErrorCode::UnknownServerError)),
+        );
+    }
+    has_messages
 }
 
 /// Removes the messages of failed connections from an unsent batch. False if none is left.
@@ -407,7 +467,7 @@ fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
     let Some(Some(batch)) = state.sent.get_mut(number) else {
         return false;
     };
-    let has_failed = |member: &Member| member.connection.sequence.is_aborted();
+    let has_failed = Member::has_failed;
     if !batch.members.iter().any(has_failed) {
         return true;
     }
@@ -425,7 +485,7 @@ fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
         }
     });
     let mut members = batch.members.iter();
-    let indexes = (0..).take(batch.members.len() + batch.withdrawn.len());
+    let indexes = (0..).take(batch.members.len() + batch.withdrawn_indexes.len());
     batch.withdrawn_indexes = Vec::from_iter(indexes.filter(|index| {
         batch.withdrawn_indexes.contains(index) || members.next().is_some_and(has_failed)
     }));
@@ -434,12 +494,13 @@ fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
         .extend(batch.members.extract_if(.., |one| has_failed(one)));
     let is_whole = built && usize::try_from(builder.records_count()) == Ok(batch.members.len());
     let rebuilt = builder.finish().map(|rebuilt| *bytes = rebuilt.into());
+    batch.bytes = Some(bytes.clone());
     rebuilt.is_ok() && is_whole && !batch.members.is_empty()
 }
 
 const HANDLER: Handler = Handler {
     accepted: handle_accepted,
-    result: handle_result,
+    result: handle_local_result,
 };
 
 fn handle_accepted(shard: &Rc<Shard>, number: usize, bytes: &Bytes) {
@@ -455,6 +516,41 @@ fn handle_accepted(shard: &Rc<Shard>, number: usize, bytes: &Bytes) {
     }
 }
 
+/// Gives a result to its chain. The batch ends, unless it can wait for a full disk.
+fn handle_local_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
+    let Some(place) = state(shard)
+        .borrow_mut()
+        .batch(number)
+        .map(|batch| batch.place)
+    else {
+        return;
+    };
+    let is_kept = result
+        .as_ref()
+        .is_err_and(|fault| full_disk::keep(shard, number, place, fault));
+    let released = state(shard)
+        .borrow_mut()
+        .chains
+        .handle_result(&key_of(place), verdict(&result));
+    release(shard, place, released);
+    if !is_kept {
+        handle_result(shard, number, result);
+    }
+}
+
+/// Has the batches appended that a chain has held, after those that have waited for space.
+fn release(shard: &Shard, place: Location, released: Released<(usize, Bytes)>) {
+    let mut state = state(shard).borrow_mut();
+    let mut batches = released.held;
+    if released.resumes {
+        batches.splice(..0, full_disk::take_waiting(&mut state, place));
+    }
+    for batch in batches.into_iter().rev() {
+        state.released.push_front(batch);
+        shard.service::<MqttService>().batcher.opened.notify();
+    }
+}
+
 fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
     let Some(mut batch) = state(shard).borrow_mut().remove_sent(number) else {
         return;
@@ -462,13 +558,8 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
     drop(batch.appending);
     shard.service::<MqttService>().batcher.completed.notify();
     live::close(shard, batch.live_id, &result, batch.withdrawn_indexes);
-    count_not_stored(shard, &batch.withdrawn);
     if result.as_ref().is_err_and(AppendFault::is_temporary) {
         count_not_stored(shard, &batch.members);
-    }
-    if !shard.is_clustered() {
-        let batcher = &shard.service::<MqttService>().batcher;
-        batcher.advance_chain(batch.place, &result);
     }
     let members = &mut batch.members;
     for worker in members.iter().filter_map(|one| one.worker.as_ref()) {
@@ -478,12 +569,7 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
         Err(fault) => handle_failed(shard, batch.place, &fault, members),
     }
-    for member in &batch.withdrawn {
-        if let Some(worker) = &member.worker {
-            worker.handle_withdrawn();
-        }
-    }
-    respond(shard, &mut batch.withdrawn, ReasonCode::ServerUnavailable);
+    handle_withdrawn(shard, batch.place, batch.withdrawn);
     let heap_bytes = members.capacity() * size_of::<Member>();
     state(shard)
         .borrow_mut()
@@ -491,10 +577,24 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         .keep(batch.members, heap_bytes);
 }
 
+fn handle_withdrawn(shard: &Rc<Shard>, place: Location, mut members: Vec<Member>) {
+    count_not_stored(shard, &members);
+    for member in &members {
+        if member.is_kept && member.is_acknowledged() {
+            member.connection.sequence.abort();
+            live::handle_refused(shard, place);
+        }
+        if let Some(worker) = &member.worker {
+            worker.handle_withdrawn();
+        }
+    }
+    respond(shard, &mut members, ReasonCode::ServerUnavailable);
+}
+
 /// Counts the messages with QoS 0, which nobody sends again.
 fn count_not_stored(shard: &Shard, members: &[Member]) {
     for member in members {
-        if member.token.is_none() && member.worker.is_none() {
+        if !member.is_acknowledged() {
             shard.service::<MqttService>().metrics.count_not_stored();
         }
     }
@@ -547,8 +647,7 @@ fn handle_failed(
     members: &mut Vec<Member>,
 ) {
     for member in &*members {
-        let awaits_response = member.token.is_some() || member.worker.is_some();
-        let is_resent = awaits_response && fault.is_temporary();
+        let is_resent = member.is_acknowledged() && fault.is_temporary();
         if is_resent || (fault.is_unknown && shard.is_clustered()) {
             member.connection.sequence.abort();
         }
