@@ -13,50 +13,13 @@
 //!                   [`wills`], [`subscribe`], [`router`], [`deliver`], [`shares`];
 //!                   for a cluster [`home`], [`relay`], [`leader_reads`].
 
-mod access;
-pub mod activity;
-mod appender;
-mod batcher;
-pub mod bridging;
-pub mod clients;
-mod commands;
-mod connection;
-mod deliver;
-mod direct;
-mod exact;
-mod fetch;
-pub mod home;
-mod host;
-mod leader_reads;
-pub mod limits;
-mod live;
-mod login;
-mod member;
-mod messages;
-pub mod metrics;
-mod notices;
-mod open;
-mod owed;
-mod publish;
-mod reader;
-pub mod refusals;
-mod registry;
-pub mod relay;
-mod retained;
-mod router;
-pub mod rules;
-mod sender;
-mod sessions;
-pub mod shares;
-pub mod status;
-mod subscribe;
-mod sys;
-mod timers;
-mod topics;
-mod turn;
-mod unstorable;
-mod users;
-mod wills;
+mod base;
+mod client;
+mod intake;
+mod log;
+mod routing;
+mod service;
+mod state;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,34 +36,43 @@ use mqtt::store::Registry;
 use node::partition::{Leadership, Partition};
 use node::shard::service::{Loading, Service};
 use node::shard::{CallAnswer, ConnectionId, Shard};
-use node::state::{self, Acks};
+use node::state::Acks;
 use runtime::memory_budget::MemoryBudget;
 use runtime::task;
 use security::kafka::publish::SubscribedTopic;
 use storage::disk::Clock as _;
 
-use self::connection::MqttConnection;
-use self::deliver::{Deliveries, SharedWindow, Unsaved};
-use self::home::Home;
-use self::leader_reads::Watches;
-use self::login::Login;
-use self::messages::SharedReads;
-use self::metrics::MqttMetrics;
-use self::registry::Holder;
-use self::retained::RetainedIndex;
-use self::router::Router;
-use self::sessions::Sessions;
-use self::shares::Shares;
-use self::timers::Timers;
-use self::wills::WillService;
-use crate::limits::{
+use self::base::limits::{
     MQTT_EXPIRY_INTERVAL, MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX,
     MQTT_RELAY_OPENINGS_MAX, MQTT_SUBSCRIPTIONS_MAX,
 };
+use self::base::metrics::MqttMetrics;
+use self::client::connection::MqttConnection;
+use self::client::deliver::{Deliveries, SharedWindow, Unsaved};
+use self::client::login::Login;
+use self::client::registry::Holder;
+use self::client::timers::Timers;
+use self::client::wills::WillService;
+use self::log::leader_reads::Watches;
+use self::routing::messages::SharedReads;
+use self::routing::router::Router;
+use self::routing::shares::Shares;
+use self::service::home::Home;
+use self::state::retained::RetainedIndex;
+use self::state::sessions::Sessions;
 
-pub use self::reader::{Framing, serve};
-pub use self::retained::{Deletion, delete_retained, list_retained};
-pub use self::router::spread::shard_for_connection;
+pub use self::base::{limits, metrics, refusals};
+pub use self::client::reader::{Framing, serve};
+use self::client::{connection, deliver, member, publish, sys, timers, users, wills};
+use self::intake::{batcher, exact};
+pub use self::log::rules;
+use self::log::{commands, leader_reads};
+pub use self::routing::router::spread::shard_for_connection;
+pub use self::routing::shares;
+use self::routing::{live, router};
+pub use self::service::{activity, bridging, clients, home, relay, status};
+pub use self::state::retained::{Deletion, delete_retained, list_retained};
+use self::state::{retained, sessions};
 
 /// What MQTT keeps on one shard.
 pub struct MqttService {
@@ -334,7 +306,7 @@ impl Service for MqttService {
         partition: &Rc<Partition>,
         leadership: Leadership,
     ) -> Option<Loading> {
-        let open = || state::open(shard, partition, leadership, Acks::All);
+        let open = || node::state::open(shard, partition, leadership, Acks::All);
         match &**partition.topic() {
             MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
                 activity::handle_new_home(shard, leadership.term);

@@ -1,0 +1,685 @@
+//! One MQTT connection on its shard.
+//!
+//! What it is        the glue around `mqtt::connection::Connection`: bytes go in, its orders are
+//!                   carried out, its bytes go out.
+//! Invariants        1. orders are carried out in their order; one that must wait (for a topic, for
+//!                      memory) holds up all that come behind it, and the frames too.
+//!                   2. no borrow of the core lives while another room is called.
+
+mod pacing;
+mod postponed;
+mod quota;
+pub(crate) mod responses;
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use access::limits::EOF_GRACE;
+use mqtt::connection::{Accepted, Closing, Connection, Output};
+use mqtt::framing::FrameStatus;
+use mqtt::inbound::PublishToken;
+use mqtt::ordering::Turns;
+use mqtt::packet::Connect;
+use mqtt::reason::ReasonCode;
+use mqtt::session::Session;
+use mqtt::store::Intents;
+use mqtt::websocket::{WebSocket, WebSocketError};
+use node::cadence::WriteCadence;
+use node::peers::Sequence;
+use node::shard::{ConnectionId, Shard};
+use runtime::memory_budget::Reservation;
+use runtime::notify::{Notify, Step};
+use runtime::task;
+use tracing::debug;
+
+use self::pacing::PacketMemory;
+use self::postponed::Postponed;
+use crate::base::limits::MQTT_READ_AHEAD_BYTES;
+use crate::base::refusals;
+use crate::base::turn::UnderWay;
+use crate::client::deliver::{self, Deliveries};
+use crate::client::publish::{Intake, Taken};
+use crate::client::reader::Framing;
+use crate::client::registry::{Holder, user_key};
+use crate::client::sender::Sender;
+use crate::client::{open, subscribe};
+use crate::intake::{exact, unstorable};
+use crate::routing::live::stall;
+use crate::routing::messages::Tail;
+use crate::state::retained::Admission;
+use crate::{MqttService, now_ms};
+
+/// The first byte of a DISCONNECT, which has to follow postponed publishes and subscriptions.
+const DISCONNECT: u8 = 0xe0;
+
+/// One connection; its tasks and its unfinished publishes share it.
+pub(crate) struct MqttConnection {
+    id: ConnectionId,
+    /// Who the client is and what it may do; not its MQTT session.
+    pub(crate) session: access::Session,
+    pub(crate) core: RefCell<Connection>,
+    pub(crate) sender: Sender,
+    /// The layer between the socket and MQTT, where there is one.
+    websocket: Option<Box<RefCell<WebSocket>>>,
+    accepted_ms: u64,
+    client_id: RefCell<Arc<str>>,
+    /// The user name of its CONNECT.
+    pub(crate) user: RefCell<Option<Arc<str>>>,
+    /// The topic of its will, which the owner of its client identifier keeps.
+    pub(crate) will_topic: RefCell<Option<Arc<str>>>,
+    /// Seconds that the session outlives the connection.
+    pub(crate) expiry_seconds: Cell<u32>,
+    deliveries: RefCell<Option<Rc<Deliveries>>>,
+    /// Steps of publishes with QoS 2 that are under way.
+    pub(crate) exact: UnderWay,
+    /// Orders the appends of publishes with QoS 2.
+    pub(crate) exact_turns: Turns,
+    /// Those of its session, from CONNACK to its end.
+    pub(crate) intents: RefCell<Intents>,
+    /// Other publishes whose outcome is not known yet.
+    pub(crate) appends: UnderWay,
+    /// Keeps its messages from overtaking one that the client has to send again.
+    pub(crate) sequence: Sequence,
+    /// A full disk has refused one of its messages, which could not be kept.
+    pub(crate) must_resend: Cell<bool>,
+    /// How long its writes may wait for others on flash.
+    pub(crate) cadence: WriteCadence,
+    /// Of the writes that begin and end its session.
+    pub(crate) session_urgency: Cell<storage::Urgency>,
+    /// Bytes that were read and not taken yet.
+    pending: RefCell<Vec<u8>>,
+    /// Length of the packet that is being read, if it is not complete.
+    needed_bytes: Cell<usize>,
+    packet_memory: RefCell<Option<PacketMemory>>,
+    /// An order that waits.
+    held: RefCell<Option<Output>>,
+    postponed: Postponed,
+    /// Something must happen before `held` is tried again.
+    waits: Cell<bool>,
+    /// Memory that the held publish has already.
+    pub(crate) granted: RefCell<Option<Reservation>>,
+    /// Whether the held publish may be retained, once that is known.
+    pub(crate) admission: RefCell<Option<Box<Admission>>>,
+    /// Raising the size limit of its topic was just tried.
+    pub(crate) has_raised_limit: Cell<bool>,
+    /// The topic of the held publish cannot be made.
+    pub(crate) falls_back: Cell<bool>,
+    /// It is listed in [`responses::Responses`].
+    has_deferred_responses: Cell<bool>,
+    is_busy: Cell<bool>,
+    again: Cell<bool>,
+    room: Notify,
+    closing: Cell<Option<Closing>>,
+    closed: Step,
+}
+
+impl MqttConnection {
+    pub(crate) fn new(
+        shard: &Shard,
+        id: ConnectionId,
+        (session, framing): (access::Session, Framing),
+        sender: Sender,
+    ) -> Rc<Self> {
+        let service = shard.service::<MqttService>();
+        let (options, origins) = (service.options, service.origins.clone());
+        Rc::new(Self {
+            id,
+            session,
+            core: RefCell::new(Connection::new(now_ms(shard), options)),
+            sender,
+            websocket: (framing == Framing::WebSocket)
+                .then(|| Box::new(RefCell::new(WebSocket::new(origins)))),
+            accepted_ms: now_ms(shard),
+            client_id: RefCell::new("".into()),
+            user: RefCell::default(),
+            will_topic: RefCell::default(),
+            expiry_seconds: Cell::new(0),
+            deliveries: RefCell::default(),
+            exact: UnderWay::default(),
+            exact_turns: Turns::default(),
+            intents: RefCell::default(),
+            appends: UnderWay::default(),
+            sequence: Sequence::default(),
+            must_resend: Cell::new(false),
+            cadence: WriteCadence::default(),
+            session_urgency: Cell::default(),
+            pending: RefCell::default(),
+            needed_bytes: Cell::new(0),
+            packet_memory: RefCell::default(),
+            held: RefCell::default(),
+            postponed: Postponed::default(),
+            waits: Cell::new(false),
+            granted: RefCell::default(),
+            admission: RefCell::default(),
+            has_raised_limit: Cell::new(false),
+            falls_back: Cell::new(false),
+            has_deferred_responses: Cell::new(false),
+            is_busy: Cell::new(false),
+            again: Cell::new(false),
+            room: Notify::default(),
+            closing: Cell::new(None),
+            closed: Step::default(),
+        })
+    }
+
+    pub(crate) fn id(&self) -> ConnectionId {
+        self.id
+    }
+
+    /// Its name for other shards.
+    pub(crate) fn holder(&self, shard: &Shard) -> Holder {
+        Holder {
+            shard: shard.id(),
+            connection: self.id,
+            user: self.session.user().map(|user| user_key(user)),
+        }
+    }
+
+    pub(crate) fn client_id(&self) -> Arc<str> {
+        Arc::clone(&self.client_id.borrow())
+    }
+
+    /// The user name that it proved, or else connected with.
+    pub(crate) fn user(&self) -> Option<Arc<str>> {
+        self.session
+            .user()
+            .cloned()
+            .or_else(|| self.user.borrow().clone())
+    }
+
+    /// The user name that it proved, on a `[[listener]]` or against the password file.
+    pub(crate) fn proven_user(&self, shard: &Shard) -> Option<Arc<str>> {
+        match self.session.listener.is_table() {
+            true => self.session.user().cloned(),
+            false => self
+                .user()
+                .filter(|_| shard.config().mqtt_password_file.is_some()),
+        }
+    }
+
+    /// Whether neither side has closed the connection.
+    pub(crate) fn is_alive(&self) -> bool {
+        !self.is_closed() && !self.sender.has_peer_closed()
+    }
+
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.session.peer
+    }
+
+    /// Time of the shard's clock in ms.
+    pub(crate) fn accepted_ms(&self) -> u64 {
+        self.accepted_ms
+    }
+
+    /// Whether nothing more is read.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closing.get().is_some()
+    }
+
+    /// What `wait` gives; `None` as soon as the connection is closed. A closed connection counts
+    /// against no limit, so nothing may stay in a queue for it.
+    pub(crate) async fn unless_closed<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        task::select! {
+            biased;
+            value = wait => Some(value),
+            () = self.closed.taken() => None,
+        }
+    }
+
+    /// Takes bytes of the client; false when nothing more is to be read.
+    pub(crate) fn handle_bytes(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &[u8]) -> bool {
+        let (goes_on, fresh) = match &self.websocket {
+            None => (true, bytes),
+            Some(websocket) => (self.handle_framed(shard, websocket, bytes), &[][..]),
+        };
+        if self.packet_memory.borrow().is_some() {
+            self.core.borrow_mut().handle_progress(now_ms(shard));
+        }
+        // What came before the end is still taken.
+        self.resume_with(shard, fresh);
+        goes_on
+    }
+
+    fn handle_framed(
+        &self,
+        shard: &Rc<Shard>,
+        websocket: &RefCell<WebSocket>,
+        bytes: &[u8],
+    ) -> bool {
+        let mut websocket = websocket.borrow_mut();
+        let taken = websocket.handle_bytes(bytes, &mut self.pending.borrow_mut());
+        let answer = websocket.poll_send();
+        drop(websocket);
+        if let Some(error) = taken.err().filter(|error| *error != WebSocketError::Closed) {
+            refusals::WEBSOCKET.reached(format_args!("client at {}: {error}", self.peer()));
+        }
+        self.sender.send(shard, &answer) && taken.is_ok()
+    }
+
+    /// Takes as many frames as may be taken now.
+    pub(crate) fn resume(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.resume_with(shard, &[]);
+    }
+
+    /// Whole frames of `fresh` are taken without a copy, unless earlier bytes are pending.
+    fn resume_with(self: &Rc<Self>, shard: &Rc<Shard>, mut fresh: &[u8]) {
+        self.again.set(true);
+        if self.is_busy.replace(true) {
+            debug_assert!(fresh.is_empty(), "only the reader's task brings bytes");
+            return;
+        }
+        while self.again.replace(false) {
+            let (mut bytes, fresh) = (self.pending.take(), std::mem::take(&mut fresh));
+            if bytes.is_empty() {
+                let used = self.take_frames(shard, fresh);
+                bytes = fresh.get(used..).unwrap_or_default().to_vec();
+            } else {
+                bytes.extend_from_slice(fresh);
+                let used = self.take_frames(shard, &bytes);
+                if used == bytes.len() || used > MQTT_READ_AHEAD_BYTES {
+                    // Frees the buffer of a large packet.
+                    bytes = bytes.split_off(used);
+                } else {
+                    bytes.drain(..used);
+                }
+            }
+            self.answer_early_pings(shard, &mut bytes);
+            *self.pending.borrow_mut() = bytes;
+        }
+        self.is_busy.set(false);
+        if let Some(fault) = self.core.borrow_mut().poll_fault() {
+            refusals::report(self.peer(), &self.client_id.borrow(), &fault);
+        }
+        self.flush(shard);
+        self.room.notify();
+    }
+
+    fn take_frames(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &[u8]) -> usize {
+        let mut intake = Intake::new(shard, self);
+        let (mut used, mut read_ms) = (0, None);
+        self.needed_bytes.set(0);
+        loop {
+            self.carry_out(shard, &mut intake);
+            if self.waits.get() || self.is_closed() || intake.service.stopping.get() {
+                break;
+            }
+            // What the last publish did not use, if it was refused or a duplicate.
+            self.granted.take();
+            self.admission.take();
+            let Some(rest @ [_, ..]) = bytes.get(used..) else {
+                break;
+            };
+            let now_ms = *read_ms.get_or_insert_with(|| now_ms(shard));
+            let Some((taken @ 1.., accepted)) = self.take_frame(intake.service, now_ms, rest)
+            else {
+                break;
+            };
+            used += taken;
+            if let Some(one) = accepted
+                && intake.take((one.token, one.exactly_once_id), one.message()) == Taken::MustWait
+            {
+                *self.held.borrow_mut() = Some(one.to_output());
+            }
+        }
+        if self.core.borrow().awaits_confirmations() {
+            self.watch_timeout(shard);
+        }
+        if self.is_closed() { bytes.len() } else { used }
+    }
+
+    /// Gives one frame to the core and returns its length, with its message if it has one; `None`
+    /// when there is none to give.
+    fn take_frame<'a>(
+        &self,
+        service: &MqttService,
+        now_ms: u64,
+        rest: &'a [u8],
+    ) -> Option<(usize, Option<Accepted<'a>>)> {
+        let mut core = self.core.borrow_mut();
+        if core.is_opening() {
+            // Not even looked at: the bound of its size is still that of a CONNECT.
+            return None;
+        }
+        let status = core.poll_frame(rest);
+        if !matches!(status, Ok(FrameStatus::Complete { .. }))
+            && let Some(skipped) = core.skip_oversized(now_ms, rest)
+        {
+            return Some((skipped, None));
+        }
+        match status {
+            Ok(FrameStatus::Complete { end }) => {
+                let frame = rest.get(..end)?;
+                let first_byte = *frame.first()?;
+                let can_take = core.can_take(first_byte)
+                    || (service.live.is_stalled() && core.can_take_while_stalled(first_byte));
+                if !can_take
+                    || (first_byte == DISCONNECT
+                        && (self.has_open_requests() || !self.postponed.is_empty()))
+                {
+                    return None;
+                }
+                let accepted = core.accept_frame(now_ms, frame);
+                service.metrics.count_received_packet(end);
+                // The message keeps the memory of its packet, so that it never waits uncounted.
+                let memory = self.packet_memory.take();
+                *self.granted.borrow_mut() = memory.and_then(PacketMemory::into_grant);
+                Some((end, accepted))
+            }
+            Ok(FrameStatus::BodyMissing { end }) => {
+                self.needed_bytes.set(end);
+                None
+            }
+            Ok(FrameStatus::HeaderMissing) => None,
+            Err(error) => {
+                core.handle_framing_error(&error);
+                Some((rest.len(), None))
+            }
+        }
+    }
+
+    /// Carries out the orders of the core, until there is none or one has to wait.
+    fn carry_out(self: &Rc<Self>, shard: &Rc<Shard>, intake: &mut Intake<'_>) {
+        while !self.waits.get() {
+            let held = self.held.take().or_else(|| self.poll_postponed(shard));
+            let Some(output) = held.or_else(|| self.core.borrow_mut().poll_output()) else {
+                return;
+            };
+            match output {
+                Output::Publish {
+                    token,
+                    exactly_once_id,
+                    ref message,
+                } => {
+                    if intake.take((token, exactly_once_id), message.view()) == Taken::MustWait {
+                        *self.held.borrow_mut() = Some(output);
+                    }
+                }
+                Output::Dropped(dropped) => {
+                    let (topic, fault) = (&dropped.topic, &dropped.fault);
+                    refusals::report(self.peer(), &self.client_id(), fault);
+                    unstorable::report(shard, self, format_args!("topic {topic:?}: {fault}"));
+                }
+                Output::Open(connect) => open::start(shard, self, connect),
+                Output::Close(closing) => self.handle_close(shard, closing),
+                Output::Release(packet_id) => exact::release(shard, self, packet_id),
+                Output::Subscribe(packet) => subscribe::subscribe(shard, self, packet),
+                Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
+                Output::Delivered(packet_id) => {
+                    if let Some(deliveries) = self.deliveries_if_any() {
+                        deliveries.handle_acknowledged(shard, packet_id);
+                    }
+                }
+                Output::Received(packet_id) => deliver::handle_pubrec(shard, self, packet_id),
+                Output::Completed(packet_id) => {
+                    if let Some(deliveries) = self.deliveries_if_any() {
+                        deliveries.handle_pubcomp(packet_id);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Carries out an order that takes time; what comes behind it waits.
+    pub(crate) fn carry_out_later<F>(self: &Rc<Self>, shard: &Rc<Shard>, work: F)
+    where
+        F: AsyncFnOnce(Rc<Shard>, Rc<Self>) + 'static,
+    {
+        self.wait();
+        let (shard, this) = (Rc::clone(shard), Rc::clone(self));
+        task::spawn(async move {
+            work(Rc::clone(&shard), Rc::clone(&this)).await;
+            this.go_on(&shard);
+        });
+    }
+
+    /// What is sent to this subscriber; made with its first subscription.
+    pub(crate) fn deliveries(&self, shard: &Shard) -> Rc<Deliveries> {
+        let limits = self.core.borrow().receive_limits();
+        let mut deliveries = self.deliveries.borrow_mut();
+        let made = || Deliveries::new(shard, limits, &Session::default());
+        Rc::clone(deliveries.get_or_insert_with(made))
+    }
+
+    /// What is sent to this subscriber, if it has subscribed.
+    pub(crate) fn deliveries_if_any(&self) -> Option<Rc<Deliveries>> {
+        self.deliveries.borrow().clone()
+    }
+
+    /// The session expiry that DISCONNECT named.
+    pub(crate) fn closing_expiry(&self) -> Option<u32> {
+        self.closing.get()?.session_expiry_seconds
+    }
+
+    /// Whether the way in which it was closed asks for its will.
+    pub(crate) fn leaves_will(&self) -> bool {
+        let closing = self.closing.get();
+        closing.is_some_and(|closing| closing.publishes_will)
+    }
+
+    /// The order at hand waits; [`MqttConnection::go_on`] ends that.
+    pub(crate) fn wait(&self) {
+        self.waits.set(true);
+    }
+
+    /// What the held order waited for has happened.
+    pub(crate) fn go_on(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.waits.set(false);
+        self.resume(shard);
+    }
+
+    /// The session is open, or the client is refused.
+    pub(crate) fn handle_opened(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        connect: &Connect,
+        opened: Result<open::Opened, ReasonCode>,
+    ) {
+        match opened {
+            Ok(opened) => self.enter(shard, connect, opened),
+            Err(reason) => self.core.borrow_mut().handle_refused(reason),
+        }
+        self.resume(shard);
+    }
+
+    fn enter(self: &Rc<Self>, shard: &Rc<Shard>, connect: &Connect, opened: open::Opened) {
+        self.charge_early_packets(shard);
+        *self.client_id.borrow_mut() = opened.client_id;
+        crate::service::activity::report(shard, self, None);
+        self.expiry_seconds.set(connect.session_expiry_seconds);
+        self.intents
+            .replace(Intents::resumed(&opened.opened.received_ids));
+        let session = opened.session;
+        self.core
+            .borrow_mut()
+            .handle_opened(now_ms(shard), connect, opened.opened);
+        if session.has_deliveries() {
+            let limits = self.core.borrow().receive_limits();
+            let deliveries = Deliveries::new(shard, limits, &session);
+            deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
+            *self.deliveries.borrow_mut() = Some(deliveries);
+            self.carry_out_later(shard, async move |shard, this| {
+                subscribe::start(&shard, &this, &session).await;
+            });
+        }
+        self.watch_timeout(shard);
+    }
+
+    /// Publishes are committed, or refused.
+    pub(crate) fn handle_published(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        tokens: impl IntoIterator<Item = PublishToken>,
+        mut outcome: ReasonCode,
+    ) {
+        // Other shards may have closed their logs. A client resends only what has no response.
+        if outcome.is_error() && shard.is_stopping() {
+            outcome = ReasonCode::ServerUnavailable;
+        }
+        let is_unkept = outcome == ReasonCode::ServerUnavailable
+            && (self.must_resend.get() || stall::is_disk_full(shard));
+        if is_unkept {
+            return self.end_when_disk_has_space(shard);
+        }
+        {
+            let mut core = self.core.borrow_mut();
+            for token in tokens {
+                core.handle_published(token, outcome);
+            }
+        }
+        if outcome == ReasonCode::ServerUnavailable && shard.is_clustered() {
+            self.give_up(shard);
+        } else if shard.service::<MqttService>().stopping.get() {
+            self.end_when_idle(shard);
+        } else if !outcome.is_error() && self.core.borrow().waiting_publishes() > 0 {
+            // The same commit may have more of its messages, in other batches.
+            let service = shard.service::<MqttService>();
+            service.responses.send_after_round(self);
+        } else {
+            self.resume(shard);
+        }
+    }
+
+    /// A client that waits for acknowledgements still gets answers to its PINGREQs, wherever they
+    /// stand in what was read.
+    fn answer_early_pings(&self, shard: &Rc<Shard>, bytes: &mut Vec<u8>) {
+        let mut core = self.core.borrow_mut();
+        let mut start = 0;
+        while let Some(rest) = bytes.get(start..)
+            && let Ok(FrameStatus::Complete { end }) = core.poll_frame(rest)
+        {
+            if rest.first() == Some(&0xc0) && end == 2 && core.is_open() {
+                core.handle_early_pingreq(now_ms(shard));
+                bytes.drain(start..start + end);
+            } else {
+                start += end;
+            }
+        }
+    }
+
+    fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
+        debug!(peer = %self.peer(), client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
+        self.closing.set(Some(closing));
+        crate::service::activity::report(shard, self, Some(closing.reason));
+        self.closed.take();
+        self.flush(shard);
+        if let Some(websocket) = &self.websocket {
+            let last = websocket.borrow_mut().close();
+            // It is over anyway.
+            let _sent: bool = self.sender.send(shard, &last);
+        }
+        self.sender.shut_down();
+        self.room.notify();
+    }
+
+    /// The socket has ended, or is about to: gives back what the connection holds.
+    pub(crate) fn handle_lost(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.core.borrow_mut().handle_lost();
+        self.waits.set(false);
+        self.held.take();
+        loop {
+            let output = self.core.borrow_mut().poll_output();
+            match output {
+                Some(Output::Close(closing)) => self.handle_close(shard, closing),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        self.postponed.clear();
+        self.pending.take();
+        self.packet_memory.take();
+        self.granted.take();
+        self.admission.take();
+    }
+
+    /// Ends the connection from this side.
+    pub(crate) fn end(self: &Rc<Self>, shard: &Rc<Shard>, reason: ReasonCode) {
+        self.core.borrow_mut().handle_end(reason);
+        self.held.take();
+        self.go_on(shard);
+    }
+
+    /// Ends the connection after a failure in a cluster, so that the client reconnects and sends
+    /// again what is not acknowledged.
+    pub(crate) fn give_up(self: &Rc<Self>, shard: &Rc<Shard>) {
+        self.sequence.abort();
+        self.end(shard, ReasonCode::ServerUnavailable);
+    }
+
+    /// Ends the connection when nothing waits for a commit.
+    pub(crate) fn end_when_idle(self: &Rc<Self>, shard: &Rc<Shard>) {
+        if self.core.borrow().waiting_publishes() == 0 {
+            self.end(shard, ReasonCode::ServerShuttingDown);
+        } else {
+            self.flush(shard);
+        }
+    }
+
+    /// The client has closed its side: what it sent before is still taken, whatever it waits for.
+    pub(crate) async fn finish_held(&self) {
+        let finished = async {
+            while !self.is_closed() && self.has_held() {
+                self.room.wait().await;
+            }
+        };
+        // Whoever waits longer is not served by this.
+        let _late: Result<(), task::Elapsed> = task::timeout(EOF_GRACE, finished).await;
+    }
+
+    /// Whether a SUBSCRIBE or an UNSUBSCRIBE has no response yet.
+    fn has_open_requests(&self) -> bool {
+        self.deliveries_if_any()
+            .is_some_and(|it| !it.response_turns.is_idle())
+    }
+
+    fn has_held(&self) -> bool {
+        let core = self.core.borrow();
+        let waits = core.is_opening()
+            || self.waits.get()
+            || self.has_open_requests()
+            || core.waiting_publishes() > 0;
+        self.held.borrow().is_some()
+            || !self.postponed.is_empty()
+            || waits && !self.pending.borrow().is_empty()
+    }
+
+    /// Sends what the core has to say.
+    pub(crate) fn flush(&self, shard: &Rc<Shard>) {
+        self.flush_with(shard, None);
+    }
+
+    /// As [`MqttConnection::flush`], then a streamed payload. The socket must not be blocked.
+    pub(crate) fn flush_with(&self, shard: &Rc<Shard>, tail: Option<Tail>) {
+        let mut bytes = self.core.borrow_mut().poll_send();
+        if bytes.is_empty() {
+            return;
+        }
+        shard
+            .service::<MqttService>()
+            .metrics
+            .count_sent_packets(&bytes);
+        if let Some(websocket) = &self.websocket {
+            bytes = websocket
+                .borrow()
+                .frame_head(&bytes, tail.map_or(0, |tail| tail.bytes));
+        }
+        if tail.is_some() {
+            self.sender.start_writing(shard, bytes, tail);
+        } else if self.sender.send(shard, &bytes) {
+            self.core.borrow_mut().reuse_send_buffer(bytes);
+        } else {
+            if self.sender.is_behind() {
+                let (client_id, peer) = (self.client_id(), self.peer());
+                refusals::SEND_BACKLOG.reached(format_args!("client {client_id:?} at {peer}"));
+            }
+            self.core.borrow_mut().handle_lost();
+            self.sender.shut_down();
+        }
+    }
+
+    /// Waits until the task that writes has let the socket go.
+    pub(crate) async fn finish_sending(&self) {
+        self.sender.finish().await;
+    }
+}

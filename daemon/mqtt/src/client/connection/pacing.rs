@@ -1,0 +1,148 @@
+//! When a connection is read, and how long it may take: backpressure, memory for a large packet,
+//! and timeouts.
+
+use std::rc::Rc;
+
+use access::limits::REQUEST_OVERHEAD_BYTES;
+use mqtt::reason::ReasonCode;
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::task;
+
+use super::MqttConnection;
+use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_READ_AHEAD_BYTES};
+use crate::base::refusals;
+use crate::client::timers::SLOW_PACKET_MS;
+use crate::routing::live::stall::{self, Purpose};
+use crate::{MqttService, now_ms};
+
+/// The memory of a large packet that is being read.
+pub(super) struct PacketMemory {
+    reservation: Reservation,
+    /// It is from [`Purpose::Transit`], and only for reading the packet.
+    is_transit: bool,
+    /// When its progress is checked next, in ms.
+    due_ms: u64,
+    /// Bytes that had arrived at the last check.
+    read_bytes: usize,
+}
+
+impl PacketMemory {
+    /// The memory with which the packet's message may be appended.
+    pub(super) fn into_grant(self) -> Option<Reservation> {
+        (!self.is_transit).then_some(self.reservation)
+    }
+}
+
+/// Reserves `bytes` for a packet. If a stalled disk holds that memory, the flag is set, and the
+/// reservation only covers reading its `packet_bytes`.
+async fn reserve_packet(shard: &Rc<Shard>, packet_bytes: usize, bytes: u64) -> (Reservation, bool) {
+    let requests = &shard.budgets().requests;
+    loop {
+        if let Some(reservation) = stall::unless_stalled(shard, requests.reserve(bytes)).await {
+            return (reservation, false);
+        }
+        if let Some(reservation) = stall::try_reserve(shard, Purpose::Transit, packet_bytes) {
+            return (reservation, true);
+        }
+        task::sleep(MQTT_LIVE_CHECK_INTERVAL).await;
+    }
+}
+
+impl MqttConnection {
+    /// The time that the core or a slow packet has is over, perhaps.
+    pub(crate) fn handle_timeout(self: &Rc<Self>, shard: &Rc<Shard>) {
+        let now_ms = now_ms(shard);
+        if self.needed_bytes.get() > MQTT_READ_AHEAD_BYTES && self.packet_memory.borrow().is_none()
+        {
+            // The socket is not read until the packet has its memory.
+            self.core.borrow_mut().handle_progress(now_ms);
+        }
+        self.core.borrow_mut().handle_timeout(now_ms);
+        if self.is_packet_overdue(shard, now_ms) {
+            let (client_id, peer, bytes) = (self.client_id(), self.peer(), self.needed_bytes.get());
+            refusals::PACKET_TIMEOUT.reached(format_args!(
+                "client {client_id:?} at {peer}: packet of {bytes} bytes"
+            ));
+            self.core.borrow_mut().handle_end(ReasonCode::Unspecified);
+            return self.resume(shard);
+        }
+        self.resume(shard);
+        self.watch_timeout(shard);
+    }
+
+    /// The broker is not reading, so the client is neither silent nor stalled in a packet.
+    pub(crate) fn handle_own_pause(&self, shard: &Shard) {
+        self.core.borrow_mut().handle_progress(now_ms(shard));
+        if let Some(memory) = self.packet_memory.borrow_mut().as_mut() {
+            memory.read_bytes = 0;
+        }
+    }
+
+    /// A large packet may take any time while it makes progress and nobody needs its memory.
+    fn is_packet_overdue(&self, shard: &Shard, now_ms: u64) -> bool {
+        let mut memory = self.packet_memory.borrow_mut();
+        let Some(memory) = memory.as_mut().filter(|memory| now_ms >= memory.due_ms) else {
+            return false;
+        };
+        memory.due_ms = now_ms + SLOW_PACKET_MS;
+        let read_bytes = self.pending.borrow().len();
+        let has_stalled = std::mem::replace(&mut memory.read_bytes, read_bytes) == read_bytes;
+        let is_incomplete = read_bytes < self.needed_bytes.get();
+        is_incomplete && (has_stalled || shard.budgets().requests.is_waited_for())
+    }
+
+    /// Asks for [`MqttConnection::handle_timeout`] when it is due.
+    pub(crate) fn watch_timeout(&self, shard: &Rc<Shard>) {
+        let due_ms = self.core.borrow().poll_timeout();
+        if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
+            shard.service::<MqttService>().timers.set(due_ms, self.id);
+        }
+    }
+
+    fn packet_due_ms(&self) -> Option<u64> {
+        self.packet_memory
+            .borrow()
+            .as_ref()
+            .map(|memory| memory.due_ms)
+    }
+
+    /// Waits while more is read ahead than may be, and for the memory of a large packet.
+    pub(crate) async fn wait_for_room(self: &Rc<Self>, shard: &Rc<Shard>) {
+        while self.is_full() && !self.is_closed() {
+            self.room.wait().await;
+        }
+        let needed = self.needed_bytes.get();
+        if needed <= MQTT_READ_AHEAD_BYTES || self.packet_memory.borrow().is_some() {
+            return;
+        }
+        // A retained message is held beside its batch until that is committed.
+        let is_retained = self
+            .pending
+            .borrow()
+            .first()
+            .is_some_and(|first| first & 0xf1 == 0x31);
+        let bytes = needed * (1 + usize::from(is_retained));
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX) + REQUEST_OVERHEAD_BYTES;
+        let reserved = self.unless_closed(Box::pin(reserve_packet(shard, needed, bytes)));
+        let Some((reservation, is_transit)) = reserved.await else {
+            return;
+        };
+        let mut pending = self.pending.borrow_mut();
+        let read_bytes = pending.len();
+        pending.reserve_exact((needed + MQTT_READ_AHEAD_BYTES).saturating_sub(read_bytes));
+        *self.packet_memory.borrow_mut() = Some(PacketMemory {
+            reservation,
+            is_transit,
+            due_ms: now_ms(shard) + SLOW_PACKET_MS,
+            read_bytes,
+        });
+        self.core.borrow_mut().handle_progress(now_ms(shard));
+        self.watch_timeout(shard);
+    }
+
+    fn is_full(&self) -> bool {
+        let read_ahead = self.pending.borrow().len();
+        read_ahead >= MQTT_READ_AHEAD_BYTES.max(self.needed_bytes.get())
+    }
+}

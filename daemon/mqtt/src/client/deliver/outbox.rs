@@ -1,0 +1,217 @@
+//! The last step of a delivery: writing PUBLISH and PUBREL to the connection.
+//!
+//! For a persistent session, a PUBLISH with QoS 2 and a PUBREL wait here until the send window is
+//! committed (see [`mqtt::outbound`]). Later packets queue after them, and one commit covers all.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mqtt::encode::Delivery;
+use mqtt::message::Qos;
+use mqtt::reason::ReasonCode;
+use node::cadence::PumpCadence;
+use node::shard::Shard;
+use runtime::task;
+
+use super::{Deliveries, quota};
+use crate::MqttService;
+use crate::base::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
+use crate::base::refusals;
+use crate::client::connection::MqttConnection;
+use crate::routing::messages::Deliverable;
+use crate::state::sessions;
+
+/// Packets that wait for a commit.
+#[derive(Default)]
+pub(super) struct Outbox {
+    queue: RefCell<Vec<Packet>>,
+    /// Bytes of the messages that are not written yet.
+    bytes: Cell<usize>,
+    is_draining: Cell<bool>,
+    cadence: PumpCadence,
+    /// Inside [`coalesce`], the bytes that are encoded and not written.
+    coalesced_bytes: Cell<Option<usize>>,
+}
+
+enum Packet {
+    Publish(Arc<Deliverable>, Delivery),
+    Pubrel(u16),
+}
+
+impl Outbox {
+    /// Whether a further packet would have to wait here.
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.get()
+    }
+
+    /// Whether another message may be added.
+    pub(super) fn has_capacity(&self) -> bool {
+        self.bytes.get() < MQTT_HELD_BYTES_MAX
+    }
+}
+
+impl Packet {
+    fn is_exact(&self) -> bool {
+        match self {
+            Self::Publish(_, delivery) => delivery.qos == Qos::ExactlyOnce,
+            Self::Pubrel(_) => true,
+        }
+    }
+
+    fn size_bytes(&self) -> usize {
+        match self {
+            Self::Publish(message, _) => message.stored.size_bytes(),
+            Self::Pubrel(_) => 0,
+        }
+    }
+}
+
+/// Sends a message. Only directly after [`Deliveries::has_room`] said yes.
+pub(crate) fn send(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    message: Arc<Deliverable>,
+    delivery: Delivery,
+) {
+    let tail_bytes = message.tail.map_or(0, |tail| tail.bytes);
+    let bytes = message.stored.content_bytes() + tail_bytes;
+    quota::charge(shard, connection, deliveries, bytes);
+    submit(
+        shard,
+        connection,
+        deliveries,
+        Packet::Publish(message, delivery),
+    );
+}
+
+/// Joins the small messages that `send_many` sends into few writes.
+pub(crate) fn coalesce<T>(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    deliveries: &Deliveries,
+    send_many: impl FnOnce() -> T,
+) -> T {
+    deliveries.outbox.coalesced_bytes.set(Some(0));
+    let result = send_many();
+    deliveries.outbox.coalesced_bytes.set(None);
+    connection.flush(shard);
+    result
+}
+
+/// Sends PUBREL for these identifiers.
+pub(crate) fn release(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    packet_ids: &[u16],
+) {
+    for packet_id in packet_ids {
+        submit(shard, connection, deliveries, Packet::Pubrel(*packet_id));
+    }
+}
+
+fn submit(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    packet: Packet,
+) {
+    let outbox = &deliveries.outbox;
+    let needs_commit = packet.is_exact() && connection.expiry_seconds.get() > 0;
+    if !needs_commit && !outbox.is_draining.get() {
+        return write(shard, connection, deliveries, &packet);
+    }
+    outbox.bytes.set(outbox.bytes.get() + packet.size_bytes());
+    outbox.queue.borrow_mut().push(packet);
+    if outbox.is_draining.replace(true) {
+        return;
+    }
+    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    let deliveries = Rc::clone(deliveries);
+    task::spawn_unboxed(async move {
+        drain(&shard, &connection, &deliveries).await;
+        deliveries.outbox.is_draining.set(false);
+    });
+}
+
+async fn drain(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, deliveries: &Deliveries) {
+    let outbox = &deliveries.outbox;
+    loop {
+        let packets = outbox.queue.take();
+        // After the end of the connection the session may belong to the next one.
+        if packets.is_empty() || deliveries.has_ended() {
+            return;
+        }
+        if packets.iter().any(Packet::is_exact) {
+            let window = deliveries.outbound.borrow().window();
+            let urgency = outbox.cadence.next(shard, packets.len());
+            let saved = sessions::change_with(
+                shard,
+                connection.client_id(),
+                urgency,
+                |store, client_id| store.save_window(client_id, window),
+            );
+            if !saved.await {
+                return connection.end(shard, ReasonCode::QuotaExceeded);
+            }
+        }
+        for packet in packets {
+            connection.sender.written().await;
+            if let Packet::Publish(message, _) = &packet
+                && !connection.may_receive(shard, &message.stored.message.topic)
+            {
+                // The right was removed during the commit. The message is in the stored window,
+                // which the next connection settles.
+                return connection.end(shard, ReasonCode::NotAuthorized);
+            }
+            outbox.bytes.set(outbox.bytes.get() - packet.size_bytes());
+            write(shard, connection, deliveries, &packet);
+        }
+        deliveries.give_room();
+    }
+}
+
+fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries, packet: &Packet) {
+    let mut core = connection.core.borrow_mut();
+    if !core.is_open() {
+        return;
+    }
+    let (message, delivery) = match packet {
+        Packet::Publish(message, delivery) => (message, delivery),
+        Packet::Pubrel(packet_id) => {
+            core.send_pubrel(*packet_id, ReasonCode::Success);
+            drop(core);
+            return connection.flush(shard);
+        }
+    };
+    let (content, tail_bytes) = (
+        &message.stored.message,
+        message.tail.map_or(0, |one| one.bytes),
+    );
+    let fits = core.deliver_head(content, delivery, tail_bytes);
+    drop(core);
+    if !fits {
+        let (client_id, topic) = (connection.client_id(), &content.topic);
+        refusals::UNDELIVERABLE.reached(format_args!(
+            "topic {topic:?}: the message exceeds the Maximum Packet Size of client {client_id:?}"
+        ));
+        if connection.expiry_seconds.get() > 0 {
+            deliveries.record_refused(shard, &client_id, delivery.packet_id);
+        }
+        // It counts as delivered [MQTT-3.1.2-25].
+        return deliveries.handle_acknowledged(shard, delivery.packet_id);
+    }
+    let metrics = &shard.service::<MqttService>().metrics;
+    metrics.count_delivered(content.payload.len() + tail_bytes);
+    let coalesced = &deliveries.outbox.coalesced_bytes;
+    let bytes = coalesced
+        .get()
+        .map(|sum| sum + message.stored.content_bytes());
+    if message.tail.is_none() && bytes.is_some_and(|bytes| bytes < MQTT_COALESCED_BYTES_MAX) {
+        return coalesced.set(bytes);
+    }
+    coalesced.set(bytes.map(|_| 0));
+    connection.flush_with(shard, message.tail);
+}

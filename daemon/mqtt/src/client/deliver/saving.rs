@@ -1,0 +1,55 @@
+//! Stores the cursors of persistent sessions a second after they have moved.
+//!
+//! All sessions of a shard are stored at the same moment, so that they share a flush.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+use node::shard::Shard;
+use runtime::task;
+use storage::Urgency;
+
+use super::Deliveries;
+use crate::MqttService;
+use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use crate::client::connection::MqttConnection;
+use crate::client::open;
+use crate::routing::live::stall;
+
+/// The connections of one shard whose sessions have changed. A task runs while there are any.
+#[derive(Default)]
+pub(crate) struct Unsaved(RefCell<Vec<Weak<MqttConnection>>>);
+
+/// A message was sent, skipped or acknowledged.
+pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
+    if deliveries.is_unsaved.get() {
+        return;
+    }
+    let connection = deliveries.connection.get().and_then(Weak::upgrade);
+    let Some(connection) = connection.filter(|one| one.expiry_seconds.get() > 0) else {
+        return;
+    };
+    deliveries.is_unsaved.set(true);
+    let mut unsaved = shard.service::<MqttService>().unsaved.0.borrow_mut();
+    unsaved.push(Rc::downgrade(&connection));
+    if unsaved.len() == 1 {
+        task::spawn(save_later(Rc::clone(shard)));
+    }
+}
+
+async fn save_later(shard: Rc<Shard>) {
+    task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
+    // The writes would only pile up.
+    stall::wait_for_end(&shard).await;
+    let unsaved = shard.service::<MqttService>().unsaved.0.take();
+    for connection in unsaved.iter().filter_map(Weak::upgrade) {
+        let shard = Rc::clone(&shard);
+        task::spawn(async move {
+            let deliveries = connection.deliveries(&shard);
+            deliveries.is_unsaved.set(false);
+            if !open::save_with(&shard, &connection, Urgency::POSITION).await {
+                schedule_save(&shard, &deliveries);
+            }
+        });
+    }
+}

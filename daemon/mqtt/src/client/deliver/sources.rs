@@ -1,0 +1,369 @@
+//! The partitions that are read for a subscriber.
+//!
+//! Invariant: a subscriber that is connected misses no partition that holds a message for it. Where
+//! there is no memory for one it is disconnected, and its session keeps its position.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::plan::MQTT_SOURCE_BYTES;
+use kafka_lite::catalog::Topic;
+use mqtt::history::History;
+use mqtt::reason::ReasonCode;
+use mqtt::routing::Progress;
+use mqtt::session::{Cursor, PartitionName, Session, Subscription};
+use node::append::Location;
+use node::shard::Shard;
+use runtime::task;
+
+use super::{Deliveries, Source, pending, quota};
+use crate::MqttService;
+use crate::base::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
+use crate::base::refusals;
+use crate::client::connection::MqttConnection;
+use crate::log::fetch::{Unreadable, end_offset, high_watermark};
+use crate::log::rules::{self, order};
+use crate::routing::live::cut::{Cut, Offsets};
+use crate::routing::live::joining;
+use crate::routing::messages;
+use crate::routing::router::membership::{self, Found, Request};
+use crate::routing::router::offline;
+use crate::service::home;
+use crate::state::sessions::name_of;
+
+/// The memory of a further partition for a subscriber that reads `count` others. Most of it belongs
+/// to the partition's feed, and is charged to its first subscriber.
+fn source_bytes(shard: &Shard, count: usize, name: PartitionName) -> u64 {
+    if count < MQTT_OWN_SOURCES_MAX {
+        0
+    } else if shard.service::<MqttService>().router.is_read(name) {
+        MQTT_PARTITION_READER_BYTES
+    } else {
+        MQTT_SOURCE_BYTES
+    }
+}
+
+/// A topic was made: subscribers whose messages it may hold read it from its beginning.
+pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
+    offline::handle_topic_created(shard, topic);
+    for connection in shard.service::<MqttService>().connections() {
+        let Some(deliveries) = connection.deliveries_if_any() else {
+            continue;
+        };
+        if !deliveries.is_member() {
+            let places = places(shard, &deliveries, topic).into_iter();
+            let gained = places.map(|(place, _)| (place, 0)).collect();
+            let since = topic.partitions_made_at.saturating_sub(1);
+            add_gained(shard, &connection, &deliveries, gained, since);
+        }
+    }
+}
+
+/// Subscribers read the topics that new rules fill for them, from the change on.
+pub(crate) fn handle_rules_changed(shard: &Rc<Shard>, previous: &History, topics: &[Arc<Topic>]) {
+    for connection in shard.service::<MqttService>().connections() {
+        let Some(deliveries) = connection.deliveries_if_any() else {
+            continue;
+        };
+        if deliveries.is_member() {
+            continue;
+        }
+        let since = deliveries.made_behind.get();
+        let gained = deliveries.with_filters(|filters| {
+            let of_topic =
+                |one: &Arc<Topic>| order::gained(shard, (previous, one), (filters, since));
+            Vec::from_iter(topics.iter().flat_map(of_topic))
+        });
+        add_gained(shard, &connection, &deliveries, gained, previous.version());
+    }
+}
+
+/// Reads the partitions that a subscriber has gained after the catalog's version `since`, each from
+/// its offset. If it then reaches many, the scan finds those that hold its messages instead.
+fn add_gained(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    gained: Vec<(Location, i64)>,
+    since: u64,
+) {
+    let count = deliveries.sources.borrow().len() + gained.len();
+    if gained.is_empty() || deliveries.has_ended() || !membership::is_wide(shard, count) {
+        for (place, start) in gained {
+            let next = deliveries.cursor(name_of(place)).unwrap_or(start);
+            add_source(
+                shard,
+                connection,
+                deliveries,
+                place,
+                (next, Some(start)),
+                None,
+            );
+        }
+        return;
+    }
+    let mut request = request(connection, deliveries);
+    request.since = request.since.min(since);
+    let joined = deliveries.register(shard, connection).join(shard, request);
+    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    let deliveries = Rc::clone(deliveries);
+    task::spawn(async move {
+        match joined.await.and_then(|_| deliveries.registration.get()) {
+            Some(registration) => registration.handle_joined(),
+            None => give_up(&shard, &connection),
+        }
+    });
+}
+
+/// The scan has found a subscriber's first message in a partition.
+pub(super) fn handle_found(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, found: Found) {
+    let deliveries = connection.deliveries(shard);
+    if !deliveries.subscriptions.borrow().open_cuts().is_empty() {
+        return deliveries.found.borrow_mut().push(found);
+    }
+    add_found(shard, connection, &deliveries, found);
+}
+
+fn add_found(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    found: Found,
+) {
+    let next = deliveries.cursor(name_of(found.place));
+    let range = (next.unwrap_or(found.offset), found.live_from);
+    add_source(shard, connection, deliveries, found.place, range, None);
+}
+
+fn request(connection: &MqttConnection, deliveries: &Deliveries) -> Request {
+    let since = deliveries.made_behind.get();
+    Request {
+        name: membership::session_name(&connection.client_id()),
+        cursors: deliveries.current_cursors(),
+        since,
+        is_persistent: connection.expiry_seconds.get() > 0,
+        is_resuming: since < u64::MAX,
+        ..Request::default()
+    }
+}
+
+/// Ends a connection for which the scan could not read a partition or store its state.
+fn give_up(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
+    connection.end(
+        shard,
+        home::failure_reason(shard, ReasonCode::QuotaExceeded),
+    );
+}
+
+/// The partitions of a topic that may hold messages of the subscriber and are not read yet.
+fn places(
+    shard: &Rc<Shard>,
+    deliveries: &Deliveries,
+    topic: &Arc<Topic>,
+) -> Vec<(Location, PartitionName)> {
+    let subscriptions = deliveries.subscriptions.borrow();
+    let own = subscriptions.all().iter().filter(|one| !one.is_shared());
+    let all = messages::places(shard, topic, own.map(|one| one.filter.as_str()));
+    let sources = deliveries.sources.borrow();
+    let all = all.into_iter();
+    all.filter(|(_, name)| !sources.contains_key(name))
+        .collect()
+}
+
+/// Reads the partitions that may hold messages of a session: from its cursors where it has some,
+/// from their first such message those that it gained while it was away, else from the end.
+pub(crate) async fn resume_sources(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    session: &Session,
+) {
+    if deliveries.has_ended() {
+        return;
+    }
+    let registration = deliveries.register(shard, connection);
+    quota::charge(shard, connection, deliveries, 0);
+    let request = Request {
+        filters: own_filters(deliveries.subscriptions.borrow().all()),
+        may_release: true,
+        ..request(connection, deliveries)
+    };
+    let Some(openings) = Box::pin(registration.openings(shard, request)).await else {
+        return give_up(shard, connection);
+    };
+    let mut progress = offline::take(shard, connection.client_id(), session).await;
+    let last_cut = |name| rules::history(shard).last_cut(name);
+    for opening in openings {
+        let (place, name) = (opening.place, name_of(opening.place));
+        if deliveries.sources.borrow().contains_key(&name) {
+            continue;
+        }
+        let end = match opening.start {
+            Some(_) => end_offset(shard, place).await,
+            None => high_watermark(shard, place).await,
+        };
+        let range = match (opening.start, end) {
+            (Some(next), Ok(end)) if opening.is_retired && next >= end.max(last_cut(name)) => {
+                continue;
+            }
+            // The position in an unreadable partition must not be forgotten.
+            (Some(next), end) => (next, end.ok()),
+            (None, Ok(end)) => (end, Some(end)),
+            // The partition may get a leader again, and must not be missed then.
+            (None, Err(Unreadable)) if shard.is_clustered() => return connection.give_up(shard),
+            (None, Err(Unreadable)) => continue,
+        };
+        let progress = progress.remove(&name);
+        add_source(shard, connection, deliveries, place, range, progress);
+    }
+    // When the connection has ended meanwhile, they are still to be kept.
+    if !deliveries.ended.get() && !connection.is_closed() {
+        deliveries.cursors.take();
+        deliveries.made_behind.set(u64::MAX);
+        deliveries.gate.wake();
+        joining::resume(shard, Rc::<Deliveries>::clone(deliveries));
+    }
+}
+
+/// The filters that are not shared.
+fn own_filters(subscriptions: &[Subscription]) -> Vec<Arc<str>> {
+    let own = subscriptions.iter().filter(|it| !it.is_shared());
+    own.map(|it| it.filter.as_str().into()).collect()
+}
+
+/// Finds the place of a cut in each partition of the subscriber, and activates its new filters.
+pub(crate) async fn start_filters(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    cut: Cut,
+    is_changed: bool,
+) {
+    let deliveries = &connection.deliveries(shard);
+    let subscriptions = &deliveries.subscriptions;
+    let cut_id = cut.id;
+    let filters = own_filters(subscriptions.borrow().inactive(cut_id));
+    let has_new_filters = !filters.is_empty();
+    let Some(ends) = find_ends(shard, connection, is_changed.then_some(filters)).await else {
+        return give_up(shard, connection);
+    };
+    let is_due = |topic: Option<&str>| match topic {
+        Some(topic) => deliveries
+            .matching(topic, false, (PartitionName::LIVE, 0))
+            .is_some(),
+        None => !subscriptions.borrow().active().is_empty(),
+    };
+    let open_cuts = subscriptions.borrow().open_cuts();
+    let starts = cut.find_starts(ends, &open_cuts, is_due).await;
+    for mut found in deliveries.found.take() {
+        if let Some(&start) = starts
+            .get(&name_of(found.place))
+            .filter(|it| **it < found.offset)
+        {
+            found.offset = start;
+            found.live_from = Some(start);
+        }
+        add_found(shard, connection, deliveries, found);
+    }
+    for (name, start) in starts {
+        let oldest = deliveries.oldest(name);
+        if let Some(oldest) = oldest.filter(|oldest| *oldest < start) {
+            deliveries.owed.handle_earlier(cut_id, name, start);
+            if has_new_filters && !subscriptions.borrow_mut().begin_at(name, oldest, start) {
+                refusals::SUBSCRIPTION_START.reached(format_args!("{} messages", start - oldest));
+            }
+        } else if has_new_filters && let Some(place) = membership::locate(shard, name) {
+            add_source(
+                shard,
+                connection,
+                deliveries,
+                place,
+                (start, Some(start)),
+                None,
+            );
+        }
+    }
+    if !connection.is_closed() {
+        subscriptions.borrow_mut().activate(cut_id);
+        deliveries.gate.wake();
+    }
+}
+
+/// The high watermarks of the partitions that a subscriber reads, or has to read for new filters.
+/// `None` if it cannot get these.
+async fn find_ends(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    new_filters: Option<Vec<Arc<str>>>,
+) -> Option<Offsets> {
+    let deliveries = &connection.deliveries(shard);
+    let mut places = Vec::from_iter(deliveries.sources.borrow().values().map(|it| it.place));
+    if let Some(filters) = new_filters.filter(|_| !deliveries.has_ended()) {
+        let registration = deliveries.register(shard, connection);
+        quota::charge(shard, connection, deliveries, 0);
+        let request = Request {
+            filters,
+            ..request(connection, deliveries)
+        };
+        let openings = Box::pin(registration.openings(shard, request)).await?;
+        let unread = openings.iter().filter(|opening| opening.start.is_none());
+        places.extend(unread.map(|opening| opening.place));
+    }
+    let mut ends = Offsets::new();
+    for place in places {
+        let name = name_of(place);
+        if let Ok(end) = high_watermark(shard, place).await {
+            ends.insert(name, end);
+        } else if shard.is_clustered() && !deliveries.sources.borrow().contains_key(&name) {
+            // The partition may get a leader again, and must not be missed then.
+            return None;
+        }
+    }
+    Some(ends)
+}
+
+fn add_source(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    deliveries: &Rc<Deliveries>,
+    place: Location,
+    (next, live_from): (i64, Option<i64>),
+    known: Option<Progress>,
+) {
+    let (name, count) = (name_of(place), deliveries.sources.borrow().len());
+    if deliveries.sources.borrow().contains_key(&name) {
+        return;
+    }
+    let bytes = source_bytes(shard, count, name);
+    let is_read = !connection.is_closed() || deliveries.is_settling.get();
+    let is_open = is_read && !deliveries.has_ended();
+    let memory = shard.budgets().mqtt_sources.try_reserve(bytes);
+    let Some(memory) = memory.filter(|_| is_open) else {
+        // A partition that is created before the session is saved needs a cursor.
+        if deliveries.cursor(name).is_none() {
+            let cursor = Cursor { name, offset: next };
+            deliveries.cursors.borrow_mut().push(cursor);
+        }
+        if is_open {
+            let client_id = connection.client_id();
+            refusals::SUBSCRIBED_PARTITIONS.reached(format_args!("client {client_id:?}"));
+            connection.end(shard, ReasonCode::QuotaExceeded);
+        }
+        return;
+    };
+    let registration = deliveries.register(shard, connection);
+    let progress = known.map_or_else(|| Progress::at(next), |known| known.skip_to(next));
+    registration.attach(shard, place, progress);
+    let source = Rc::new(Source {
+        place,
+        live_from: live_from.or_else(|| registration.head(name)),
+        is_reading: Cell::new(false),
+        has_stopped: Cell::new(false),
+        _memory: memory,
+    });
+    let mut sources = deliveries.sources.borrow_mut();
+    sources.insert(name, Rc::clone(&source));
+    drop(sources);
+    deliveries.gate.forget_passed();
+    pending::serve(shard, connection, deliveries, &source, None);
+}

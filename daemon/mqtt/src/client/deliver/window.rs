@@ -1,0 +1,80 @@
+//! A subscriber's send window, and its part of the window that all those of a shard share.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::rc::Rc;
+
+use mqtt::outbound::Outbound;
+use node::shard::Shard;
+
+use crate::MqttService;
+use crate::base::limits::MQTT_IN_FLIGHT_BYTES;
+
+/// The places beyond each subscriber's own.
+pub(crate) struct SharedWindow {
+    capacity: usize,
+    connected_count: Cell<usize>,
+}
+
+impl SharedWindow {
+    pub(crate) fn new(shard: &Shard) -> Self {
+        let capacity = shard
+            .budgets()
+            .plan
+            .mqtt_bytes
+            .div_euclid(MQTT_IN_FLIGHT_BYTES);
+        Self {
+            capacity: usize::try_from(capacity).unwrap_or(usize::MAX),
+            connected_count: Cell::new(0),
+        }
+    }
+
+    /// The places of all stored sessions above which a further one keeps fewer identifiers.
+    pub(crate) fn stored_max(&self) -> usize {
+        self.capacity >> 2
+    }
+}
+
+/// An [`Outbound`] whose every change is counted in the shared window.
+pub(super) struct Window {
+    outbound: RefCell<Outbound>,
+    service: Rc<MqttService>,
+}
+
+impl Window {
+    pub(super) fn new(shard: &Shard, outbound: Outbound) -> Self {
+        let window = Self {
+            outbound: RefCell::default(),
+            service: Rc::clone(shard.service::<MqttService>()),
+        };
+        window.update(|empty| *empty = outbound);
+        window
+    }
+
+    pub(super) fn borrow(&self) -> Ref<'_, Outbound> {
+        self.outbound.borrow()
+    }
+
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Outbound) -> T) -> T {
+        let mut outbound = self.outbound.borrow_mut();
+        let before = outbound.shared_count();
+        let result = change(&mut outbound);
+        let count = &self.service.shared_window.connected_count;
+        count.set(count.get() + outbound.shared_count() - before);
+        result
+    }
+
+    /// Whether another message may be sent. Stored sessions keep their places while offline.
+    pub(super) fn has_room(&self) -> bool {
+        let shared = &self.service.shared_window;
+        let stored_count = self.service.sessions.store.borrow().shared_window_count();
+        let used_count = shared.connected_count.get() + stored_count;
+        self.borrow()
+            .has_room_within(shared.capacity.saturating_sub(used_count))
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.update(|outbound| *outbound = Outbound::default());
+    }
+}

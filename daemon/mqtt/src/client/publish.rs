@@ -1,0 +1,618 @@
+//! Publishes of one connection on their way into the log.
+//!
+//! What it is        rights, routing and memory for each publish, which then goes to
+//!                   [`crate::intake::batcher`]. A publish whose topic has to be made, or whose memory is
+//!                   not there, waits, and everything behind it does.
+//! Invariants        1. messages of one connection to one partition keep their order.
+//!                   2. memory is reserved from the requests budget before a batch is built, and
+//!                      goes back when its outcome is known.
+//!                   3. a retained message is admitted before it is appended, so that one which
+//!                      cannot be retained is refused whole. If its client cannot hear of that, it
+//!                      is only not retained.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use access::limits::READ_BUFFER_BYTES;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BuildError};
+use mqtt::inbound::PublishToken;
+use mqtt::mapping::{Publisher, Target};
+use runtime::task;
+
+use mqtt::message::{Message, Qos};
+use mqtt::reason::ReasonCode;
+use mqtt::record::RecordParts;
+use mqtt::store::Outcome;
+use mqtt::view::MessageView;
+use node::append::Location;
+use node::ingest::{is_name_transformed, judges_records};
+use node::partition::AppendFault;
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use tracing::warn;
+
+use crate::MqttService;
+use crate::base::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
+use crate::base::refusals;
+use crate::client::connection::MqttConnection;
+use crate::intake::batcher::Member;
+use crate::intake::exact;
+use crate::intake::unstorable::drop_message;
+use crate::log::rules;
+use crate::log::topics::{self, Found};
+use crate::routing::live::{self, stall};
+use crate::state::retained::{self, Admission, Retaining};
+
+/// The error of [`place_of`] for a message that has to wait for a change of rules.
+pub(crate) const RULES_POSTPONED: ErrorCode = ErrorCode::ReassignmentInProgress;
+
+/// Whether a publish was taken.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Taken {
+    /// It is on its way, or dropped.
+    Yes,
+    /// It is to be tried again.
+    MustWait,
+}
+
+/// Takes the publishes of one read. Nothing waits meanwhile, so rights, rules and topics stay.
+pub(crate) struct Intake<'a> {
+    shard: &'a Rc<Shard>,
+    pub(crate) service: &'a MqttService,
+    connection: &'a Rc<MqttConnection>,
+    client_id: Arc<str>,
+    now_ms: Option<i64>,
+    cache: Option<Box<RouteCache>>,
+}
+
+/// Where the previous message of a read went. Later reads reuse only its memory.
+#[derive(Default)]
+pub(crate) struct RouteCache {
+    topic: String,
+    target: Target,
+    place: Option<Location>,
+}
+
+impl Drop for Intake<'_> {
+    fn drop(&mut self) {
+        if let Some(mut cache) = self.cache.take() {
+            cache.place = None;
+            self.service.route_cache.set(Some(cache));
+        }
+    }
+}
+
+impl<'a> Intake<'a> {
+    pub(crate) fn new(shard: &'a Rc<Shard>, connection: &'a Rc<MqttConnection>) -> Self {
+        let service: &MqttService = shard.service::<MqttService>();
+        Self {
+            shard,
+            service,
+            connection,
+            client_id: connection.client_id(),
+            now_ms: None,
+            cache: None,
+        }
+    }
+
+    /// Takes a publish of the core, with its token and, for QoS 2, its packet identifier.
+    pub(crate) fn take(
+        &mut self,
+        (token, exact_id): (Option<PublishToken>, Option<u16>),
+        message: MessageView<'_>,
+    ) -> Taken {
+        // A session that ends with its connection has no use for an intent.
+        let exact_id = exact_id.filter(|_| self.connection.expiry_seconds.get() > 0);
+        if self.service.live.is_stalled() && self.connection.must_postpone(&message) {
+            self.connection
+                .postpone(self.shard, (token, exact_id), &message);
+            return Taken::Yes;
+        }
+        if exact_id.is_none() && exact::must_wait(self.shard, self.connection) {
+            return Taken::MustWait;
+        }
+        let cleaned = self.without_forged_properties(&message);
+        let message = cleaned.as_ref().map_or(message, Message::view);
+        let cache = self
+            .cache
+            .take()
+            .or_else(|| self.service.route_cache.take());
+        let mut cache = cache.unwrap_or_default();
+        let routed = self.route(&mut cache, &message);
+        let stored =
+            routed.and_then(|place| self.store((token, exact_id), message, (place, &cache.target)));
+        if matches!(stored, Err(Obstacle::DiskStalls)) && token.is_none() {
+            self.skip_log(message, &cache);
+        }
+        self.cache = Some(cache);
+        match stored {
+            Err(Obstacle::DiskStalls) if token.is_some() => {
+                self.connection
+                    .postpone(self.shard, (token, exact_id), &message);
+                return Taken::Yes;
+            }
+            Ok(()) | Err(Obstacle::DiskStalls) => {}
+            Err(Obstacle::Wait) => return Taken::MustWait,
+            Err(Obstacle::Refused(reason)) => {
+                self.service.metrics.count_refused();
+                if token.is_some() {
+                    self.connection.handle_published(self.shard, token, reason);
+                }
+            }
+        }
+        self.service
+            .metrics
+            .count_received_publish(message.payload.len());
+        Taken::Yes
+    }
+
+    /// A copy without them, if the message has any.
+    fn without_forged_properties(&self, message: &MessageView<'_>) -> Option<Message> {
+        let history = message
+            .may_have_properties()
+            .then(|| rules::history(self.shard))?;
+        let mapping = &history.rules().incoming;
+        let mut copy = mapping
+            .has_forged_properties(message)
+            .then(|| message.to_message())?;
+        mapping.remove_forged_properties(&mut copy);
+        Some(copy)
+    }
+
+    fn route(
+        &self,
+        cache: &mut RouteCache,
+        message: &MessageView<'_>,
+    ) -> Result<Location, Obstacle> {
+        let (shard, connection) = (self.shard, self.connection);
+        let place = if let Some(place) = cache.place.take().filter(|_| cache.topic == message.topic)
+        {
+            place
+        } else {
+            message.topic.clone_into(&mut cache.topic);
+            route(
+                shard,
+                connection,
+                (message, &self.client_id),
+                &mut cache.target,
+            )?
+        };
+        cache.place = Some(place);
+        if message.retain && stall::is_stalled(shard) && !retained::exists(shard) {
+            return Err(Obstacle::DiskStalls);
+        }
+        if !connection.has_raised_limit.replace(false)
+            && topics::is_limit_too_low(shard, place, message.payload)
+        {
+            if stall::is_stalled(shard) {
+                return Err(Obstacle::DiskStalls);
+            }
+            connection.carry_out_later(shard, async move |shard, connection| {
+                let raised = stall::unless_stalled(&shard, topics::raise_limit(&shard, place));
+                connection.has_raised_limit.set(raised.await.is_some());
+            });
+            return Err(Obstacle::Wait);
+        }
+        Ok(place)
+    }
+
+    fn store(
+        &mut self,
+        (token, exact_id): (Option<PublishToken>, Option<u16>),
+        message: MessageView<'_>,
+        (place, target): (Location, &Target),
+    ) -> Result<(), Obstacle> {
+        let (shard, connection, client_id) = (self.shard, self.connection, &self.client_id);
+        let Some(memory) = self.reserve(&message, token.is_some()) else {
+            return self.handle_no_memory(message, (place, target));
+        };
+        let now_ms = *self.now_ms.get_or_insert_with(|| shard.wall_clock_ms());
+        let mut admitted = None;
+        if message.retain {
+            let Some(admission) = admission(shard, connection, &message) else {
+                *connection.granted.borrow_mut() = Some(memory);
+                return Err(Obstacle::Wait);
+            };
+            let is_refused = match admission {
+                Admission::Admitted(_) | Admission::Unneeded => false,
+                Admission::Full => !connection.core.borrow().drops_unstorable(),
+                Admission::Refused => true,
+            };
+            if token.is_some() && is_refused {
+                return Err(Obstacle::Refused(ReasonCode::QuotaExceeded));
+            }
+            admitted = admission.into_admitted();
+        }
+        self.service.metrics.count_publish(message.qos, target.rule);
+        // Only what outlives its batch, or waits for its intent, is copied.
+        let copy = || {
+            self.service
+                .packer
+                .borrow_mut()
+                .pack(&message, Some(client_id), now_ms)
+        };
+        let is_tombstone = message.payload.is_empty()
+            && topics::is_tombstone(shard, place.topic_id, message.retain);
+        if let Some(ids) = token.zip(exact_id) {
+            let message = copy();
+            let retained = admitted.map(|one| one.with_message(message.clone()));
+            let ready = exact::Ready {
+                place,
+                message,
+                is_tombstone,
+                retained,
+            };
+            exact::start(shard, connection, ids, (ready, target), memory);
+            return Ok(());
+        }
+        let retained = admitted.map(|one| one.with_message(copy()));
+        let record = RecordParts {
+            message,
+            client_id,
+            target: Some(target),
+            is_tombstone,
+            delivery: None,
+            timestamp_ms: now_ms,
+        };
+        let (connection, memory) = (Rc::clone(connection), Some(memory));
+        let member = Member {
+            is_kept: false,
+            connection,
+            token,
+            retained,
+            worker: None,
+            memory,
+        };
+        let added = self.service.batcher.add(shard, place, &record, member);
+        added.map_err(|error| {
+            warn!(%error, "failed to encode an MQTT message as a record");
+            Obstacle::Refused(ReasonCode::ImplementationSpecific)
+        })
+    }
+
+    fn handle_no_memory(
+        &self,
+        message: MessageView<'_>,
+        (place, target): (Location, &Target),
+    ) -> Result<(), Obstacle> {
+        if message.qos == Qos::AtMostOnce {
+            // At most once: dropped under load, and counted.
+            self.service.metrics.count_dropped();
+            refusals::BACKPRESSURE.reached(format_args!("client {:?}", self.client_id));
+            self.deliver_unstored(message, place, target);
+            Ok(())
+        } else if stall::is_stalled(self.shard) {
+            Err(Obstacle::DiskStalls)
+        } else {
+            Err(Obstacle::Wait)
+        }
+    }
+
+    /// Takes a QoS 0 message whose append would need a change of the catalog, in a stall.
+    fn skip_log(&self, message: MessageView<'_>, route: &RouteCache) {
+        let name = &route.target.topic;
+        self.service.metrics.count_not_stored();
+        refusals::APPEND.reached(format_args!("topic {name}: the disk stalls"));
+        // A transform runs only at a partition.
+        if route.place.is_some() || !is_name_transformed(self.shard, name) {
+            let place = route.place.unwrap_or(live::publisher::NO_PARTITION);
+            self.deliver_unstored(message, place, &route.target);
+        }
+    }
+
+    /// A stalled disk must neither stop live subscribers nor leave an outdated retained value.
+    fn deliver_unstored(&self, message: MessageView<'_>, place: Location, target: &Target) {
+        let record = RecordParts {
+            message,
+            client_id: &self.client_id,
+            target: Some(target),
+            is_tombstone: false,
+            delivery: None,
+            timestamp_ms: self.shard.wall_clock_ms(),
+        };
+        let admission = message
+            .retain
+            .then(|| retained::try_admit(self.shard, &message))
+            .flatten();
+        let retaining = admission
+            .and_then(|it| retaining(self.shard, it, &message.to_message(), &self.client_id));
+        live::publisher::add_unstored(self.shard, place, &record, retaining);
+    }
+
+    /// Reserves memory for a message; if there is none and it may wait, asks to be tried again.
+    fn reserve(&self, message: &MessageView<'_>, may_wait: bool) -> Option<Reservation> {
+        let (shard, connection) = (self.shard, self.connection);
+        let granted = connection.granted.take();
+        if granted.is_some() {
+            return granted;
+        }
+        let length = message.topic.len() + message.payload.len();
+        let bytes = u64::try_from(length).unwrap_or(u64::MAX) + MQTT_MESSAGE_OVERHEAD_BYTES;
+        let budget = Rc::clone(&shard.budgets().requests);
+        let memory = match may_wait {
+            true => budget.try_reserve(bytes),
+            false => budget.try_reserve_perishable(bytes),
+        };
+        let memory = memory.or_else(|| {
+            let small = &shard.budgets().small_requests;
+            (length <= READ_BUFFER_BYTES).then(|| small.try_reserve_leaving_half(bytes))?
+        });
+        if memory.is_none() && may_wait && !stall::is_stalled(shard) {
+            connection.wait();
+            let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+            task::spawn(async move {
+                let memory = stall::unless_stalled(&shard, budget.reserve(bytes)).await;
+                if !connection.is_closed() {
+                    *connection.granted.borrow_mut() = memory;
+                    connection.go_on(&shard);
+                }
+            });
+        }
+        memory
+    }
+}
+
+/// Whether a message may be retained; `None` when the connection has to wait for the answer.
+fn admission(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    message: &MessageView<'_>,
+) -> Option<Admission> {
+    let known = connection.admission.take().map(|admission| *admission);
+    let admission = known.or_else(|| retained::try_admit(shard, message));
+    if admission.is_none() {
+        let message = message.to_message();
+        connection.carry_out_later(shard, async move |shard, connection| {
+            let admission = retained::admit_unless_stalled(&shard, &message).await;
+            if !connection.is_closed() {
+                *connection.admission.borrow_mut() = admission.map(Box::new);
+            }
+        });
+    }
+    admission
+}
+
+/// Why a message is not appended now.
+enum Obstacle {
+    /// The connection tries again by itself.
+    Wait,
+    /// It would have to wait for a stalled disk.
+    DiskStalls,
+    /// With this response, which is a success for a message that is dropped.
+    Refused(ReasonCode),
+}
+
+/// Where a message goes by the rules, or by the catch-all when its own topic cannot be.
+fn route(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    (message, client_id): (&MessageView<'_>, &str),
+    target: &mut Target,
+) -> Result<Location, Obstacle> {
+    let topic = message.topic;
+    let refuse = |is_final: bool, reason, cause: &str| {
+        let is_dropped = is_final
+            && message.qos != Qos::AtMostOnce
+            && drop_message(shard, connection, format_args!("topic {topic:?}: {cause}"));
+        Err(Obstacle::Refused(if is_dropped {
+            ReasonCode::Success
+        } else {
+            reason
+        }))
+    };
+    if rules::is_changing(shard) {
+        connection.carry_out_later(shard, async |shard, connection| {
+            connection.unless_closed(rules::settled(&shard)).await;
+        });
+        return Err(Obstacle::Wait);
+    }
+    if !connection.may_publish(shard, "PUBLISH", client_id, topic) {
+        // With its new password, the client may send the message after all.
+        let is_final = !connection.session.is_revoked(shard);
+        return refuse(is_final, ReasonCode::NotAuthorized, "the ACLs deny it");
+    }
+    let user = connection.proven_user(shard);
+    let user = user.as_deref();
+    if !rules::fill_target(shard, target, topic, Publisher { client_id, user }) {
+        refusals::APPEND.reached(format_args!("{topic:?}: its new rule is not in force yet"));
+        return Err(Obstacle::Refused(ReasonCode::ServerUnavailable));
+    }
+    let mut found = topics::find(shard, target);
+    if found == Found::Refused || connection.falls_back.replace(false) {
+        if !rules::may_fall_back(shard, &target.topic) {
+            let cause = "mqtt.topics.max or memory allows no Kafka topic for it";
+            return refuse(found == Found::Refused, ReasonCode::QuotaExceeded, cause);
+        }
+        *target = std::mem::take(target).fall_back();
+        found = topics::find(shard, target);
+    }
+    match found {
+        Found::Place(place) => Ok(place),
+        Found::Missing if stall::is_stalled(shard) => Err(Obstacle::DiskStalls),
+        Found::Missing => {
+            make_topic(shard, connection, target.topic.clone());
+            Err(Obstacle::Wait)
+        }
+        Found::Refused => Err(Obstacle::Refused(ReasonCode::QuotaExceeded)),
+    }
+}
+
+/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
+/// The caller holds the result of [`rules::enter`].
+///
+/// # Errors
+/// Why not even the catch-all can be made.
+pub async fn place_of(
+    shard: &Rc<Shard>,
+    publisher: Publisher<'_>,
+    message: &Message,
+) -> Result<(Location, Target), ErrorCode> {
+    let mut target = rules::target(shard, &message.topic, publisher).ok_or(RULES_POSTPONED)?;
+    let mut refused = ErrorCode::InvalidTopicException;
+    for is_last in [false, false, true] {
+        match topics::find(shard, &target) {
+            Found::Place(place) => {
+                if topics::is_limit_too_low(shard, place, &message.payload) {
+                    topics::raise_limit(shard, place).await;
+                }
+                return Ok((place, target));
+            }
+            Found::Missing => match topics::make(shard, target.topic.clone()).await {
+                Ok(()) => continue,
+                Err(code) if is_without_controller(shard, code) => return Err(code),
+                Err(code) => refused = code,
+            },
+            Found::Refused => {}
+        }
+        if !rules::may_fall_back(shard, &target.topic) {
+            break;
+        }
+        if !is_last {
+            target = target.fall_back();
+        }
+    }
+    Err(refused)
+}
+
+/// What is kept of an admitted message until its batch is committed.
+pub fn retaining(
+    shard: &Shard,
+    admission: Admission,
+    message: &Message,
+    client_id: &Arc<str>,
+) -> Option<Retaining> {
+    let admitted = admission.into_admitted()?;
+    let mut packer = shard.service::<MqttService>().packer.borrow_mut();
+    Some(admitted.with_message(packer.pack(
+        &message.view(),
+        Some(client_id),
+        shard.wall_clock_ms(),
+    )))
+}
+
+/// Whether a batch whose append failed may be in the log after all.
+pub(crate) fn outcome_of(fault: &AppendFault) -> Outcome {
+    match fault.is_unknown {
+        true => Outcome::Unknown,
+        false => Outcome::Absent,
+    }
+}
+
+/// Whether a schema or a transform on ingest has refused a message that it would refuse again.
+pub fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool {
+    fault.error == ErrorCode::InvalidRecord
+        || (fault.error == ErrorCode::MessageTooLarge && is_name_transformed(shard, topic))
+}
+
+/// Logs a failed append and returns the reason for the client.
+pub(crate) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) -> ReasonCode {
+    let catalog = shard.catalog();
+    let topic = catalog
+        .topic_by_id(&place.topic_id.0)
+        .map_or("", |topic| &topic.name);
+    let cause = fault
+        .message
+        .as_deref()
+        .unwrap_or_else(|| fault.error.name());
+    let is_too_large = matches!(
+        fault.error,
+        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
+    );
+    let is_storage = matches!(
+        fault.error,
+        ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError
+    );
+    let is_of_transform = !is_storage && !fault.is_unknown && judges_records(shard, place.topic_id);
+    // The partition reports its size limit itself, and a transform its refusals.
+    if !is_too_large && !is_of_transform {
+        refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
+    }
+    // A refusal would tell the client that the message is not stored, and its library would not
+    // send it again when the disk has space.
+    if fault.is_temporary() {
+        ReasonCode::ServerUnavailable
+    } else if is_too_large {
+        ReasonCode::QuotaExceeded
+    } else {
+        ReasonCode::ImplementationSpecific
+    }
+}
+
+/// Whether a topic was not created only because a cluster has no controller for the moment.
+pub(crate) fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
+    shard.is_clustered() && matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut)
+}
+
+/// Makes a topic and goes on; what cannot be made goes to the catch-all. It also
+/// goes on when the disk stalls.
+fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
+    connection.wait();
+    let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
+    task::spawn(async move {
+        let made = stall::unless_stalled(&shard, topics::make(&shard, name.clone())).await;
+        if let Some(Err(code)) = made {
+            refusals::APPEND.reached(format_args!("creating topic {name}: {}", code.name()));
+            if is_without_controller(&shard, code) {
+                return connection.give_up(&shard);
+            }
+            connection.falls_back.set(true);
+            if name == mqtt::mapping::CATCH_ALL_TOPIC {
+                connection.end(&shard, ReasonCode::QuotaExceeded);
+                return;
+            }
+        }
+        connection.go_on(&shard);
+    });
+}
+
+/// A message in the form of a record.
+pub struct OwnRecord {
+    message: Message,
+    target: Target,
+    client_id: String,
+    is_tombstone: bool,
+    pub(crate) delivery: Option<[u8; 16]>,
+}
+
+impl OwnRecord {
+    /// The record of a message that goes to this partition.
+    pub fn new(
+        shard: &Rc<Shard>,
+        place: Location,
+        message: &Message,
+        target: &Target,
+        client_id: &str,
+    ) -> Self {
+        let deletes = message.payload.is_empty()
+            && topics::is_tombstone(shard, place.topic_id, message.retain);
+        Self::of(message, target, client_id, deletes)
+    }
+
+    /// With `deletes` it is a tombstone.
+    pub(crate) fn of(message: &Message, target: &Target, client_id: &str, deletes: bool) -> Self {
+        Self {
+            message: message.clone(),
+            target: target.clone(),
+            client_id: client_id.to_owned(),
+            is_tombstone: deletes,
+            delivery: None,
+        }
+    }
+
+    /// Adds the record to a batch.
+    ///
+    /// # Errors
+    /// The batch cannot take it.
+    pub fn append_to(&self, builder: &mut BatchBuilder, now_ms: i64) -> Result<(), BuildError> {
+        let parts = RecordParts {
+            message: self.message.view(),
+            client_id: &self.client_id,
+            target: Some(&self.target),
+            is_tombstone: self.is_tombstone,
+            delivery: self.delivery.as_ref(),
+            timestamp_ms: now_ms,
+        };
+        parts.append_to(builder)
+    }
+}

@@ -1,0 +1,127 @@
+//! The reading half of an MQTT connection.
+//!
+//! What it is        one task per connection; it reads into a small buffer and hands the bytes on.
+//!                   While the connection cannot take what was read, it reads a little ahead, so
+//!                   that a PINGREQ is seen, and then no more.
+//! Invariants        1. no read is ever cancelled: closing shuts the socket down and the read
+//!                      returns.
+//!                   2. a packet larger than the read buffer is read only after its memory is
+//!                      reserved.
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use access::Session;
+use node::shard::{ConnectionId, Shard};
+use runtime::stream::{Reader, Stream};
+
+use crate::MqttService;
+use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
+use crate::client::connection::MqttConnection;
+use crate::client::open;
+use crate::client::sender::Sender;
+use crate::intake::batcher;
+use crate::routing::live::stall;
+use crate::routing::router::offline;
+
+/// What stands between the bytes of a socket and those of MQTT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// Nothing.
+    Plain,
+    /// WebSocket.
+    WebSocket,
+}
+
+/// Serves one connection until it ends. Not an `async fn`, whose state would keep space for the
+/// arguments for as long as the client is connected.
+pub fn serve(
+    shard: Rc<Shard>,
+    stream: Stream,
+    session: Session,
+    id: ConnectionId,
+    framing: Framing,
+) -> Pin<Box<dyn Future<Output = ()>>> {
+    if !session.count_before_connect(&shard) || session.is_revoked(&shard) {
+        return Box::pin(async {});
+    }
+    let descriptor = stream.descriptor();
+    let (half, write_half) = stream.split();
+    let service = Rc::clone(shard.service::<MqttService>());
+    let connection = MqttConnection::new(
+        &shard,
+        id,
+        (session, framing),
+        Sender::new(descriptor, write_half),
+    );
+    service.add(&connection);
+    connection.watch_timeout(&shard);
+    Box::pin(async move {
+        let half = read_all(&shard, &connection, half).await;
+        // Apart, so that its state takes memory at the end of a connection only.
+        Box::pin(end(&shard, &connection)).await;
+        service.remove(&connection);
+        drop(half);
+    })
+}
+
+/// Gives back what the connection held.
+async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
+    connection.finish_held().await;
+    connection.handle_lost(shard);
+    if stall::is_disk_full(shard) {
+        batcher::withdraw_closed(shard);
+    }
+    open::finish(shard, connection).await;
+    if connection.expiry_seconds.get() > 0 && !shard.service::<MqttService>().stopping.get() {
+        offline::handle_disconnected(shard, connection.client_id());
+    }
+    connection.finish_sending().await;
+}
+
+async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: Reader) -> Reader {
+    let service = shard.service::<MqttService>();
+    let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
+    // Bytes since the socket was last empty: the short end of a packet is no reason to shrink.
+    let mut burst_bytes = 0_usize;
+    while !connection.is_closed() {
+        shard.watch_memory();
+        connection.wait_for_room(shard).await;
+        shard.wait_until_not_congested().await;
+        if connection.is_closed() {
+            break;
+        }
+        let result;
+        (result, buffer) = half.read(buffer).await;
+        let Ok(count @ 1..) = result else { break };
+        shard.metrics().count_received(count);
+        let publishes = service.metrics.received.get().publishes;
+        if !connection.handle_bytes(shard, &buffer) {
+            break;
+        }
+        if connection.cadence.take_held() {
+            // Most MQTT libraries leave Nagle's algorithm on.
+            connection.sender.acknowledge_now();
+        }
+        if service.router.is_late() && service.metrics.received.get().publishes > publishes {
+            Box::pin(service.router.pause_publisher()).await;
+        }
+        let is_full = buffer.capacity() == count;
+        buffer.clear();
+        burst_bytes = burst_bytes.saturating_add(count);
+        resize(&mut buffer, is_full, burst_bytes);
+        burst_bytes *= usize::from(is_full);
+        connection.throttle(shard, count).await;
+    }
+    half
+}
+
+/// A busy connection gets a larger buffer, a quiet one a small one.
+pub(crate) fn resize(buffer: &mut Vec<u8>, is_full: bool, count: usize) {
+    if is_full && buffer.capacity() < MQTT_READ_AHEAD_BYTES {
+        buffer.reserve_exact((buffer.capacity() * 4).min(MQTT_READ_AHEAD_BYTES));
+    } else if count < MQTT_READ_BUFFER_IDLE_BYTES && buffer.capacity() > MQTT_READ_BUFFER_IDLE_BYTES
+    {
+        *buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
+    }
+}

@@ -1,0 +1,137 @@
+//! Session take-over: [`mqtt::store::Registry`] on the shard that owns the client identifier.
+
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use mqtt::reason::ReasonCode;
+use mqtt::session::Session;
+use mqtt::store::Granted;
+use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
+use runtime::task;
+use security::acl::ANONYMOUS;
+use storage::disk::Clock;
+
+use crate::MqttService;
+use crate::state::sessions;
+
+/// A connection, wherever it lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Holder {
+    pub(crate) shard: ShardId,
+    pub(crate) connection: ConnectionId,
+    /// The [`user_key`] of its user, if it has logged in.
+    pub(crate) user: Option<u64>,
+}
+
+/// Stands for a user in a [`Holder`]. The hash has a secret key, so no name can be chosen to match.
+pub(crate) fn user_key(user: &str) -> u64 {
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(user)
+}
+
+/// Whether somebody other than this user is connected with the identifier, or has stored a session
+/// under it. A stored session without a user is free for those who log in, so that a client can
+/// move to a secured listener. So is what an anonymous client holds, or anybody could lock a sensor
+/// out.
+pub(crate) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &Arc<str>) -> bool {
+    let (owner, has_sessions) = (owner_of(shard, client_id), sessions::exist(shard));
+    let (client_id, user) = (Arc::clone(client_id), Arc::clone(user));
+    let checked = shard.call_with(owner, move |there, answer| {
+        let there = Rc::clone(there);
+        task::spawn(async move {
+            let stored = match has_sessions {
+                true => sessions::user_of(&there, &client_id).await,
+                false => None,
+            };
+            let holder = there
+                .service::<MqttService>()
+                .registry
+                .borrow()
+                .holder(&client_id);
+            let own = [&*user, ANONYMOUS];
+            let is_trusted =
+                |one: &Session| one.user.is_none() && !one.is_expired(there.expiry_clock());
+            let store = &there.service::<MqttService>().sessions.store;
+            let needs_login = store.borrow().session(&client_id).is_some_and(is_trusted);
+            let is_foreign = needs_login && &*user == ANONYMOUS
+                || stored.is_some_and(|stored| !own.contains(&&*stored))
+                || holder.is_some_and(|holder| {
+                    !own.map(|one| Some(user_key(one))).contains(&holder.user)
+                });
+            answer.send(&there, is_foreign);
+        });
+    });
+    checked.await
+}
+
+/// Whether a connection that is alive holds the identifier, or waits for it.
+pub(crate) async fn is_in_use(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
+    let name = Arc::clone(client_id);
+    let claimants = shard.call(owner_of(shard, client_id), move |there| {
+        let registry = &there.service::<MqttService>().registry;
+        registry.borrow().claimants(&name)
+    });
+    for holder in claimants.await {
+        let is_alive = shard.call(holder.shard, move |there| {
+            let connection = there.service::<MqttService>().connection(holder.connection);
+            connection.is_some_and(|connection| connection.is_alive())
+        });
+        if is_alive.await {
+            return true;
+        }
+    }
+    false
+}
+
+/// Notes that a client at `address` is about to replace an open connection.
+pub(crate) fn count_takeover(shard: &Rc<Shard>, client_id: Arc<str>, address: IpAddr) {
+    shard.send(owner_of(shard, &client_id), move |there| {
+        let mut takeovers = there.service::<MqttService>().takeovers.borrow_mut();
+        if takeovers.handle_takeover(there.clock().now(), &client_id, address) {
+            tracing::warn!(
+                ?client_id, %address,
+                "MQTT clients keep disconnecting each other; give each device its own client id"
+            );
+        }
+    });
+}
+
+/// The shard that owns a client identifier.
+pub fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
+    let hash = crc32c::crc32c(client_id.as_bytes());
+    let count = u32::from(shard.shard_count()).max(1);
+    ShardId::try_from(hash.rem_euclid(count)).unwrap_or(0)
+}
+
+/// Gives the identifier to `holder` when it is free; one who has it is sent away.
+pub(crate) fn acquire(
+    shard: &Rc<Shard>,
+    client_id: Arc<str>,
+    holder: Holder,
+    answer: CallAnswer<()>,
+) {
+    let registry = &shard.service::<MqttService>().registry;
+    let granted = registry.borrow_mut().acquire(client_id, holder, answer);
+    carry_out(shard, granted);
+}
+
+/// The holder is closed, or has stopped waiting.
+pub(crate) fn release(shard: &Rc<Shard>, client_id: &str, holder: Holder) {
+    let registry = &shard.service::<MqttService>().registry;
+    let granted = registry.borrow_mut().release(client_id, holder);
+    carry_out(shard, granted);
+}
+
+fn carry_out(shard: &Rc<Shard>, granted: Granted<Holder, CallAnswer<()>>) {
+    if let Some(answer) = granted.wake {
+        answer.send(shard, ());
+    }
+    let Some(holder) = granted.evict else { return };
+    shard.send(holder.shard, move |there| {
+        if let Some(connection) = there.service::<MqttService>().connection(holder.connection) {
+            connection.end(there, ReasonCode::SessionTakenOver);
+        }
+    });
+}

@@ -1,0 +1,453 @@
+//! SUBSCRIBE and UNSUBSCRIBE, and the subscriptions of a session that resumes.
+//!
+//! A request takes effect when it is read. A task then finds its cursors and its retained state,
+//! stores the session and responds, while the connection reads on.
+//!
+//! Invariants:
+//! 1. Requests get their cursors, and their responses, in the order in which they were read.
+//! 2. The session is stored before the response leaves, unless the disk [stalls](stall).
+//! 3. Nothing here waits for the client.
+//!
+//! Source: MQTT 5.0 §3.8, §3.10, §4.8.2.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mqtt::filter::is_shared;
+use mqtt::limits::SESSION_REWRITTEN_SUBSCRIPTIONS_MAX;
+use mqtt::live::CutId;
+use mqtt::message::Qos;
+use mqtt::packet::{FilterRequest, RetainHandling, Subscribe, Unsubscribe};
+use mqtt::reason::ReasonCode;
+use mqtt::session::{Session, Subscription};
+use node::shard::Shard;
+use runtime::task;
+
+use crate::MqttService;
+use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES};
+use crate::base::refusals;
+use crate::client::connection::MqttConnection;
+use crate::client::deliver::{self, Deliveries};
+use crate::client::{member, open, owed, sys};
+use crate::routing::live::cut::Cut;
+use crate::routing::live::stall::{self, Purpose};
+use crate::routing::live::{Receiver as _, successors};
+use crate::service::home;
+use crate::state::retained::{self, StateAtCut};
+use crate::state::sessions;
+
+/// Starts the subscriptions of a SUBSCRIBE now. SUBACK follows, and then what is retained.
+pub(crate) fn subscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet: Subscribe) {
+    let mut request = Request::new(shard, connection, &packet);
+    if packet.filters.len() <= MQTT_FILTERS_PER_TURN {
+        request.take_all(&packet.filters);
+        let filters = packet.filters.iter();
+        let bytes = filters.map(|it| Subscription::size_bytes(&it.filter)).sum();
+        return respond_later(shard, connection, Some(bytes), request.start());
+    }
+    respond_later(shard, connection, None, async move {
+        for filters in packet.filters.chunks(MQTT_FILTERS_PER_TURN) {
+            request.take_all(filters);
+            request.shard.yield_now().await;
+        }
+        request.start().await;
+    });
+}
+
+/// Runs the rest of a request. The connection reads on meanwhile if there is memory for it.
+fn respond_later(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    filter_bytes: Option<usize>,
+    rest: impl Future<Output = ()> + 'static,
+) {
+    let reserve = |bytes| stall::try_reserve(shard, Purpose::Requests, bytes + MQTT_REQUEST_BYTES);
+    let rest = Box::pin(rest);
+    let Some(memory) = filter_bytes.and_then(reserve) else {
+        return connection.carry_out_later(shard, async |_, _| rest.await);
+    };
+    let shard = Rc::clone(shard);
+    let connection = Rc::clone(connection);
+    task::spawn(async move {
+        rest.await;
+        drop(memory);
+        connection.resume(&shard);
+    });
+}
+
+/// Stores changed subscriptions. Of a large session that is only the change, and the whole session
+/// follows a second later.
+async fn save(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    let deliveries = connection.deliveries(shard);
+    let is_saved = open::save_now(shard, connection).await;
+    if deliveries.counts().0 > SESSION_REWRITTEN_SUBSCRIPTIONS_MAX {
+        deliver::schedule_save(shard, &deliveries);
+    }
+    is_saved
+}
+
+/// A SUBSCRIBE in progress.
+struct Request {
+    shard: Rc<Shard>,
+    connection: Rc<MqttConnection>,
+    deliveries: Rc<Deliveries>,
+    packet_id: u16,
+    identifier: Option<u32>,
+    /// The filters beyond the limit of one packet.
+    excess_count: usize,
+    /// The subscriptions that the client may have.
+    count_max: usize,
+    /// One for each filter.
+    reasons: Vec<ReasonCode>,
+    /// The new filters, with their positions in `reasons`.
+    added: Vec<(usize, Arc<str>)>,
+    /// A subscription was added, or has other options now.
+    is_changed: bool,
+    /// The filters whose retained messages are to be sent.
+    retained_filters: Vec<Arc<str>>,
+}
+
+impl Request {
+    fn new(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet: &Subscribe) -> Box<Self> {
+        let deliveries = connection.deliveries(shard);
+        Box::new(Self {
+            shard: Rc::clone(shard),
+            connection: Rc::clone(connection),
+            packet_id: packet.packet_id,
+            identifier: packet.identifier,
+            excess_count: packet.excess_count,
+            count_max: shard.service::<MqttService>().subscriptions_max(
+                shard,
+                &deliveries,
+                packet.filters.len(),
+            ),
+            deliveries,
+            reasons: Vec::new(),
+            added: Vec::new(),
+            is_changed: false,
+            retained_filters: Vec::new(),
+        })
+    }
+
+    fn take_all(&mut self, filters: &[FilterRequest]) {
+        for filter in filters {
+            let reason = self.take(filter);
+            self.reasons.push(reason);
+        }
+    }
+
+    /// Takes one filter, and returns its reason code.
+    fn take(&mut self, request: &FilterRequest) -> ReasonCode {
+        let filter = &request.filter;
+        if let Some(refusal) = request.refusal() {
+            let rule = "a filter has at most 1024 bytes and 201 levels, and no control characters";
+            refusals::FILTER.reached(format_args!("{rule}: {}", self.describe(filter)));
+            return refusal;
+        }
+        if !self.connection.may_subscribe(&self.shard, filter) {
+            return ReasonCode::NotAuthorized;
+        }
+        let earlier = self.deliveries.subscription(filter);
+        if !self.put(request, earlier.as_ref()) {
+            refusals::SUBSCRIPTIONS.reached(self.describe(filter));
+            return ReasonCode::QuotaExceeded;
+        }
+        if earlier.is_none() {
+            self.added.push((self.reasons.len(), Arc::clone(filter)));
+        }
+        if !is_shared(filter) && !self.deliveries.has_ended() {
+            self.deliveries
+                .register(&self.shard, &self.connection)
+                .subscribe(filter);
+            let wants_retained = match request.retain_handling {
+                RetainHandling::Send => true,
+                RetainHandling::SendIfNew => earlier.is_none(),
+                RetainHandling::Never => false,
+            };
+            self.retained_filters
+                .extend(wants_retained.then(|| Arc::clone(filter)));
+        }
+        match request.qos {
+            Qos::AtMostOnce => ReasonCode::Success,
+            Qos::AtLeastOnce => ReasonCode::GrantedQos1,
+            Qos::ExactlyOnce => ReasonCode::GrantedQos2,
+        }
+    }
+
+    fn describe(&self, filter: &str) -> String {
+        format!(
+            "client {:?}, filter {filter:?}",
+            self.connection.client_id()
+        )
+    }
+
+    /// Adds a subscription, or replaces the earlier one to its filter. False at a limit.
+    fn put(&mut self, request: &FilterRequest, earlier: Option<&Subscription>) -> bool {
+        let subscription = Subscription {
+            filter: request.filter.to_string(),
+            qos: request.qos.level(),
+            no_local: request.no_local,
+            retain_as_published: request.retain_as_published,
+            identifier: self.identifier,
+        };
+        if earlier == Some(&subscription) {
+            return true;
+        }
+        let router = &self.shard.service::<MqttService>().router;
+        let count_max = if router.accepts_subscriptions(&self.shard) {
+            self.count_max
+        } else {
+            0
+        };
+        let is_taken = self
+            .deliveries
+            .subscriptions
+            .borrow_mut()
+            .put(subscription, count_max);
+        self.is_changed |= is_taken;
+        is_taken
+    }
+
+    /// Makes the cut at the call. The future does the rest.
+    fn start(mut self: Box<Self>) -> impl Future<Output = ()> {
+        let added = self.added.iter().map(|(_, filter)| filter);
+        let own_filters = Vec::from_iter(added.filter(|it| !is_shared(it)).cloned());
+        let (cut, state) = make_cut(
+            &self.shard,
+            &self.deliveries,
+            own_filters,
+            &self.retained_filters,
+        );
+        let mut joins = Vec::new();
+        for (index, group) in self.added.iter().filter(|(_, filter)| is_shared(filter)) {
+            joins.push((*index, task::spawn_joinable(self.join(Arc::clone(group)))));
+        }
+        let confirmed = sessions::confirm(&self.shard);
+        let opening_turn = self.deliveries.opening_turns.take();
+        let response_turn = self.deliveries.response_turns.take();
+        async move {
+            let cut_id = cut.id;
+            opening_turn.wait().await;
+            for (index, joined) in joins {
+                if let Err(reason) = joined.await {
+                    self.refuse(index, reason);
+                }
+            }
+            // Boxed, so that their states take no memory while the request waits for its turn.
+            Box::pin(self.refuse_beyond_session_limit()).await;
+            Box::pin(deliver::start_filters(
+                &self.shard,
+                &self.connection,
+                cut,
+                self.is_changed,
+            ))
+            .await;
+            drop(opening_turn);
+            response_turn.wait().await;
+            let wanted = self
+                .retained_filters
+                .iter()
+                .map(|it| (Arc::clone(it), ""))
+                .collect();
+            if Box::pin(look_up(
+                &self.shard,
+                &self.connection,
+                confirmed,
+                state,
+                wanted,
+            ))
+            .await
+            {
+                Box::pin(self.respond(cut_id)).await;
+            }
+        }
+    }
+
+    fn join(&self, group: Arc<str>) -> impl Future<Output = Result<(), ReasonCode>> + use<> {
+        let shard = Rc::clone(&self.shard);
+        let connection = Rc::clone(&self.connection);
+        async move { member::join(&shard, &connection, &connection.deliveries(&shard), &group).await }
+    }
+
+    /// Takes a new subscription back. It has not got a message yet.
+    fn refuse(&mut self, index: usize, reason: ReasonCode) {
+        for (_, filter) in self
+            .added
+            .extract_if(.., |(position, _)| *position == index)
+        {
+            self.deliveries.drop_subscription(&filter);
+        }
+        if let Some(granted) = self.reasons.get_mut(index) {
+            *granted = reason;
+        }
+    }
+
+    /// Only the shard that owns the session knows how much it may still store.
+    async fn refuse_beyond_session_limit(&mut self) {
+        let mut free_bytes = open::free_bytes(&self.shard, &self.connection).await;
+        for (index, filter) in self.added.clone() {
+            if free_bytes == 0 {
+                refusals::SUBSCRIPTIONS.reached(self.describe(&filter));
+                self.refuse(index, ReasonCode::QuotaExceeded);
+                member::unsubscribe(&self.shard, &self.deliveries, &filter).await;
+                self.shard.yield_if_due().await;
+            }
+            free_bytes = free_bytes.saturating_sub(Subscription::size_bytes(&filter));
+        }
+    }
+
+    async fn respond(&mut self, cut: CutId) {
+        let Self {
+            shard,
+            connection,
+            deliveries,
+            reasons,
+            ..
+        } = self;
+        // What is owed is stored with the subscription: a crash after SUBACK must not forget it.
+        // Most clients repeat their subscriptions at each connect, and those are stored already.
+        if self.is_changed && !save(shard, connection).await {
+            return connection.end(
+                shard,
+                home::failure_reason(shard, ReasonCode::QuotaExceeded),
+            );
+        }
+        if self.excess_count > 0 {
+            refusals::PACKET_FIELDS.reached(format_args!("client {:?}", connection.client_id()));
+            reasons.resize(reasons.len() + self.excess_count, ReasonCode::QuotaExceeded);
+        }
+        connection
+            .core
+            .borrow_mut()
+            .handle_subscribed(self.packet_id, reasons);
+        connection.flush(shard);
+        member::start(shard, connection, deliveries);
+        sys::start(shard, connection, deliveries, &self.retained_filters);
+        owed::start(shard, connection, deliveries, cut);
+    }
+}
+
+/// Starts new filters now, and holds later messages until [`owed::start`] has done its work.
+fn make_cut(
+    shard: &Rc<Shard>,
+    deliveries: &Rc<Deliveries>,
+    mut filters: Vec<Arc<str>>,
+    retained_filters: &[Arc<str>],
+) -> (Cut, Option<StateAtCut>) {
+    let is_first = !filters.is_empty() && deliveries.with_filters(|all| all.len() == filters.len());
+    let has_retained = !retained_filters.is_empty();
+    filters.extend_from_slice(retained_filters);
+    filters.sort_unstable();
+    filters.dedup();
+    let cut = Cut::make(
+        shard,
+        Rc::<Deliveries>::clone(deliveries),
+        &filters,
+        is_first,
+        has_retained,
+    );
+    deliveries.subscriptions.borrow_mut().handle_cut(cut.id);
+    owed::hold_later_messages(deliveries, cut.id);
+    let state = has_retained.then(|| StateAtCut {
+        shard: Rc::clone(shard),
+        cut: cut.id,
+    });
+    (cut, state)
+}
+
+/// Looks up the retained messages of filters, each from a topic on, once they are loaded and known
+/// to be the cluster's latest. False if the connection has ended.
+async fn look_up(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    confirmed: impl Future<Output = bool>,
+    state: Option<StateAtCut>,
+    wanted: Vec<(Arc<str>, &str)>,
+) -> bool {
+    let work = async {
+        if !retained::wait_until_loaded(shard).await || !confirmed.await {
+            connection.end(shard, ReasonCode::ServerUnavailable);
+        } else if let Some(state) = state {
+            connection
+                .deliveries(shard)
+                .owed
+                .look_up(shard, state, &wanted)
+                .await;
+        }
+    };
+    connection.unless_closed(work).await;
+    !connection.is_closed()
+}
+
+/// Drops the filters of an UNSUBSCRIBE now. UNSUBACK follows.
+pub(crate) fn unsubscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet: Unsubscribe) {
+    let deliveries = connection.deliveries(shard);
+    let Unsubscribe {
+        packet_id, filters, ..
+    } = packet;
+    let reasons =
+        Vec::from_iter(
+            filters
+                .iter()
+                .map(|filter| match deliveries.drop_subscription(filter) {
+                    true => ReasonCode::Success,
+                    false => ReasonCode::NoSubscriptionExisted,
+                }),
+        );
+    let groups = Vec::from_iter(filters.into_iter().filter(|filter| is_shared(filter)));
+    // The next packet may join such a group again, and has to wait.
+    let bytes = groups.is_empty().then_some(reasons.len());
+    let turn = deliveries.response_turns.take();
+    let own_shard = Rc::clone(shard);
+    let client = Rc::clone(connection);
+    respond_later(shard, connection, bytes, async move {
+        turn.wait().await;
+        for group in &groups {
+            member::unsubscribe(&own_shard, &deliveries, group).await;
+        }
+        if !Box::pin(save(&own_shard, &client)).await {
+            return client.end(&own_shard, ReasonCode::QuotaExceeded);
+        }
+        client
+            .core
+            .borrow_mut()
+            .handle_unsubscribed(packet_id, &reasons);
+    });
+}
+
+/// Goes on where a session that was resumed had ended.
+pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, session: &Session) {
+    let deliveries = connection.deliveries(shard);
+    successors::take(shard, connection.client_id(), deliveries.live()).await;
+    deliver::resume_sources(shard, connection, &deliveries, session).await;
+    sys::start(shard, connection, &deliveries, &[]);
+    if !session.retained.is_empty() {
+        Box::pin(resume_retained(shard, connection, session)).await;
+    }
+    for one in session.subscriptions.iter().filter(|one| one.is_shared()) {
+        if !connection.may_subscribe(shard, &one.filter) {
+            // The session may have been another user's, or the rules have changed.
+            deliveries.drop_subscription(&one.filter);
+            continue;
+        }
+        let group = one.filter.as_str().into();
+        if let Err(reason) = member::join(shard, connection, &deliveries, &group).await {
+            return connection.end(shard, reason);
+        }
+    }
+    member::start(shard, connection, &deliveries);
+}
+
+/// Sends the present values of the retained messages that a session has not got, after its backlog.
+async fn resume_retained(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, session: &Session) {
+    let deliveries = connection.deliveries(shard);
+    let saved = session.retained.iter();
+    let wanted = Vec::from_iter(saved.map(|(filter, from)| (Arc::from(&**filter), &**from)));
+    let filters = Vec::from_iter(wanted.iter().map(|(filter, _)| Arc::clone(filter)));
+    let (cut, state) = make_cut(shard, &deliveries, Vec::new(), &filters);
+    let cut_id = cut.id;
+    deliver::start_filters(shard, connection, cut, false).await;
+    if look_up(shard, connection, sessions::confirm(shard), state, wanted).await {
+        owed::start(shard, connection, &deliveries, cut_id);
+    }
+}

@@ -1,0 +1,254 @@
+//! The rights, the record and the append of a will that is due.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use access::listener::is_any_revoked;
+use access::{Client, Listener};
+use config::listener::Authentication;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError, RecordHeader};
+use mqtt::mapping::{Publisher, Target};
+use mqtt::ordering::wills::{self, WillPublication};
+use mqtt::ordering::{Appended, Publication};
+use mqtt::record::DELIVERY;
+use mqtt::session::{Intent, PartitionName};
+use mqtt::store::{Attempt, Outcome};
+use mqtt::will::{LastWill, LoginKind};
+use node::append::Location;
+use node::partition::{AppendFault, AppendResult, Author};
+use node::peers::Sequence;
+use node::shard::Shard;
+use runtime::promise::Promise;
+use security::acl::Operation;
+use security::revocation;
+
+use crate::MqttService;
+use crate::base::refusals;
+use crate::client::publish::{
+    OwnRecord, RULES_POSTPONED, is_without_controller, outcome_of, place_of, report, retaining,
+};
+use crate::intake::direct::DirectBatch;
+use crate::log::rules;
+use crate::routing::live::stall;
+use crate::state::host::ShardHost;
+use crate::state::retained::{self, Retaining};
+use crate::state::sessions;
+
+/// Publishes the will, unless the `unsettled` attempt has done so or its user may no longer.
+pub(super) async fn attempt(
+    shard: &Rc<Shard>,
+    client_id: &Arc<str>,
+    will: &LastWill,
+    unsettled: Option<Intent>,
+) -> Attempt {
+    let route = async || {
+        if !is_allowed(shard, client_id, will).await {
+            return Err(Attempt::Finished);
+        }
+        let (user, appending) = (will.user_name(), rules::enter(shard).await);
+        let placing = place_of(shard, Publisher { client_id, user }, &will.message);
+        let Some(placed) = stall::unless_stalled(shard, placing).await else {
+            return Err(Attempt::Failed(None));
+        };
+        match placed {
+            Ok((place, target)) => Ok(RoutedWill {
+                shard,
+                client_id,
+                will,
+                place,
+                target,
+                retained: None,
+                result: None,
+                _appending: appending,
+            }),
+            Err(RULES_POSTPONED) => Err(Attempt::Failed(None)),
+            Err(code) if is_without_controller(shard, code) => Err(Attempt::Failed(None)),
+            Err(code) => Err(refused(client_id, code)),
+        }
+    };
+    wills::attempt(&ShardHost::new(shard), unsettled, route).await
+}
+
+/// Whether the will's login is still valid, and its user may write its topic.
+async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool {
+    let Some(user) = &will.user else {
+        return true;
+    };
+    // This kind of client is judged by its name and address alone.
+    let listener = Listener::of_other_node("last will", Authentication::Mtls);
+    let client = Client::logged_in(listener, SocketAddr::new(user.address, 0), &user.name);
+    let topic = &will.message.topic;
+    let may_write = || {
+        let access = client.access(shard);
+        access.allows_mqtt(Operation::Write, client_id, topic)
+            && !revocation::is_disconnected(&shard.catalog(), &user.name, user.valid_since)
+    };
+    let is_allowed = match user.login {
+        LoginKind::Certificate => !is_any_revoked(&user.credentials) && may_write(),
+        LoginKind::Password => {
+            let current = revocation::password_fingerprint(&shard.catalog(), &user.name);
+            current.is_some_and(|one| user.credentials.contains(&one)) && may_write()
+        }
+        LoginKind::PasswordFile => {
+            let login = &shard.service::<MqttService>().login;
+            login.has_user(&user.name).await
+        }
+    };
+    if !is_allowed {
+        let resource = format_args!("Mqtt:{topic}");
+        client.report_denial(shard, "will", Operation::Write, resource);
+    }
+    is_allowed
+}
+
+struct RoutedWill<'a> {
+    shard: &'a Rc<Shard>,
+    client_id: &'a Arc<str>,
+    will: &'a LastWill,
+    place: Location,
+    target: Target,
+    retained: Option<Retaining>,
+    /// Absent if no batch could be built.
+    result: Option<Promise<AppendResult>>,
+    _appending: rules::Appending,
+}
+
+impl WillPublication for RoutedWill<'_> {
+    async fn admit(&mut self) {
+        let message = &self.will.message;
+        if message.retain
+            && let Some(admission) = retained::admit_unless_stalled(self.shard, message).await
+        {
+            self.retained = retaining(self.shard, admission, message, self.client_id);
+        }
+    }
+}
+
+impl Publication for RoutedWill<'_> {
+    type Refusal = Attempt;
+
+    fn partition(&self) -> PartitionName {
+        sessions::name_of(self.place)
+    }
+
+    fn append(&mut self, delivery: [u8; 16]) {
+        let (shard, place) = (self.shard, self.place);
+        let built = batch_of(
+            shard,
+            self.client_id,
+            self.will,
+            (place, &self.target),
+            delivery,
+        );
+        if let Ok((author, batch)) = built {
+            let batch = DirectBatch {
+                place,
+                author,
+                sequence: Sequence::default(),
+                bytes: batch.into(),
+                urgency: storage::Urgency::Lone,
+                retained: self.retained.iter().map(Retaining::ticket).collect(),
+            };
+            self.result = Some(batch.append(shard));
+        }
+    }
+
+    async fn appended(&mut self) -> Appended<Attempt> {
+        let Some(result) = self.result.take() else {
+            return Appended::Refused(refused(self.client_id, ErrorCode::RecordListTooLarge));
+        };
+        let shard = Rc::clone(self.shard);
+        let client_id = Arc::clone(self.client_id);
+        let place = self.place;
+        let qos = self.will.message.qos;
+        let rule = self.target.rule;
+        let retained = self.retained.take();
+        let completed = async move {
+            let offset = match result.await {
+                Ok(appended) => appended.base_offset,
+                Err(fault) => return failed(&shard, &client_id, place, &fault),
+            };
+            shard
+                .service::<MqttService>()
+                .metrics
+                .count_publish(qos, rule);
+            let messages = Vec::from_iter(retained.map(|message| (offset, message)));
+            match retained::retain(&shard, place, messages).await {
+                Ok(()) => Appended::At(offset),
+                Err(_logged) => Appended::Unknown,
+            }
+        };
+        // Its client may return while the disk stalls, so there can be no further attempt.
+        let bytes = self.will.message.payload.len();
+        let completed = stall::defer(self.shard, bytes, Box::pin(completed)).await;
+        completed.unwrap_or(Appended::Refused(Attempt::Finished))
+    }
+
+    /// [`Self::appended`] has done that.
+    async fn retain(&mut self, _offset: i64) -> bool {
+        true
+    }
+}
+
+/// The batch, and an author that keeps a transform from running twice on a stored will.
+fn batch_of(
+    shard: &Rc<Shard>,
+    client_id: &str,
+    will: &LastWill,
+    (place, target): (Location, &Target),
+    delivery: [u8; 16],
+) -> Result<(Author, Vec<u8>), BuildError> {
+    let (mut builder, now_ms) = (
+        BatchBuilder::new(BatchOptions::default()),
+        shard.wall_clock_ms(),
+    );
+    builder.set_clock_tag(shard.clock_tag());
+    let deployment = node::ingest::deployment(shard, &target.topic);
+    let transformed = will.transformed.as_deref();
+    let Some(record) = transformed.filter(|one| Some(one.deployment) == deployment) else {
+        let mut record = OwnRecord::new(shard, place, &will.message, target, client_id);
+        record.delivery = Some(delivery);
+        record.append_to(&mut builder, now_ms)?;
+        return Ok((Author::MqttClient, builder.finish()?));
+    };
+    let headers = record.headers.iter();
+    let headers = headers.map(|(key, value)| (key.as_slice(), value.as_deref()));
+    let headers = headers.chain([(DELIVERY, Some(&delivery[..]))]);
+    let headers: Vec<_> = headers
+        .map(|(key, value)| RecordHeader { key, value })
+        .collect();
+    let value = record.has_value.then_some(&will.message.payload[..]);
+    builder.append(now_ms, record.key.as_deref(), value, &headers)?;
+    Ok((Author::Broker, builder.finish()?))
+}
+
+fn failed(
+    shard: &Rc<Shard>,
+    client_id: &str,
+    place: Location,
+    fault: &AppendFault,
+) -> Appended<Attempt> {
+    report(shard, place, fault);
+    let is_retriable = matches!(
+        fault.error,
+        ErrorCode::KafkaStorageError
+            | ErrorCode::NotEnoughReplicas
+            | ErrorCode::NotLeaderOrFollower
+            | ErrorCode::RequestTimedOut
+            | ErrorCode::UnknownTopicOrPartition
+    );
+    if outcome_of(fault) == Outcome::Unknown {
+        Appended::Unknown
+    } else if is_retriable {
+        Appended::Refused(Attempt::Failed(None))
+    } else {
+        Appended::Refused(refused(client_id, fault.error))
+    }
+}
+
+fn refused(client_id: &str, code: ErrorCode) -> Attempt {
+    refusals::WILL_LOST.reached(format_args!("client {client_id:?}: {}", code.name()));
+    Attempt::Finished
+}

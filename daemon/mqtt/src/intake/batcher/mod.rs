@@ -1,0 +1,691 @@
+//! Joins the messages that a shard has read in one round of its tasks into one batch per partition.
+//!
+//! The task that appends them is queued after the readers that are ready. Only on a large node does
+//! it [`linger`]. Its buffers are reused, so a message allocates nothing here.
+//!
+//! Invariants:
+//! 1. Batches are appended in the order in which they were opened.
+//! 2. A message that a schema or a transform may reject has a batch of its own.
+//! 3. A connection that has failed takes its messages out of unsent batches, and no others.
+//! 4. No message overtakes one of its connection and partition that the client has to send again.
+//!    The partition refuses the batches in flight, and the others wait for these results.
+
+mod full_disk;
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+use cluster::forward::{LocalChains, Released};
+use kafka_lite::catalog::TopicId;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
+use mqtt::inbound::PublishToken;
+use mqtt::reason::ReasonCode;
+use mqtt::record::RecordParts;
+use node::append::{Location, own_request, verdict};
+use node::cadence::{WriterKind, WriterName};
+use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
+use node::partition::{AppendFault, AppendRequest, AppendResult, Author};
+use node::peers::Order;
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+use runtime::task;
+use storage::Urgency;
+
+pub(crate) use self::full_disk::withdraw_closed;
+use crate::MqttService;
+use crate::base::limits::{
+    MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
+    MQTT_SPARE_BYTES,
+};
+use crate::base::notices;
+use crate::client::connection::MqttConnection;
+use crate::client::publish::report;
+use crate::intake::exact::Worker;
+use crate::intake::unstorable::is_dropped;
+use crate::log::appender::{Handler, LocalRoute, append_observed};
+use crate::log::fetch::for_each_record;
+use crate::log::rules::Appending;
+use crate::log::topics;
+use crate::routing::live::publisher::{self as live, BatchId};
+use crate::routing::live::{checked, stall};
+use crate::routing::router::spread;
+use crate::service::home;
+use crate::state::retained::{self, Retaining};
+
+/// The batches of one shard.
+#[derive(Default)]
+pub(crate) struct Batcher {
+    state: RefCell<State>,
+    opened: Notify,
+    /// A batch has its result.
+    completed: Notify,
+    route: LocalRoute,
+}
+
+#[derive(Default)]
+struct State {
+    open: VecDeque<OpenBatch>,
+    /// The newest of `open` for each partition, sorted by partition.
+    newest: Vec<((TopicId, i32), usize)>,
+    /// The batches that wait for their result, by the number of their append.
+    sent: Vec<Option<Batch>>,
+    free_numbers: Vec<usize>,
+    /// On a single node. In a cluster, forwarding keeps the chains.
+    chains: LocalChains<(TopicId, i32), (usize, Bytes)>,
+    /// The batches that their chain has released, by their number. They precede `open`.
+    released: VecDeque<(usize, Bytes)>,
+    /// The partitions that refuse messages for lack of space.
+    full_partitions: Vec<Location>,
+    spare_builders: Spares<BatchBuilder>,
+    spare_members: Spares<Vec<Member>>,
+    /// Reused when the log has copied the last batch.
+    encoded: BytesMut,
+}
+
+struct OpenBatch {
+    builder: BatchBuilder,
+    bytes_max: usize,
+    /// It takes no message after a further [notice](notices), which may be a cut.
+    last_notice: u64,
+    batch: Batch,
+}
+
+struct Batch {
+    place: Location,
+    urgency: Urgency,
+    /// Its records, if they are not the [`live::records`].
+    bytes: Option<Bytes>,
+    /// Its memory, once a full disk has refused it.
+    kept_memory: Option<Reservation>,
+    /// It waits for space, and is not in flight.
+    is_waiting: bool,
+    /// One for each record.
+    members: Vec<Member>,
+    /// Those that were taken out again.
+    withdrawn: Vec<Member>,
+    /// The positions that these had in the whole batch, ascending.
+    withdrawn_indexes: Vec<u32>,
+    live_id: BatchId,
+    appending: Appending,
+}
+
+/// A message in a batch.
+pub(crate) struct Member {
+    pub(crate) connection: Rc<MqttConnection>,
+    pub(crate) token: Option<PublishToken>,
+    pub(crate) retained: Option<Retaining>,
+    /// The task of a QoS 2 publish, which gets the outcome and holds the token.
+    pub(crate) worker: Option<Rc<Worker>>,
+    pub(crate) memory: Option<Reservation>,
+    /// A full disk has refused it, and it waits for space.
+    pub(crate) is_kept: bool,
+}
+
+impl Member {
+    /// Whether its client waits for a response, and sends the message again without one.
+    const fn is_acknowledged(&self) -> bool {
+        self.token.is_some() || self.worker.is_some()
+    }
+
+    /// Whether it must not be appended, because its client sends it or an earlier one again.
+    fn has_failed(&self) -> bool {
+        let connection = &self.connection;
+        if self.is_kept {
+            return connection.is_closed();
+        }
+        connection.sequence.is_aborted()
+            && (self.is_acknowledged() || !connection.must_resend.get())
+    }
+
+    /// Counts it as under way for its connection, until [`respond`].
+    fn begin(&self, shard: &Shard) -> Urgency {
+        let connection = &self.connection;
+        connection.appends.begin();
+        if let Some(worker) = &self.worker {
+            return worker.urgency().max(connection.cadence.step());
+        }
+        match self.token {
+            Some(_) => {
+                let address = connection.peer().ip();
+                let name =
+                    || WriterName::of_client(WriterKind::Mqtt, &connection.client_id(), address);
+                connection.cadence.begin(shard, address, 1, &name)
+            }
+            None => connection.cadence.one_way(shard),
+        }
+    }
+}
+
+/// Empty buffers with their sizes, up to [`MQTT_SPARE_BYTES`] in all.
+pub(crate) struct Spares<T>(Vec<(T, usize)>, usize);
+
+impl<T> Default for Spares<T> {
+    fn default() -> Self {
+        Self(Vec::new(), 0)
+    }
+}
+
+impl<T> Spares<T> {
+    pub(crate) fn take(&mut self) -> Option<T> {
+        let (spare, bytes) = self.0.pop()?;
+        self.1 -= bytes;
+        Some(spare)
+    }
+
+    pub(crate) fn keep(&mut self, spare: T, heap_bytes: usize) {
+        let bytes = size_of::<T>() + heap_bytes;
+        if self.1 + bytes <= MQTT_SPARE_BYTES {
+            self.1 += bytes;
+            self.0.push((spare, bytes));
+        }
+    }
+}
+
+fn state(shard: &Shard) -> &RefCell<State> {
+    &shard.service::<MqttService>().batcher.state
+}
+
+const fn key_of(place: Location) -> (TopicId, i32) {
+    (place.topic_id.0, place.index)
+}
+
+impl Batcher {
+    /// Has [`flush`] run after this round of tasks.
+    pub(crate) fn request_flush(&self) {
+        self.opened.notify();
+    }
+
+    /// Adds a message after the others of its partition. Its connection gets the outcome later.
+    pub(crate) fn add(
+        &self,
+        shard: &Rc<Shard>,
+        place: Location,
+        record: &RecordParts<'_>,
+        member: Member,
+    ) -> Result<(), BuildError> {
+        notices::follow(shard);
+        let state = &mut *self.state.borrow_mut();
+        let key = key_of(place);
+        let found = state.newest.binary_search_by_key(&key, |(key, _)| *key);
+        let newest = found.ok().and_then(|at| state.newest.get_mut(at));
+        if let Some(open) = newest
+            .as_ref()
+            .and_then(|(_, index)| state.open.get_mut(*index))
+            && open.last_notice == notices::followed()
+            && open.builder.clock_tag() == shard.clock_tag()
+            && record.append_within(&mut open.builder, open.bytes_max)?
+        {
+            open.push(shard, record, member);
+            return Ok(());
+        }
+        let spare = state.spare_builders.take();
+        let mut builder = spare.unwrap_or_else(|| BatchBuilder::new(BatchOptions::default()));
+        builder.set_clock_tag(shard.clock_tag());
+        record.append_to(&mut builder)?;
+        if let Some((_, index)) = newest {
+            *index = state.open.len();
+        } else if let Err(at) = found {
+            state.newest.insert(at, (key, state.open.len()));
+        }
+        let is_checked = judges_records(shard, place.topic_id);
+        let live_id = live::open(shard, place, is_checked);
+        let bytes_max = match is_checked {
+            true => 0,
+            false => topics::batch_bytes_max(shard, place),
+        };
+        let batch = Batch {
+            place,
+            urgency: Urgency::Prompt,
+            bytes: None,
+            kept_memory: None,
+            is_waiting: false,
+            members: state.spare_members.take().unwrap_or_default(),
+            withdrawn: Vec::new(),
+            withdrawn_indexes: Vec::new(),
+            live_id,
+            appending: Appending::new(shard),
+        };
+        let mut open = OpenBatch {
+            builder,
+            bytes_max,
+            last_notice: notices::followed(),
+            batch,
+        };
+        open.push(shard, record, member);
+        state.open.push_back(open);
+        self.opened.notify();
+        Ok(())
+    }
+}
+
+impl OpenBatch {
+    /// The builder has taken a message, which takes effect now.
+    fn push(&mut self, shard: &Rc<Shard>, record: &RecordParts<'_>, member: Member) {
+        let batch = &mut self.batch;
+        let urgency = member.begin(shard);
+        batch.urgency = match batch.members.is_empty() {
+            true => urgency,
+            false => batch.urgency.max(urgency),
+        };
+        let batch_bytes = self.builder.uncompressed_bytes();
+        live::add(shard, batch.live_id, record, batch_bytes);
+        if let Some(retaining) = &member.retained {
+            live::add_retained(shard, batch.live_id, retaining.ticket(), batch_bytes);
+        }
+        batch.members.push(member);
+    }
+}
+
+impl State {
+    fn encode(&mut self, mut builder: BatchBuilder) -> Result<Bytes, BuildError> {
+        let length = builder.uncompressed_bytes();
+        if length > MQTT_SHARED_BATCH_BYTES {
+            return builder.finish().map(Bytes::from);
+        }
+        if !self.encoded.try_reclaim(length) {
+            self.encoded = BytesMut::with_capacity(length);
+        }
+        let encoded = builder.drain_into(&mut self.encoded);
+        let heap_bytes = builder.capacity_bytes();
+        self.spare_builders.keep(builder, heap_bytes);
+        encoded
+    }
+
+    fn insert_sent(&mut self, batch: Batch) -> usize {
+        let number = self.free_numbers.pop().unwrap_or(self.sent.len());
+        match self.sent.get_mut(number) {
+            Some(slot) => *slot = Some(batch),
+            None => self.sent.push(Some(batch)),
+        }
+        number
+    }
+
+    fn batch(&mut self, number: usize) -> Option<&mut Batch> {
+        self.sent.get_mut(number)?.as_mut()
+    }
+
+    fn remove_sent(&mut self, number: usize) -> Option<Batch> {
+        let batch = self.sent.get_mut(number)?.take()?;
+        self.free_numbers.push(number);
+        if self.free_numbers.len() == self.sent.len() && self.sent.len() > MQTT_SPARE_BATCHES {
+            (self.sent, self.free_numbers) = Default::default();
+        }
+        Some(batch)
+    }
+}
+
+/// Appends the batches of each round, for ever.
+pub(crate) async fn run(shard: Rc<Shard>) {
+    loop {
+        shard.service::<MqttService>().batcher.opened.wait().await;
+        linger(&shard).await;
+        flush(&shard);
+        // Early writes share the flush of these batches.
+        retained::flush(&shard);
+    }
+}
+
+/// Lets the batches grow while earlier ones are in flight, if many shards write to few partitions.
+/// Shards with spare time would send each message alone, and a partition's shard pays per batch.
+async fn linger(shard: &Shard) {
+    let batcher = &shard.service::<MqttService>().batcher;
+    let may_send = || {
+        let state = batcher.state.borrow();
+        state.sent.len() - state.free_numbers.len() < MQTT_LINGER_BATCHES_MIN
+    };
+    if !may_send() && !stall::is_stalled(shard) && spread::current(shard).has_spare_shards() {
+        let completed = batcher.completed.until(may_send);
+        let _elapsed: Result<(), _> = task::timeout(MQTT_LINGER_MAX, completed).await;
+    }
+}
+
+/// Announces and appends all open batches now.
+pub(crate) fn flush(shard: &Rc<Shard>) {
+    loop {
+        // A live delivery, or an append that is refused at once, lets connections add messages.
+        state(shard).borrow_mut().newest.clear();
+        if live::release(shard) {
+            continue;
+        }
+        let mut state = state(shard).borrow_mut();
+        if let Some((number, mut bytes)) = state.released.pop_front() {
+            drop(state);
+            if withdraw_or_end(shard, number, &mut bytes) {
+                append_locally(shard, number, bytes);
+            }
+            continue;
+        }
+        let Some(open) = state.open.pop_front() else {
+            state.newest.shrink_to(MQTT_SPARE_BATCHES);
+            return state.open.shrink_to(MQTT_SPARE_BATCHES);
+        };
+        drop(state);
+        if shard.is_clustered() {
+            forward(shard, open);
+        } else if let Some((number, bytes)) = prepare(shard, open) {
+            append_locally(shard, number, bytes);
+        }
+    }
+}
+
+fn forward(shard: &Rc<Shard>, open: OpenBatch) {
+    let place = open.batch.place;
+    let urgency = open.batch.urgency;
+    let live_id = open.batch.live_id;
+    let Some((number, bytes)) = prepare(shard, open) else {
+        return;
+    };
+    let (own, back) = (Rc::clone(shard), Rc::clone(shard));
+    let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
+    let then = move |result| handle_result(&back, number, result);
+    let on_accepted = checked::on_accepted(shard, live_id);
+    home::forward(
+        shard,
+        place,
+        (Author::MqttClient, order, on_accepted),
+        bytes,
+        urgency,
+        then,
+    );
+}
+
+fn append_locally(shard: &Rc<Shard>, number: usize, bytes: Bytes) {
+    let mut state = state(shard).borrow_mut();
+    let Some(&mut Batch {
+        place,
+        urgency,
+        live_id,
+        ..
+    }) = state.batch(number)
+    else {
+        return;
+    };
+    let Some(((_, bytes), sequence)) = state.chains.handle_batch(key_of(place), (number, bytes))
+    else {
+        return;
+    };
+    drop(state);
+    let request = AppendRequest {
+        urgency,
+        sequence: Some(sequence),
+        ..own_request(shard, Author::MqttClient, bytes)
+    };
+    if place.shard != shard.id() && checked::is_awaited(shard, live_id) {
+        return append_observed(shard, place, request, (HANDLER, number));
+    }
+    let route = &shard.service::<MqttService>().batcher.route;
+    route.append(shard, place, request, (HANDLER, number));
+}
+
+/// Returns the number and the bytes of a batch's append; `None` if it has its result already.
+fn prepare(shard: &Rc<Shard>, mut open: OpenBatch) -> Option<(usize, Bytes)> {
+    let encoded = state(shard).borrow_mut().encode(open.builder);
+    if let Ok(bytes) = &encoded {
+        live::handle_encoded(shard, open.batch.live_id, bytes);
+        let is_checked = open.bytes_max == 0;
+        open.batch.bytes = is_checked.then(|| bytes.clone());
+    }
+    let number = state(shard).borrow_mut().insert_sent(open.batch);
+    let mut bytes = match encoded {
+        Ok(bytes) => bytes,
+        Err(error) => {
+            let fault = AppendFault::with_message(ErrorCode::RecordListTooLarge, error.to_string());
+            handle_result(shard, number, Err(fault));
+            return None;
+        }
+    };
+    if !withdraw_or_end(shard, number, &mut bytes) {
+        return None;
+    }
+    if let Some(Some(batch)) = state(shard).borrow_mut().sent.get_mut(number) {
+        let members = batch.members.iter_mut();
+        let retaining = members.filter_map(|member| member.retained.as_mut());
+        retained::write_ahead(shard, batch.place, batch.urgency, retaining);
+    }
+    Some((number, bytes))
+}
+
+/// As [`withdraw`], and ends the batch if no message is left.
+fn withdraw_or_end(shard: &Rc<Shard>, number: usize, bytes: &mut Bytes) -> bool {
+    let has_messages = withdraw(shard, number, bytes);
+    if !has_messages {
+        handle_result(
+            shard,
+            number,
+            Err(AppendFault::code(ErrorCode::UnknownServerError)),
+        );
+    }
+    has_messages
+}
+
+/// Removes the messages of failed connections from an unsent batch. False if none is left.
+fn withdraw(shard: &Shard, number: usize, bytes: &mut Bytes) -> bool {
+    let mut state = state(shard).borrow_mut();
+    let Some(Some(batch)) = state.sent.get_mut(number) else {
+        return false;
+    };
+    let has_failed = Member::has_failed;
+    if !batch.members.iter().any(has_failed) {
+        return true;
+    }
+    let (mut builder, mut built) = (BatchBuilder::new(BatchOptions::default()), true);
+    if let Ok(header) = kafka_lite::record_batch::BatchHeader::decode(bytes) {
+        builder.set_clock_tag(header.clock_tag());
+    }
+    let mut members = batch.members.iter();
+    for_each_record(vec![bytes.clone()], 0, |record| {
+        if !members.next().is_some_and(has_failed) {
+            let headers = Vec::from_iter(record.headers);
+            built &= builder
+                .append(record.timestamp, record.key, record.value, &headers)
+                .is_ok();
+        }
+    });
+    let mut members = batch.members.iter();
+    let indexes = (0..).take(batch.members.len() + batch.withdrawn_indexes.len());
+    batch.withdrawn_indexes = Vec::from_iter(indexes.filter(|index| {
+        batch.withdrawn_indexes.contains(index) || members.next().is_some_and(has_failed)
+    }));
+    batch
+        .withdrawn
+        .extend(batch.members.extract_if(.., |one| has_failed(one)));
+    let is_whole = built && usize::try_from(builder.records_count()) == Ok(batch.members.len());
+    let rebuilt = builder.finish().map(|rebuilt| *bytes = rebuilt.into());
+    batch.bytes = Some(bytes.clone());
+    rebuilt.is_ok() && is_whole && !batch.members.is_empty()
+}
+
+const HANDLER: Handler = Handler {
+    accepted: handle_accepted,
+    result: handle_local_result,
+};
+
+fn handle_accepted(shard: &Rc<Shard>, number: usize, bytes: &Bytes) {
+    if let Some(Some(batch)) = state(shard).borrow().sent.get(number) {
+        checked::handle_accepted(shard, batch.live_id, bytes);
+    }
+    if shard.process().is_on_flash
+        && let Some(Some(batch)) = state(shard).borrow().sent.get(number)
+        && let [member] = batch.members.as_slice()
+        && let Some(retaining) = &member.retained
+    {
+        retained::write_accepted(shard, batch.place, retaining, bytes);
+    }
+}
+
+/// Gives a result to its chain. The batch ends, unless it can wait for a full disk.
+fn handle_local_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
+    let Some(place) = state(shard)
+        .borrow_mut()
+        .batch(number)
+        .map(|batch| batch.place)
+    else {
+        return;
+    };
+    let is_kept = result
+        .as_ref()
+        .is_err_and(|fault| full_disk::keep(shard, number, place, fault));
+    let released = state(shard)
+        .borrow_mut()
+        .chains
+        .handle_result(&key_of(place), verdict(&result));
+    release(shard, place, released);
+    if !is_kept {
+        handle_result(shard, number, result);
+    }
+}
+
+/// Has the batches appended that a chain has held, after those that have waited for space.
+fn release(shard: &Shard, place: Location, released: Released<(usize, Bytes)>) {
+    let mut state = state(shard).borrow_mut();
+    let mut batches = released.held;
+    if released.resumes {
+        batches.splice(..0, full_disk::take_waiting(&mut state, place));
+    }
+    for batch in batches.into_iter().rev() {
+        state.released.push_front(batch);
+        shard.service::<MqttService>().batcher.opened.notify();
+    }
+}
+
+fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
+    let Some(mut batch) = state(shard).borrow_mut().remove_sent(number) else {
+        return;
+    };
+    drop(batch.appending);
+    shard.service::<MqttService>().batcher.completed.notify();
+    live::close(shard, batch.live_id, &result, batch.withdrawn_indexes);
+    if result.as_ref().is_err_and(AppendFault::is_temporary) {
+        count_not_stored(shard, &batch.members);
+    }
+    let members = &mut batch.members;
+    for worker in members.iter().filter_map(|one| one.worker.as_ref()) {
+        worker.handle_appended(&result);
+    }
+    match result {
+        Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
+        Err(fault) => handle_failed(shard, batch.place, &fault, members),
+    }
+    handle_withdrawn(shard, batch.place, batch.withdrawn);
+    let heap_bytes = members.capacity() * size_of::<Member>();
+    state(shard)
+        .borrow_mut()
+        .spare_members
+        .keep(batch.members, heap_bytes);
+}
+
+fn handle_withdrawn(shard: &Rc<Shard>, place: Location, mut members: Vec<Member>) {
+    count_not_stored(shard, &members);
+    for member in &members {
+        if member.is_kept && member.is_acknowledged() {
+            member.connection.sequence.abort();
+            live::handle_refused(shard, place);
+        }
+        if let Some(worker) = &member.worker {
+            worker.handle_withdrawn();
+        }
+    }
+    respond(shard, &mut members, ReasonCode::ServerUnavailable);
+}
+
+/// Counts the messages with QoS 0, which nobody sends again.
+fn count_not_stored(shard: &Shard, members: &[Member]) {
+    for member in members {
+        if !member.is_acknowledged() {
+            shard.service::<MqttService>().metrics.count_not_stored();
+        }
+    }
+}
+
+fn handle_committed(
+    shard: &Rc<Shard>,
+    (place, offset): (Location, i64),
+    members: &mut Vec<Member>,
+) {
+    let offsets = (offset..).zip(&mut *members);
+    for (offset, retained) in offsets.filter_map(|(at, one)| Some((at, one.retained.as_mut()?))) {
+        retained.offset = offset;
+    }
+    for mut member in members.extract_if(.., |one| one.retained.is_some()) {
+        let Some(message) = member.retained.take() else {
+            continue;
+        };
+        if offset != DISCARDED_OFFSET && !is_transformed(shard, place.topic_id) {
+            retained::retain_member(shard, place, message, member);
+            continue;
+        }
+        let shard = Rc::clone(shard);
+        task::spawn(async move {
+            let result = retained::retain(&shard, place, vec![(message.offset, message)]).await;
+            handle_retained(&shard, &mut vec![member], result);
+        });
+    }
+    respond(shard, members, ReasonCode::Success);
+}
+
+/// Committed messages are retained too, or that has failed. Empties `members`.
+pub(crate) fn handle_retained(
+    shard: &Rc<Shard>,
+    members: &mut Vec<Member>,
+    result: Result<(), ErrorCode>,
+) {
+    let outcome = match result {
+        Ok(()) => ReasonCode::Success,
+        // The messages are stored, so their clients must not hear of a refusal.
+        Err(_logged) => ReasonCode::ServerUnavailable,
+    };
+    respond(shard, members, outcome);
+}
+
+fn handle_failed(
+    shard: &Rc<Shard>,
+    place: Location,
+    fault: &AppendFault,
+    members: &mut Vec<Member>,
+) {
+    for member in &*members {
+        let is_resent = member.is_acknowledged() && fault.is_temporary();
+        if is_resent || (fault.is_unknown && shard.is_clustered()) {
+            member.connection.sequence.abort();
+        }
+    }
+    // Any other fault may be that of another message.
+    if members.len() == 1 || fault.error == ErrorCode::InvalidTopicException {
+        let dropped =
+            members.extract_if(.., |one| is_dropped(shard, &one.connection, place, fault));
+        respond(shard, &mut dropped.collect(), ReasonCode::Success);
+    }
+    if !members.is_empty() {
+        respond(shard, members, report(shard, place, fault));
+    }
+}
+
+/// Gives each connection the outcome of its messages, and empties `members`.
+fn respond(shard: &Rc<Shard>, members: &mut Vec<Member>, outcome: ReasonCode) {
+    // First, because the connections read on.
+    for member in &mut *members {
+        (member.memory, member.retained) = (None, None);
+        member.connection.appends.end();
+        if let Some(worker) = member.worker.take() {
+            worker.handle_outcome(outcome);
+        }
+    }
+    for run in members.chunk_by(|one, next| Rc::ptr_eq(&one.connection, &next.connection)) {
+        if outcome.is_error() {
+            shard.service::<MqttService>().metrics.count_refused();
+        }
+        let tokens = run.iter().filter_map(|member| member.token);
+        let count = tokens.clone().count();
+        if let Some(Member { connection, .. }) = run.first()
+            && (count > 0 || connection.sequence.is_aborted())
+        {
+            connection.cadence.end(shard, count);
+            connection.handle_published(shard, tokens, outcome);
+        }
+    }
+    members.clear();
+}

@@ -1,0 +1,79 @@
+//! Appends the messages that no connection waits for: wills, bridged messages and deletions.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use node::append::{Location, append_request, own_request, verdict};
+use node::partition::{AppendRequest, AppendResult, Author};
+use node::peers::{Order, Sequence};
+use node::shard::Shard;
+use runtime::promise::{Promise, promise};
+use runtime::task;
+use storage::Urgency;
+
+use crate::log::rules::Appending;
+use crate::routing::live::{checked, publisher};
+use crate::service::home;
+use crate::state::retained;
+
+/// A finished batch of messages.
+pub struct DirectBatch {
+    /// Its partition, on whichever node that is led.
+    pub place: Location,
+    /// A transform on ingest does not see the batches of [`Author::Broker`].
+    pub author: Author,
+    /// Keeps it from overtaking a batch that has failed.
+    pub sequence: Sequence,
+    /// The records.
+    pub bytes: Bytes,
+    /// How long it may wait for others on flash.
+    pub urgency: Urgency,
+    /// Those of its messages that are to be retained.
+    pub retained: Vec<retained::Ticket>,
+}
+
+impl DirectBatch {
+    /// Announces and appends the batch at the call.
+    pub fn append(self, shard: &Rc<Shard>) -> Promise<AppendResult> {
+        let Self {
+            place,
+            author,
+            sequence,
+            bytes,
+            urgency,
+            retained,
+        } = self;
+        let appending = Appending::new(shard);
+        let live_id = publisher::announce_batch(shard, place, author, &bytes, &retained);
+        let (fulfil, appended) = promise();
+        let own = Rc::clone(shard);
+        let finish = move |result: AppendResult| {
+            drop(appending);
+            if let Some(live_id) = live_id {
+                publisher::close(&own, live_id, &result, Vec::new());
+            }
+            fulfil.fulfil(result);
+        };
+        if shard.is_clustered() {
+            let on_accepted = live_id.and_then(|id| checked::on_accepted(shard, id));
+            let writer = (author, Order::Sequence(sequence), on_accepted);
+            home::forward(shard, place, writer, bytes, urgency, finish);
+            return appended;
+        }
+        let request = AppendRequest {
+            urgency,
+            sequence: Some(sequence.clone()),
+            ..own_request(shard, author, bytes)
+        };
+        if let Some(id) = live_id.filter(|id| checked::is_awaited(shard, *id)) {
+            let result = checked::append(shard, place, id, request);
+            task::spawn(async move { finish(result.await) });
+        } else {
+            append_request(shard, place, request, move |result| {
+                sequence.handle_verdict(verdict(&result));
+                finish(result);
+            });
+        }
+        appended
+    }
+}

@@ -1,0 +1,368 @@
+//! QoS 2 publishes of persistent sessions: the tasks and appends of [`mqtt::ordering::exact`].
+//!
+//! Each publish and each release runs on a [`Worker`], a task that then waits for the next one.
+//! Intents and messages join the shard's shared batches. So no step allocates for a message.
+
+mod intents;
+mod offsets;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use mqtt::inbound::PublishToken;
+use mqtt::mapping::Target;
+use mqtt::ordering::exact::{self, Publisher};
+use mqtt::ordering::{Appended, Publication, Turn};
+use mqtt::packed::PackedMessage;
+use mqtt::reason::ReasonCode;
+use mqtt::record::RecordParts;
+use mqtt::session::{Intent, PartitionName};
+use mqtt::store::{Intents, Outcome};
+use node::append::Location;
+use node::cadence::{WriterKind, WriterName};
+use node::partition::AppendResult;
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+use runtime::task;
+use storage::Urgency;
+use tracing::warn;
+
+pub(crate) use self::intents::run;
+pub(crate) use self::offsets::recent_offset;
+use crate::MqttService;
+use crate::base::limits::MQTT_IDLE_WORKERS_MAX;
+use crate::client::connection::MqttConnection;
+use crate::client::publish::outcome_of;
+use crate::intake::batcher::Member;
+use crate::log::rules::Appending;
+use crate::routing::live::stall;
+use crate::state::host::ShardHost;
+use crate::state::retained::Retaining;
+use crate::state::sessions::name_of;
+
+/// What the QoS 2 publishes of one shard share.
+#[derive(Default)]
+pub(crate) struct ExactState {
+    idle: RefCell<Vec<Rc<Worker>>>,
+    started_count: Cell<u64>,
+    ended_count: Cell<u64>,
+    intents: intents::IntentWriter,
+    offsets: offsets::RecentOffsets,
+}
+
+/// A message that can be appended once it has an intent.
+pub(crate) struct Ready {
+    pub(crate) place: Location,
+    pub(crate) message: PackedMessage,
+    pub(crate) is_tombstone: bool,
+    pub(crate) retained: Option<Retaining>,
+}
+
+/// The inputs of a task. It waits for one of them at a time.
+#[derive(Default)]
+pub(crate) struct Worker {
+    job: RefCell<Option<Job>>,
+    urgency: Cell<Urgency>,
+    target: RefCell<Target>,
+    /// Whether its intent or tombstone is committed.
+    is_written: Cell<Option<bool>>,
+    /// The result of its message's batch, if that was sent: its first offset, or its fate.
+    appended: Cell<Option<Result<i64, Outcome>>>,
+    /// Follows that, when the message is retained too.
+    outcome: Cell<Option<ReasonCode>>,
+    changed: Notify,
+}
+
+struct Job {
+    connection: Rc<MqttConnection>,
+    packet_id: u16,
+    /// `None` for a release.
+    publish: Option<Publish>,
+}
+
+struct Publish {
+    token: PublishToken,
+    turn: Turn,
+    ready: Ready,
+    held: (Appending, Reservation),
+}
+
+/// A connection during one publish or release.
+struct Client<'a> {
+    shard: &'a Rc<Shard>,
+    connection: &'a Rc<MqttConnection>,
+    worker: &'a Rc<Worker>,
+}
+
+struct ExactMessage<'a> {
+    client: &'a Client<'a>,
+    place: Location,
+    ready: &'a mut Option<Ready>,
+}
+
+fn state(shard: &Shard) -> &ExactState {
+    &shard.service::<MqttService>().exact
+}
+
+/// The number of jobs that have ended; `None` if all have.
+pub(crate) fn progress(shard: &Shard) -> Option<u64> {
+    let ended_count = state(shard).ended_count.get();
+    (ended_count < state(shard).started_count.get()).then_some(ended_count)
+}
+
+/// Appends the message exactly once; the connection gets the outcome.
+pub(crate) fn start(
+    shard: &Rc<Shard>,
+    connection: &Rc<MqttConnection>,
+    (token, packet_id): (PublishToken, u16),
+    (ready, target): (Ready, &Target),
+    memory: Reservation,
+) {
+    let (held, turn) = (
+        (Appending::new(shard), memory),
+        connection.exact_turns.take(),
+    );
+    let address = connection.peer().ip();
+    let name = || {
+        WriterName::of_client(
+            WriterKind::MqttExactlyOnce,
+            &connection.client_id(),
+            address,
+        )
+    };
+    let urgency = connection.cadence.begin(shard, address, 1, &name);
+    let publish = Some(Publish {
+        token,
+        turn,
+        ready,
+        held,
+    });
+    let worker = submit(
+        shard,
+        urgency,
+        Job {
+            connection: Rc::clone(connection),
+            packet_id,
+            publish,
+        },
+    );
+    worker.target.borrow_mut().copy_from(target);
+}
+
+/// Frees a packet identifier; the connection sends PUBCOMP, or closes.
+pub(crate) fn release(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet_id: u16) {
+    if connection.expiry_seconds.get() == 0 {
+        return connection.core.borrow_mut().handle_released(packet_id);
+    }
+    let job = Job {
+        connection: Rc::clone(connection),
+        packet_id,
+        publish: None,
+    };
+    submit(shard, connection.cadence.step(), job);
+}
+
+/// Whether a publish has to wait because an earlier one with QoS 2 is not appended yet. The
+/// connection then continues by itself. In a stall, publishes are postponed instead.
+pub(crate) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    if connection.exact_turns.is_idle() || stall::is_stalled(shard) {
+        return false;
+    }
+    let turn = connection.exact_turns.take();
+    connection.carry_out_later(shard, async move |shard, _| {
+        stall::defer(&shard, 0, async move { turn.wait().await }).await;
+    });
+    true
+}
+
+/// The job starts after the present task.
+fn submit(shard: &Rc<Shard>, urgency: Urgency, job: Job) -> Rc<Worker> {
+    job.connection.exact.begin();
+    state(shard).started_count.update(|count| count + 1);
+    stall::handle_writing(shard);
+    let worker = state(shard).idle.borrow_mut().pop().unwrap_or_else(|| {
+        let worker = Rc::default();
+        task::spawn(work(ShardHost::new(shard), Rc::clone(&worker)));
+        worker
+    });
+    worker.urgency.set(urgency);
+    worker.job.replace(Some(job));
+    worker.changed.notify();
+    worker
+}
+
+async fn work(host: ShardHost, worker: Rc<Worker>) {
+    let (shard, worker) = (&host.0, &worker);
+    loop {
+        worker.changed.until(|| worker.job.borrow().is_some()).await;
+        let Some(Job {
+            connection,
+            packet_id,
+            publish,
+        }) = worker.job.take()
+        else {
+            continue;
+        };
+        let client = &Client {
+            shard,
+            connection: &connection,
+            worker,
+        };
+        if let Some(Publish {
+            token,
+            turn,
+            ready,
+            held,
+        }) = publish
+        {
+            let (place, mut ready) = (ready.place, Some(ready));
+            let message = ExactMessage {
+                client,
+                place,
+                ready: &mut ready,
+            };
+            let outcome = exact::publish(&host, client, (packet_id, turn), message).await;
+            drop((ready, held));
+            // Otherwise it stays in the client's window until its release.
+            if outcome.is_error() {
+                connection.cadence.end(shard, 1);
+            }
+            connection.handle_published(shard, [token], outcome);
+        } else {
+            let released = exact::release(client, packet_id).await;
+            connection.cadence.end(shard, 1);
+            if let Err(reason) = released {
+                connection.end(shard, reason);
+            } else {
+                connection.core.borrow_mut().handle_released(packet_id);
+                connection.resume(shard);
+            }
+        }
+        connection.exact.end();
+        state(shard).ended_count.update(|count| count + 1);
+        if state(shard).idle.borrow().len() >= MQTT_IDLE_WORKERS_MAX {
+            return;
+        }
+        state(shard).idle.borrow_mut().push(Rc::clone(worker));
+    }
+}
+
+impl Worker {
+    pub(crate) fn urgency(&self) -> Urgency {
+        self.urgency.get()
+    }
+
+    /// The batch with its message has a result.
+    pub(crate) fn handle_appended(&self, result: &AppendResult) {
+        self.appended.set(Some(
+            result
+                .as_ref()
+                .map(|batch| batch.base_offset)
+                .map_err(outcome_of),
+        ));
+    }
+
+    /// Its message was taken out of its batch.
+    pub(crate) fn handle_withdrawn(&self) {
+        self.appended.set(Some(Err(Outcome::Absent)));
+    }
+
+    /// What a publish with QoS 1 would be answered.
+    pub(crate) fn handle_outcome(&self, outcome: ReasonCode) {
+        self.outcome.set(Some(outcome));
+        self.changed.notify();
+    }
+}
+
+impl Publisher for Client<'_> {
+    fn intents(&self) -> &RefCell<Intents> {
+        &self.connection.intents
+    }
+
+    fn write(&self, packet_id: u16, intent: Option<Intent>) -> impl Future<Output = bool> {
+        let worker = self.worker;
+        intents::write(
+            self.shard,
+            (self.connection.client_id(), packet_id),
+            intent,
+            worker,
+        );
+        async move {
+            worker
+                .changed
+                .until(|| worker.is_written.get().is_some())
+                .await;
+            worker.is_written.take() == Some(true)
+        }
+    }
+
+    fn abort(&self) {
+        self.connection.sequence.abort();
+    }
+}
+
+impl Publication for ExactMessage<'_> {
+    type Refusal = ReasonCode;
+
+    fn partition(&self) -> PartitionName {
+        name_of(self.place)
+    }
+
+    fn append(&mut self, delivery: [u8; 16]) {
+        let Client {
+            shard,
+            connection,
+            worker,
+        } = *self.client;
+        let Some(ready) = self.ready.take() else {
+            return;
+        };
+        let target = worker.target.borrow();
+        let record = RecordParts {
+            message: ready.message.view(),
+            client_id: ready.message.client_id().unwrap_or_default(),
+            target: Some(&target),
+            is_tombstone: ready.is_tombstone,
+            delivery: Some(&delivery),
+            timestamp_ms: shard.wall_clock_ms(),
+        };
+        let member = Member {
+            is_kept: false,
+            connection: Rc::clone(connection),
+            token: None,
+            retained: ready.retained,
+            worker: Some(Rc::clone(worker)),
+            memory: None,
+        };
+        let batcher = &shard.service::<MqttService>().batcher;
+        if let Err(error) = batcher.add(shard, self.place, &record, member) {
+            warn!(%error, "failed to encode an MQTT message as a record");
+            worker.appended.set(Some(Err(Outcome::Absent)));
+            worker.handle_outcome(ReasonCode::ImplementationSpecific);
+        }
+    }
+
+    async fn appended(&mut self) -> Appended<ReasonCode> {
+        let worker = self.client.worker;
+        worker
+            .changed
+            .until(|| worker.outcome.get().is_some())
+            .await;
+        match worker.appended.take().zip(worker.outcome.take()) {
+            Some((Ok(offset), ReasonCode::Success)) => {
+                offsets::handle_committed(self.client.shard, self.place, offset);
+                Appended::At(offset)
+            }
+            Some((Err(_), reason @ ReasonCode::Success) | (Err(Outcome::Absent), reason)) => {
+                Appended::Refused(reason)
+            }
+            Some(_) | None => Appended::Unknown,
+        }
+    }
+
+    /// The batcher has done that before the outcome.
+    async fn retain(&mut self, _offset: i64) -> bool {
+        true
+    }
+}

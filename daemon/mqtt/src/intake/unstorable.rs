@@ -1,0 +1,80 @@
+//! Publishes that would be refused however often they are sent. A client before MQTT 5 gets an
+//! acknowledgement for them, and the operator a warning that names it.
+//!
+//! Invariant: nothing is dropped for a fault that passes, or for another message of its batch.
+
+use std::fmt::Display;
+use std::rc::Rc;
+
+use kafka_lite::error_code::ErrorCode;
+use node::append::Location;
+use node::partition::AppendFault;
+use node::shard::Shard;
+use storage::disk::Clock as _;
+
+use crate::MqttService;
+use crate::base::refusals;
+use crate::client::connection::MqttConnection;
+use crate::client::publish::is_rejected;
+use crate::log::topics;
+
+/// Records a message that is acknowledged and dropped. False if the client gets a refusal instead.
+pub(crate) fn drop_message(shard: &Shard, connection: &MqttConnection, why: impl Display) -> bool {
+    let is_dropped = connection.core.borrow().drops_unstorable();
+    if is_dropped {
+        report(shard, connection, why);
+    }
+    is_dropped
+}
+
+/// Names the client of a discarded message in the log and in the verdict.
+pub(crate) fn report(shard: &Shard, connection: &MqttConnection, why: impl Display) {
+    let client_id = connection.client_id();
+    let why = match connection.proven_user(shard) {
+        Some(user) => format!("user {user:?}, {why}"),
+        None => why.to_string(),
+    };
+    refusals::REJECTED.reached(format_args!("client {client_id:?}, {why}"));
+    let mut drops = shard.service::<MqttService>().drops.borrow_mut();
+    drops.handle_dropped(shard.clock().now(), &client_id, &why);
+}
+
+/// As [`drop_message`], after the append of a batch with just that message has failed.
+pub(crate) fn is_dropped(
+    shard: &Rc<Shard>,
+    connection: &MqttConnection,
+    place: Location,
+    fault: &AppendFault,
+) -> bool {
+    let catalog = shard.catalog();
+    let Some(topic) = catalog.topic_by_id(&place.topic_id.0) else {
+        return false;
+    };
+    // Raising it has failed, and is tried again.
+    if fault.error == ErrorCode::MessageTooLarge
+        && topics::may_raise_limit(shard, topic)
+        && !is_rejected(shard, &topic.name, fault)
+    {
+        return false;
+    }
+    let (topic, code) = (&topic.name, fault.error);
+    // The fault's own text may quote the message.
+    let cause = if matches!(
+        code,
+        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
+    ) {
+        "the message exceeds its max.message.bytes or segment.bytes"
+    } else if code == ErrorCode::InvalidRecord {
+        "its schema or its transform on ingest rejects the message"
+    } else if code == ErrorCode::InvalidTopicException {
+        "clients cannot write to it"
+    } else {
+        return false;
+    };
+    let is_dropped = drop_message(shard, connection, format_args!("topic {topic}: {cause}"));
+    if !is_dropped && is_rejected(shard, topic, fault) {
+        let client_id = connection.client_id();
+        refusals::REJECTED.reached(format_args!("client {client_id:?}, topic {topic}: {cause}"));
+    }
+    is_dropped
+}

@@ -1,0 +1,286 @@
+//! The MQTT rules in force on one shard: [`mqtt::history`], as the catalog has it.
+//!
+//! The settings only say which rules are wanted. The home commits them ([`switch`]), in the same
+//! way after a start, a failover or a reload.
+//!
+//! Invariants:
+//! 1. A message is counted as [`Appending`] from the choice of its partition to its outcome.
+//! 2. During a change no partition is chosen, and no record is decoded for delivery.
+
+mod bypass;
+pub(crate) mod order;
+mod switch;
+mod upgrade;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+
+use config::Config;
+use kafka_lite::catalog::Topic;
+use mqtt::commands::published::PublishedTopics;
+use mqtt::history::{Bypassed, Decoder, History, Rules, SPACE};
+use mqtt::mapping::{Publisher, Target};
+use mqtt::session::PartitionName;
+use node::ingest::{deployment, topic_transforms};
+use node::shard::Shard;
+use node::shard::service::Loading;
+use runtime::notify::Notify;
+use runtime::task;
+use security::kafka::publish::SubscribedTopic;
+
+pub use self::bypass::bypasses;
+pub use self::bypass::may_fall_back;
+pub use self::order::{check_cut, is_fed};
+use crate::MqttService;
+use crate::base::limits::MQTT_COMMIT_WAIT;
+use crate::base::turn::UnderWay;
+use crate::client::deliver;
+use crate::routing::shares;
+use crate::service::home;
+
+/// Shared by all shards. Only a site with a publish rule has it.
+static PUBLISHED: OnceLock<PublishedTopics> = OnceLock::new();
+
+/// One shard's part.
+#[derive(Default)]
+pub(crate) struct RuleState {
+    history: RefCell<Arc<History>>,
+    /// The catalog's version that `history` and `is_due` show; `None` after new settings.
+    version: Cell<Option<u64>>,
+    is_started: Cell<bool>,
+    /// The settings have rules that are not committed.
+    is_due: Cell<bool>,
+    /// Settings with other rules are about to be applied.
+    is_prepared: Cell<bool>,
+    /// The home is taking the end offsets.
+    is_held: Cell<bool>,
+    /// Why the change has failed. The old rules serve until a retry succeeds.
+    postponed: RefCell<Option<String>>,
+    /// Why the stored history is not used.
+    unreadable: RefCell<Option<String>>,
+    /// As found at the last reload, when the previous transforms were still known.
+    bypassed: RefCell<Vec<Bypassed>>,
+    appends: Rc<UnderWay>,
+    /// Partitions whose end was just compared with their last cut.
+    checked: RefCell<BTreeSet<PartitionName>>,
+    /// The catalog, the settings, the home or the pause has changed.
+    pub(crate) changed: Notify,
+}
+
+/// A change of rules waits until this is dropped.
+pub struct Appending(Rc<UnderWay>);
+
+impl Appending {
+    pub(crate) fn new(shard: &Shard) -> Self {
+        let appends = Rc::clone(&state(shard).appends);
+        appends.begin();
+        Self(appends)
+    }
+}
+
+impl Drop for Appending {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+fn state(shard: &Shard) -> &RuleState {
+    &shard.service::<MqttService>().rules
+}
+
+fn wanted(settings: &Config) -> Rules {
+    Rules {
+        incoming: settings.mqtt_rules.clone(),
+        outgoing: settings.mqtt_publish_rules.clone(),
+    }
+}
+
+/// The rules in force, and their predecessors.
+pub fn history(shard: &Shard) -> Arc<History> {
+    Arc::clone(&refreshed(shard).history.borrow())
+}
+
+/// Reads the messages of a partition of the topic with this name.
+pub fn decoder<'a>(history: &'a History, topic: &'a str, name: PartitionName) -> Decoder<'a> {
+    history.decoder(topic, name, PUBLISHED.get())
+}
+
+fn refreshed(shard: &Shard) -> &RuleState {
+    let (state, catalog) = (state(shard), shard.catalog());
+    if state.version.replace(Some(catalog.version())) == Some(catalog.version()) {
+        return state;
+    }
+    let (settings, stored_at) = (shard.settings(), catalog.entries_changed_at(SPACE));
+    let (wanted, mut history) = (wanted(&settings), state.history.borrow_mut());
+    // Nothing is stored before there is a topic, or a transform that later rules could bypass.
+    let is_used = stored_at > 0
+        || catalog.user_topics_count() > 0
+        || !topic_transforms(shard, &settings).is_empty();
+    if stored_at == 0 && !(is_used && state.is_started.get()) {
+        *history = Arc::new(History::unrecorded(wanted.clone()));
+    } else if stored_at != history.version() {
+        let decoded = History::decode(stored_at, catalog.entries(SPACE));
+        state.unreadable.replace(decoded.as_ref().err().cloned());
+        *history = Arc::new(decoded.unwrap_or_else(|_| History::unrecorded(wanted.clone())));
+    }
+    let differs = *history.rules() != wanted || (stored_at == 0 && wanted != Rules::default());
+    let serves = shard.is_clustered() || settings.serves_mqtt();
+    state.is_due.set(differs && is_used && serves);
+    let metrics = &shard.service::<MqttService>().metrics;
+    metrics.set_rules(&history.rules().incoming);
+    state
+}
+
+fn is_due(shard: &Shard) -> bool {
+    refreshed(shard).is_due.get() && home::is_here(shard)
+}
+
+/// Whether the rules are being changed.
+pub(crate) fn is_changing(shard: &Shard) -> bool {
+    let state = state(shard);
+    state.is_held.get()
+        || state.is_prepared.get()
+        || (is_due(shard) && state.postponed.borrow().is_none())
+}
+
+/// Waits until the rules of the settings are in force, or their change is postponed. It returns at
+/// once on a node that is not the home.
+pub async fn settled(shard: &Rc<Shard>) {
+    state(shard).changed.until(|| !is_changing(shard)).await;
+}
+
+/// Waits until the rules are settled and the catalog's version is not `known`.
+pub async fn catalog_changed(shard: &Rc<Shard>, known: Option<u64>) {
+    let is_new = || Some(shard.catalog().version()) != known && !is_changing(shard);
+    state(shard).changed.until(is_new).await;
+}
+
+/// Why the home has not put the rules of the settings in force, if so.
+pub fn postponement(shard: &Shard) -> Option<String> {
+    state(shard)
+        .postponed
+        .borrow()
+        .clone()
+        .filter(|_| is_due(shard))
+}
+
+/// Waits until a partition may be chosen for a message.
+pub async fn enter(shard: &Rc<Shard>) -> Appending {
+    settled(shard).await;
+    Appending::new(shard)
+}
+
+/// Where a message goes. `None` if a postponed change would give it to a transform on ingest, which
+/// may already have left its old topic.
+pub(crate) fn target(shard: &Rc<Shard>, topic: &str, publisher: Publisher<'_>) -> Option<Target> {
+    let mut target = Target::default();
+    fill_target(shard, &mut target, topic, publisher).then_some(target)
+}
+
+/// As [`target`], in the memory of an earlier one.
+pub(crate) fn fill_target(
+    shard: &Rc<Shard>,
+    target: &mut Target,
+    topic: &str,
+    publisher: Publisher<'_>,
+) -> bool {
+    let state = refreshed(shard);
+    state
+        .history
+        .borrow()
+        .rules()
+        .incoming
+        .fill(target, topic, publisher);
+    if !state.history.borrow().rules().outgoing.is_empty() {
+        let published = PUBLISHED.get_or_init(PublishedTopics::default);
+        published.insert(publisher.client_id.as_bytes(), topic);
+    }
+    if state.is_due.get() && deployment(shard, &target.topic).is_none() {
+        let wanted = shard.settings().mqtt_rules.target(topic, publisher);
+        return deployment(shard, &wanted.topic).is_none();
+    }
+    true
+}
+
+/// How a producer's records may reach subscribers, by the rules in force or the wanted ones.
+pub(crate) fn subscribed_topic<'a>(shard: &Shard, name: &'a str) -> Option<SubscribedTopic<'a>> {
+    let (history, settings, catalog) = (history(shard), shard.settings(), shard.catalog());
+    let incoming = [&history.rules().incoming, &settings.mqtt_rules];
+    let outgoing = [&history.rules().outgoing, &settings.mqtt_publish_rules];
+    let rules = outgoing.map(|one| one.rule(name).cloned());
+    let is_read = rules.iter().any(Option::is_some)
+        || incoming.iter().any(|one| one.may_make(name))
+        || catalog
+            .topic(name)
+            .is_some_and(|one| history.has_spans(&one.topic_id));
+    is_read.then(|| SubscribedTopic::new(name, rules.into()))
+}
+
+pub(crate) fn start(shard: &Rc<Shard>) {
+    state(shard).version.set(None);
+    let first = history(shard);
+    state(shard).is_started.set(true);
+    task::spawn(follow(Rc::clone(shard), first));
+    if shard.id() == 0 {
+        bypass::log(shard);
+        task::spawn(switch::run(Rc::clone(shard)));
+    }
+}
+
+/// Lets messages that the old rules have routed pass the old transforms.
+pub(crate) fn prepare(shard: &Rc<Shard>, next: &Config) -> Option<Loading> {
+    let (state, settings) = (state(shard), shard.settings());
+    if settings.mqtt_rules == next.mqtt_rules || settings.transforms == next.transforms {
+        return None;
+    }
+    state.is_prepared.set(true);
+    let appends = Rc::clone(&state.appends);
+    Some(Box::pin(async move {
+        let _late: Result<(), _> = task::timeout(MQTT_COMMIT_WAIT, appends.ended()).await;
+    }))
+}
+
+impl RuleState {
+    pub(crate) fn handle_settings_changed(&self, shard: &Shard, previous: &Config) {
+        if shard.id() == 0 && self.is_started.get() {
+            let old = Arc::clone(&self.history.borrow());
+            self.bypassed
+                .replace(bypass::remaining(shard, &old, previous));
+        }
+        self.version.set(None);
+        self.is_prepared.set(false);
+        self.changed.notify();
+    }
+}
+
+/// Gives connected subscribers the topics that new rules fill for them.
+async fn follow(shard: Rc<Shard>, mut previous: Arc<History>) {
+    loop {
+        let has_changed = || !Arc::ptr_eq(&history(&shard), &previous);
+        state(&shard).changed.until(has_changed).await;
+        let present = history(&shard);
+        if present.version() != previous.version() {
+            let is_gaining = |topic: &&Arc<Topic>| {
+                previous.is_affected(present.rules(), &topic.name)
+                    || present.has_spans(&topic.topic_id)
+            };
+            let topics = Vec::from_iter(shard.catalog().topics().filter(is_gaining).cloned());
+            shard.service::<MqttService>().reads.clear();
+            crate::routing::router::scanner::handle_rules_changed(&shard, &previous, &topics);
+            deliver::handle_rules_changed(&shard, &previous, &topics);
+            shares::handle_rules_changed(&shard, &previous, &topics);
+        }
+        previous = present;
+    }
+}
+
+/// The facts for `sluice status`.
+pub(crate) fn report_health(shard: &Rc<Shard>, facts: &mut health::mqtt::Intake) {
+    let state = state(shard);
+    if shard.id() == 0 && state.is_started.get() {
+        facts.postponed_rules = state.postponed.borrow().clone();
+        facts.bypasses = bypasses(shard, &shard.settings());
+    }
+}

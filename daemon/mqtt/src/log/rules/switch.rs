@@ -1,0 +1,189 @@
+//! The home's change of rules: pause, take the end offsets, commit them with the rules, resume.
+//!
+//! The commit is one batch of the controller, so a crash leaves either the old rules or the new.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use kafka_lite::catalog::{CatalogSnapshot, Command, Planner, Topic};
+use mqtt::history::{History, SPACE, TopicEnds};
+use node::controller;
+use node::shard::Shard;
+use runtime::task;
+use tracing::{info, warn};
+
+use super::{bypass, history, is_due, state, upgrade, wanted};
+use crate::base::limits::{
+    MQTT_RULE_CHANGE_TIMEOUT, MQTT_RULE_ENDS_AT_ONCE, MQTT_RULE_HISTORY_BYTES,
+    MQTT_UNREADABLE_PAUSE,
+};
+use crate::log::fetch::{Unreadable, start_offset};
+use crate::log::leader_reads;
+use crate::service::home;
+use crate::state::sessions;
+
+/// Runs on shard 0.
+pub(super) async fn run(shard: Rc<Shard>) {
+    let own = state(&shard);
+    loop {
+        let is_postponed = own.postponed.borrow().is_some();
+        own.changed.until(|| is_postponed || is_due(&shard)).await;
+        let settings = shard.settings();
+        let attempt = Box::pin(attempt(&shard, is_postponed));
+        let failure = match task::timeout(MQTT_RULE_CHANGE_TIMEOUT, attempt).await {
+            Ok(result) => result.err().filter(|_| is_due(&shard)),
+            Err(_elapsed) => Some("appends or the controller took too long".to_owned()),
+        };
+        if failure.is_some() && *own.postponed.borrow() != failure && !shard.is_stopping() {
+            let reason = failure.as_deref();
+            warn!(
+                reason,
+                "failed to change the MQTT rules; keeping the old ones and retrying"
+            );
+        }
+        for id in 0..shard.shard_count() {
+            let failure = failure.clone();
+            let resumed = shard.call(id, move |there| {
+                state(there).postponed.replace(failure);
+                state(there).is_held.set(false);
+                state(there).changed.notify();
+            });
+            resumed.await;
+        }
+        if failure.is_some() {
+            let is_outdated = || !is_due(&shard) || !Arc::ptr_eq(&settings, &shard.settings());
+            let outdated = own.changed.until(is_outdated);
+            let _due: Result<(), _> = task::timeout(MQTT_UNREADABLE_PAUSE, outdated).await;
+        }
+    }
+}
+
+async fn attempt(shard: &Rc<Shard>, is_retry: bool) -> Result<(), String> {
+    if !is_due(shard) {
+        return Ok(());
+    }
+    if let Some(reason) = &*state(shard).unreadable.borrow() {
+        return Err(format!(
+            "this release cannot read the stored rules: {reason}"
+        ));
+    }
+    let (old, next, term) = (history(shard), wanted(&shard.settings()), home::term(shard));
+    let affected = || {
+        let is_cut = |one: &&Arc<Topic>| !one.is_internal() && old.is_affected(&next, &one.name);
+        Vec::from_iter(shard.catalog().topics().filter(is_cut).cloned())
+    };
+    if is_retry {
+        // Clients are not paused again for a fault that is still there.
+        ends_of(shard, &affected()).await?;
+        commit(shard, &old, |_, _| false).await?;
+    }
+    for id in 0..shard.shard_count() {
+        shard.call(id, |there| state(there).is_held.set(true)).await;
+    }
+    for id in 0..shard.shard_count() {
+        let drained = shard.call_async(id, |there| async move {
+            there.state().wait_until_open().await;
+            state(&there).appends.ended().await;
+        });
+        drained.await;
+    }
+    let mut topics = ends_of(shard, &affected()).await?;
+    if old.version() == 0 {
+        let abandoned = upgrade::abandoned_topics(shard, &topics).await;
+        topics.extend(ends_of(shard, &abandoned).await?);
+    }
+    if !sessions::confirm(shard).await || home::term(shard) != term {
+        return Err("no majority confirms this node as the MQTT home".to_owned());
+    }
+    let bypassed = bypass::remaining(shard, &old, &shard.settings());
+    let committed = commit(shard, &old, move |history, catalog| {
+        history.change(next.clone(), catalog.version() + 1, &topics);
+        history.bypassed.clone_from(&bypassed);
+        if history.compact(MQTT_RULE_HISTORY_BYTES, |id| {
+            catalog.topic_by_id(id).is_some()
+        }) {
+            warn!(
+                "the history of MQTT rules is full; messages that have waited since its oldest \
+                 changes may be delivered out of order, or by a later publish rule"
+            );
+        }
+        true
+    });
+    committed.await?;
+    info!("the MQTT rules are in force");
+    bypass::log(shard);
+    Ok(())
+}
+
+async fn ends_of(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Result<Vec<TopicEnds>, String> {
+    let numbered = topics.iter().flat_map(|topic| {
+        let indexes = (0..).take(topic.partitions.len());
+        indexes.map(move |index| (topic, index))
+    });
+    let mut ends = Vec::new();
+    for some in Vec::from_iter(numbered).chunks(MQTT_RULE_ENDS_AT_ONCE) {
+        let asked = some.iter().map(|&(topic, index)| async move {
+            let end = end_of(shard, topic, index).await;
+            end.map_err(|_| format!("partition {index} of topic {} is unavailable", topic.name))
+        });
+        ends.extend(try_join_all(asked).await?);
+    }
+    let mut ends = ends.into_iter();
+    let of_topic = |topic: &Arc<Topic>| TopicEnds {
+        topic_id: topic.topic_id,
+        name: topic.name.to_string(),
+        ends: ends.by_ref().take(topic.partitions.len()).collect(),
+    };
+    Ok(topics.iter().map(of_topic).collect())
+}
+
+/// The offset below which all messages lie that any home has sent to a partition.
+async fn end_of(shard: &Rc<Shard>, topic: &Topic, index: i32) -> Result<i64, Unreadable> {
+    let place = home::locate(shard, topic, index).ok_or(Unreadable)?;
+    leader_reads::fence_if_clustered(shard, place).await?;
+    let end = start_offset(shard, place).await;
+    if end.is_ok() || shard.is_clustered() {
+        return end;
+    }
+    // A halted log must not keep a rule from routing around it. A missing one is being created.
+    let end = shard.call(place.shard, move |there| {
+        let partition = there.state().partitions().get(place.topic_id, place.index);
+        partition.map_or(0, |one| one.high_watermark())
+    });
+    Ok(end.await)
+}
+
+/// Stores what `edit` makes of the history, if it returns true and `old` is still the stored one.
+pub(super) async fn commit(
+    shard: &Rc<Shard>,
+    old: &Arc<History>,
+    edit: impl Fn(&mut History, &CatalogSnapshot) -> bool + Send + 'static,
+) -> Result<(), String> {
+    let old = Arc::clone(old);
+    let changed = controller::change(shard, move |catalog, context| {
+        let (view, mut history) = (catalog.view(), History::clone(&old));
+        if view.entries_changed_at(SPACE) != old.version() {
+            return (Vec::new(), Err("another change came first".to_owned()));
+        }
+        if !edit(&mut history, view) {
+            return (Vec::new(), Ok(()));
+        }
+        let layers = view.layers(context.node_id, &context.static_configs);
+        let (mut planner, entries) = (Planner::new(catalog, layers), history.encode());
+        let removed = view.entries(SPACE).map(|(key, _)| (key, None));
+        let removed = removed.filter(|(key, _)| !entries.contains_key(*key));
+        let set = entries.iter().map(|(key, value)| (&**key, Some(&**value)));
+        let set = set.filter(|(key, value)| view.entry(SPACE, key) != *value);
+        let commands: Result<Vec<Command>, _> = removed
+            .chain(set)
+            .map(|(key, value)| planner.set_entry(SPACE, key, value.map(<[u8]>::to_vec)))
+            .collect();
+        match commands {
+            Ok(commands) => (commands, Ok(())),
+            Err(fault) => (Vec::new(), Err(fault.message)),
+        }
+    });
+    let changed = changed.await;
+    changed.map_err(|code| format!("the controller failed to store them: {}", code.name()))?
+}

@@ -1,0 +1,508 @@
+//! Messages of a partition for those who are served from the log.
+//!
+//! What it is        one read of committed batches, decoded once for the router and for the
+//!                   subscribers that need it shortly after.
+//! What it is not    the choice of who gets what.
+//! Invariants        1. memory comes from `mqtt_reads` before anything is read, and stays
+//!                      reserved as long as the messages are kept for others. 2. at most
+//!                      [`MQTT_SHARED_READS_MAX`] reads are kept. 3. a large payload is held only
+//!                      by these reads, which are evicted by size: subscribers get a [`Tail`].
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
+use std::ops::{Deref, Range};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_lite::catalog::Topic;
+use kafka_lite::record_batch::{BatchHeader, Record};
+use mqtt::record::StoredMessage;
+use mqtt::routing::{Backpressure, Pending};
+use mqtt::session::PartitionName;
+use node::append::Location;
+use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
+use node::partition::DownloadPause;
+use node::shard::Shard;
+use runtime::memory_budget::Reservation;
+use runtime::notify::Notify;
+use runtime::task;
+
+use crate::MqttService;
+use crate::base::limits::{
+    MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
+    MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX, MQTT_SPARSE_READ_BYTES,
+    MQTT_STREAMED_PAYLOAD_BYTES,
+};
+use crate::base::refusals;
+use crate::log::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record_of};
+use crate::log::rules;
+use crate::routing::router::misses::{self, Gone};
+use crate::service::home;
+use crate::state::sessions::name_of;
+
+/// A message as it is held for subscribers.
+#[derive(Clone)]
+pub struct Deliverable {
+    /// With a tail its payload is empty.
+    pub stored: StoredMessage,
+    /// The part of a large payload that stays in the log.
+    pub tail: Option<Tail>,
+}
+
+/// A large payload that is streamed from the log.
+#[derive(Clone, Copy)]
+pub struct Tail {
+    place: Location,
+    offset: i64,
+    /// Bytes that are still to be sent.
+    pub bytes: usize,
+}
+
+/// A message and its offset.
+pub(crate) type Read = (i64, Arc<Deliverable>);
+
+/// Reads of one shard that others may want as well.
+#[derive(Default)]
+pub(crate) struct SharedReads {
+    reads: RefCell<VecDeque<Rc<SharedRead>>>,
+    /// Reads of other shards, with the messages that the present subscribers match.
+    selections: RefCell<VecDeque<(PartitionName, Rc<Reserved>)>>,
+    selected_bytes: Cell<usize>,
+    count: Cell<u64>,
+}
+
+/// One read; others wait for it while it is under way.
+struct SharedRead {
+    place: Location,
+    from: i64,
+    found: OnceCell<Result<Rc<Reserved>, Unreadable>>,
+    done: Notify,
+}
+
+/// The messages of one read.
+pub(crate) struct Messages {
+    /// In the order of their offsets.
+    messages: Vec<Read>,
+    /// The payloads of those with a tail, by offset.
+    payloads: Vec<(i64, Bytes)>,
+    pub(crate) start: i64,
+    /// The offset after the last record that was decoded.
+    pub(crate) end: i64,
+    pub(crate) high_watermark: i64,
+    /// The size of the batches that were read.
+    pub(crate) log_bytes: usize,
+    pub(crate) gone: Gone,
+}
+
+/// A read with the memory that this shard has reserved for it.
+pub(crate) struct Reserved {
+    read: Messages,
+    _memory: Option<Reservation>,
+}
+
+impl Reserved {
+    /// Another shard's read, which that shard and the cache of selections bound.
+    pub(crate) fn selection(read: Messages) -> Self {
+        Self {
+            read,
+            _memory: None,
+        }
+    }
+}
+
+impl Deref for Reserved {
+    type Target = Messages;
+
+    fn deref(&self) -> &Messages {
+        &self.read
+    }
+}
+
+impl Messages {
+    /// The read from `start` on with only these messages, and without large payloads.
+    pub(crate) fn selection(&self, start: i64, messages: Vec<Read>) -> Self {
+        Self {
+            log_bytes: self.log_bytes,
+            messages,
+            payloads: Vec::new(),
+            start,
+            gone: self.gone.clone(),
+            ..*self
+        }
+    }
+
+    /// Its memory without large payloads, roughly.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let sizes = self.messages.iter().map(|(_, one)| one.stored.size_bytes());
+        size_of::<Self>() + sizes.sum::<usize>()
+    }
+
+    /// Whether the read is empty because its records are being downloaded.
+    pub(crate) const fn is_downloading(&self) -> bool {
+        self.high_watermark == DOWNLOADING
+    }
+
+    /// Whether the read covers an offset.
+    pub(crate) fn holds(&self, offset: i64) -> bool {
+        (self.start..self.end).contains(&offset)
+    }
+
+    /// The messages at these offsets.
+    pub(crate) fn range(&self, offsets: Range<i64>) -> &[Read] {
+        let index = |bound| self.messages.partition_point(|(offset, _)| *offset < bound);
+        let found = self.messages.get(index(offsets.start)..index(offsets.end));
+        found.unwrap_or_default()
+    }
+}
+
+/// Messages that are wanted.
+pub(crate) struct Wanted {
+    pub(crate) messages: Vec<Read>,
+    /// There are no others below this offset.
+    pub(crate) end: i64,
+    /// Up to this offset (exclusive) messages were made, and are kept for a short while.
+    pub(crate) decoded_end: i64,
+}
+
+impl SharedReads {
+    /// Batches that were made into messages.
+    pub(crate) fn count(&self) -> u64 {
+        self.count.get()
+    }
+
+    /// New rules may make messages of records that were none.
+    pub(crate) fn clear(&self) {
+        self.reads.take();
+        self.selections.take();
+        self.selected_bytes.set(0);
+    }
+
+    /// Keeps another shard's read for subscribers that cannot take its messages at once.
+    pub(crate) fn keep_selection(&self, name: PartitionName, read: &Rc<Reserved>) {
+        let (mut all, mut bytes) = (self.selections.borrow_mut(), self.selected_bytes.get());
+        while (all.len() >= MQTT_SELECTIONS_MAX || bytes > MQTT_SELECTIONS_BYTES_MAX)
+            && let Some((_, oldest)) = all.pop_front()
+        {
+            bytes -= oldest.size_bytes();
+        }
+        all.push_back((name, Rc::clone(read)));
+        self.selected_bytes.set(bytes + read.size_bytes());
+    }
+
+    /// A partition has a subscriber whose messages the selections may lack.
+    pub(crate) fn forget_selections(&self, name: PartitionName) {
+        self.selections.borrow_mut().retain(|(other, read)| {
+            if *other == name {
+                self.selected_bytes
+                    .update(|bytes| bytes - read.size_bytes());
+            }
+            *other != name
+        });
+    }
+
+    fn find_selection(&self, name: PartitionName, from: i64) -> Option<Rc<Reserved>> {
+        let all = self.selections.borrow();
+        let found = all
+            .iter()
+            .rfind(|(other, read)| *other == name && read.holds(from));
+        found.map(|(_, read)| Rc::clone(read))
+    }
+
+    /// A read at this offset, or one that is there and holds it.
+    fn find(&self, place: Location, from: i64) -> Option<Rc<SharedRead>> {
+        let reads = self.reads.borrow();
+        let mut found = reads
+            .iter()
+            .filter(|one| one.place == place && (one.from == from || one.holds(from)));
+        found.next().cloned()
+    }
+
+    fn add(&self, read: &Rc<SharedRead>) {
+        let mut reads = self.reads.borrow_mut();
+        if reads.len() >= MQTT_SHARED_READS_MAX {
+            reads.pop_front();
+        }
+        reads.push_back(Rc::clone(read));
+    }
+
+    /// Evicts the oldest reads until large payloads fit `limit_bytes`, or one read is left.
+    fn evict_payloads(&self, limit_bytes: u64) {
+        let limit_bytes = usize::try_from(limit_bytes).unwrap_or(usize::MAX);
+        let mut reads = self.reads.borrow_mut();
+        let mut total_bytes: usize = reads.iter().map(|read| read.payload_bytes()).sum();
+        reads.retain(|read| {
+            let bytes = read.payload_bytes();
+            let is_evicted = bytes > 0 && total_bytes > limit_bytes.max(bytes);
+            total_bytes -= usize::from(is_evicted) * bytes;
+            !is_evicted
+        });
+    }
+
+    fn remove(&self, read: &Rc<SharedRead>) {
+        let mut reads = self.reads.borrow_mut();
+        reads.retain(|other| !Rc::ptr_eq(other, read));
+    }
+}
+
+/// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
+/// `None` while they are being downloaded.
+pub(crate) async fn read(
+    shard: &Rc<Shard>,
+    place: Location,
+    pending: &Pending,
+    is_wanted: impl Fn(i64, &StoredMessage) -> bool,
+) -> Result<Option<Wanted>, Unreadable> {
+    let router = &shard.service::<MqttService>().router;
+    router.report(Backpressure::begin_subscriber_read);
+    let wanted = read_wanted(shard, place, pending, is_wanted).await;
+    router.report(Backpressure::end_subscriber_read);
+    wanted
+}
+
+async fn read_wanted(
+    shard: &Rc<Shard>,
+    place: Location,
+    pending: &Pending,
+    is_wanted: impl Fn(i64, &StoredMessage) -> bool,
+) -> Result<Option<Wanted>, Unreadable> {
+    let bytes_max = match pending.is_dense {
+        true => MQTT_FETCH_BYTES,
+        false => MQTT_SPARSE_READ_BYTES,
+    };
+    let from = pending.offsets.start;
+    let all = match shard
+        .service::<MqttService>()
+        .reads
+        .find_selection(name_of(place), from)
+    {
+        Some(selection) => selection,
+        None => read_all(shard, place, from, bytes_max).await?,
+    };
+    if all.is_downloading() {
+        return Ok(None);
+    }
+    let mut wanted = Wanted {
+        messages: Vec::new(),
+        end: all.end.min(pending.offsets.end),
+        decoded_end: all.end,
+    };
+    let (mut bytes, mut examined) = (0, 1);
+    for (offset, message) in all.range(from..wanted.end) {
+        examined += 1;
+        if !is_wanted(*offset, &message.stored) {
+            continue;
+        }
+        bytes += message.stored.size_bytes();
+        if !wanted.messages.is_empty() && bytes > MQTT_HELD_BYTES_MAX {
+            // What a slow client waits for is in the log.
+            wanted.end = *offset;
+            break;
+        }
+        wanted.messages.push((*offset, Arc::clone(message)));
+    }
+    drop(all);
+    if wanted.end <= from {
+        task::sleep(MQTT_EMPTY_READ_PAUSE).await;
+    }
+    shard.budgets().deliveries.admit(shard, examined).await;
+    Ok(Some(wanted))
+}
+
+/// All messages of about `bytes_max` from an offset on, or a cached read that holds the offset.
+pub(crate) async fn read_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+    bytes_max: usize,
+) -> Result<Rc<Reserved>, Unreadable> {
+    let service = Rc::clone(shard.service::<MqttService>());
+    let known = service.reads.find(place, from);
+    if let Some(read) = known {
+        return read.wait().await;
+    }
+    let read = Rc::new(SharedRead {
+        place,
+        from,
+        found: OnceCell::new(),
+        done: Notify::default(),
+    });
+    service.reads.add(&read);
+    let found = fetch_all(shard, place, from, bytes_max).await;
+    // What is empty or unreadable now may be different when the next one comes.
+    let is_kept = found.as_ref().is_ok_and(|found| found.end > from);
+    if !is_kept {
+        service.reads.remove(&read);
+    }
+    let _first: Result<(), _> = read.found.set(found.clone());
+    service
+        .reads
+        .evict_payloads(shard.budgets().plan.responses_bytes);
+    read.done.notify();
+    found
+}
+
+impl SharedRead {
+    fn payload_bytes(&self) -> usize {
+        let found = self.found.get().and_then(|found| found.as_ref().ok());
+        let payloads = found.into_iter().flat_map(|found| &found.payloads);
+        payloads.map(|(_, payload)| payload.len()).sum()
+    }
+
+    fn holds(&self, offset: i64) -> bool {
+        let found = self.found.get().and_then(|found| found.as_ref().ok());
+        found.is_some_and(|found| found.holds(offset))
+    }
+
+    async fn wait(&self) -> Result<Rc<Reserved>, Unreadable> {
+        loop {
+            if let Some(found) = self.found.get() {
+                return found.clone();
+            }
+            self.done.wait().await;
+        }
+    }
+}
+
+async fn fetch_all(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+    bytes_max: usize,
+) -> Result<Rc<Reserved>, Unreadable> {
+    let bytes = u64::try_from(MQTT_FETCH_BYTES).unwrap_or(u64::MAX);
+    let memory = shard.budgets().mqtt_reads.reserve(bytes).await;
+    // Counted twice, since a batch of MQTT messages may be larger than a usual first batch.
+    let _first_batch = shard.budgets().reserve_first_batch(bytes, 2).await;
+    let fetched = fetch(shard, place, from, bytes_max).await?;
+    rules::settled(shard).await;
+    let gone = Gone::of(&fetched);
+    misses::handle_read(shard, name_of(place), &gone);
+    let service = shard.service::<MqttService>();
+    // A new topic may not have reached this shard's catalog, and its records must not be skipped.
+    let topic = topic_of(shard, place).ok_or(Unreadable)?;
+    let name = &*topic.name;
+    let history = rules::history(shard);
+    let decoder = rules::decoder(&history, name, name_of(place));
+    let (mut messages, mut decoded_bytes, mut rest) = (Vec::new(), 0, None);
+    let mut payloads = Vec::new();
+    // The first batch comes whole, and a small read should not decode all of a large one.
+    let decoded_bytes_max = MQTT_DECODED_BYTES_MAX.min(bytes_max * 32);
+    // The log may start within the first batch.
+    let first_offset = from.max(fetched.log_start_offset);
+    let decode = |batch: &BatchHeader, record: &Record<'_>| {
+        if decoded_bytes >= decoded_bytes_max {
+            rest.get_or_insert(record.offset);
+            return;
+        }
+        let decoded = decoder.message(batch, record).inspect_err(|error| {
+            let offset = record.offset;
+            refusals::UNDELIVERABLE.reached(format_args!("topic {name} offset {offset}: {error}"));
+        });
+        let Ok(Some(mut stored)) = decoded else {
+            return;
+        };
+        share_names(&mut stored, messages.last());
+        decoded_bytes += stored.size_bytes();
+        let (offset, bytes) = (record.offset, stored.message.payload.len());
+        let tail = (bytes > MQTT_STREAMED_PAYLOAD_BYTES).then_some(Tail {
+            place,
+            offset,
+            bytes,
+        });
+        if tail.is_some() {
+            payloads.push((offset, std::mem::take(&mut stored.message.payload)));
+        }
+        messages.push((offset, Arc::new(Deliverable { stored, tail })));
+    };
+    let log_bytes = fetched.pieces.iter().map(Bytes::len).sum();
+    let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
+    service.reads.count.set(service.reads.count.get() + 1);
+    let read = Messages {
+        messages,
+        payloads,
+        log_bytes,
+        start: from,
+        end: rest.unwrap_or(behind).max(fetched.log_start_offset),
+        high_watermark: fetched.high_watermark,
+        gone,
+    };
+    Ok(Rc::new(Reserved {
+        read,
+        _memory: Some(memory),
+    }))
+}
+
+/// Lets the messages of a burst share their names, which halves the allocations that a read holds.
+fn share_names(stored: &mut StoredMessage, previous: Option<&Read>) {
+    if let Some((_, previous)) = previous
+        && previous.stored.message.topic == stored.message.topic
+        && previous.stored.client_id == stored.client_id
+    {
+        stored.message.topic = Arc::clone(&previous.stored.message.topic);
+        stored.client_id.clone_from(&previous.stored.client_id);
+    }
+}
+
+/// The message at an offset; `None` when the log has none there any more.
+pub(crate) async fn read_one(
+    shard: &Rc<Shard>,
+    place: Location,
+    offset: i64,
+) -> Result<Option<Arc<Deliverable>>, Unreadable> {
+    let found = read_all(shard, place, offset, MQTT_RETAINED_BATCH_BYTES).await?;
+    if found.is_downloading() {
+        return Err(Unreadable);
+    }
+    let found = found.range(offset..offset + 1).first();
+    Ok(found.map(|(_, message)| Arc::clone(message)))
+}
+
+/// As [`read_all`], but waits a few seconds for the bucket.
+pub(crate) async fn read_downloaded(
+    shard: &Rc<Shard>,
+    place: Location,
+    from: i64,
+) -> Result<Rc<Reserved>, Unreadable> {
+    let mut pause = DownloadPause::default();
+    while !pause.is_exhausted() {
+        let found = read_all(shard, place, from, MQTT_FETCH_BYTES).await?;
+        if !found.is_downloading() {
+            return Ok(found);
+        }
+        drop(found);
+        pause.wait().await;
+    }
+    Err(Unreadable)
+}
+
+/// The whole payload of a tail; `None` if it cannot be read. Not to be held across a wait.
+pub(crate) async fn read_tail(shard: &Rc<Shard>, tail: Tail) -> Option<Bytes> {
+    let found = read_downloaded(shard, tail.place, tail.offset).await.ok()?;
+    let mut payloads = found.payloads.iter();
+    let found = payloads.find(|(offset, _)| *offset == tail.offset);
+    found.map(|(_, payload)| payload.clone())
+}
+
+fn topic_of(shard: &Rc<Shard>, place: Location) -> Option<Arc<Topic>> {
+    shard.catalog().topic_by_id(&place.topic_id.0).cloned()
+}
+
+/// The partitions of a topic, if new records may be messages that one of the filters matches.
+pub(crate) fn places<'a>(
+    shard: &Rc<Shard>,
+    topic: &Arc<Topic>,
+    mut filters: impl Iterator<Item = &'a str>,
+) -> Vec<(Location, PartitionName)> {
+    let history = rules::history(shard);
+    let may_feed = |filter: &str| history.rules().may_deliver(&topic.name, filter);
+    if topic.is_internal() || !filters.any(may_feed) {
+        return Vec::new();
+    }
+    let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+    let place = |index| {
+        let place = home::locate(shard, topic, index)?;
+        Some((place, name_of(place)))
+    };
+    (0..count).filter_map(place).collect()
+}

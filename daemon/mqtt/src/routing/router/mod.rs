@@ -1,0 +1,314 @@
+//! Routing on one shard: the reads and notifications around [`mqtt::routing::Router`].
+//!
+//! A subscriber holds a [`Registration`]. Each partition that has any is read by one [`feed`],
+//! which calls the subscribers that a record matches. If the partition is on another shard, its
+//! [`dispatch`] reads it there and sends the feed only what matches ([`remote`]).
+//!
+//! Invariants:
+//! 1. A partition has a feed exactly while the core has subscribers for it.
+//! 2. The core is not borrowed while a [`Subscriber`] is called.
+
+mod checkpoint;
+mod dispatch;
+mod feed;
+pub(crate) mod lagging;
+pub(crate) mod membership;
+pub(crate) mod misses;
+pub(crate) mod offline;
+pub(crate) mod remote;
+pub(crate) mod scanner;
+pub(crate) mod spread;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
+use mqtt::session::{Cursor, PartitionName};
+use node::append::Location;
+use node::shard::{Shard, ShardId};
+use runtime::notify::Notify;
+use runtime::task;
+
+use self::dispatch::Dispatchers;
+use self::feed::Feed;
+use self::lagging::Lagging;
+use self::membership::{Found, Membership, ScanStatus};
+use self::offline::OfflineSessions;
+use self::remote::Announcements;
+use self::scanner::Scanner;
+use self::spread::CachedSpread;
+use crate::MqttService;
+use crate::base::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
+use crate::routing::messages::Messages;
+use crate::service::clients::Backlog;
+use crate::state::sessions::name_of;
+
+/// A connection or a shared subscription.
+pub(crate) trait Subscriber {
+    /// It has pending records, or has caught up. `read` is the read that matched, if it is still
+    /// cached. Returns the number of messages that were handled at once.
+    fn handle_matched(
+        self: Rc<Self>,
+        shard: &Rc<Shard>,
+        name: PartitionName,
+        read: Option<&Messages>,
+    ) -> usize;
+
+    /// The [`scanner`] has found its first message in a partition.
+    fn handle_found(self: Rc<Self>, shard: &Rc<Shard>, found: Found);
+
+    /// Its name in the loss list; `None` if its position ends with its connections.
+    fn persistent_name(&self) -> Option<Arc<str>>;
+
+    /// Its name in the verdict; `None` for a shared subscription without a connected member.
+    fn connected_name(&self) -> Option<Arc<str>>;
+
+    /// Offsets below its cursor that it has to send again.
+    fn returned(&self, _name: PartitionName) -> Vec<i64> {
+        Vec::new()
+    }
+
+    /// A partition that it reads was deleted.
+    fn handle_deleted(&self, name: PartitionName);
+
+    /// Its cursor has moved far since it may last have been stored.
+    fn handle_checkpoint(self: Rc<Self>, shard: &Rc<Shard>);
+}
+
+/// The subscribers of one shard.
+#[derive(Default)]
+pub(crate) struct Router {
+    core: RefCell<mqtt::routing::Router>,
+    online: RefCell<BTreeMap<SubscriberId, Rc<dyn Subscriber>>>,
+    offline: OfflineSessions,
+    scanner: RefCell<Rc<Scanner>>,
+    scan_status: ScanStatus,
+    checkpoints: checkpoint::CheckpointState,
+    lagging: Lagging,
+    feeds: RefCell<BTreeMap<PartitionName, Rc<Feed>>>,
+    dispatchers: Dispatchers,
+    spread: CachedSpread,
+    announcements: Announcements,
+    backpressure: RefCell<Backpressure>,
+    backpressure_ended: Notify,
+    /// Records routed and messages sent since a feed last yielded.
+    work: Cell<usize>,
+}
+
+fn router(shard: &Shard) -> &Rc<Router> {
+    &shard.service::<MqttService>().router
+}
+
+impl Router {
+    /// Whether publishers should call [`Router::pause_publisher`].
+    pub(crate) fn is_late(&self) -> bool {
+        self.backpressure.borrow().is_on()
+    }
+
+    /// Waits briefly until delivery has caught up.
+    pub(crate) async fn pause_publisher(&self) {
+        let ended = self.backpressure_ended.until(|| !self.is_late());
+        let _late: Result<(), _> = task::timeout(MQTT_PUBLISHER_PAUSE_MAX, ended).await;
+    }
+
+    /// Reports the progress of a read.
+    pub(crate) fn report(&self, event: impl FnOnce(&mut Backpressure)) {
+        let was_late = self.is_late();
+        event(&mut self.backpressure.borrow_mut());
+        if was_late && !self.is_late() {
+            self.backpressure_ended.notify();
+        }
+    }
+
+    /// Whether subscriptions take less than half of this shard's part of the memory.
+    pub(crate) fn accepts_subscriptions(&self, shard: &Shard) -> bool {
+        let used_bytes = u64::try_from(self.core.borrow().subscription_bytes());
+        let all_shards = |bytes| 2 * bytes * u64::from(shard.shard_count());
+        used_bytes.is_ok_and(|bytes| all_shards(bytes) < shard.process().memory_bytes)
+    }
+
+    /// Whether a partition has a feed on this shard.
+    pub(crate) fn is_read(&self, name: PartitionName) -> bool {
+        self.core.borrow().is_read(name)
+    }
+
+    /// See [`mqtt::routing::Router::visit_subscribers`].
+    pub(crate) fn visit_subscribers(&self, topic: &str, visit: &mut dyn FnMut(&[SubscriberId])) {
+        self.core.borrow().visit_subscribers(topic, visit);
+    }
+
+    /// See [`mqtt::routing::Interests::visit`].
+    pub(crate) fn visit_other_shards(&self, topic: &str, visit: &mut dyn FnMut(ShardId)) {
+        self.dispatchers.interests.borrow().visit(topic, visit);
+    }
+
+    /// Counts records routed or messages sent. True if it is time to yield.
+    fn add_work(&self, count: usize) -> bool {
+        self.work.update(|work| work + count);
+        self.work.get() >= MQTT_FEED_WORK_PER_TURN
+    }
+
+    /// See [`remote::Remote::refresh`].
+    fn refresh(&self, name: PartitionName) {
+        let feeds = self.feeds.borrow();
+        if let Some(remote) = feeds.get(&name).and_then(|feed| feed.remote.as_ref()) {
+            remote.refresh(self, name);
+        }
+    }
+
+    fn subscriber(&self, id: SubscriberId) -> Option<Rc<dyn Subscriber>> {
+        self.online.borrow().get(&id).cloned()
+    }
+
+    fn catch_up(&self, shard: &Rc<Shard>, name: PartitionName) {
+        let known = self.feeds.borrow().get(&name).cloned();
+        if let Some(known) = known {
+            feed::catch_up(shard, &known);
+        }
+    }
+}
+
+/// A subscriber's entry in the router. The router keeps the subscriber alive until
+/// [`Registration::end`], after which the other methods do nothing.
+pub(crate) struct Registration {
+    router: Rc<Router>,
+    pub(crate) id: SubscriberId,
+    membership: Membership,
+}
+
+impl Registration {
+    /// Adds a subscriber; `None` for an offline session.
+    pub(crate) fn new(shard: &Shard, subscriber: Option<Rc<dyn Subscriber>>) -> Self {
+        let router = Rc::clone(router(shard));
+        let id = router.core.borrow_mut().add(subscriber.is_some());
+        let entry = subscriber.map(|subscriber| (id, subscriber));
+        router.online.borrow_mut().extend(entry);
+        Self {
+            router,
+            id,
+            membership: Membership::default(),
+        }
+    }
+
+    pub(crate) fn subscribe(&self, filter: &Arc<str>) {
+        self.router.core.borrow_mut().subscribe(self.id, filter);
+    }
+
+    pub(crate) fn unsubscribe(&self, filter: &str) {
+        self.router.core.borrow_mut().unsubscribe(self.id, filter);
+        self.router.announcements.removed.notify();
+        self.membership.handle_unsubscribed(filter);
+    }
+
+    pub(crate) fn filters(&self) -> Vec<Arc<str>> {
+        self.router.core.borrow().filters(self.id).to_vec()
+    }
+
+    pub(crate) fn partitions(&self) -> Vec<PartitionName> {
+        self.router.core.borrow().partitions(self.id).to_vec()
+    }
+
+    fn cursors(&self) -> Vec<Cursor> {
+        let cursor = |name| {
+            let offset = self.cursor(name)?;
+            Some(Cursor { name, offset })
+        };
+        self.partitions().into_iter().filter_map(cursor).collect()
+    }
+
+    /// The offset from which a filter that is added now applies to a partition.
+    fn matched_end(&self, name: PartitionName) -> Option<i64> {
+        let missed = self
+            .router
+            .core
+            .borrow()
+            .missed(self.id, name, &(0..i64::MAX))?;
+        let feeds = self.router.feeds.borrow();
+        let remote = feeds.get(&name).and_then(|feed| feed.remote.as_ref());
+        let selected_end = remote.and_then(|remote| remote.selected_end());
+        selected_end.max(Some(missed.unscanned.start))
+    }
+
+    /// Reads a partition from here on.
+    pub(crate) fn attach(&self, shard: &Rc<Shard>, place: Location, progress: Progress) {
+        let (router, name) = (&self.router, name_of(place));
+        if router.core.borrow_mut().attach(self.id, name, progress) {
+            let mut feeds = router.feeds.borrow_mut();
+            let feed = Rc::clone(
+                feeds
+                    .entry(name)
+                    .or_insert_with(|| feed::start(shard, place)),
+            );
+            drop(feeds);
+            match &feed.remote {
+                Some(remote) => remote.handle_attached(shard, name, self.id),
+                None => router.core.borrow_mut().admit(self.id, name),
+            }
+            feed.observed.handle_attached(shard, self.id);
+            router.catch_up(shard, name);
+        }
+    }
+
+    /// See [`mqtt::routing::Router::pending`].
+    pub(crate) fn pending(&self, name: PartitionName) -> Option<Pending> {
+        self.router.core.borrow().pending(self.id, name)
+    }
+
+    /// See [`mqtt::routing::Router::cursor`].
+    pub(crate) fn cursor(&self, name: PartitionName) -> Option<i64> {
+        self.router.refresh(name);
+        self.router.core.borrow().cursor(self.id, name)
+    }
+
+    /// The records that wait for the subscriber in all its partitions.
+    pub(crate) fn waiting_records(&self) -> Backlog {
+        let (core, mut backlog) = (self.router.core.borrow(), Backlog::default());
+        let missed = |name: &PartitionName| core.missed(self.id, *name, &(0..core.head(*name)?));
+        for waiting in core.partitions(self.id).iter().filter_map(missed) {
+            let matched = waiting.matched.iter().map(|range| range.end - range.start);
+            backlog.matched += matched.sum::<i64>();
+            backlog.unscanned += (waiting.unscanned.end - waiting.unscanned.start).max(0);
+        }
+        backlog
+    }
+
+    /// The pending records below `end` are sent or skipped.
+    pub(crate) fn consume(&self, shard: &Rc<Shard>, name: PartitionName, end: i64) {
+        let needs_catch_up = self.router.core.borrow_mut().consume(self.id, name, end);
+        if needs_catch_up {
+            self.router.catch_up(shard, name);
+        }
+    }
+
+    /// The end of a partition as far as this shard has seen it.
+    pub(crate) fn head(&self, name: PartitionName) -> Option<i64> {
+        self.router.refresh(name);
+        self.router.core.borrow().head(name)
+    }
+
+    /// The end of a partition when this shard first could read it.
+    pub(crate) fn first_head(&self, name: PartitionName) -> Option<i64> {
+        self.router.feeds.borrow().get(&name)?.first_head.get()
+    }
+
+    /// Removes the subscriber, and returns its progress in each partition.
+    pub(crate) fn end(&self) -> Vec<(PartitionName, Progress)> {
+        let router = &self.router;
+        self.partitions()
+            .into_iter()
+            .for_each(|name| router.refresh(name));
+        let progress = router.core.borrow_mut().remove(self.id);
+        router.announcements.removed.notify();
+        for (name, _) in &progress {
+            if !router.core.borrow().is_read(*name) {
+                feed::stop(router, *name);
+            }
+        }
+        let subscriber = router.online.borrow_mut().remove(&self.id);
+        drop(subscriber);
+        self.membership.handle_ended();
+        progress
+    }
+}

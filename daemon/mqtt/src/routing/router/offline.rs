@@ -1,0 +1,380 @@
+//! Offline sessions in the router of their owner shard, so that a client that returns knows which
+//! records are its own without reading the log.
+//!
+//! This is a cache. An entry says which records match its filters from a cursor on, and that stays
+//! true whatever becomes of the session. It is checked against the session when it is taken. A
+//! session without an entry catches up from its cursors. Those are moved to the first match now
+//! and then, so that a client which returns after a restart does not wait for a long scan.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use config::plan::MQTT_SOURCE_BYTES;
+use kafka_lite::catalog::Topic;
+use kafka_lite::order::CollectByInsert;
+use mqtt::routing::{Progress, SubscriberId};
+use mqtt::session::{Cursor, PartitionName, Session};
+use node::append::Location;
+use node::losses::Cause;
+use node::shard::Shard;
+use runtime::task;
+use storage::Urgency;
+
+use super::membership::{self, Found, Request};
+use super::{Registration, misses, router, scanner};
+use crate::MqttService;
+use crate::base::limits::{
+    MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
+};
+use crate::client::registry::owner_of;
+use crate::log::rules;
+use crate::routing::{messages, shares};
+use crate::service::clients::Backlog;
+use crate::service::home;
+use crate::state::sessions::{self, name_of};
+
+/// What is known of a session's records, by partition.
+pub(crate) type Known = BTreeMap<PartitionName, Progress>;
+
+#[derive(Default)]
+pub(super) struct OfflineSessions {
+    entries: RefCell<BTreeMap<Arc<str>, Entry>>,
+    /// The entries with a subscription above QoS 0, which are owed messages.
+    client_ids: RefCell<BTreeMap<SubscriberId, Arc<str>>>,
+    used_bytes: Cell<u64>,
+    /// All offline sessions of the store were added since the last [`sweep`].
+    is_complete: Cell<bool>,
+}
+
+struct Entry {
+    registration: Registration,
+    /// Where matching began in each partition.
+    starts: Vec<Cursor>,
+    /// The partitions that its filters reach, until it is a member of the scan.
+    reached_count: usize,
+    bytes: u64,
+}
+
+impl OfflineSessions {
+    pub(super) fn count(&self) -> usize {
+        self.entries.borrow().len()
+    }
+
+    /// Counts memory against half of the shard's plan for MQTT; false if it does not fit.
+    fn reserve(&self, shard: &Shard, bytes: u64) -> bool {
+        let used_bytes = self.used_bytes.get() + bytes;
+        let fits = used_bytes <= shard.budgets().plan.mqtt_bytes >> 1;
+        if fits {
+            self.used_bytes.set(used_bytes);
+        }
+        fits
+    }
+
+    pub(super) fn client_id(&self, id: SubscriberId) -> Option<Arc<str>> {
+        self.client_ids.borrow().get(&id).cloned()
+    }
+
+    fn remove(&self, client_id: &str) -> Option<(Vec<Cursor>, Known)> {
+        let entry = self.entries.borrow_mut().remove(client_id)?;
+        self.client_ids.borrow_mut().remove(&entry.registration.id);
+        self.used_bytes.set(self.used_bytes.get() - entry.bytes);
+        Some((
+            entry.starts,
+            entry.registration.end().into_iter().collect_by_insert(),
+        ))
+    }
+}
+
+impl Entry {
+    fn attach(&mut self, shard: &Rc<Shard>, place: Location, offset: i64) {
+        let (router, name) = (router(shard), name_of(place));
+        let needs_feed = !router.core.borrow().is_read(name);
+        let bytes = MQTT_PARTITION_READER_BYTES + u64::from(needs_feed) * MQTT_SOURCE_BYTES;
+        if self.registration.cursor(name).is_none() && router.offline.reserve(shard, bytes) {
+            self.bytes += bytes;
+            self.starts.push(Cursor { name, offset });
+            self.registration.attach(shard, place, Progress::at(offset));
+        }
+    }
+
+    fn filters(&self) -> Vec<Arc<str>> {
+        self.registration.filters()
+    }
+
+    /// The offline session with its cursors at its first matches, if one moves by `distance_min`.
+    fn advanced(&self, shard: &Shard, session: &Session) -> Option<Session> {
+        let is_current = self
+            .filters()
+            .iter()
+            .map(|it| &**it)
+            .eq(own_filters(session));
+        if !is_current || session.ended_at_ms.is_none() {
+            return None;
+        }
+        let cursors = session.cursors.iter().map(|it| (it.name, it.offset));
+        let mut cursors: BTreeMap<_, _> = cursors.collect_by_insert();
+        let history = rules::history(shard);
+        let mut has_moved = false;
+        for &Cursor {
+            name,
+            offset: start,
+        } in &self.starts
+        {
+            // Without a cursor, a partition is read from 0, unless its rules have changed or the
+            // scan finds the session's partitions.
+            let is_from_0 = !history.has_spans(&name.topic_id) && !membership::is_used(shard);
+            let unchanged_start = is_from_0.then_some(0);
+            let stored = cursors.get(&name).copied().or(unchanged_start);
+            let in_flight = session.in_flight.iter().filter(|it| it.name == name);
+            let offset = self.registration.cursor(name).unwrap_or(0);
+            let offset = in_flight.fold(offset, |offset, it| offset.min(it.offset));
+            if stored.is_some_and(|stored| (start..offset).contains(&stored)) {
+                has_moved = true;
+                cursors.insert(name, offset);
+            }
+        }
+        let cursor = |(name, offset)| Cursor { name, offset };
+        has_moved.then(|| Session {
+            cursors: cursors.into_iter().map(cursor).collect(),
+            ..session.clone()
+        })
+    }
+
+    fn attach_new_topic(&mut self, shard: &Rc<Shard>, client_id: &str, topic: &Arc<Topic>) {
+        if self.registration.is_member() {
+            return;
+        }
+        let filters = self.filters();
+        let places = messages::places(shard, topic, filters.iter().map(|one| &**one));
+        self.reached_count += places.len();
+        if !membership::is_wide(shard, self.reached_count) {
+            for (place, _) in places {
+                self.attach(shard, place, 0);
+            }
+        } else if let Some(request) = request(shard, client_id) {
+            // If this fails, the client asks again when it returns.
+            drop(self.registration.join(shard, request));
+        }
+    }
+}
+
+/// The request that lets the scan find partitions for a session, if it is offline.
+fn request(shard: &Shard, client_id: &str) -> Option<Request> {
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let session = store.session(client_id)?;
+    session.ended_at_ms.map(|_| Request {
+        name: membership::session_name(client_id),
+        cursors: session.cursors.clone(),
+        since: session.catalog_version,
+        is_persistent: true,
+        is_resuming: true,
+        ..Request::default()
+    })
+}
+
+/// The scan has found the first message of an offline session in a partition.
+pub(super) fn handle_found(shard: &Rc<Shard>, id: SubscriberId, found: Found) {
+    let offline = &router(shard).offline;
+    let mut entries = offline.entries.borrow_mut();
+    if let Some(entry) = offline.client_id(id).and_then(|id| entries.get_mut(&id)) {
+        entry.attach(shard, found.place, found.offset);
+    }
+}
+
+pub(super) fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
+    let own = session.subscriptions.iter().filter(|one| !one.is_shared());
+    own.map(|one| one.filter.as_str())
+}
+
+fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
+    if shard.service::<MqttService>().stopping.get() {
+        // No client returns before the next start.
+        return;
+    }
+    let (offline, catalog) = (&router(shard).offline, shard.catalog());
+    let length = |text: &str| u64::try_from(text.len()).unwrap_or(0) + MQTT_OFFLINE_ENTRY_BYTES;
+    let filter_bytes: u64 = own_filters(session).map(length).sum();
+    let bytes = filter_bytes + length(client_id);
+    if session.ended_at_ms.is_none() || filter_bytes == 0 || !offline.reserve(shard, bytes) {
+        return;
+    }
+    let mut entry = Entry {
+        registration: Registration::new(shard, None),
+        starts: Vec::new(),
+        reached_count: session.cursors.len(),
+        bytes,
+    };
+    if session.subscriptions.iter().any(|one| one.qos > 0) {
+        let mut client_ids = offline.client_ids.borrow_mut();
+        client_ids.insert(entry.registration.id, Arc::clone(client_id));
+    }
+    for filter in own_filters(session) {
+        entry.registration.subscribe(&filter.into());
+    }
+    for Cursor { name, offset } in &session.cursors {
+        let topic = catalog.topic_by_id(&name.topic_id);
+        if let Some(place) = topic.and_then(|topic| home::locate(shard, topic, name.partition)) {
+            entry.attach(shard, place, *offset);
+        }
+    }
+    for topic in catalog.topics() {
+        if topic.partitions_made_at > session.catalog_version {
+            entry.attach_new_topic(shard, client_id, topic);
+        }
+    }
+    if membership::is_used(shard)
+        && !entry.registration.is_member()
+        && let Some(request) = request(shard, client_id)
+    {
+        drop(entry.registration.request(shard, request, false));
+    }
+    let mut entries = offline.entries.borrow_mut();
+    entries.insert(Arc::clone(client_id), entry);
+}
+
+/// The connection of a persistent session has ended, and the session is saved.
+pub(crate) fn handle_disconnected(shard: &Rc<Shard>, client_id: Arc<str>) {
+    shard.send(owner_of(shard, &client_id), move |there| {
+        router(there).offline.remove(&client_id);
+        let store = there.service::<MqttService>().sessions.store.borrow();
+        if let Some(session) = store.session(&client_id) {
+            add(there, &client_id, session);
+        }
+    });
+}
+
+/// Lists what waits for a session that the broker ends. To be called before it leaves its groups.
+pub(crate) fn record_backlog(shard: &Rc<Shard>, client_id: &str, session: &Session, cause: Cause) {
+    let (offline, mut filters) = (&router(shard).offline, Vec::new());
+    for one in session.subscriptions.iter().filter(|one| one.qos > 0) {
+        match one.is_shared() {
+            true => shares::handle_member_removed(shard, one.filter.clone(), cause),
+            false => filters.push(one.filter.as_str()),
+        }
+    }
+    if filters.is_empty() {
+        return;
+    }
+    let entries = offline.entries.borrow();
+    let registration = entries.get(client_id).map(|entry| &entry.registration);
+    let id = registration.map(|registration| registration.id);
+    // The newer partitions that hold messages for a member have been found.
+    let since = match registration.is_some_and(Registration::is_member) {
+        true => u64::MAX,
+        false => session.catalog_version,
+    };
+    drop(entries);
+    let reading = (&filters[..], since);
+    misses::record_backlog(shard, (client_id, id), reading, &session.cursors, cause);
+    offline.remove(client_id);
+}
+
+/// The records that wait for an offline session; `None` if it has no entry.
+pub(crate) fn waiting_records(shard: &Shard, client_id: &str) -> Option<Backlog> {
+    let entries = router(shard).offline.entries.borrow();
+    Some(entries.get(client_id)?.registration.waiting_records())
+}
+
+/// A topic was created, or has more partitions.
+pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
+    for (client_id, entry) in router(shard).offline.entries.borrow_mut().iter_mut() {
+        entry.attach_new_topic(shard, client_id, topic);
+    }
+}
+
+/// Takes what is known for a session that resumes.
+pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, session: &Session) -> Known {
+    let owner = owner_of(shard, &client_id);
+    let taken = shard.call(owner, move |there| {
+        let offline = &router(there).offline;
+        let filters = offline.entries.borrow().get(&client_id).map(Entry::filters);
+        if filters.is_none() {
+            add_all(there);
+        }
+        filters.zip(offline.remove(&client_id))
+    });
+    let Some((filters, (starts, mut known))) = taken.await else {
+        return Known::new();
+    };
+    if !filters.iter().map(|one| &**one).eq(own_filters(session)) {
+        return Known::new();
+    }
+    let cursors = session.cursors.iter();
+    let cursors: BTreeMap<_, _> = cursors
+        .map(|one| (one.name, one.offset))
+        .collect_by_insert();
+    for start in starts {
+        if start.offset > cursors.get(&start.name).copied().unwrap_or(0) {
+            known.remove(&start.name);
+        }
+    }
+    known
+}
+
+/// Matches the backlogs of the stored sessions while their records exist, so that a deletion is
+/// listed as their loss even if no client returns.
+pub(crate) async fn add_loaded(shard: Rc<Shard>) {
+    task::sleep(MQTT_OFFLINE_SCAN_DELAY).await;
+    if shard.is_clustered() || shard.settings().serves_mqtt() {
+        scanner::open_loaded(&shard).await;
+        router(&shard).offline.is_complete.set(false);
+        add_all(&shard);
+        shares::open_loaded(&shard).await;
+    }
+}
+
+/// Adds the sessions that were loaded from the log, so that the first client that returns after a
+/// restart or a failover catches up for the others too.
+fn add_all(shard: &Rc<Shard>) {
+    let offline = &router(shard).offline;
+    if offline.is_complete.replace(true) {
+        return;
+    }
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    for (client_id, session) in store.sessions() {
+        if !offline.entries.borrow().contains_key(client_id) {
+            add(shard, client_id, session);
+        }
+    }
+}
+
+/// Stores the cursors of the offline sessions that have moved.
+pub(crate) fn save_cursors(shard: &Rc<Shard>) {
+    if !home::is_loaded(shard) {
+        return;
+    }
+    let entries = router(shard).offline.entries.borrow();
+    let mut changes = Vec::new();
+    let mut store = shard.service::<MqttService>().sessions.store.borrow_mut();
+    for (client_id, entry) in entries.iter() {
+        let session = store.session(client_id);
+        if let Some(session) = session.and_then(|it| entry.advanced(shard, it)) {
+            changes.push(store.save(client_id, session));
+        }
+    }
+    drop((store, entries));
+    let commit = |change| sessions::commit(shard, change, Urgency::POSITION);
+    let commits = Vec::from_iter(changes.into_iter().map(commit));
+    task::spawn(async move {
+        for committed in commits {
+            // After a failure, the records are only matched again.
+            let _reported: Result<(), _> = committed.await;
+        }
+    });
+}
+
+/// Removes the entries of sessions that have ended, or whose home is another node now.
+pub(crate) fn sweep(shard: &Shard) {
+    let offline = &router(shard).offline;
+    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let entries = offline.entries.borrow();
+    let ended = entries.keys().filter(|one| store.session(one).is_none());
+    let ended: Vec<Arc<str>> = ended.cloned().collect();
+    drop(entries);
+    for client_id in ended {
+        offline.remove(&client_id);
+    }
+    offline.is_complete.set(false);
+}

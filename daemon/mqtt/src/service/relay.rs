@@ -1,0 +1,338 @@
+//! MQTT connections in a cluster: a node that is not the home passes their bytes to it.
+//!
+//! The node that accepts a client ends its TLS and checks its certificate. The home learns who the
+//! client is, and does the rest: passwords, ACLs, WebSocket and MQTT.
+//!
+//! Invariants        1. a relay holds one read in each direction, and reads again when that is
+//!                      written.
+//!                   2. nothing is read from a client before a home has accepted it.
+//!                   3. the home learns of a revoked certificate before the client's tunnel ends,
+//!                      which would publish its will.
+
+use std::cell::Cell;
+use std::future::ready;
+use std::io::{ErrorKind, IoSlice};
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+use std::pin::pin;
+use std::rc::Rc;
+
+use access::ticket::ConnectionTicket;
+use access::{Client, Listener, Session};
+use config::listener::Authentication;
+use futures_util::future::join;
+use node::peers::{self, Tunnel, TunnelKind};
+use node::shard::{ConnectionId, Protocol, Shard};
+use runtime::stream::{Reader, Stream, Writer};
+use runtime::sys::socket;
+use runtime::task;
+use serde::{Deserialize, Deserializer, Serialize};
+use storage::disk::Clock as _;
+use tracing::debug;
+
+use crate::MqttService;
+use crate::base::limits::{
+    MQTT_HOME_WAIT, MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_READ_BUFFER_IDLE_BYTES,
+    MQTT_RELAY_CHECK_INTERVAL,
+};
+use crate::base::refusals;
+use crate::client::reader::{self, Framing};
+use crate::client::users::{self, Relayed};
+use crate::service::home;
+
+/// What the home receives about a client. Layout: docs/formats/cluster-links.md.
+#[derive(Serialize, Deserialize)]
+struct RelayedClient {
+    /// Its address, as text.
+    address: String,
+    is_websocket: bool,
+    /// The name of the listener that has accepted it.
+    listener: String,
+    login: RelayedLogin,
+    /// The fingerprints of its certificates. Release 0.1.0 does not send the field.
+    #[serde(deserialize_with = "empty_if_missing")]
+    certificates: Vec<[u8; 32]>,
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
+fn empty_if_missing<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<[u8; 32]>, D::Error> {
+    Ok(Vec::deserialize(input).unwrap_or_default())
+}
+
+/// How a client logs in.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+enum RelayedLogin {
+    /// By `mqtt.password.file` and `mqtt.anonymous`.
+    Keys {
+        has_password_file: bool,
+        allows_anonymous: bool,
+    },
+    /// Not at all.
+    None,
+    /// With the password of one of the cluster's users.
+    Password,
+    /// It has shown the certificate of this user.
+    Certificate(String),
+    /// No longer: its certificate is revoked. Such a tunnel carries nothing but this notice.
+    Revoked,
+    /// With a password, or as `User:ANONYMOUS`. Releases before 0.3.0 refuse the tunnel.
+    PasswordOrAnonymous,
+}
+
+enum Found {
+    Here,
+    There(Box<Tunnel>),
+}
+
+/// Serves a connection to a node of a cluster, here or through the home.
+pub async fn serve(
+    shard: Rc<Shard>,
+    stream: Stream,
+    session: Session,
+    id: ConnectionId,
+    framing: Framing,
+) {
+    let client = RelayedClient::of(&shard, &session, framing);
+    // Each step is boxed, so that a connection takes the memory of its current one only.
+    match Box::pin(find_home(&shard, &session, client)).await {
+        Some(Found::Here) => reader::serve(shard, stream, session, id, framing).await,
+        Some(Found::There(tunnel)) => {
+            let revocable = Relayed::new(&shard, id, &session, stream.descriptor());
+            // This frees its login slot.
+            drop(session);
+            Box::pin(relay(&shard, stream, *tunnel, revocable.as_ref())).await;
+        }
+        None if shard.is_stopping() || session.unless_evicted(ready(())).await.is_none() => {}
+        None => refusals::NO_HOME.reached(format_args!("closing client {}", session.peer)),
+    }
+}
+
+async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) -> Option<Found> {
+    let deadline = shard.clock().now() + MQTT_HOME_WAIT;
+    let is_over = || shard.is_stopping() || shard.clock().now() >= deadline;
+    let turns = &shard.service::<MqttService>().relay_turns;
+    let _turn = match home::is_here(shard) {
+        true => return Some(Found::Here),
+        false => session.unless_evicted(turns.reserve(1)).await?,
+    };
+    // The turn may have taken long, so there is one attempt in any case.
+    loop {
+        if home::is_here(shard) {
+            return Some(Found::Here);
+        }
+        if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id()) {
+            match Box::pin(peers::open_tunnel(shard, node, TunnelKind::Mqtt, &client)).await {
+                Ok(tunnel) => return Some(Found::There(Box::new(tunnel))),
+                Err(error) => debug!(node, %error, "the MQTT home did not accept a client"),
+            }
+        }
+        if is_over() {
+            return None;
+        }
+        home::establish(shard).await;
+        task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+    }
+}
+
+/// Copies bytes in both directions until the home ends the connection or goes down.
+async fn relay(shard: &Shard, client: Stream, tunnel: Tunnel, revocable: Option<&Relayed>) {
+    let is_reported = Cell::new(false);
+    let report = async || {
+        let revoked = revocable.and_then(|one| one.revoked_client(shard));
+        if let Some(client) = revoked.filter(|_| !is_reported.get()) {
+            Box::pin(report_revocation(shard, &client)).await;
+            is_reported.set(true);
+        }
+    };
+    let (to_client, to_home) = (client.descriptor(), tunnel.stream.descriptor());
+    let (mut client_reader, mut client_writer) = client.split();
+    let (mut home_reader, mut home_writer) = tunnel.stream.split();
+    let upstream = async {
+        // On flash, the home may hold the response that would carry TCP's acknowledgement.
+        let acknowledged = shard.process().is_on_flash.then_some(to_client);
+        copy(&mut client_reader, &mut home_writer, None, acknowledged).await;
+        report().await;
+        // The home handles what it has received, then closes.
+        drop(home_writer);
+    };
+    let downstream = async {
+        let watched = Some((to_home, to_client));
+        copy(&mut home_reader, &mut client_writer, watched, None).await;
+        client_writer.send_close_notify();
+        socket::shut_down(to_client);
+        report().await;
+        socket::shut_down(to_home);
+    };
+    join(upstream, downstream).await;
+    drop(tunnel.guard);
+}
+
+/// Returns when the home has ended the client's connection, or cannot be reached. The notice
+/// arrives on the same shard as the client's tunnel.
+async fn report_revocation(shard: &Shard, client: &Client) {
+    let notice = RelayedClient {
+        login: RelayedLogin::Revoked,
+        ..RelayedClient::of(shard, client, Framing::Plain)
+    };
+    let _turn = shard.service::<MqttService>().relay_turns.reserve(1).await;
+    if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id())
+        && let Err(error) = peers::open_tunnel(shard, node, TunnelKind::Mqtt, &notice).await
+    {
+        debug!(node, %error, "failed to report a revoked client to the MQTT home");
+    }
+}
+
+/// Copies until either side ends. With `watched`, the sockets of reader and writer, a write that
+/// blocks is given up when the reader's peer has closed. With `acknowledged`, the reader's socket,
+/// TCP acknowledges each read at once.
+async fn copy(
+    reader: &mut Reader,
+    writer: &mut Writer,
+    watched: Option<(RawFd, RawFd)>,
+    acknowledged: Option<RawFd>,
+) {
+    let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
+    loop {
+        let result;
+        (result, buffer) = reader.read(buffer).await;
+        let Ok(count @ 1..) = result else { return };
+        let is_full = buffer.capacity() == count;
+        while !buffer.is_empty() {
+            let mut result = writer.try_send(&[IoSlice::new(&buffer)]);
+            if result
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+            {
+                (result, buffer) = Box::pin(write(writer, buffer, watched)).await;
+            }
+            let Ok(written @ 1..) = result else { return };
+            buffer.drain(..written.min(buffer.len()));
+        }
+        if let Some(descriptor) = acknowledged {
+            socket::acknowledge_now(descriptor);
+        }
+        reader::resize(&mut buffer, is_full, count);
+    }
+}
+
+async fn write(
+    writer: &mut Writer,
+    bytes: Vec<u8>,
+    watched: Option<(RawFd, RawFd)>,
+) -> (std::io::Result<usize>, Vec<u8>) {
+    let mut writing = pin!(writer.write(bytes));
+    let Some((source, target)) = watched else {
+        return writing.await;
+    };
+    loop {
+        match task::timeout(MQTT_RELAY_CHECK_INTERVAL, &mut writing).await {
+            Ok(written) => return written,
+            Err(_elapsed) if socket::peer_end(source).is_some() => socket::shut_down(target),
+            Err(_elapsed) => {}
+        }
+    }
+}
+
+/// Serves the clients that other nodes relay to this shard.
+pub(crate) fn register(shard: &Shard) {
+    let handler = |shard: Rc<Shard>, client: RelayedClient, tunnel| async move {
+        let Some((ticket, session, tunnel)) = Box::pin(admit(&shard, &client, tunnel)).await else {
+            return;
+        };
+        let framing = match client.is_websocket {
+            true => Framing::WebSocket,
+            false => Framing::Plain,
+        };
+        drop(client);
+        let id = shard.next_connection_id();
+        reader::serve(shard, tunnel.stream, session, id, framing).await;
+        drop((tunnel.guard, ticket));
+    };
+    peers::serve_tunnels(shard, TunnelKind::Mqtt, handler);
+}
+
+async fn admit(
+    shard: &Rc<Shard>,
+    client: &RelayedClient,
+    mut tunnel: Tunnel,
+) -> Option<(ConnectionTicket, Session, Tunnel)> {
+    if client.login == RelayedLogin::Revoked {
+        users::handle_revoked_elsewhere(shard, &client.address, &client.certificates);
+        tunnel.accept().await.ok()?;
+        return None;
+    }
+    let deadline = shard.clock().now() + MQTT_LOADING_WAIT;
+    let stopping = &shard.service::<MqttService>().stopping;
+    while !home::is_here(shard) && !stopping.get() && shard.clock().now() < deadline {
+        task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
+    }
+    if !home::is_here(shard) || shard.is_stopping() {
+        return None;
+    }
+    // From here on a refusal is final, and closes the client's connection.
+    tunnel.accept().await.ok()?;
+    let session = Session::new(client.identity(shard)?);
+    if session.is_restricted() {
+        access::audit::enable();
+    }
+    let ticket = ConnectionTicket::for_relayed(shard, session.peer.ip(), Protocol::Mqtt).await?;
+    if session.listener.takes_passwords() || session.uses_password_file(shard, Protocol::Mqtt) {
+        session.take_place(shard, Protocol::Mqtt, tunnel.stream.descriptor());
+    }
+    if session.listener.takes_passwords() && !session.begin_login(shard).await {
+        return None;
+    }
+    home::is_here(shard).then_some((ticket, session, tunnel))
+}
+
+impl RelayedClient {
+    fn of(shard: &Shard, client: &Client, framing: Framing) -> Self {
+        let listener = &client.listener;
+        let login = match client.user() {
+            _ if !listener.is_table() => RelayedLogin::of_keys(shard),
+            Some(user) => RelayedLogin::Certificate(user.to_string()),
+            None if listener.config.admits_anonymous() => RelayedLogin::PasswordOrAnonymous,
+            None if client.is_restricted() => RelayedLogin::Password,
+            None => RelayedLogin::None,
+        };
+        Self {
+            address: client.peer.to_string(),
+            is_websocket: framing == Framing::WebSocket,
+            listener: listener.config.name.clone(),
+            login,
+            certificates: client.certificate_fingerprints(),
+        }
+    }
+
+    /// The client as the home sees it; `None` if the home would check it differently.
+    fn identity(&self, shard: &Shard) -> Option<Client> {
+        let address: SocketAddr = self.address.parse().ok()?;
+        let of_table = |authentication| Listener::of_other_node(&self.listener, authentication);
+        Some(match &self.login {
+            RelayedLogin::Keys { .. } if self.login != RelayedLogin::of_keys(shard) => {
+                refusals::RELAYED_LOGIN.reached(format_args!("client {address}"));
+                return None;
+            }
+            RelayedLogin::Keys { .. } => Client::new(Listener::keyed(&self.listener), address),
+            RelayedLogin::None => Client::new(of_table(Authentication::None), address),
+            RelayedLogin::Password => Client::new(of_table(Authentication::Sasl), address),
+            RelayedLogin::PasswordOrAnonymous => {
+                Client::new(of_table(Authentication::SaslOrAnonymous), address)
+            }
+            RelayedLogin::Certificate(user) => {
+                Client::logged_in(of_table(Authentication::Mtls), address, user)
+                    .with_certificates(&self.certificates)
+            }
+            RelayedLogin::Revoked => return None,
+        })
+    }
+}
+
+impl RelayedLogin {
+    fn of_keys(shard: &Shard) -> Self {
+        Self::Keys {
+            has_password_file: shard.config().mqtt_password_file.is_some(),
+            allows_anonymous: shard.config().allows_anonymous_mqtt(),
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! A shard as the host of [`mqtt::ordering`].
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use kafka_lite::error_code::ErrorCode;
+use mqtt::ordering::home::Role;
+use mqtt::ordering::{Host, Searched};
+use mqtt::record::{DELIVERY, StoredMessage};
+use mqtt::session::{Intent, PartitionName};
+use mqtt::store::{Change, SessionStore};
+use node::append::Location;
+use node::shard::Shard;
+
+use crate::MqttService;
+use crate::intake::exact;
+use crate::log::fetch::{Unreadable, scan};
+use crate::log::leader_reads;
+use crate::service::home;
+use crate::state::{retained, sessions};
+
+/// Carries out the steps whose order the core decides, and commits with this urgency.
+pub(crate) struct ShardHost(pub(crate) Rc<Shard>, pub(crate) storage::Urgency);
+
+impl ShardHost {
+    pub(crate) fn new(shard: &Rc<Shard>) -> Self {
+        Self(Rc::clone(shard), storage::Urgency::Prompt)
+    }
+
+    fn locate(&self, name: PartitionName) -> Option<Location> {
+        home::locate(
+            &self.0,
+            self.0.catalog().topic_by_id(&name.topic_id)?,
+            name.partition,
+        )
+    }
+}
+
+impl Host for ShardHost {
+    type Found = (Location, i64, Option<StoredMessage>);
+
+    fn role(&self) -> Role {
+        home::role(&self.0)
+    }
+
+    fn new_delivery(&self) -> [u8; 16] {
+        uuid::Uuid::new_v4().into_bytes()
+    }
+
+    fn has_partition(&self, name: PartitionName) -> bool {
+        self.locate(name).is_some()
+    }
+
+    async fn end_offset(&self, name: PartitionName) -> Option<i64> {
+        exact::recent_offset(&self.0, self.locate(name)?).await
+    }
+
+    async fn fence(&self, name: PartitionName, term: u32) -> Option<i64> {
+        leader_reads::fence(&self.0, self.locate(name)?, term)
+            .await
+            .ok()
+    }
+
+    async fn search(&self, intent: &Intent) -> Result<Searched<Self::Found>, ErrorCode> {
+        let place = self
+            .locate(intent.name)
+            .ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let mut found = None;
+        let scanned = scan(&self.0, place, intent.offset, |record| {
+            let mut headers = record.headers;
+            if headers.any(|one| one.key == DELIVERY && one.value == Some(&intent.delivery[..])) {
+                found = Some((place, record.offset, StoredMessage::read(record)));
+            }
+            found.is_some()
+        });
+        let end = scanned
+            .await
+            .map_err(|Unreadable| ErrorCode::KafkaStorageError)?;
+        Ok(found.map_or(Searched::NotBelow(end), Searched::Found))
+    }
+
+    async fn restore_retained(
+        &self,
+        (place, offset, stored): Self::Found,
+    ) -> Result<(), ErrorCode> {
+        match stored.filter(|stored| stored.message.retain) {
+            Some(stored) => retained::restore(&self.0, place, (offset, stored)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn confirm(&self) -> bool {
+        sessions::confirm(&self.0).await
+    }
+
+    fn sessions(&self) -> &RefCell<SessionStore> {
+        &self.0.service::<MqttService>().sessions.store
+    }
+
+    fn commit(&self, change: Change) -> impl Future<Output = Result<(), ErrorCode>> {
+        sessions::commit_unless_stalled(&self.0, change, self.1)
+    }
+}

@@ -1,0 +1,455 @@
+//! Persistent sessions: the appends and the calls between shards around [`SessionStore`].
+//!
+//! The shard that owns a client identifier holds its session. All shards write to the compacted
+//! topic `__mqtt_sessions`, which is loaded at start-up with the groups of [`crate::routing::shares`].
+//!
+//! Invariants:
+//! 1. The records of a change are appended before the next change is made.
+//! 2. SUBACK, PUBREC, PUBCOMP and CONNACK follow the commit of what they confirm, or, if they
+//!    change nothing, a confirmation that this node is still the home. Only SUBACK and CONNACK do
+//!    not wait for a disk that stalls.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use cluster::{OnCorruption, StateError};
+use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use mqtt::limits::SESSIONS_MAX;
+use mqtt::ordering::recovery;
+use mqtt::session::{PartitionName, SessionKey};
+use mqtt::store::{Change, Intents, Resumed, SessionStore, TooManySessions};
+use node::append::Location;
+use node::losses::Cause;
+use node::shard::{Shard, ShardId};
+use node::state::StateLog;
+use runtime::notify::Step;
+use runtime::promise::{Promise, promise};
+use runtime::task;
+use security::revocation::is_disconnected;
+use storage::Urgency;
+use tracing::{info, warn};
+
+use crate::MqttService;
+use crate::base::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
+use crate::base::refusals;
+use crate::client::registry::owner_of;
+use crate::client::wills;
+use crate::log::fetch::CORRUPT_STATE;
+use crate::routing::live::stall;
+use crate::routing::router::{membership, offline, scanner};
+use crate::routing::shares;
+use crate::service::home;
+use crate::state::host::ShardHost;
+
+/// A key with its value; `None` is a tombstone.
+type Pair = (SessionKey, Option<Vec<u8>>);
+
+/// The sessions of one owner shard.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    pub(crate) store: RefCell<SessionStore>,
+    /// On the partition's shard, while that leads it.
+    pub(crate) log: RefCell<Option<Rc<StateLog>>>,
+    is_loaded: Cell<bool>,
+    /// The only replica is corrupt, so no client gets a persistent session.
+    is_corrupt: Cell<bool>,
+    loaded: Step,
+}
+
+fn sessions(shard: &Shard) -> &Sessions {
+    &shard.service::<MqttService>().sessions
+}
+
+/// Where the sessions are stored; `None` before the first one.
+pub(crate) fn place(shard: &Shard) -> Option<Location> {
+    Location::find(shard, shard.catalog().topic(MQTT_SESSIONS_TOPIC)?, 0)
+}
+
+/// Whether a session was ever stored.
+pub(crate) fn exist(shard: &Shard) -> bool {
+    place(shard).is_some()
+}
+
+/// The user to whom a stored session belongs, on its owner. The topic must [`exist`].
+pub(crate) async fn user_of(shard: &Rc<Shard>, client_id: &str) -> Option<String> {
+    let Sessions { store, loaded, .. } = sessions(shard);
+    loaded.taken().await;
+    let store = store.borrow();
+    store
+        .user_of(client_id, shard.expiry_clock())
+        .map(str::to_owned)
+}
+
+/// Sends the records of `__mqtt_sessions` to their owners, on the partition's shard. False if the
+/// leadership ends first.
+pub(crate) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
+    sessions(&shard).log.replace(Some(Rc::clone(&log)));
+    let mut by_owner: BTreeMap<ShardId, Vec<Pair>> = BTreeMap::new();
+    let send = |by_owner: BTreeMap<ShardId, Vec<Pair>>| {
+        for (owner, pairs) in by_owner {
+            shard.send(owner, move |there| receive(there, &pairs));
+        }
+    };
+    let (mut count, mut bytes) = (0_usize, 0);
+    let mut intent_offsets = BTreeMap::new();
+    let loaded = log.load(OnCorruption::Skip(CORRUPT_STATE), |record| {
+        if let Some(Ok(key)) = record.key.map(SessionKey::decode) {
+            if let SessionKey::Intent(..) = key {
+                match record.value {
+                    Some(_) => intent_offsets.insert(key.encode(), record.offset),
+                    None => intent_offsets.remove(&key.encode()),
+                };
+            }
+            count += 1;
+            bytes += size_of::<Pair>() + record.value.map_or(0, <[u8]>::len);
+            let pairs = by_owner.entry(owner_of(&shard, key.name())).or_default();
+            pairs.push((key, record.value.map(<[u8]>::to_vec)));
+        }
+        if bytes >= MQTT_LOADED_BYTES_PER_MESSAGE {
+            send(std::mem::take(&mut by_owner));
+            bytes = 0;
+        }
+        Ok(())
+    });
+    let is_corrupt = match loaded.await {
+        Err(StateError::NotLeader) => return false,
+        result => result.is_err(),
+    };
+    // If the tombstone of an intent is lost, a new message with that packet identifier would be
+    // dropped as a duplicate.
+    let outdated = intent_offsets
+        .iter()
+        .filter(|(_, offset)| Some(**offset) < log.last_loss());
+    for key in outdated.filter_map(|(key, _)| SessionKey::decode(key).ok()) {
+        by_owner
+            .entry(owner_of(&shard, key.name()))
+            .or_default()
+            .push((key, None));
+    }
+    send(by_owner);
+    if count > 0 && !is_corrupt {
+        info!(records = count, "MQTT sessions loaded");
+    }
+    for owner in 0..shard.shard_count() {
+        shard.send(owner, move |there| finish_loading(there, is_corrupt));
+    }
+    true
+}
+
+/// Resolves to whether this node was still the home at the call, as a majority has confirmed.
+pub(crate) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
+    let (is_clustered, term) = (shard.is_clustered(), home::term(shard));
+    let confirmed = place(shard).filter(|_| is_clustered).map(|place| {
+        shard.call_async(place.shard, move |there| async move {
+            let log = sessions(&there).log.borrow().clone();
+            match log.filter(|log| Some(log.term()) == term) {
+                // Clients without a session are served even if the stored ones are corrupt.
+                Some(log) => log.confirm().await != Err(StateError::NotLeader),
+                None => false,
+            }
+        })
+    });
+    async move {
+        match confirmed {
+            Some(confirmed) => confirmed.await,
+            None => !is_clustered,
+        }
+    }
+}
+
+/// Forgets the sessions of this shard, and leaves what is stored of them.
+pub(crate) fn unload(shard: &Shard) {
+    sessions(shard).is_loaded.set(false);
+    sessions(shard).store.take();
+    wills::unload(shard);
+    scanner::unload(shard);
+    shard.service::<MqttService>().bridge_cursors.unload();
+}
+
+/// Takes records that were loaded or committed, on the shard that owns their names.
+pub fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
+    for (key, value) in pairs {
+        let value = value.as_deref();
+        let loaded = match key {
+            SessionKey::Group(name) => {
+                shares::receive(shard, name, value);
+                continue;
+            }
+            SessionKey::Forward(name, partition) => {
+                let cursors = &shard.service::<MqttService>().bridge_cursors;
+                cursors.receive(name, *partition, value);
+                continue;
+            }
+            SessionKey::Discovered(_) | SessionKey::Scanned(_) => {
+                scanner::current(shard).core.borrow_mut().load(key, value)
+            }
+            SessionKey::Will(client_id) => wills::load(shard, client_id, value),
+            SessionKey::Session(_) | SessionKey::Window(_) | SessionKey::Intent(..) => {
+                sessions(shard).store.borrow_mut().load(key, value)
+            }
+        };
+        if let Err(error) = loaded {
+            warn!(?key, %error, "skipping an unreadable MQTT session record");
+        }
+    }
+}
+
+fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
+    let sessions = sessions(shard);
+    sessions.is_corrupt.set(is_corrupt);
+    if is_corrupt {
+        unload(shard);
+        shares::unload(shard);
+    }
+    let members = sessions
+        .store
+        .borrow_mut()
+        .finish_loading(shard.wall_clock_ms());
+    shares::settle_loaded(shard, &members);
+    sessions.is_loaded.set(true);
+    sessions.loaded.take();
+    task::spawn(membership::probe_nodes(Rc::clone(shard)));
+    task::spawn(offline::add_loaded(Rc::clone(shard)));
+}
+
+/// Whether this shard has all its stored sessions and groups.
+pub(crate) fn is_loaded(shard: &Shard) -> bool {
+    sessions(shard).is_loaded.get()
+}
+
+/// Returns when this shard knows the stored sessions and groups.
+pub async fn wait_until_loaded(shard: &Rc<Shard>) {
+    if exist(shard) {
+        sessions(shard).loaded.taken().await;
+    }
+}
+
+/// Whether the only replica of the stored state is corrupt.
+pub fn is_corrupt(shard: &Shard) -> bool {
+    sessions(shard).is_corrupt.get()
+}
+
+/// Opens the session of a client, on its owner shard.
+///
+/// Errors: there are too many sessions, or a log cannot be read or written.
+pub(crate) async fn open(
+    shard: &Rc<Shard>,
+    (client_id, user): (&Arc<str>, Option<&str>),
+    clean_start: bool,
+    expiry_seconds: u32,
+    urgency: Urgency,
+) -> Result<Resumed, ErrorCode> {
+    sessions(shard).loaded.taken().await;
+    if sessions(shard).is_corrupt.get() && (!clean_start || expiry_seconds > 0) {
+        return Err(ErrorCode::KafkaStorageError);
+    }
+    let open = |store: &mut SessionStore| {
+        let opened = store.open(
+            (client_id, user),
+            clean_start,
+            expiry_seconds,
+            shard.expiry_clock(),
+        );
+        let (mut resumed, mut change) = opened.map_err(|TooManySessions| {
+            let detail = format!("client {client_id:?}: a shard holds at most {SESSIONS_MAX}");
+            refusals::SESSIONS.reached(detail);
+            ErrorCode::PolicyViolation
+        })?;
+        if let Some((evicted, session)) = resumed.evicted.take().as_deref() {
+            offline::record_backlog(shard, evicted, session, Cause::SessionLimit);
+            refusals::SESSION_EVICTED.reached(format_args!("client {evicted:?}"));
+        }
+        // Without the present version, a new session counts as older than its user's disconnect.
+        let (session, catalog) = (&mut resumed.session, shard.catalog());
+        let is_outdated = |user| is_disconnected(&catalog, user, session.catalog_version);
+        if expiry_seconds > 0 && session.subscriptions.is_empty() && user.is_some_and(is_outdated) {
+            session.catalog_version = catalog.version();
+            let saved = store.save(client_id, session.clone());
+            change.records.extend(saved.records);
+        }
+        Ok((resumed, change))
+    };
+    recovery::open_session(
+        &ShardHost(Rc::clone(shard), urgency),
+        (client_id, clean_start),
+        open,
+    )
+    .await
+}
+
+/// Changes a client's state on its owner shard, in the order of the calls. Resolves to whether the
+/// change is committed.
+pub(crate) fn change(
+    shard: &Rc<Shard>,
+    client_id: Arc<str>,
+    make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
+) -> Promise<bool> {
+    change_with(shard, client_id, Urgency::Prompt, make)
+}
+
+/// As [`change`], for one that may wait for other appends on flash.
+pub(crate) fn change_with(
+    shard: &Rc<Shard>,
+    client_id: Arc<str>,
+    urgency: Urgency,
+    make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
+) -> Promise<bool> {
+    shard.call_with(owner_of(shard, &client_id), move |there, answer| {
+        if !home::is_loaded(there) {
+            return answer.send(there, false);
+        }
+        let change = make(&mut sessions(there).store.borrow_mut(), &client_id);
+        let (committed, there) = (commit(there, change, urgency), Rc::clone(there));
+        task::spawn_unboxed(async move {
+            answer.send(&there, committed.await.is_ok());
+        });
+    })
+}
+
+/// Gives the owner the intents of a connection that has ended. A later home loads them instead.
+pub(crate) fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: Intents) {
+    if !intents.is_changed() {
+        return;
+    }
+    let client_id = Arc::clone(client_id);
+    shard.send(owner_of(shard, &client_id), move |there| {
+        if home::is_loaded(there) {
+            sessions(there)
+                .store
+                .borrow_mut()
+                .return_intents(&client_id, intents);
+        }
+    });
+}
+
+/// Appends the records of a change at once; the future does the rest.
+pub(crate) fn commit(
+    shard: &Rc<Shard>,
+    change: Change,
+    urgency: Urgency,
+) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    let (written, shard) = (
+        write_with(shard, &change.records, urgency),
+        Rc::clone(shard),
+    );
+    let saved_sessions = change.saved_sessions();
+    let (deleted_intents, left_groups) = (change.deleted_intents(), change.left_groups);
+    async move {
+        for (group, client_id) in left_groups {
+            shares::forget(&shard, &group, &client_id).await;
+        }
+        written.await.inspect_err(|_| {
+            if home::is_loaded(&shard) {
+                let mut store = sessions(&shard).store.borrow_mut();
+                store.deletion_failed(&deleted_intents);
+                store.save_failed(&saved_sessions);
+            }
+        })
+    }
+}
+
+/// As [`commit`], but succeeds early if the disk stalls. A change that frees QoS 2 identifiers
+/// always waits: after a crash, their next messages would count as duplicates.
+pub(crate) fn commit_unless_stalled(
+    shard: &Rc<Shard>,
+    change: Change,
+    urgency: Urgency,
+) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
+    let must_wait = !change.deleted_intents().is_empty();
+    let values = change
+        .records
+        .iter()
+        .filter_map(|(_, value)| value.as_ref());
+    let bytes = values.map(Vec::len).sum();
+    let committed = Box::pin(commit(shard, change, urgency));
+    let shard = Rc::clone(shard);
+    async move {
+        if must_wait {
+            return committed.await;
+        }
+        stall::defer(&shard, bytes, committed)
+            .await
+            .unwrap_or(Ok(()))
+    }
+}
+
+/// Deletes the sessions that have expired.
+pub(crate) async fn expire(shard: &Rc<Shard>) {
+    if !sessions(shard).is_loaded.get() {
+        return;
+    }
+    shares::sweep(shard).await;
+    let changes = sessions(shard)
+        .store
+        .borrow_mut()
+        .expire(shard.expiry_clock());
+    let commits: Vec<_> = changes
+        .into_iter()
+        .map(|one| commit(shard, one, Urgency::Prompt))
+        .collect();
+    for committed in commits {
+        // After a failure the session is loaded and expires again at the next start.
+        let _failed: Result<(), ErrorCode> = committed.await;
+    }
+}
+
+/// Appends to `__mqtt_sessions` at once; resolves at the commit, or without records when this node
+/// is confirmed as the home.
+pub(crate) fn write(shard: &Rc<Shard>, pairs: &[Pair]) -> Promise<Result<(), ErrorCode>> {
+    write_with(shard, pairs, Urgency::Prompt)
+}
+
+/// As [`write()`], for records that may wait for other appends on flash.
+pub fn write_with(
+    shard: &Rc<Shard>,
+    pairs: &[Pair],
+    urgency: Urgency,
+) -> Promise<Result<(), ErrorCode>> {
+    let (fulfil, result) = promise();
+    let place = place(shard);
+    if !shard.is_clustered() && (pairs.is_empty() || place.is_none()) {
+        fulfil.fulfil(Ok(()));
+        return result;
+    }
+    if pairs.is_empty() {
+        let confirmed = confirm(shard);
+        task::spawn_unboxed(async move {
+            let confirmed = confirmed.await.then_some(());
+            fulfil.fulfil(confirmed.ok_or(ErrorCode::NotLeaderOrFollower));
+        });
+        return result;
+    }
+    let (mut builder, now_ms) = (
+        BatchBuilder::new(BatchOptions::default()),
+        shard.wall_clock_ms(),
+    );
+    let built = pairs.iter().try_for_each(|(key, value)| {
+        builder.append(now_ms, Some(&key.encode()), value.as_deref(), &[])
+    });
+    let is_home = home::is_loaded(shard);
+    match built.and_then(|()| builder.finish()) {
+        Ok(batch) => home::append_sessions(shard, place, (batch, urgency), move |result| {
+            let result = result.map(drop).map_err(|fault| fault.error);
+            // A node that is no longer the home has said so.
+            if let Some(code) = result.err().filter(|_| is_home) {
+                let detail = format!("topic {MQTT_SESSIONS_TOPIC}: {}", code.name());
+                refusals::APPEND.reached(detail);
+            }
+            fulfil.fulfil(result);
+        }),
+        Err(_too_large) => fulfil.fulfil(Err(ErrorCode::RecordListTooLarge)),
+    }
+    result
+}
+
+/// Name of a partition in a session.
+pub(crate) fn name_of(place: Location) -> PartitionName {
+    PartitionName {
+        topic_id: place.topic_id.0,
+        partition: place.index,
+    }
+}
