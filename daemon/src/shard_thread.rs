@@ -198,15 +198,12 @@ async fn open(start: ShardStart) -> Result<Rc<Shard>, NotOpened> {
 /// The features of the broker, in the order in which their hooks are called.
 fn services(shard: &Shard) -> Services {
     let bridges = Rc::new(BridgeService::default());
-    Services::default()
+    let services = Services::default()
         .with(AccessService::new(shard))
         .with(KafkaService::new(shard))
         .with(Rc::new(GroupService::default()))
-        .with(Rc::new(TransactionService::default()))
-        .with(MqttService::new(
-            shard,
-            Rc::<BridgeService>::clone(&bridges),
-        ))
+        .with(Rc::new(TransactionService::default()));
+    MqttService::add_to(services, shard, Rc::<BridgeService>::clone(&bridges))
         .with(bridges)
         .with(HttpService::new(shard))
         .with(Rc::new(MirrorService::default()))

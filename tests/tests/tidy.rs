@@ -111,6 +111,11 @@ const LICENCES: [&str; 11] = [
     "Zlib",
 ];
 
+/// The folders of `daemon/mqtt/src`. Each imports only those before it.
+const MQTT_FOLDERS: [&str; 7] = [
+    "base", "log", "state", "routing", "intake", "client", "service",
+];
+
 const CRATE_LINES_MAX: usize = 25_000;
 const LINES_MAX: usize = 900;
 const COLUMNS_MAX: usize = 100;
@@ -224,6 +229,41 @@ fn crates_depend_only_along_the_arrows() {
         }
     }
     check("arrows that the design does not have", &faults);
+}
+
+#[test]
+fn the_folders_of_the_mqtt_daemon_import_in_one_direction() {
+    let mut faults = Vec::new();
+    for path in rust_files() {
+        let Some(module) = path
+            .strip_prefix("daemon/mqtt/src/")
+            .filter(|name| *name != "lib.rs")
+        else {
+            continue;
+        };
+        let mut folders = MQTT_FOLDERS.iter();
+        let Some(rank) = folders.position(|folder| module.starts_with(&format!("{folder}/")))
+        else {
+            faults.push(format!("{path}: it is in none of the folders"));
+            continue;
+        };
+        let depth = module.trim_end_matches("/mod.rs").split('/').count();
+        for line in production(&read(&path)).lines().map(code_of) {
+            let is_allowed = |import: &str| {
+                let folder = import.split([':', ';']).next().unwrap_or_default();
+                MQTT_FOLDERS[..=rank].contains(&folder)
+            };
+            if !line.split("crate::").skip(1).all(is_allowed)
+                || line.contains(&"super::".repeat(depth))
+            {
+                faults.push(format!("{path}: {}", line.trim()));
+            }
+        }
+    }
+    check(
+        "import only crate::FOLDER, with this folder or an earlier one of MQTT_FOLDERS",
+        &faults,
+    );
 }
 
 #[test]

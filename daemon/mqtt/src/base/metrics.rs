@@ -8,7 +8,15 @@ use mqtt::message::Qos;
 use mqtt::sys::Traffic;
 use runtime::metrics::{Collector, Family, Kind};
 
-use crate::MqttService;
+/// The values that other modules keep.
+pub(crate) struct Gauges {
+    pub(crate) sessions: usize,
+    pub(crate) retained_messages: usize,
+    /// The memory of the retained index and its limit, in bytes.
+    pub(crate) retained_usage: Option<(usize, usize)>,
+    pub(crate) shared_subscriptions: usize,
+    pub(crate) subscriber_reads: u64,
+}
 
 /// Counters of one shard.
 #[derive(Debug, Default)]
@@ -167,7 +175,7 @@ impl MqttMetrics {
         self.rules.borrow().clone()
     }
 
-    pub(crate) fn collect(&self, collector: &mut Collector, service: &MqttService) {
+    pub(crate) fn collect(&self, collector: &mut Collector, gauges: &Gauges) {
         let open = self.opened.get() - self.closed.get();
         collector.number(&CONNECTIONS, &[], open);
         collector.number(&OPENED, &[], self.opened.get());
@@ -176,18 +184,14 @@ impl MqttMetrics {
         }
         collector.number(&DELIVERED, &[], self.sent.get().publishes);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        collector.number(
-            &SESSIONS,
-            &[],
-            count(service.sessions.store.borrow().count()),
-        );
-        collector.number(&RETAINED, &[], count(service.retained.count()));
-        if let Some((used_bytes, limit_bytes)) = service.retained.usage() {
+        collector.number(&SESSIONS, &[], count(gauges.sessions));
+        collector.number(&RETAINED, &[], count(gauges.retained_messages));
+        if let Some((used_bytes, limit_bytes)) = gauges.retained_usage {
             collector.number(&RETAINED_BYTES, &[], count(used_bytes));
             collector.number(&RETAINED_LIMIT, &[], count(limit_bytes));
         }
-        collector.number(&GROUPS, &[], count(service.shares.count()));
-        collector.number(&READS, &[], service.reads.count());
+        collector.number(&GROUPS, &[], count(gauges.shared_subscriptions));
+        collector.number(&READS, &[], gauges.subscriber_reads);
         collector.number(&DROPPED, &[], self.dropped.get());
         collector.number(&EXPIRED, &[], self.expired.get());
         collector.number(&NOT_STORED, &[], self.not_stored.get());

@@ -28,8 +28,8 @@ use runtime::task;
 use security::audit::Kind;
 use tracing::{info, warn};
 
-use crate::MqttService;
 use crate::base::limits::{MQTT_LOGINS_AT_ONCE, MQTT_PASSWORD_FILE_INTERVAL};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 
 /// The check of one shard.
@@ -213,14 +213,14 @@ impl Loaded {
 
 /// Applies a changed password file to the open connections, also when nobody connects.
 async fn watch_file(shard: Rc<Shard>) {
-    let service = shard.service::<MqttService>();
-    let login = &service.login;
+    let clients = ClientState::of(&shard);
+    let login = &clients.login;
     let (Some(file), Some(helper)) = (&login.file, login.helper.get()) else {
         return;
     };
     loop {
         task::sleep(MQTT_PASSWORD_FILE_INTERVAL / shard.config().timeout_divisor()).await;
-        if service.is_empty() {
+        if clients.is_empty() {
             continue;
         }
         let (loaded, file) = (Arc::clone(&login.loaded), file.clone());
@@ -238,7 +238,7 @@ fn close_connections(shard: &Rc<Shard>, users: &BTreeSet<String>) {
     if users.is_empty() {
         return;
     }
-    for connection in shard.service::<MqttService>().connections() {
+    for connection in ClientState::of(shard).connections() {
         let is_of_file = !connection.session.listener.is_table();
         if is_of_file && connection.user().is_some_and(|user| users.contains(&*user)) {
             connection.end(shard, ReasonCode::NotAuthorized);

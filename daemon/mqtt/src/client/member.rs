@@ -22,12 +22,13 @@ use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
 use runtime::task;
 
-use crate::MqttService;
 use crate::base::limits::MQTT_ACKNOWLEDGEMENT_DELAY;
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, send, wait_for_room};
-use crate::client::registry::{Holder, owner_of};
+use crate::client::registry::Holder;
 use crate::routing::shares::{self, Given, Joining};
+use crate::state::owner::owner_of;
 
 /// Acknowledgements for the groups of other shards, by owner. They only move a cursor that is
 /// stored later, so they are sent together: after a short time, or before a member leaves.
@@ -100,11 +101,7 @@ fn acknowledge(shard: &Rc<Shard>, group: &Arc<str>, holder: Holder, place: (Part
     if owner == shard.id() {
         return shares::acknowledge(shard, group, holder, place);
     }
-    let mut queued = shard
-        .service::<MqttService>()
-        .acknowledgements
-        .0
-        .borrow_mut();
+    let mut queued = ClientState::of(shard).acknowledgements.0.borrow_mut();
     if queued.is_empty() {
         let shard = Rc::clone(shard);
         task::spawn(async move {
@@ -120,7 +117,7 @@ fn acknowledge(shard: &Rc<Shard>, group: &Arc<str>, holder: Holder, place: (Part
 }
 
 fn send_acknowledgements(shard: &Rc<Shard>) {
-    for (owner, all) in shard.service::<MqttService>().acknowledgements.0.take() {
+    for (owner, all) in ClientState::of(shard).acknowledgements.0.take() {
         shard.send(owner, move |there| {
             for (holder, one) in all {
                 shares::acknowledge(there, &one.group, holder, one.place);

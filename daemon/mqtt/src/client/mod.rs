@@ -16,3 +16,126 @@ pub(crate) mod sys;
 pub(crate) mod timers;
 pub(crate) mod users;
 pub(crate) mod wills;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mqtt::connection::ConnectionOptions;
+use mqtt::message::Qos;
+use mqtt::reason::ReasonCode;
+use mqtt::store::Registry;
+use node::shard::{CallAnswer, ConnectionId, Shard};
+
+use self::connection::MqttConnection;
+use self::connection::responses::Responses;
+use self::deliver::{Deliveries, SharedWindow, Unsaved};
+use self::registry::Holder;
+use crate::base::limits::{
+    MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX,
+};
+
+/// Records that a client has connected, or with a reason that its connection has ended.
+type ReportActivity = fn(&Rc<Shard>, &MqttConnection, Option<ReasonCode>);
+
+/// What this folder keeps on one shard.
+pub(crate) struct ClientState {
+    pub(crate) login: login::Login,
+    pub(crate) connections: RefCell<BTreeMap<ConnectionId, Rc<MqttConnection>>>,
+    pub(crate) registry: RefCell<Registry<Holder, CallAnswer<()>>>,
+    pub(crate) takeovers: RefCell<health::takeovers::Takeovers>,
+    pub(crate) options: ConnectionOptions,
+    /// Origins whose pages may connect over WebSocket; `None` is any.
+    origins: Option<Arc<[String]>>,
+    users: users::Users,
+    responses: Responses,
+    acknowledgements: member::Acknowledgements,
+    /// Lent to the connection that is being read.
+    route_cache: Cell<Option<Box<publish::RouteCache>>>,
+    bridge_states: sys::BridgeStates,
+    unsaved: Unsaved,
+    shared_window: SharedWindow,
+    wills: wills::WillService,
+    timers: timers::Timers,
+    report_activity: ReportActivity,
+}
+
+impl ClientState {
+    pub(crate) fn new(shard: &Shard, report_activity: ReportActivity) -> Self {
+        let config = shard.config();
+        let packet_bytes_max = usize::try_from(config.mqtt_packet_max_bytes).unwrap_or(usize::MAX);
+        Self {
+            login: login::Login::new(config),
+            connections: RefCell::default(),
+            registry: RefCell::default(),
+            takeovers: RefCell::default(),
+            options: ConnectionOptions {
+                packet_bytes_max,
+                keep_alive_seconds_max: 0,
+                qos_max: Qos::ExactlyOnce,
+                drops_unstorable: !config.mqtt_disconnects_when_refused,
+            },
+            origins: config.mqtt_websocket_origins.clone(),
+            users: users::Users::default(),
+            responses: Responses::default(),
+            acknowledgements: member::Acknowledgements::default(),
+            route_cache: Cell::new(None),
+            bridge_states: sys::BridgeStates::default(),
+            unsaved: Unsaved::default(),
+            shared_window: SharedWindow::new(shard),
+            wills: wills::WillService::default(),
+            timers: timers::Timers::default(),
+            report_activity,
+        }
+    }
+
+    pub(crate) fn of(shard: &Shard) -> &Rc<Self> {
+        shard.service_state()
+    }
+
+    /// Whether no client is connected to this shard, and no will is being written.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.connections.borrow().is_empty() && self.wills.is_idle()
+    }
+
+    /// How many subscriptions a client may have that wants `new_count` more: some in any case, and
+    /// as many as the clients of the shard have left of those that they share.
+    fn subscriptions_max(&self, shard: &Shard, client: &Deliveries, new_count: usize) -> usize {
+        let beyond = |count: usize| count.saturating_sub(MQTT_SUBSCRIPTIONS_MAX);
+        let own_count = client.counts().0;
+        if own_count + new_count <= MQTT_SUBSCRIPTIONS_MAX {
+            return MQTT_SUBSCRIPTIONS_MAX;
+        }
+        let connections = self.connections.borrow();
+        let all = connections
+            .values()
+            .filter_map(|one| one.deliveries_if_any());
+        let taken: usize = all.map(|one| beyond(one.counts().0)).sum();
+        let plan_bytes = shard.budgets().plan.mqtt_bytes;
+        let shared = usize::try_from(plan_bytes.div_euclid(MQTT_FURTHER_SUBSCRIPTION_BYTES));
+        let shared = shared.unwrap_or(0).max(MQTT_FURTHER_SUBSCRIPTIONS_MAX);
+        let own_and_left = (shared + beyond(own_count)).saturating_sub(taken);
+        MQTT_SUBSCRIPTIONS_MAX + own_and_left.min(MQTT_FURTHER_SUBSCRIPTIONS_MAX)
+    }
+
+    pub(crate) fn connections(&self) -> Vec<Rc<MqttConnection>> {
+        self.connections.borrow().values().cloned().collect()
+    }
+
+    pub(crate) fn connection(&self, id: ConnectionId) -> Option<Rc<MqttConnection>> {
+        self.connections.borrow().get(&id).cloned()
+    }
+
+    fn add(&self, connection: &Rc<MqttConnection>) {
+        let connection = Rc::clone(connection);
+        self.connections
+            .borrow_mut()
+            .insert(connection.id(), connection);
+    }
+
+    fn remove(&self, connection: &MqttConnection) {
+        self.timers.remove(connection.id());
+        self.connections.borrow_mut().remove(&connection.id());
+    }
+}

@@ -21,16 +21,13 @@ use security::acl::Operation;
 use storage::Urgency;
 use tracing::debug;
 
-use crate::MqttService;
 use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_TAKEOVER_PAUSE};
-use crate::base::refusals;
+use crate::base::{BaseState, refusals, role, stall};
 use crate::client::connection::MqttConnection;
-use crate::client::registry::{self, owner_of};
-use crate::client::{member, users, wills};
-use crate::routing::live::stall;
+use crate::client::{ClientState, member, registry, users, wills};
 use crate::routing::router::offline;
-use crate::service::home;
-use crate::state::sessions;
+use crate::state::owner::owner_of;
+use crate::state::{StoredState, sessions};
 
 /// A session that was opened.
 pub(crate) struct Opened {
@@ -44,6 +41,7 @@ pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut conn
     let (shard, connection) = (Rc::clone(shard), Rc::clone(connection));
     task::spawn(async move {
         let (urgency, opening) = connection
+            .publishes
             .cadence
             .begin_connect(&shard, connection.peer().ip());
         connection.session_urgency.set(urgency);
@@ -59,7 +57,7 @@ pub(crate) fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut conn
             // Its next CONNACK says that there is no session, and it subscribes again.
             let recovered = async {
                 stall::wait_for_end(&shard).await;
-                task::timeout(MQTT_COMMIT_WAIT, connection.appends.ended()).await
+                task::timeout(MQTT_COMMIT_WAIT, connection.publishes.appends.ended()).await
             };
             if connection
                 .unless_closed(Box::pin(recovered))
@@ -98,17 +96,17 @@ async fn check_login(
     connection: &MqttConnection,
     connect: &Connect,
 ) -> Result<(), ReasonCode> {
-    let service = shard.service::<MqttService>();
+    let clients = ClientState::of(shard);
     let claimed_id = &connection.session.mqtt_client_id;
     claimed_id.get_or_init(|| Arc::clone(&connect.client_id));
     let checked = match connection.session.listener.is_table() {
         true => connection.log_in(shard, connect).await,
-        false => service.login.check(shard, connection, connect).await,
+        false => clients.login.check(shard, connection, connect).await,
     };
     if let Err(reason) = checked {
         // Who left before the check was not refused.
         if reason != ReasonCode::Unspecified {
-            service.metrics.count_login_refused();
+            BaseState::of(shard).metrics.count_login_refused();
         }
         // A `[[listener]]` has reported it.
         if reason != ReasonCode::Unspecified && !connection.session.listener.is_table() {
@@ -256,7 +254,7 @@ pub(crate) async fn free_bytes(shard: &Rc<Shard>, connection: &MqttConnection) -
     }
     let owner = owner_of(shard, &connection.client_id());
     let free_bytes = shard.call(owner, |there| {
-        let store = &there.service::<MqttService>().sessions.store;
+        let store = &StoredState::of(there).sessions.store;
         store.borrow().free_bytes()
     });
     free_bytes.await
@@ -313,10 +311,10 @@ async fn save_session(
     urgency: Urgency,
 ) -> bool {
     let client_id = Arc::clone(client_id);
-    let stored_max = shard.service::<MqttService>().shared_window.stored_max();
+    let stored_max = ClientState::of(shard).shared_window.stored_max();
     let saved = shard.call_async(owner_of(shard, &client_id), move |there| {
-        let committed = home::is_loaded(&there).then(|| {
-            let mut store = there.service::<MqttService>().sessions.store.borrow_mut();
+        let committed = role::is_loaded(&there).then(|| {
+            let mut store = StoredState::of(&there).sessions.store.borrow_mut();
             // Otherwise clients that never return would keep the shared window from all others.
             if store.shared_window_count() > stored_max {
                 session.release_shared_window();
@@ -359,11 +357,15 @@ struct Ended<'a> {
 
 impl Closed for Ended<'_> {
     async fn exact_steps_ended(&self) {
-        self.connection.exact.ended().await;
+        self.connection.publishes.exact.ended().await;
     }
 
     fn return_intents(&self) {
-        sessions::return_intents(self.shard, &self.client_id, self.connection.intents.take());
+        sessions::return_intents(
+            self.shard,
+            &self.client_id,
+            self.connection.publishes.intents.take(),
+        );
     }
 
     async fn save_session(&mut self) {
@@ -395,7 +397,7 @@ impl Closed for Ended<'_> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.shard.service::<MqttService>().stopping.get()
+        BaseState::of(self.shard).stopping.get()
     }
 
     async fn end_will(&self, is_due: bool) {

@@ -14,8 +14,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use access::limits::READ_BUFFER_BYTES;
-use kafka_lite::error_code::ErrorCode;
-use kafka_lite::record_batch::{BatchBuilder, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::mapping::{Publisher, Target};
 use runtime::task;
@@ -23,29 +21,27 @@ use runtime::task;
 use mqtt::message::{Message, Qos};
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
-use mqtt::store::Outcome;
 use mqtt::view::MessageView;
 use node::append::Location;
-use node::ingest::{is_name_transformed, judges_records};
-use node::partition::AppendFault;
+use node::ingest::is_name_transformed;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 use tracing::warn;
 
-use crate::MqttService;
 use crate::base::limits::MQTT_MESSAGE_OVERHEAD_BYTES;
-use crate::base::refusals;
+use crate::base::{BaseState, refusals, stall};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::intake::batcher::Member;
-use crate::intake::exact;
+use crate::intake::faults::is_without_controller;
+use crate::intake::own_record::retaining;
 use crate::intake::unstorable::drop_message;
+use crate::intake::{IntakeState, exact};
 use crate::log::rules;
 use crate::log::topics::{self, Found};
-use crate::routing::live::{self, stall};
-use crate::state::retained::{self, Admission, Retaining};
-
-/// The error of [`place_of`] for a message that has to wait for a change of rules.
-pub(crate) const RULES_POSTPONED: ErrorCode = ErrorCode::ReassignmentInProgress;
+use crate::routing::live;
+use crate::state::StoredState;
+use crate::state::retained::{self, Admission};
 
 /// Whether a publish was taken.
 #[derive(PartialEq, Eq)]
@@ -59,7 +55,7 @@ pub(crate) enum Taken {
 /// Takes the publishes of one read. Nothing waits meanwhile, so rights, rules and topics stay.
 pub(crate) struct Intake<'a> {
     shard: &'a Rc<Shard>,
-    pub(crate) service: &'a MqttService,
+    pub(crate) base: &'a BaseState,
     connection: &'a Rc<MqttConnection>,
     client_id: Arc<str>,
     now_ms: Option<i64>,
@@ -78,17 +74,16 @@ impl Drop for Intake<'_> {
     fn drop(&mut self) {
         if let Some(mut cache) = self.cache.take() {
             cache.place = None;
-            self.service.route_cache.set(Some(cache));
+            ClientState::of(self.shard).route_cache.set(Some(cache));
         }
     }
 }
 
 impl<'a> Intake<'a> {
     pub(crate) fn new(shard: &'a Rc<Shard>, connection: &'a Rc<MqttConnection>) -> Self {
-        let service: &MqttService = shard.service::<MqttService>();
         Self {
             shard,
-            service,
+            base: BaseState::of(shard),
             connection,
             client_id: connection.client_id(),
             now_ms: None,
@@ -104,12 +99,12 @@ impl<'a> Intake<'a> {
     ) -> Taken {
         // A session that ends with its connection has no use for an intent.
         let exact_id = exact_id.filter(|_| self.connection.expiry_seconds.get() > 0);
-        if self.service.live.is_stalled() && self.connection.must_postpone(&message) {
+        if stall::is_stalled(self.shard) && self.connection.must_postpone(&message) {
             self.connection
                 .postpone(self.shard, (token, exact_id), &message);
             return Taken::Yes;
         }
-        if exact_id.is_none() && exact::must_wait(self.shard, self.connection) {
+        if exact_id.is_none() && must_wait_for_qos2(self.shard, self.connection) {
             return Taken::MustWait;
         }
         let cleaned = self.without_forged_properties(&message);
@@ -117,7 +112,7 @@ impl<'a> Intake<'a> {
         let cache = self
             .cache
             .take()
-            .or_else(|| self.service.route_cache.take());
+            .or_else(|| ClientState::of(self.shard).route_cache.take());
         let mut cache = cache.unwrap_or_default();
         let routed = self.route(&mut cache, &message);
         let stored =
@@ -135,13 +130,13 @@ impl<'a> Intake<'a> {
             Ok(()) | Err(Obstacle::DiskStalls) => {}
             Err(Obstacle::Wait) => return Taken::MustWait,
             Err(Obstacle::Refused(reason)) => {
-                self.service.metrics.count_refused();
+                self.base.metrics.count_refused();
                 if token.is_some() {
                     self.connection.handle_published(self.shard, token, reason);
                 }
             }
         }
-        self.service
+        self.base
             .metrics
             .count_received_publish(message.payload.len());
         Taken::Yes
@@ -224,14 +219,10 @@ impl<'a> Intake<'a> {
             }
             admitted = admission.into_admitted();
         }
-        self.service.metrics.count_publish(message.qos, target.rule);
+        self.base.metrics.count_publish(message.qos, target.rule);
         // Only what outlives its batch, or waits for its intent, is copied.
-        let copy = || {
-            self.service
-                .packer
-                .borrow_mut()
-                .pack(&message, Some(client_id), now_ms)
-        };
+        let packer = &StoredState::of(shard).packer;
+        let copy = || packer.borrow_mut().pack(&message, Some(client_id), now_ms);
         let is_tombstone = message.payload.is_empty()
             && topics::is_tombstone(shard, place.topic_id, message.retain);
         if let Some(ids) = token.zip(exact_id) {
@@ -243,6 +234,7 @@ impl<'a> Intake<'a> {
                 is_tombstone,
                 retained,
             };
+            let connection = Rc::clone(connection);
             exact::start(shard, connection, ids, (ready, target), memory);
             return Ok(());
         }
@@ -264,7 +256,9 @@ impl<'a> Intake<'a> {
             worker: None,
             memory,
         };
-        let added = self.service.batcher.add(shard, place, &record, member);
+        let added = IntakeState::of(shard)
+            .batcher
+            .add(shard, place, &record, member);
         added.map_err(|error| {
             warn!(%error, "failed to encode an MQTT message as a record");
             Obstacle::Refused(ReasonCode::ImplementationSpecific)
@@ -278,7 +272,7 @@ impl<'a> Intake<'a> {
     ) -> Result<(), Obstacle> {
         if message.qos == Qos::AtMostOnce {
             // At most once: dropped under load, and counted.
-            self.service.metrics.count_dropped();
+            self.base.metrics.count_dropped();
             refusals::BACKPRESSURE.reached(format_args!("client {:?}", self.client_id));
             self.deliver_unstored(message, place, target);
             Ok(())
@@ -292,7 +286,7 @@ impl<'a> Intake<'a> {
     /// Takes a QoS 0 message whose append would need a change of the catalog, in a stall.
     fn skip_log(&self, message: MessageView<'_>, route: &RouteCache) {
         let name = &route.target.topic;
-        self.service.metrics.count_not_stored();
+        self.base.metrics.count_not_stored();
         refusals::APPEND.reached(format_args!("topic {name}: the disk stalls"));
         // A transform runs only at a partition.
         if route.place.is_some() || !is_name_transformed(self.shard, name) {
@@ -353,6 +347,19 @@ impl<'a> Intake<'a> {
     }
 }
 
+/// Whether a publish has to wait because an earlier one with QoS 2 is not appended yet. The
+/// connection then continues by itself. In a stall, publishes are postponed instead.
+fn must_wait_for_qos2(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+    if connection.publishes.exact_turns.is_idle() || stall::is_stalled(shard) {
+        return false;
+    }
+    let turn = connection.publishes.exact_turns.take();
+    connection.carry_out_later(shard, async move |shard, _| {
+        stall::defer(&shard, 0, async move { turn.wait().await }).await;
+    });
+    true
+}
+
 /// Whether a message may be retained; `None` when the connection has to wait for the answer.
 fn admission(
     shard: &Rc<Shard>,
@@ -394,7 +401,11 @@ fn route(
     let refuse = |is_final: bool, reason, cause: &str| {
         let is_dropped = is_final
             && message.qos != Qos::AtMostOnce
-            && drop_message(shard, connection, format_args!("topic {topic:?}: {cause}"));
+            && drop_message(
+                shard,
+                &**connection,
+                format_args!("topic {topic:?}: {cause}"),
+            );
         Err(Obstacle::Refused(if is_dropped {
             ReasonCode::Success
         } else {
@@ -438,112 +449,6 @@ fn route(
     }
 }
 
-/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
-/// The caller holds the result of [`rules::enter`].
-///
-/// # Errors
-/// Why not even the catch-all can be made.
-pub async fn place_of(
-    shard: &Rc<Shard>,
-    publisher: Publisher<'_>,
-    message: &Message,
-) -> Result<(Location, Target), ErrorCode> {
-    let mut target = rules::target(shard, &message.topic, publisher).ok_or(RULES_POSTPONED)?;
-    let mut refused = ErrorCode::InvalidTopicException;
-    for is_last in [false, false, true] {
-        match topics::find(shard, &target) {
-            Found::Place(place) => {
-                if topics::is_limit_too_low(shard, place, &message.payload) {
-                    topics::raise_limit(shard, place).await;
-                }
-                return Ok((place, target));
-            }
-            Found::Missing => match topics::make(shard, target.topic.clone()).await {
-                Ok(()) => continue,
-                Err(code) if is_without_controller(shard, code) => return Err(code),
-                Err(code) => refused = code,
-            },
-            Found::Refused => {}
-        }
-        if !rules::may_fall_back(shard, &target.topic) {
-            break;
-        }
-        if !is_last {
-            target = target.fall_back();
-        }
-    }
-    Err(refused)
-}
-
-/// What is kept of an admitted message until its batch is committed.
-pub fn retaining(
-    shard: &Shard,
-    admission: Admission,
-    message: &Message,
-    client_id: &Arc<str>,
-) -> Option<Retaining> {
-    let admitted = admission.into_admitted()?;
-    let mut packer = shard.service::<MqttService>().packer.borrow_mut();
-    Some(admitted.with_message(packer.pack(
-        &message.view(),
-        Some(client_id),
-        shard.wall_clock_ms(),
-    )))
-}
-
-/// Whether a batch whose append failed may be in the log after all.
-pub(crate) fn outcome_of(fault: &AppendFault) -> Outcome {
-    match fault.is_unknown {
-        true => Outcome::Unknown,
-        false => Outcome::Absent,
-    }
-}
-
-/// Whether a schema or a transform on ingest has refused a message that it would refuse again.
-pub fn is_rejected(shard: &Rc<Shard>, topic: &str, fault: &AppendFault) -> bool {
-    fault.error == ErrorCode::InvalidRecord
-        || (fault.error == ErrorCode::MessageTooLarge && is_name_transformed(shard, topic))
-}
-
-/// Logs a failed append and returns the reason for the client.
-pub(crate) fn report(shard: &Rc<Shard>, place: Location, fault: &AppendFault) -> ReasonCode {
-    let catalog = shard.catalog();
-    let topic = catalog
-        .topic_by_id(&place.topic_id.0)
-        .map_or("", |topic| &topic.name);
-    let cause = fault
-        .message
-        .as_deref()
-        .unwrap_or_else(|| fault.error.name());
-    let is_too_large = matches!(
-        fault.error,
-        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge
-    );
-    let is_storage = matches!(
-        fault.error,
-        ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError
-    );
-    let is_of_transform = !is_storage && !fault.is_unknown && judges_records(shard, place.topic_id);
-    // The partition reports its size limit itself, and a transform its refusals.
-    if !is_too_large && !is_of_transform {
-        refusals::APPEND.reached(format_args!("topic {topic}: {cause}"));
-    }
-    // A refusal would tell the client that the message is not stored, and its library would not
-    // send it again when the disk has space.
-    if fault.is_temporary() {
-        ReasonCode::ServerUnavailable
-    } else if is_too_large {
-        ReasonCode::QuotaExceeded
-    } else {
-        ReasonCode::ImplementationSpecific
-    }
-}
-
-/// Whether a topic was not created only because a cluster has no controller for the moment.
-pub(crate) fn is_without_controller(shard: &Shard, code: ErrorCode) -> bool {
-    shard.is_clustered() && matches!(code, ErrorCode::NotController | ErrorCode::RequestTimedOut)
-}
-
 /// Makes a topic and goes on; what cannot be made goes to the catch-all. It also
 /// goes on when the disk stalls.
 fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) {
@@ -564,55 +469,4 @@ fn make_topic(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, name: String) 
         }
         connection.go_on(&shard);
     });
-}
-
-/// A message in the form of a record.
-pub struct OwnRecord {
-    message: Message,
-    target: Target,
-    client_id: String,
-    is_tombstone: bool,
-    pub(crate) delivery: Option<[u8; 16]>,
-}
-
-impl OwnRecord {
-    /// The record of a message that goes to this partition.
-    pub fn new(
-        shard: &Rc<Shard>,
-        place: Location,
-        message: &Message,
-        target: &Target,
-        client_id: &str,
-    ) -> Self {
-        let deletes = message.payload.is_empty()
-            && topics::is_tombstone(shard, place.topic_id, message.retain);
-        Self::of(message, target, client_id, deletes)
-    }
-
-    /// With `deletes` it is a tombstone.
-    pub(crate) fn of(message: &Message, target: &Target, client_id: &str, deletes: bool) -> Self {
-        Self {
-            message: message.clone(),
-            target: target.clone(),
-            client_id: client_id.to_owned(),
-            is_tombstone: deletes,
-            delivery: None,
-        }
-    }
-
-    /// Adds the record to a batch.
-    ///
-    /// # Errors
-    /// The batch cannot take it.
-    pub fn append_to(&self, builder: &mut BatchBuilder, now_ms: i64) -> Result<(), BuildError> {
-        let parts = RecordParts {
-            message: self.message.view(),
-            client_id: &self.client_id,
-            target: Some(&self.target),
-            is_tombstone: self.is_tombstone,
-            delivery: self.delivery.as_ref(),
-            timestamp_ms: now_ms,
-        };
-        parts.append_to(builder)
-    }
 }

@@ -15,13 +15,13 @@ use access::Session;
 use node::shard::{ConnectionId, Shard};
 use runtime::stream::{Reader, Stream};
 
-use crate::MqttService;
 use crate::base::limits::{MQTT_READ_AHEAD_BYTES, MQTT_READ_BUFFER_IDLE_BYTES};
+use crate::base::{BaseState, stall};
 use crate::client::connection::MqttConnection;
-use crate::client::open;
 use crate::client::sender::Sender;
+use crate::client::{ClientState, open};
 use crate::intake::batcher;
-use crate::routing::live::stall;
+use crate::routing::RoutingState;
 use crate::routing::router::offline;
 
 /// What stands between the bytes of a socket and those of MQTT.
@@ -47,20 +47,22 @@ pub fn serve(
     }
     let descriptor = stream.descriptor();
     let (half, write_half) = stream.split();
-    let service = Rc::clone(shard.service::<MqttService>());
+    let clients = Rc::clone(ClientState::of(&shard));
     let connection = MqttConnection::new(
         &shard,
         id,
         (session, framing),
         Sender::new(descriptor, write_half),
     );
-    service.add(&connection);
+    clients.add(&connection);
+    BaseState::of(&shard).metrics.count_opened();
     connection.watch_timeout(&shard);
     Box::pin(async move {
         let half = read_all(&shard, &connection, half).await;
         // Apart, so that its state takes memory at the end of a connection only.
         Box::pin(end(&shard, &connection)).await;
-        service.remove(&connection);
+        clients.remove(&connection);
+        BaseState::of(&shard).metrics.count_closed();
         drop(half);
     })
 }
@@ -73,14 +75,15 @@ async fn end(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
         batcher::withdraw_closed(shard);
     }
     open::finish(shard, connection).await;
-    if connection.expiry_seconds.get() > 0 && !shard.service::<MqttService>().stopping.get() {
+    if connection.expiry_seconds.get() > 0 && !BaseState::of(shard).stopping.get() {
         offline::handle_disconnected(shard, connection.client_id());
     }
     connection.finish_sending().await;
 }
 
 async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: Reader) -> Reader {
-    let service = shard.service::<MqttService>();
+    let metrics = &BaseState::of(shard).metrics;
+    let router = &RoutingState::of(shard).router;
     let mut buffer = Vec::with_capacity(MQTT_READ_BUFFER_IDLE_BYTES);
     // Bytes since the socket was last empty: the short end of a packet is no reason to shrink.
     let mut burst_bytes = 0_usize;
@@ -95,16 +98,16 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         (result, buffer) = half.read(buffer).await;
         let Ok(count @ 1..) = result else { break };
         shard.metrics().count_received(count);
-        let publishes = service.metrics.received.get().publishes;
+        let publishes = metrics.received.get().publishes;
         if !connection.handle_bytes(shard, &buffer) {
             break;
         }
-        if connection.cadence.take_held() {
+        if connection.publishes.cadence.take_held() {
             // Most MQTT libraries leave Nagle's algorithm on.
             connection.sender.acknowledge_now();
         }
-        if service.router.is_late() && service.metrics.received.get().publishes > publishes {
-            Box::pin(service.router.pause_publisher()).await;
+        if router.is_late() && metrics.received.get().publishes > publishes {
+            Box::pin(router.pause_publisher()).await;
         }
         let is_full = buffer.capacity() == count;
         buffer.clear();

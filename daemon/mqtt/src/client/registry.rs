@@ -13,8 +13,9 @@ use runtime::task;
 use security::acl::ANONYMOUS;
 use storage::disk::Clock;
 
-use crate::MqttService;
-use crate::state::sessions;
+use crate::client::ClientState;
+use crate::state::owner::owner_of;
+use crate::state::{StoredState, sessions};
 
 /// A connection, wherever it lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,15 +46,11 @@ pub(crate) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
                 true => sessions::user_of(&there, &client_id).await,
                 false => None,
             };
-            let holder = there
-                .service::<MqttService>()
-                .registry
-                .borrow()
-                .holder(&client_id);
+            let holder = ClientState::of(&there).registry.borrow().holder(&client_id);
             let own = [&*user, ANONYMOUS];
             let is_trusted =
                 |one: &Session| one.user.is_none() && !one.is_expired(there.expiry_clock());
-            let store = &there.service::<MqttService>().sessions.store;
+            let store = &StoredState::of(&there).sessions.store;
             let needs_login = store.borrow().session(&client_id).is_some_and(is_trusted);
             let is_foreign = needs_login && &*user == ANONYMOUS
                 || stored.is_some_and(|stored| !own.contains(&&*stored))
@@ -70,12 +67,12 @@ pub(crate) async fn is_foreign(shard: &Rc<Shard>, client_id: &Arc<str>, user: &A
 pub(crate) async fn is_in_use(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
     let name = Arc::clone(client_id);
     let claimants = shard.call(owner_of(shard, client_id), move |there| {
-        let registry = &there.service::<MqttService>().registry;
+        let registry = &ClientState::of(there).registry;
         registry.borrow().claimants(&name)
     });
     for holder in claimants.await {
         let is_alive = shard.call(holder.shard, move |there| {
-            let connection = there.service::<MqttService>().connection(holder.connection);
+            let connection = ClientState::of(there).connection(holder.connection);
             connection.is_some_and(|connection| connection.is_alive())
         });
         if is_alive.await {
@@ -88,7 +85,7 @@ pub(crate) async fn is_in_use(shard: &Rc<Shard>, client_id: &Arc<str>) -> bool {
 /// Notes that a client at `address` is about to replace an open connection.
 pub(crate) fn count_takeover(shard: &Rc<Shard>, client_id: Arc<str>, address: IpAddr) {
     shard.send(owner_of(shard, &client_id), move |there| {
-        let mut takeovers = there.service::<MqttService>().takeovers.borrow_mut();
+        let mut takeovers = ClientState::of(there).takeovers.borrow_mut();
         if takeovers.handle_takeover(there.clock().now(), &client_id, address) {
             tracing::warn!(
                 ?client_id, %address,
@@ -98,13 +95,6 @@ pub(crate) fn count_takeover(shard: &Rc<Shard>, client_id: Arc<str>, address: Ip
     });
 }
 
-/// The shard that owns a client identifier.
-pub fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
-    let hash = crc32c::crc32c(client_id.as_bytes());
-    let count = u32::from(shard.shard_count()).max(1);
-    ShardId::try_from(hash.rem_euclid(count)).unwrap_or(0)
-}
-
 /// Gives the identifier to `holder` when it is free; one who has it is sent away.
 pub(crate) fn acquire(
     shard: &Rc<Shard>,
@@ -112,14 +102,14 @@ pub(crate) fn acquire(
     holder: Holder,
     answer: CallAnswer<()>,
 ) {
-    let registry = &shard.service::<MqttService>().registry;
+    let registry = &ClientState::of(shard).registry;
     let granted = registry.borrow_mut().acquire(client_id, holder, answer);
     carry_out(shard, granted);
 }
 
 /// The holder is closed, or has stopped waiting.
 pub(crate) fn release(shard: &Rc<Shard>, client_id: &str, holder: Holder) {
-    let registry = &shard.service::<MqttService>().registry;
+    let registry = &ClientState::of(shard).registry;
     let granted = registry.borrow_mut().release(client_id, holder);
     carry_out(shard, granted);
 }
@@ -130,7 +120,7 @@ fn carry_out(shard: &Rc<Shard>, granted: Granted<Holder, CallAnswer<()>>) {
     }
     let Some(holder) = granted.evict else { return };
     shard.send(holder.shard, move |there| {
-        if let Some(connection) = there.service::<MqttService>().connection(holder.connection) {
+        if let Some(connection) = ClientState::of(there).connection(holder.connection) {
             connection.end(there, ReasonCode::SessionTakenOver);
         }
     });

@@ -23,16 +23,15 @@ use mqtt::session::{Session, Subscription};
 use node::shard::Shard;
 use runtime::task;
 
-use crate::MqttService;
 use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES};
-use crate::base::refusals;
+use crate::base::stall::{self, Purpose};
+use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{self, Deliveries};
-use crate::client::{member, open, owed, sys};
+use crate::client::{ClientState, member, open, owed, sys};
+use crate::routing::RoutingState;
 use crate::routing::live::cut::Cut;
-use crate::routing::live::stall::{self, Purpose};
 use crate::routing::live::{Receiver as _, successors};
-use crate::service::home;
 use crate::state::retained::{self, StateAtCut};
 use crate::state::sessions;
 
@@ -116,7 +115,7 @@ impl Request {
             packet_id: packet.packet_id,
             identifier: packet.identifier,
             excess_count: packet.excess_count,
-            count_max: shard.service::<MqttService>().subscriptions_max(
+            count_max: ClientState::of(shard).subscriptions_max(
                 shard,
                 &deliveries,
                 packet.filters.len(),
@@ -193,7 +192,7 @@ impl Request {
         if earlier == Some(&subscription) {
             return true;
         }
-        let router = &self.shard.service::<MqttService>().router;
+        let router = &RoutingState::of(&self.shard).router;
         let count_max = if router.accepts_subscriptions(&self.shard) {
             self.count_max
         } else {
@@ -309,7 +308,7 @@ impl Request {
         if self.is_changed && !save(shard, connection).await {
             return connection.end(
                 shard,
-                home::failure_reason(shard, ReasonCode::QuotaExceeded),
+                role::failure_reason(shard, ReasonCode::QuotaExceeded),
             );
         }
         if self.excess_count > 0 {

@@ -18,10 +18,12 @@ use runtime::notify::Notify;
 use runtime::task;
 
 use crate::base::limits::MQTT_SYS_INTERVAL;
+use crate::base::{BaseState, now_ms};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, send, wait_for_room};
 use crate::routing::messages::Deliverable;
-use crate::{MqttService, now_ms};
+use crate::state::StoredState;
 
 /// The state of one subscriber's task.
 #[derive(Default)]
@@ -54,12 +56,12 @@ impl BridgeStates {
 
 /// Tells this shard's subscribers whether a bridge is connected; `None` removes the bridge.
 pub fn set_bridge_state(shard: &Shard, bridge: String, state: Option<(String, bool)>) {
-    let service = shard.service::<MqttService>();
+    let clients = ClientState::of(shard);
     match state {
-        Some(state) => service.bridge_states.0.borrow_mut().insert(bridge, state),
-        None => service.bridge_states.0.borrow_mut().remove(&bridge),
+        Some(state) => clients.bridge_states.0.borrow_mut().insert(bridge, state),
+        None => clients.bridge_states.0.borrow_mut().remove(&bridge),
     };
-    for connection in service.connections.borrow().values() {
+    for connection in clients.connections.borrow().values() {
         if let Some(deliveries) = connection.deliveries_if_any()
             && let Some(feed) = deliveries.sys.get()
         {
@@ -118,7 +120,7 @@ async fn run(
     feed: &SysFeed,
 ) {
     let mut previous: Vec<(String, String)> = Vec::new();
-    let bridge_states = &shard.service::<MqttService>().bridge_states;
+    let bridge_states = &ClientState::of(shard).bridge_states;
     let mut bridges = BTreeMap::new();
     while !deliveries.has_ended() && has_filter(deliveries) {
         let is_current = !previous.is_empty() && bridges == bridge_states.messages();
@@ -202,10 +204,14 @@ async fn collect(shard: &Rc<Shard>) -> Statistics {
 }
 
 fn statistics(shard: &Shard) -> Statistics {
-    let service = shard.service::<MqttService>();
-    let (disconnected, mut subscriptions) = service.sessions.store.borrow().disconnected();
+    let clients = ClientState::of(shard);
+    let (disconnected, mut subscriptions) = StoredState::of(shard)
+        .sessions
+        .store
+        .borrow()
+        .disconnected();
     let mut connected = 0;
-    for connection in service.connections.borrow().values() {
+    for connection in clients.connections.borrow().values() {
         if connection.core.borrow().is_open() {
             connected += 1;
             subscriptions += connection
@@ -218,9 +224,9 @@ fn statistics(shard: &Shard) -> Statistics {
         connected,
         disconnected: number(disconnected),
         subscriptions: number(subscriptions),
-        retained: number(service.retained.count()),
-        received: service.metrics.received.get(),
-        sent: service.metrics.sent.get(),
-        dropped: service.metrics.totals().dropped,
+        retained: number(StoredState::of(shard).retained.count()),
+        received: BaseState::of(shard).metrics.received.get(),
+        sent: BaseState::of(shard).metrics.sent.get(),
+        dropped: BaseState::of(shard).metrics.totals().dropped,
     }
 }

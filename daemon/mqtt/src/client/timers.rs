@@ -13,7 +13,8 @@ use mqtt::deadlines::Deadlines;
 use node::shard::{ConnectionId, Shard};
 use runtime::notify::Notify;
 
-use crate::{MqttService, now_ms};
+use crate::base::now_ms;
+use crate::client::ClientState;
 
 /// Time in ms that a large packet may take while its memory is kept.
 pub(crate) const SLOW_PACKET_MS: u64 = 30_000;
@@ -45,16 +46,16 @@ impl Timers {
 
 /// Looks at connections when they are due, for ever; sleeps while there are none.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let service = Rc::clone(shard.service::<MqttService>());
+    let clients = Rc::clone(ClientState::of(&shard));
     loop {
-        while let Some(id) = service.timers.take_due(now_ms(&shard)) {
-            if let Some(connection) = service.connection(id) {
+        while let Some(id) = clients.timers.take_due(now_ms(&shard)) {
+            if let Some(connection) = clients.connection(id) {
                 connection.handle_timeout(&shard);
             }
         }
-        let first_ms = service.timers.deadlines.borrow().first_ms();
+        let first_ms = clients.timers.deadlines.borrow().first_ms();
         let left_ms = first_ms.map(|first_ms| first_ms.saturating_sub(now_ms(&shard)).max(1));
         let left = left_ms.map(Duration::from_millis);
-        service.timers.earlier.wait_at_most(left).await;
+        clients.timers.earlier.wait_at_most(left).await;
     }
 }

@@ -29,13 +29,12 @@ use security::revocation::is_disconnected;
 use security::user::default_share;
 use tracing::info;
 
-use crate::MqttService;
-use crate::base::refusals;
+use crate::base::{refusals, role};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::client::registry::owner_of;
 use crate::routing::router::offline;
-use crate::service::home;
-use crate::state::sessions;
+use crate::state::owner::owner_of;
+use crate::state::{StoredState, sessions};
 
 /// Users and client identifiers whose first session is being opened.
 static OPENING: Mutex<BTreeSet<(Arc<str>, Arc<str>)>> = Mutex::new(BTreeSet::new());
@@ -64,7 +63,7 @@ fn opening() -> MutexGuard<'static, BTreeSet<(Arc<str>, Arc<str>)>> {
 
 /// Keeps a relayed client within reach of [`handle_rights_changed`]. It must be dropped before
 /// the socket can be reused.
-pub(crate) struct Relayed(Rc<MqttService>, ConnectionId);
+pub(crate) struct Relayed(Rc<ClientState>, ConnectionId);
 
 impl Relayed {
     /// `None` for a client without a certificate, whose login only the home can revoke.
@@ -75,10 +74,10 @@ impl Relayed {
         if client.is_revoked(shard) {
             socket::shut_down(fd);
         }
-        let service = Rc::clone(shard.service::<MqttService>());
+        let clients = Rc::clone(ClientState::of(shard));
         let entry = (client.clone(), fd);
-        service.users.relayed.borrow_mut().insert(id, entry);
-        Some(Self(service, id))
+        clients.users.relayed.borrow_mut().insert(id, entry);
+        Some(Self(clients, id))
     }
 
     /// The client, if its login is revoked.
@@ -102,7 +101,7 @@ pub(crate) fn handle_revoked_elsewhere(
     certificates: &[[u8; 32]],
 ) {
     let address = address.parse::<SocketAddr>().ok();
-    for connection in shard.service::<MqttService>().connections() {
+    for connection in ClientState::of(shard).connections() {
         let client = &connection.session;
         if Some(client.peer) == address && client.certificate_fingerprints() == certificates {
             client.revoke();
@@ -115,13 +114,13 @@ pub(crate) fn handle_revoked_elsewhere(
 
 /// Ends the connections whose login is revoked, and deletes the sessions of disconnected users.
 pub(crate) fn handle_rights_changed(shard: &Rc<Shard>) {
-    let service = shard.service::<MqttService>();
-    for connection in service.connections() {
+    let clients = ClientState::of(shard);
+    for connection in clients.connections() {
         if !connection.is_closed() && connection.session.is_revoked(shard) {
             connection.end(shard, ReasonCode::NotAuthorized);
         }
     }
-    for (client, descriptor) in service.users.relayed.borrow().values() {
+    for (client, descriptor) in clients.users.relayed.borrow().values() {
         if client.is_revoked(shard) {
             socket::shut_down(*descriptor);
         }
@@ -135,15 +134,15 @@ pub(crate) fn handle_rights_changed(shard: &Rc<Shard>) {
 /// Runs periodically. A user loses its sessions when two sweeps in a row find it without any right,
 /// so that replacing its ACLs loses no message.
 pub(crate) async fn sweep(shard: &Rc<Shard>) {
-    let service = shard.service::<MqttService>();
+    let clients = ClientState::of(shard);
     let mut found: BTreeSet<String> = {
-        let store = service.sessions.store.borrow();
+        let store = StoredState::of(shard).sessions.store.borrow();
         let users = store.sessions().filter_map(|(_, one)| one.user.as_deref());
         let users: BTreeSet<&str> = users.collect_by_insert();
         users.into_iter().map(str::to_owned).collect()
     };
     found.retain(|user| lacks_rights(shard, user));
-    let earlier = service.users.without_rights.replace(found.clone());
+    let earlier = clients.users.without_rights.replace(found.clone());
     delete_sessions(shard, &(&found & &earlier)).await;
 }
 
@@ -156,12 +155,12 @@ fn lacks_rights(shard: &Shard, user: &str) -> bool {
 
 /// Deletes this shard's sessions from before a disconnect, and those of `users`.
 async fn delete_sessions(shard: &Rc<Shard>, users: &BTreeSet<String>) {
-    if !home::is_loaded(shard) {
+    if !role::is_loaded(shard) {
         return;
     }
     sessions::wait_until_loaded(shard).await;
     let void: Vec<Arc<str>> = {
-        let store = shard.service::<MqttService>().sessions.store.borrow();
+        let store = StoredState::of(shard).sessions.store.borrow();
         let void = (store.sessions())
             .filter(|(_, session)| is_void(shard, session, |user| users.contains(user)));
         void.map(|(client_id, _)| Arc::clone(client_id)).collect()
@@ -188,7 +187,7 @@ fn is_void(shard: &Shard, session: &Session, lacks_rights: impl Fn(&str) -> bool
 
 /// Deletes a session of this shard at once; the future waits for the commit.
 fn delete(shard: &Rc<Shard>, client_id: Arc<str>) -> impl Future<Output = ()> + use<> {
-    let store = &shard.service::<MqttService>().sessions.store;
+    let store = &StoredState::of(shard).sessions.store;
     if let Some(session) = store.borrow().session(&client_id) {
         offline::record_backlog(shard, &client_id, session, Cause::Forgotten);
     }
@@ -228,7 +227,7 @@ pub(crate) async fn check_client(
     let freed = shard.call_async(owner_of(shard, client_id), move |there| async move {
         sessions::wait_until_loaded(&there).await;
         let is_free = |owner: &str| *owner != *user && lacks_rights(&there, owner);
-        let store = &there.service::<MqttService>().sessions.store;
+        let store = &StoredState::of(&there).sessions.store;
         let must_go =
             (store.borrow().session(&id)).is_some_and(|one| is_void(&there, one, is_free));
         if must_go {
@@ -283,7 +282,7 @@ async fn exceeded_limit(
     let (name, id) = (Arc::clone(user), Arc::clone(client_id));
     let total = shard.call_async(owner, move |there| async move {
         sessions::wait_until_loaded(&there).await;
-        let store = there.service::<MqttService>().sessions.store.borrow();
+        let store = StoredState::of(&there).sessions.store.borrow();
         let is_own = store.session(&id).and_then(|one| one.user.as_deref()) == Some(&*name);
         (!is_own).then(|| store.count() as u64)
     });
@@ -291,7 +290,7 @@ async fn exceeded_limit(
     let count_on = |target| {
         let (user, others) = (Arc::clone(user), Arc::clone(others));
         shard.call(target, move |there| {
-            let store = there.service::<MqttService>().sessions.store.borrow();
+            let store = StoredState::of(there).sessions.store.borrow();
             let own = (store.sessions())
                 .filter(|(id, one)| one.user.as_deref() == Some(&*user) && !others.contains(*id));
             own.count() as u64
@@ -319,7 +318,7 @@ async fn exceeded_limit(
 /// This shard's sessions of the user, and of all others. Abandoned ones take nobody's share,
 /// because a full store replaces them.
 fn count_in_use(shard: &Shard, user: &str) -> (u64, u64) {
-    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let store = StoredState::of(shard).sessions.store.borrow();
     let (mut own, mut others) = (0, 0);
     for (_, session) in store.sessions() {
         let offline_ms = (session.ended_at_ms).and_then(|ms| shard.expiry_clock().age_ms(ms));

@@ -11,9 +11,9 @@ use runtime::promise::{Promise, promise};
 use runtime::task;
 use storage::Urgency;
 
+use crate::log::forward;
 use crate::log::rules::Appending;
 use crate::routing::live::{checked, publisher};
-use crate::service::home;
 use crate::state::retained;
 
 /// A finished batch of messages.
@@ -57,7 +57,7 @@ impl DirectBatch {
         if shard.is_clustered() {
             let on_accepted = live_id.and_then(|id| checked::on_accepted(shard, id));
             let writer = (author, Order::Sequence(sequence), on_accepted);
-            home::forward(shard, place, writer, bytes, urgency, finish);
+            forward::append(shard, place, writer, bytes, urgency, finish);
             return appended;
         }
         let request = AppendRequest {

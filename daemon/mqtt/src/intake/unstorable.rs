@@ -12,15 +12,19 @@ use node::partition::AppendFault;
 use node::shard::Shard;
 use storage::disk::Clock as _;
 
-use crate::MqttService;
 use crate::base::refusals;
-use crate::client::connection::MqttConnection;
-use crate::client::publish::is_rejected;
+use crate::intake::IntakeState;
+use crate::intake::faults::is_rejected;
+use crate::intake::publisher::PublishingClient;
 use crate::log::topics;
 
 /// Records a message that is acknowledged and dropped. False if the client gets a refusal instead.
-pub(crate) fn drop_message(shard: &Shard, connection: &MqttConnection, why: impl Display) -> bool {
-    let is_dropped = connection.core.borrow().drops_unstorable();
+pub(crate) fn drop_message(
+    shard: &Shard,
+    connection: &dyn PublishingClient,
+    why: impl Display,
+) -> bool {
+    let is_dropped = connection.drops_unstorable();
     if is_dropped {
         report(shard, connection, why);
     }
@@ -28,21 +32,21 @@ pub(crate) fn drop_message(shard: &Shard, connection: &MqttConnection, why: impl
 }
 
 /// Names the client of a discarded message in the log and in the verdict.
-pub(crate) fn report(shard: &Shard, connection: &MqttConnection, why: impl Display) {
+pub(crate) fn report(shard: &Shard, connection: &dyn PublishingClient, why: impl Display) {
     let client_id = connection.client_id();
     let why = match connection.proven_user(shard) {
         Some(user) => format!("user {user:?}, {why}"),
         None => why.to_string(),
     };
     refusals::REJECTED.reached(format_args!("client {client_id:?}, {why}"));
-    let mut drops = shard.service::<MqttService>().drops.borrow_mut();
+    let mut drops = IntakeState::of(shard).drops.borrow_mut();
     drops.handle_dropped(shard.clock().now(), &client_id, &why);
 }
 
 /// As [`drop_message`], after the append of a batch with just that message has failed.
 pub(crate) fn is_dropped(
     shard: &Rc<Shard>,
-    connection: &MqttConnection,
+    connection: &dyn PublishingClient,
     place: Location,
     fault: &AppendFault,
 ) -> bool {

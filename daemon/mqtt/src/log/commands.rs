@@ -11,8 +11,8 @@ use mqtt::session::PartitionName;
 use node::shard::Shard;
 use runtime::task;
 
-use crate::MqttService;
-use crate::base::refusals;
+use crate::base::{BaseState, refusals};
+use crate::log::LogState;
 
 /// The pause after the catalog has refused the list of held commands.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ pub(crate) fn admit(
 ) -> Result<Option<u32>, Expired> {
     let expiry = stored.expiry_left(shard.expiry_clock());
     if expiry.is_err() {
-        shard.service::<MqttService>().metrics.count_expired();
+        BaseState::of(shard).metrics.count_expired();
         report_expired(shard, stored);
     } else if withhold_restored(shard, position, stored) {
         return Err(Expired);
@@ -69,7 +69,7 @@ pub fn withhold_restored(
         return false;
     }
     refusals::COMMAND_RESTORED.reached(format_args!("{:?}", stored.message.topic));
-    let withheld = &shard.service::<MqttService>().withheld;
+    let withheld = &LogState::of(shard).withheld;
     let mut partitions = withheld.offsets.borrow_mut();
     let offsets = partitions.entry(name).or_default();
     if offsets.len() < WAITING_MAX {
@@ -82,7 +82,7 @@ pub fn withhold_restored(
 }
 
 async fn store_withheld(shard: Rc<Shard>) {
-    let withheld = &shard.service::<MqttService>().withheld;
+    let withheld = &LogState::of(&shard).withheld;
     loop {
         let next = withheld.offsets.borrow_mut().pop_first();
         let Some((name, offsets)) = next else { break };

@@ -147,7 +147,7 @@ pub(crate) async fn start_offset(shard: &Rc<Shard>, place: Location) -> Result<i
 async fn start_offset_here(shard: &Rc<Shard>, place: Location) -> Result<i64, Unreadable> {
     let partition = shard.state().partitions().get(place.topic_id, place.index);
     let partition = partition.ok_or(Unreadable)?;
-    crate::routing::live::stall::unless_stalled(shard, wait_for_commit(&partition)).await;
+    crate::base::stall::unless_stalled(shard, wait_for_commit(&partition)).await;
     let start = fetch_here(shard, place, Isolation::ReadUncommitted, i64::MAX, 0).await?;
     Ok(start.high_watermark)
 }

@@ -19,13 +19,13 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 use storage::LogKey;
 
-use crate::MqttService;
 use crate::base::limits::{
     MQTT_CALL_TIMEOUT, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT, MQTT_UNREADABLE_PAUSE,
     MQTT_WATCH_BYTES_MAX, MQTT_WATCH_RECORDS_MAX, MQTT_WATCH_WAIT,
 };
+use crate::base::role;
+use crate::log::LogState;
 use crate::log::fetch::{self, Fetched, Unreadable};
-use crate::service::home;
 
 /// The protocol version that has transactions and [`Query::Uncommitted`].
 const TRANSACTIONS_VERSION: u16 = 3;
@@ -140,7 +140,7 @@ pub(crate) fn register(shard: &Shard) {
 
 /// The records from `offset` on, if they came with the end of a wait.
 pub(crate) fn take_watched(shard: &Shard, place: Location, offset: i64) -> Option<Fetched> {
-    let watches = shard.service::<MqttService>().watches.0.borrow();
+    let watches = LogState::of(shard).watches.0.borrow();
     let mut records = watches.get(&key_of(place))?.records.borrow_mut();
     let (_, fetched) = records.take_if(|(from, _)| *from == offset)?;
     Some(fetched)
@@ -234,7 +234,7 @@ pub(crate) async fn wait_for_more(shard: &Rc<Shard>, place: Location, offset: i6
 }
 
 fn watch_of(shard: &Rc<Shard>, place: Location) -> Rc<Watch> {
-    let mut watches = shard.service::<MqttService>().watches.0.borrow_mut();
+    let mut watches = LogState::of(shard).watches.0.borrow_mut();
     let watch = watches.entry(key_of(place)).or_insert_with(|| {
         let watch = Rc::new(Watch::default());
         let following = follow(Rc::clone(shard), place, Rc::clone(&watch));
@@ -269,7 +269,7 @@ async fn follow(shard: Rc<Shard>, place: Location, watch: Rc<Watch>) {
         readers.iter().for_each(|reader| reader.signal());
         // The map and this task hold it; any other holder is a reader.
         if Rc::strong_count(&watch) <= 2 || watch.is_deleted.get() {
-            let watches = &shard.service::<MqttService>().watches;
+            let watches = &LogState::of(&shard).watches;
             watches.0.borrow_mut().remove(&key_of(place));
             return;
         }
@@ -291,7 +291,7 @@ pub(crate) async fn fence_if_clustered(
     shard: &Rc<Shard>,
     place: Location,
 ) -> Result<(), Unreadable> {
-    match home::term(shard) {
+    match role::term(shard) {
         Some(term) => fence(shard, place, term).await.map(drop),
         None if shard.is_clustered() => Err(Unreadable),
         None => Ok(()),

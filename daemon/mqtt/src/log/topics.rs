@@ -16,13 +16,13 @@ use node::shard::Shard;
 use node::shard_state::partitions_max;
 use tracing::{info, warn};
 
-use crate::MqttService;
 use crate::base::limits::{
     MQTT_ORDINARY_PAYLOAD_BYTES, MQTT_READY_TOPICS_MAX, MQTT_RECORD_OVERHEAD_BYTES,
     MQTT_SHARED_BATCH_BYTES,
 };
+use crate::base::partitions::locate;
 use crate::base::refusals;
-use crate::service::home;
+use crate::log::LogState;
 
 /// The topic config that must allow the largest packet.
 const SIZE_LIMIT: &str = "max.message.bytes";
@@ -50,8 +50,7 @@ pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
         };
     };
     // The catalog knows a topic before all of its partitions take records.
-    let is_ready = shard
-        .service::<MqttService>()
+    let is_ready = LogState::of(shard)
         .ready_topics
         .borrow()
         .contains(&topic.topic_id);
@@ -60,13 +59,13 @@ pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
     if !is_ready
         && !topic.is_internal()
         && !shard.is_clustered()
-        && !crate::routing::live::stall::is_stalled(shard)
+        && !crate::base::stall::is_stalled(shard)
     {
         return Found::Missing;
     }
     let count = node::mqtt_partitions::count(shard, &catalog, topic);
     let index = partition_of(target.hashed(), count);
-    match home::locate(shard, topic, index) {
+    match locate(shard, topic, index) {
         Some(place) if !topic.is_internal() => Found::Place(place),
         _ => Found::Refused,
     }
@@ -107,7 +106,7 @@ fn has_room(shard: &Rc<Shard>) -> bool {
 pub async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
     create(shard, name.clone()).await?;
     if let Some(topic) = shard.catalog().topic(&name) {
-        let mut ready = shard.service::<MqttService>().ready_topics.borrow_mut();
+        let mut ready = LogState::of(shard).ready_topics.borrow_mut();
         if ready.len() >= MQTT_READY_TOPICS_MAX {
             ready.clear();
         }
@@ -157,7 +156,7 @@ fn size_limit(shard: &Shard) -> Option<String> {
         layers.static_broker,
     ];
     let is_chosen = chosen.iter().any(|layer| layer.contains_key(DEFAULT));
-    let packet_bytes = shard.service::<MqttService>().options.packet_bytes_max;
+    let packet_bytes = usize::try_from(shard.config().mqtt_packet_max_bytes).ok()?;
     let needed = i64::try_from(packet_bytes + MQTT_RECORD_OVERHEAD_BYTES).ok()?;
     (!is_chosen && needed > layers.broker_number(DEFAULT)).then(|| needed.to_string())
 }
@@ -170,7 +169,7 @@ pub(crate) fn batch_bytes_max(shard: &Shard, place: Location) -> usize {
 
 /// The size of the largest batch that a topic takes.
 pub(crate) fn accepted_bytes_max(shard: &Shard, place: Location) -> usize {
-    let mut known = shard.service::<MqttService>().batch_limits.borrow_mut();
+    let mut known = LogState::of(shard).batch_limits.borrow_mut();
     *known.entry(place.topic_id.0).or_insert_with(|| {
         let catalog = shard.catalog();
         let limit = catalog.topic_by_id(&place.topic_id.0).and_then(|topic| {

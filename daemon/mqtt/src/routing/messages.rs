@@ -28,18 +28,17 @@ use runtime::memory_budget::Reservation;
 use runtime::notify::Notify;
 use runtime::task;
 
-use crate::MqttService;
 use crate::base::limits::{
     MQTT_DECODED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_HELD_BYTES_MAX, MQTT_RETAINED_BATCH_BYTES,
     MQTT_SELECTIONS_BYTES_MAX, MQTT_SELECTIONS_MAX, MQTT_SPARSE_READ_BYTES,
     MQTT_STREAMED_PAYLOAD_BYTES,
 };
+use crate::base::partitions::{locate, name_of};
 use crate::base::refusals;
 use crate::log::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record_of};
 use crate::log::rules;
+use crate::routing::RoutingState;
 use crate::routing::router::misses::{self, Gone};
-use crate::service::home;
-use crate::state::sessions::name_of;
 
 /// A message as it is held for subscribers.
 #[derive(Clone)]
@@ -253,7 +252,7 @@ pub(crate) async fn read(
     pending: &Pending,
     is_wanted: impl Fn(i64, &StoredMessage) -> bool,
 ) -> Result<Option<Wanted>, Unreadable> {
-    let router = &shard.service::<MqttService>().router;
+    let router = &RoutingState::of(shard).router;
     router.report(Backpressure::begin_subscriber_read);
     let wanted = read_wanted(shard, place, pending, is_wanted).await;
     router.report(Backpressure::end_subscriber_read);
@@ -271,8 +270,7 @@ async fn read_wanted(
         false => MQTT_SPARSE_READ_BYTES,
     };
     let from = pending.offsets.start;
-    let all = match shard
-        .service::<MqttService>()
+    let all = match RoutingState::of(shard)
         .reads
         .find_selection(name_of(place), from)
     {
@@ -316,8 +314,8 @@ pub(crate) async fn read_all(
     from: i64,
     bytes_max: usize,
 ) -> Result<Rc<Reserved>, Unreadable> {
-    let service = Rc::clone(shard.service::<MqttService>());
-    let known = service.reads.find(place, from);
+    let routing = Rc::clone(RoutingState::of(shard));
+    let known = routing.reads.find(place, from);
     if let Some(read) = known {
         return read.wait().await;
     }
@@ -327,15 +325,15 @@ pub(crate) async fn read_all(
         found: OnceCell::new(),
         done: Notify::default(),
     });
-    service.reads.add(&read);
+    routing.reads.add(&read);
     let found = fetch_all(shard, place, from, bytes_max).await;
     // What is empty or unreadable now may be different when the next one comes.
     let is_kept = found.as_ref().is_ok_and(|found| found.end > from);
     if !is_kept {
-        service.reads.remove(&read);
+        routing.reads.remove(&read);
     }
     let _first: Result<(), _> = read.found.set(found.clone());
-    service
+    routing
         .reads
         .evict_payloads(shard.budgets().plan.responses_bytes);
     read.done.notify();
@@ -378,7 +376,7 @@ async fn fetch_all(
     rules::settled(shard).await;
     let gone = Gone::of(&fetched);
     misses::handle_read(shard, name_of(place), &gone);
-    let service = shard.service::<MqttService>();
+    let routing = RoutingState::of(shard);
     // A new topic may not have reached this shard's catalog, and its records must not be skipped.
     let topic = topic_of(shard, place).ok_or(Unreadable)?;
     let name = &*topic.name;
@@ -417,7 +415,7 @@ async fn fetch_all(
     };
     let log_bytes = fetched.pieces.iter().map(Bytes::len).sum();
     let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
-    service.reads.count.set(service.reads.count.get() + 1);
+    routing.reads.count.set(routing.reads.count.get() + 1);
     let read = Messages {
         messages,
         payloads,
@@ -501,7 +499,7 @@ pub(crate) fn places<'a>(
     }
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let place = |index| {
-        let place = home::locate(shard, topic, index)?;
+        let place = locate(shard, topic, index)?;
         Some((place, name_of(place)))
     };
     (0..count).filter_map(place).collect()

@@ -4,3 +4,48 @@ pub(crate) mod live;
 pub(crate) mod messages;
 pub(crate) mod router;
 pub mod shares;
+
+use std::rc::Rc;
+
+use node::shard::Shard;
+
+/// The calls that live delivery makes to the batcher, whose batches it announces.
+pub(crate) struct BatcherCalls {
+    /// Announces and appends all open batches now.
+    pub(crate) flush: fn(&Rc<Shard>),
+    /// Does so after this round of tasks.
+    pub(crate) request_flush: fn(&Shard),
+}
+
+/// What this folder keeps on one shard.
+pub(crate) struct RoutingState {
+    pub(crate) router: Rc<router::Router>,
+    pub(crate) shares: shares::Shares,
+    pub(crate) reads: messages::SharedReads,
+    live: live::LiveState,
+    batcher: BatcherCalls,
+}
+
+impl RoutingState {
+    pub(crate) fn new(batcher: BatcherCalls) -> Self {
+        Self {
+            router: Rc::default(),
+            shares: shares::Shares::default(),
+            reads: messages::SharedReads::default(),
+            live: live::LiveState::default(),
+            batcher,
+        }
+    }
+
+    pub(crate) fn of(shard: &Shard) -> &Rc<Self> {
+        shard.service_state()
+    }
+}
+
+fn flush_batches(shard: &Rc<Shard>) {
+    (RoutingState::of(shard).batcher.flush)(shard);
+}
+
+fn request_flush(shard: &Shard) {
+    (RoutingState::of(shard).batcher.request_flush)(shard);
+}

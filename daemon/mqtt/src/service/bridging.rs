@@ -3,12 +3,13 @@
 
 use mqtt::session::{Cursor, PartitionName};
 
-pub use crate::client::publish::{OwnRecord, is_rejected, place_of, retaining};
-pub use crate::client::registry::owner_of;
 pub use crate::client::sys::set_bridge_state;
 pub use crate::intake::direct::DirectBatch;
+pub use crate::intake::faults::is_rejected;
+pub use crate::intake::own_record::{OwnRecord, place_of, retaining};
 pub use crate::log::commands::withhold_restored;
 pub use crate::routing::messages::{Deliverable, Tail};
+pub use crate::state::owner::owner_of;
 
 /// The index of retained messages.
 pub mod retained {

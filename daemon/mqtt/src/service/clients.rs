@@ -9,23 +9,18 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::Subscription;
 use node::shard::Shard;
 
+use crate::base::now_ms;
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::client::registry::owner_of;
 use crate::routing::router::offline;
 use crate::service::status::ClientStatus;
-use crate::{MqttService, now_ms};
+use crate::state::StoredState;
+use crate::state::owner::owner_of;
+
+pub use crate::routing::router::Backlog;
 
 /// Connections that a search examines before it lets the shard serve its clients.
 const CONNECTIONS_PER_TURN: usize = 128;
-
-/// The records that wait in the log for a subscriber, apart from shared subscriptions.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Backlog {
-    /// Records in the ranges that match its filters. A range may include other records.
-    pub matched: i64,
-    /// Records that have not been compared with its filters yet.
-    pub unscanned: i64,
-}
 
 /// A connected client, an offline session, or neither.
 #[derive(Debug, Default)]
@@ -42,7 +37,7 @@ pub struct ClientDetails {
 
 /// Visits the connected clients of this shard, and yields in between.
 pub async fn visit_connected(shard: &Rc<Shard>, visit: &mut dyn FnMut(ClientStatus, Backlog)) {
-    let connections = shard.service::<MqttService>().connections();
+    let connections = ClientState::of(shard).connections();
     for turn in connections.chunks(CONNECTIONS_PER_TURN) {
         for connection in turn {
             if !connection.client_id().is_empty() && !connection.is_closed() {
@@ -66,13 +61,13 @@ async fn with_connection<T: Send + 'static>(
 ) -> Option<T> {
     let client_id = Arc::clone(client_id);
     let holder = shard.call(owner_of(shard, &client_id), move |there| {
-        let registry = &there.service::<MqttService>().registry;
+        let registry = &ClientState::of(there).registry;
         registry.borrow().holder(&client_id)
     });
     let holder = holder.await?;
     let result = shard.call(holder.shard, move |there| {
-        let service = there.service::<MqttService>();
-        let connection = service.connection(holder.connection)?;
+        let clients = ClientState::of(there);
+        let connection = clients.connection(holder.connection)?;
         (!connection.is_closed()).then(|| action(there, &connection))
     });
     result.await
@@ -94,7 +89,7 @@ pub async fn describe(shard: &Rc<Shard>, client_id: Arc<str>) -> ClientDetails {
         return details;
     }
     let stored = shard.call(owner_of(shard, &client_id), move |there| {
-        let store = there.service::<MqttService>().sessions.store.borrow();
+        let store = StoredState::of(there).sessions.store.borrow();
         Some(ClientDetails {
             status: None,
             has_offline_session: true,

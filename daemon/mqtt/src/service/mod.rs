@@ -5,4 +5,283 @@ pub mod bridging;
 pub mod clients;
 pub mod home;
 pub mod relay;
+mod rule_switch;
+mod rule_upgrade;
+mod session_events;
+mod stall_detector;
 pub mod status;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Config;
+use kafka_lite::catalog::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, Topic};
+use mqtt::message::Qos;
+use mqtt::ordering::Turns;
+use mqtt::reason::ReasonCode;
+use node::partition::{Leadership, Partition};
+use node::shard::Shard;
+use node::shard::service::{Loading, Service, Services};
+use node::state::Acks;
+use runtime::memory_budget::MemoryBudget;
+use runtime::task;
+use security::kafka::publish::SubscribedTopic;
+use storage::disk::Clock as _;
+
+use crate::base::limits::{MQTT_EXPIRY_INTERVAL, MQTT_RELAY_OPENINGS_MAX};
+use crate::base::metrics::Gauges;
+use crate::base::{BaseState, now_ms, refusals};
+use crate::client::{ClientState, connection, deliver, timers, users, wills};
+use crate::intake::{IntakeState, batcher, exact};
+use crate::log::{LogState, leader_reads, rules};
+use crate::routing::{BatcherCalls, RoutingState, live, router, shares};
+use crate::state::{StoredState, retained, sessions};
+
+/// MQTT on one shard.
+pub struct MqttService {
+    base: Rc<BaseState>,
+    log: Rc<LogState>,
+    clients: Rc<ClientState>,
+    activity: activity::ActivityState,
+    bridge_cursors: Rc<dyn bridging::CursorStore>,
+    /// Orders loading and dropping the home's state, on the shard of `__mqtt_sessions`.
+    home_changes: Turns,
+    /// Counts connections that look for the home node, not bytes.
+    relay_turns: Rc<MemoryBudget>,
+    /// It has started without a listener or a bridge, so its tasks do not run.
+    is_dormant: Cell<bool>,
+}
+
+impl MqttService {
+    /// Adds a service without clients, and the state of each folder.
+    pub fn add_to(
+        services: Services,
+        shard: &Shard,
+        bridge_cursors: Rc<dyn bridging::CursorStore>,
+    ) -> Services {
+        let service = Rc::new(Self {
+            base: Rc::default(),
+            log: Rc::default(),
+            clients: Rc::new(ClientState::new(shard, activity::report)),
+            activity: activity::ActivityState::new(shard),
+            bridge_cursors,
+            home_changes: Turns::default(),
+            relay_turns: MemoryBudget::new("relay openings", MQTT_RELAY_OPENINGS_MAX),
+            is_dormant: Cell::new(false),
+        });
+        service.base.metrics.set_rules(&shard.settings().mqtt_rules);
+        let batcher = BatcherCalls {
+            flush: batcher::flush,
+            request_flush: batcher::request_flush,
+        };
+        services
+            .with_state(Rc::clone(&service.base))
+            .with_state(Rc::new(RoutingState::new(batcher)))
+            .with_state(Rc::new(IntakeState::default()))
+            .with_state(Rc::clone(&service.log))
+            .with_state(Rc::new(StoredState::new(
+                shard,
+                &session_events::Dispatcher,
+            )))
+            .with_state(Rc::clone(&service.clients))
+            .with(service)
+    }
+
+    /// No packet is taken any more; what was taken is still acknowledged.
+    pub fn begin_stop(&self, shard: &Rc<Shard>) {
+        self.base.stopping.set(true);
+        wills::delete_published(shard);
+        router::offline::save_cursors(shard);
+        retained::write_unstored(shard, usize::MAX);
+        task::spawn(router::scanner::save(Rc::clone(shard)));
+        for connection in self.clients.connections() {
+            connection.end_when_idle(shard);
+        }
+    }
+
+    /// Reads the password file again, even if it seems unchanged.
+    pub fn reload_passwords(&self) {
+        self.clients.login.reload();
+    }
+
+    /// Counts a message that a bridge has stored by this rule.
+    pub fn count_bridged(&self, qos: Qos, rule: Option<usize>) {
+        self.base.metrics.count_publish(qos, rule);
+    }
+
+    /// Ends all connections.
+    pub fn close_all(&self, shard: &Rc<Shard>) {
+        for connection in self.clients.connections() {
+            connection.end(shard, ReasonCode::ServerShuttingDown);
+        }
+    }
+
+    /// Whether no client is connected to this shard, and no will is being written.
+    pub fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
+    /// Whether a client of this name was accepted no longer ago than `within`.
+    pub fn has_accepted(&self, shard: &Shard, client_id: &str, within: Duration) -> bool {
+        // Both times are whole ms.
+        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        let first_ms = now_ms(shard).saturating_sub(within_ms.saturating_add(1));
+        let connections = self.clients.connections.borrow();
+        let mut named = connections
+            .values()
+            .filter(|one| *one.client_id() == *client_id);
+        named.any(|one| one.accepted_ms() >= first_ms)
+    }
+}
+
+impl Service for MqttService {
+    fn report_health(&self, shard: &Rc<Shard>, facts: &mut health::ShardFacts) {
+        facts.contested_ids = self
+            .clients
+            .takeovers
+            .borrow()
+            .contested(shard.clock().now());
+        facts.mqtt_intake.drops = IntakeState::of(shard)
+            .drops
+            .borrow()
+            .recent(shard.clock().now());
+        facts.mqtt_intake.slow_subscribers = router::lagging::slow_subscribers(shard);
+        rules::report_health(shard, &mut facts.mqtt_intake);
+    }
+
+    /// Starts what runs for all connections.
+    fn start(&self, shard: &Rc<Shard>) {
+        if shard.is_clustered() {
+            // Without a listener of its own a node may still lead partitions, or be the home.
+            leader_reads::register(shard);
+            relay::register(shard);
+            router::membership::register(shard);
+            activity::register(shard);
+        } else if !shard.settings().serves_mqtt() {
+            return self.is_dormant.set(true);
+        }
+        rule_switch::start(shard);
+        activity::start(shard);
+        refusals::register();
+        self.clients.login.start(shard);
+        task::spawn(batcher::run(Rc::clone(shard)));
+        task::spawn(connection::responses::run(Rc::clone(shard)));
+        task::spawn(live::follow_setting(Rc::clone(shard)));
+        stall_detector::start(shard);
+        task::spawn(exact::run(Rc::clone(shard)));
+        task::spawn(batcher::retaining::run(Rc::clone(shard)));
+        task::spawn(timers::run(Rc::clone(shard)));
+        task::spawn(wills::run(Rc::clone(shard)));
+        task::spawn(expire_sessions(Rc::clone(shard)));
+        register_metrics(shard);
+    }
+
+    fn handle_leadership_gained(
+        &self,
+        shard: &Rc<Shard>,
+        partition: &Rc<Partition>,
+        leadership: Leadership,
+    ) -> Option<Loading> {
+        let open = || node::state::open(shard, partition, leadership, Acks::All);
+        match &**partition.topic() {
+            MQTT_SESSIONS_TOPIC if shard.is_clustered() => {
+                activity::handle_new_home(shard, leadership.term);
+                home::take_over(shard, partition, leadership);
+                None
+            }
+            MQTT_SESSIONS_TOPIC => {
+                drop(task::spawn_joinable(sessions::load(
+                    Rc::clone(shard),
+                    open(),
+                )));
+                None
+            }
+            MQTT_RETAINED_TOPIC if !shard.is_clustered() => {
+                let log = open();
+                task::spawn(retained::load(Rc::clone(shard), Rc::clone(&log)));
+                // The start does not wait for retries.
+                Some(Box::pin(async move { drop(log.ready().await) }))
+            }
+            _ => None,
+        }
+    }
+
+    fn handle_leadership_lost(&self, shard: &Rc<Shard>, partition: &Partition) {
+        if shard.is_clustered() && &**partition.topic() == MQTT_SESSIONS_TOPIC {
+            home::resign(shard);
+        }
+    }
+
+    /// A move of the home disconnects all clients.
+    fn may_return_leadership(&self, _shard: &Shard, partition: &Partition, _node: i32) -> bool {
+        &**partition.topic() != MQTT_SESSIONS_TOPIC
+    }
+
+    fn handle_catalog_changed(&self) {
+        self.log.batch_limits.take();
+        self.base.settings_changed.notify();
+        self.log.rules.changed.notify();
+    }
+
+    fn prepare_settings(&self, shard: &Rc<Shard>, next: &Arc<Config>) -> Option<Loading> {
+        rules::prepare(shard, next)
+    }
+
+    fn handle_settings_changed(&self, shard: &Rc<Shard>, previous: &Config) {
+        self.log.rules.handle_settings_changed(shard, previous);
+        self.base.settings_changed.notify();
+        if self.is_dormant.take() {
+            self.start(shard);
+        }
+    }
+
+    fn subscribed_topic<'a>(&self, shard: &Shard, topic: &'a str) -> Option<SubscribedTopic<'a>> {
+        rules::subscribed_topic(shard, topic)
+    }
+
+    fn handle_rights_changed(&self, shard: &Rc<Shard>) {
+        users::handle_rights_changed(shard);
+    }
+
+    fn handle_topic_created(&self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
+        router::scanner::handle_topic_created(shard, topic);
+        deliver::handle_topic_created(shard, topic);
+        shares::handle_topic_created(shard, topic);
+    }
+}
+
+/// Deletes expired sessions and retained messages, periodically.
+async fn expire_sessions(shard: Rc<Shard>) {
+    loop {
+        task::sleep(MQTT_EXPIRY_INTERVAL).await;
+        retained::expire(&shard).await;
+        if sessions::is_loaded(&shard) {
+            shares::sweep(&shard).await;
+            sessions::expire(&shard).await;
+        }
+        users::sweep(&shard).await;
+        router::offline::sweep(&shard);
+        live::successors::sweep(&shard);
+        Box::pin(router::scanner::save(Rc::clone(&shard))).await;
+        Box::pin(shares::open_loaded(&shard)).await;
+        Box::pin(router::misses::check_offline_sessions(&shard)).await;
+    }
+}
+
+fn register_metrics(shard: &Shard) {
+    let base = Rc::clone(BaseState::of(shard));
+    let stored = Rc::clone(StoredState::of(shard));
+    let routing = Rc::clone(RoutingState::of(shard));
+    shard.register_collector(move |collector| {
+        let gauges = Gauges {
+            sessions: stored.sessions.store.borrow().count(),
+            retained_messages: stored.retained.count(),
+            retained_usage: stored.retained.usage(),
+            shared_subscriptions: routing.shares.count(),
+            subscriber_reads: routing.reads.count(),
+        };
+        base.metrics.collect(collector, &gauges);
+    });
+}

@@ -30,15 +30,14 @@ use serde::{Deserialize, Deserializer, Serialize};
 use storage::disk::Clock as _;
 use tracing::debug;
 
-use crate::MqttService;
 use crate::base::limits::{
     MQTT_HOME_WAIT, MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_READ_BUFFER_IDLE_BYTES,
     MQTT_RELAY_CHECK_INTERVAL,
 };
-use crate::base::refusals;
+use crate::base::{BaseState, refusals, role};
 use crate::client::reader::{self, Framing};
 use crate::client::users::{self, Relayed};
-use crate::service::home;
+use crate::service::{MqttService, home};
 
 /// What the home receives about a client. Layout: docs/formats/cluster-links.md.
 #[derive(Serialize, Deserialize)]
@@ -111,13 +110,13 @@ async fn find_home(shard: &Rc<Shard>, session: &Session, client: RelayedClient) 
     let deadline = shard.clock().now() + MQTT_HOME_WAIT;
     let is_over = || shard.is_stopping() || shard.clock().now() >= deadline;
     let turns = &shard.service::<MqttService>().relay_turns;
-    let _turn = match home::is_here(shard) {
+    let _turn = match role::is_here(shard) {
         true => return Some(Found::Here),
         false => session.unless_evicted(turns.reserve(1)).await?,
     };
     // The turn may have taken long, so there is one attempt in any case.
     loop {
-        if home::is_here(shard) {
+        if role::is_here(shard) {
             return Some(Found::Here);
         }
         if let Some(node) = home::node(shard).filter(|node| *node != shard.node_id()) {
@@ -262,11 +261,11 @@ async fn admit(
         return None;
     }
     let deadline = shard.clock().now() + MQTT_LOADING_WAIT;
-    let stopping = &shard.service::<MqttService>().stopping;
-    while !home::is_here(shard) && !stopping.get() && shard.clock().now() < deadline {
+    let stopping = &BaseState::of(shard).stopping;
+    while !role::is_here(shard) && !stopping.get() && shard.clock().now() < deadline {
         task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
     }
-    if !home::is_here(shard) || shard.is_stopping() {
+    if !role::is_here(shard) || shard.is_stopping() {
         return None;
     }
     // From here on a refusal is final, and closes the client's connection.
@@ -282,7 +281,7 @@ async fn admit(
     if session.listener.takes_passwords() && !session.begin_login(shard).await {
         return None;
     }
-    home::is_here(shard).then_some((ticket, session, tunnel))
+    role::is_here(shard).then_some((ticket, session, tunnel))
 }
 
 impl RelayedClient {

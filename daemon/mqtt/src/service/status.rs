@@ -7,9 +7,13 @@ use std::rc::Rc;
 use node::shard::Shard;
 
 use crate::base::metrics::Totals;
+use crate::base::{BaseState, live_setting, now_ms};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
+use crate::routing::RoutingState;
 use crate::routing::shares::ShareStatus;
-use crate::{MqttService, now_ms};
+use crate::service::MqttService;
+use crate::state::StoredState;
 
 /// One shard's part.
 #[derive(Clone, Debug, Default)]
@@ -62,17 +66,17 @@ pub struct ClientStatus {
 impl MqttService {
     /// What there is now, with at most `clients_max` clients and `shares_max` groups.
     pub fn status(&self, shard: &Rc<Shard>, clients_max: usize, shares_max: usize) -> MqttStatus {
-        let all = self.connections();
+        let all = ClientState::of(shard).connections();
         let open = all.iter().filter(|one| !one.client_id().is_empty());
         MqttStatus {
             connections: all.len(),
-            sessions: self.sessions.store.borrow().count(),
-            retained_messages: self.retained.count(),
-            has_live_delivery: crate::routing::live::is_enabled(shard),
-            totals: self.metrics.totals(),
-            rules: self.metrics.rule_counts(),
-            share_count: self.shares.count(),
-            shares: self.shares.status(shares_max),
+            sessions: StoredState::of(shard).sessions.store.borrow().count(),
+            retained_messages: StoredState::of(shard).retained.count(),
+            has_live_delivery: live_setting::is_enabled(shard),
+            totals: BaseState::of(shard).metrics.totals(),
+            rules: BaseState::of(shard).metrics.rule_counts(),
+            share_count: RoutingState::of(shard).shares.count(),
+            shares: RoutingState::of(shard).shares.status(shares_max),
             clients: open
                 .take(clients_max)
                 .map(|one| one.status(now_ms(shard)))

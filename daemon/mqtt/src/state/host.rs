@@ -12,12 +12,11 @@ use mqtt::store::{Change, SessionStore};
 use node::append::Location;
 use node::shard::Shard;
 
-use crate::MqttService;
-use crate::intake::exact;
+use crate::base::partitions::locate;
+use crate::base::role;
 use crate::log::fetch::{Unreadable, scan};
-use crate::log::leader_reads;
-use crate::service::home;
-use crate::state::{retained, sessions};
+use crate::log::{leader_reads, offsets};
+use crate::state::{StoredState, retained, sessions};
 
 /// Carries out the steps whose order the core decides, and commits with this urgency.
 pub(crate) struct ShardHost(pub(crate) Rc<Shard>, pub(crate) storage::Urgency);
@@ -28,7 +27,7 @@ impl ShardHost {
     }
 
     fn locate(&self, name: PartitionName) -> Option<Location> {
-        home::locate(
+        locate(
             &self.0,
             self.0.catalog().topic_by_id(&name.topic_id)?,
             name.partition,
@@ -40,7 +39,7 @@ impl Host for ShardHost {
     type Found = (Location, i64, Option<StoredMessage>);
 
     fn role(&self) -> Role {
-        home::role(&self.0)
+        role::current(&self.0)
     }
 
     fn new_delivery(&self) -> [u8; 16] {
@@ -52,7 +51,7 @@ impl Host for ShardHost {
     }
 
     async fn end_offset(&self, name: PartitionName) -> Option<i64> {
-        exact::recent_offset(&self.0, self.locate(name)?).await
+        offsets::recent_offset(&self.0, self.locate(name)?).await
     }
 
     async fn fence(&self, name: PartitionName, term: u32) -> Option<i64> {
@@ -94,7 +93,7 @@ impl Host for ShardHost {
     }
 
     fn sessions(&self) -> &RefCell<SessionStore> {
-        &self.0.service::<MqttService>().sessions.store
+        &StoredState::of(&self.0).sessions.store
     }
 
     fn commit(&self, change: Change) -> impl Future<Output = Result<(), ErrorCode>> {

@@ -1,7 +1,7 @@
 //! Persistent sessions: the appends and the calls between shards around [`SessionStore`].
 //!
 //! The shard that owns a client identifier holds its session. All shards write to the compacted
-//! topic `__mqtt_sessions`, which is loaded at start-up with the groups of [`crate::routing::shares`].
+//! topic `__mqtt_sessions`, which is loaded at start-up with the shared subscriptions.
 //!
 //! Invariants:
 //! 1. The records of a change are appended before the next change is made.
@@ -15,15 +15,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use cluster::{OnCorruption, StateError};
+use futures_util::future::LocalBoxFuture;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
 use mqtt::limits::SESSIONS_MAX;
 use mqtt::ordering::recovery;
-use mqtt::session::{PartitionName, SessionKey};
+use mqtt::session::{Session, SessionFormatError, SessionKey};
 use mqtt::store::{Change, Intents, Resumed, SessionStore, TooManySessions};
 use node::append::Location;
-use node::losses::Cause;
 use node::shard::{Shard, ShardId};
 use node::state::StateLog;
 use runtime::notify::Step;
@@ -33,17 +33,13 @@ use security::revocation::is_disconnected;
 use storage::Urgency;
 use tracing::{info, warn};
 
-use crate::MqttService;
 use crate::base::limits::MQTT_LOADED_BYTES_PER_MESSAGE;
-use crate::base::refusals;
-use crate::client::registry::owner_of;
-use crate::client::wills;
+use crate::base::{refusals, role, stall};
 use crate::log::fetch::CORRUPT_STATE;
-use crate::routing::live::stall;
-use crate::routing::router::{membership, offline, scanner};
-use crate::routing::shares;
-use crate::service::home;
+use crate::log::forward;
+use crate::state::StoredState;
 use crate::state::host::ShardHost;
+use crate::state::owner::owner_of;
 
 /// A key with its value; `None` is a tombstone.
 type Pair = (SessionKey, Option<Vec<u8>>);
@@ -60,8 +56,40 @@ pub(crate) struct Sessions {
     loaded: Step,
 }
 
+/// The modules that have records in `__mqtt_sessions`, or depend on the sessions.
+pub(crate) trait SessionEvents {
+    /// Takes a record that was loaded or committed; `None` is a tombstone.
+    fn load(
+        &self,
+        shard: &Rc<Shard>,
+        key: &SessionKey,
+        value: Option<&[u8]>,
+    ) -> Result<(), SessionFormatError>;
+
+    /// All records are loaded. `members` are pairs of a group and a client identifier.
+    fn handle_loaded(&self, shard: &Rc<Shard>, members: &[(Arc<str>, Arc<str>)]);
+
+    /// The sessions are forgotten.
+    fn handle_unloaded(&self, shard: &Rc<Shard>);
+
+    /// A session was deleted to stay within the limit.
+    fn handle_evicted(&self, shard: &Rc<Shard>, client_id: &str, session: &Session);
+
+    /// Removes a client from a shared subscription.
+    fn leave_group<'a>(
+        &self,
+        shard: &'a Rc<Shard>,
+        group: &'a Arc<str>,
+        client_id: &'a Arc<str>,
+    ) -> LocalBoxFuture<'a, ()>;
+}
+
+fn events(shard: &Shard) -> &'static dyn SessionEvents {
+    StoredState::of(shard).session_events
+}
+
 fn sessions(shard: &Shard) -> &Sessions {
-    &shard.service::<MqttService>().sessions
+    &StoredState::of(shard).sessions
 }
 
 /// Where the sessions are stored; `None` before the first one.
@@ -142,7 +170,7 @@ pub(crate) async fn load(shard: Rc<Shard>, log: Rc<StateLog>) -> bool {
 
 /// Resolves to whether this node was still the home at the call, as a majority has confirmed.
 pub(crate) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
-    let (is_clustered, term) = (shard.is_clustered(), home::term(shard));
+    let (is_clustered, term) = (shard.is_clustered(), role::term(shard));
     let confirmed = place(shard).filter(|_| is_clustered).map(|place| {
         shard.call_async(place.shard, move |there| async move {
             let log = sessions(&there).log.borrow().clone();
@@ -162,37 +190,16 @@ pub(crate) fn confirm(shard: &Rc<Shard>) -> impl Future<Output = bool> + use<> {
 }
 
 /// Forgets the sessions of this shard, and leaves what is stored of them.
-pub(crate) fn unload(shard: &Shard) {
+pub(crate) fn unload(shard: &Rc<Shard>) {
     sessions(shard).is_loaded.set(false);
     sessions(shard).store.take();
-    wills::unload(shard);
-    scanner::unload(shard);
-    shard.service::<MqttService>().bridge_cursors.unload();
+    events(shard).handle_unloaded(shard);
 }
 
 /// Takes records that were loaded or committed, on the shard that owns their names.
 pub fn receive(shard: &Rc<Shard>, pairs: &[Pair]) {
     for (key, value) in pairs {
-        let value = value.as_deref();
-        let loaded = match key {
-            SessionKey::Group(name) => {
-                shares::receive(shard, name, value);
-                continue;
-            }
-            SessionKey::Forward(name, partition) => {
-                let cursors = &shard.service::<MqttService>().bridge_cursors;
-                cursors.receive(name, *partition, value);
-                continue;
-            }
-            SessionKey::Discovered(_) | SessionKey::Scanned(_) => {
-                scanner::current(shard).core.borrow_mut().load(key, value)
-            }
-            SessionKey::Will(client_id) => wills::load(shard, client_id, value),
-            SessionKey::Session(_) | SessionKey::Window(_) | SessionKey::Intent(..) => {
-                sessions(shard).store.borrow_mut().load(key, value)
-            }
-        };
-        if let Err(error) = loaded {
+        if let Err(error) = events(shard).load(shard, key, value.as_deref()) {
             warn!(?key, %error, "skipping an unreadable MQTT session record");
         }
     }
@@ -203,17 +210,14 @@ fn finish_loading(shard: &Rc<Shard>, is_corrupt: bool) {
     sessions.is_corrupt.set(is_corrupt);
     if is_corrupt {
         unload(shard);
-        shares::unload(shard);
     }
     let members = sessions
         .store
         .borrow_mut()
         .finish_loading(shard.wall_clock_ms());
-    shares::settle_loaded(shard, &members);
+    events(shard).handle_loaded(shard, &members);
     sessions.is_loaded.set(true);
     sessions.loaded.take();
-    task::spawn(membership::probe_nodes(Rc::clone(shard)));
-    task::spawn(offline::add_loaded(Rc::clone(shard)));
 }
 
 /// Whether this shard has all its stored sessions and groups.
@@ -260,7 +264,7 @@ pub(crate) async fn open(
             ErrorCode::PolicyViolation
         })?;
         if let Some((evicted, session)) = resumed.evicted.take().as_deref() {
-            offline::record_backlog(shard, evicted, session, Cause::SessionLimit);
+            events(shard).handle_evicted(shard, evicted, session);
             refusals::SESSION_EVICTED.reached(format_args!("client {evicted:?}"));
         }
         // Without the present version, a new session counts as older than its user's disconnect.
@@ -299,7 +303,7 @@ pub(crate) fn change_with(
     make: impl FnOnce(&mut SessionStore, &str) -> Change + Send + 'static,
 ) -> Promise<bool> {
     shard.call_with(owner_of(shard, &client_id), move |there, answer| {
-        if !home::is_loaded(there) {
+        if !role::is_loaded(there) {
             return answer.send(there, false);
         }
         let change = make(&mut sessions(there).store.borrow_mut(), &client_id);
@@ -317,7 +321,7 @@ pub(crate) fn return_intents(shard: &Rc<Shard>, client_id: &Arc<str>, intents: I
     }
     let client_id = Arc::clone(client_id);
     shard.send(owner_of(shard, &client_id), move |there| {
-        if home::is_loaded(there) {
+        if role::is_loaded(there) {
             sessions(there)
                 .store
                 .borrow_mut()
@@ -340,10 +344,10 @@ pub(crate) fn commit(
     let (deleted_intents, left_groups) = (change.deleted_intents(), change.left_groups);
     async move {
         for (group, client_id) in left_groups {
-            shares::forget(&shard, &group, &client_id).await;
+            events(&shard).leave_group(&shard, &group, &client_id).await;
         }
         written.await.inspect_err(|_| {
-            if home::is_loaded(&shard) {
+            if role::is_loaded(&shard) {
                 let mut store = sessions(&shard).store.borrow_mut();
                 store.deletion_failed(&deleted_intents);
                 store.save_failed(&saved_sessions);
@@ -379,10 +383,6 @@ pub(crate) fn commit_unless_stalled(
 
 /// Deletes the sessions that have expired.
 pub(crate) async fn expire(shard: &Rc<Shard>) {
-    if !sessions(shard).is_loaded.get() {
-        return;
-    }
-    shares::sweep(shard).await;
     let changes = sessions(shard)
         .store
         .borrow_mut()
@@ -430,9 +430,9 @@ pub fn write_with(
     let built = pairs.iter().try_for_each(|(key, value)| {
         builder.append(now_ms, Some(&key.encode()), value.as_deref(), &[])
     });
-    let is_home = home::is_loaded(shard);
+    let is_home = role::is_loaded(shard);
     match built.and_then(|()| builder.finish()) {
-        Ok(batch) => home::append_sessions(shard, place, (batch, urgency), move |result| {
+        Ok(batch) => forward::append_sessions(shard, place, (batch, urgency), move |result| {
             let result = result.map(drop).map_err(|fault| fault.error);
             // A node that is no longer the home has said so.
             if let Some(code) = result.err().filter(|_| is_home) {
@@ -444,12 +444,4 @@ pub fn write_with(
         Err(_too_large) => fulfil.fulfil(Err(ErrorCode::RecordListTooLarge)),
     }
     result
-}
-
-/// Name of a partition in a session.
-pub(crate) fn name_of(place: Location) -> PartitionName {
-    PartitionName {
-        topic_id: place.topic_id.0,
-        partition: place.index,
-    }
 }

@@ -423,6 +423,21 @@ impl Shard {
             .expect("the service is registered")
     }
 
+    /// What [`Services::with_state`] has added.
+    ///
+    /// # Panics
+    /// If no state has this type.
+    #[expect(
+        clippy::expect_used,
+        reason = "every state is added before the shard runs"
+    )]
+    pub fn service_state<S: 'static>(&self) -> &Rc<S> {
+        self.services
+            .get()
+            .and_then(Services::state)
+            .expect("the state is registered")
+    }
+
     /// All services, in the order of their registration.
     pub fn services(&self) -> impl Iterator<Item = &dyn Service> {
         self.services.get().into_iter().flat_map(Services::all)

@@ -275,7 +275,11 @@ pub trait SharedLink {
 
 /// The services of one shard.
 #[derive(Default)]
-pub struct Services(Vec<Registered>);
+pub struct Services {
+    registered: Vec<Registered>,
+    /// Each is an `Rc` of the type with that id.
+    states: Vec<(TypeId, Box<dyn Any>)>,
+}
 
 struct Registered {
     type_id: TypeId,
@@ -288,7 +292,7 @@ impl Services {
     /// Adds a service after those that are registered.
     #[must_use]
     pub fn with<S: Service>(mut self, service: Rc<S>) -> Self {
-        self.0.push(Registered {
+        self.registered.push(Registered {
             type_id: TypeId::of::<S>(),
             typed: Box::new(Rc::clone(&service)),
             hooks: service,
@@ -296,12 +300,30 @@ impl Services {
         self
     }
 
+    /// Adds a part of a service's state, which its modules can reach without the service's type.
+    #[must_use]
+    pub fn with_state<S: 'static>(mut self, state: Rc<S>) -> Self {
+        self.states.push((TypeId::of::<S>(), Box::new(state)));
+        self
+    }
+
+    pub(super) fn state<S: 'static>(&self) -> Option<&Rc<S>> {
+        let (_, state) = self
+            .states
+            .iter()
+            .find(|(id, _)| *id == TypeId::of::<S>())?;
+        state.downcast_ref()
+    }
+
     pub(super) fn get<S: Service>(&self) -> Option<&Rc<S>> {
-        let found = self.0.iter().find(|one| one.type_id == TypeId::of::<S>())?;
+        let found = self
+            .registered
+            .iter()
+            .find(|one| one.type_id == TypeId::of::<S>())?;
         found.typed.downcast_ref()
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &dyn Service> {
-        self.0.iter().map(|one| &*one.hooks)
+        self.registered.iter().map(|one| &*one.hooks)
     }
 }

@@ -6,6 +6,7 @@
 //!                      memory) holds up all that come behind it, and the frames too.
 //!                   2. no borrow of the core lives while another room is called.
 
+mod outcomes;
 mod pacing;
 mod postponed;
 mod quota;
@@ -19,15 +20,11 @@ use std::sync::Arc;
 use access::limits::EOF_GRACE;
 use mqtt::connection::{Accepted, Closing, Connection, Output};
 use mqtt::framing::FrameStatus;
-use mqtt::inbound::PublishToken;
-use mqtt::ordering::Turns;
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Intents;
 use mqtt::websocket::{WebSocket, WebSocketError};
-use node::cadence::WriteCadence;
-use node::peers::Sequence;
 use node::shard::{ConnectionId, Shard};
 use runtime::memory_budget::Reservation;
 use runtime::notify::{Notify, Step};
@@ -37,19 +34,17 @@ use tracing::debug;
 use self::pacing::PacketMemory;
 use self::postponed::Postponed;
 use crate::base::limits::MQTT_READ_AHEAD_BYTES;
-use crate::base::refusals;
-use crate::base::turn::UnderWay;
+use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
 use crate::client::publish::{Intake, Taken};
 use crate::client::reader::Framing;
 use crate::client::registry::{Holder, user_key};
 use crate::client::sender::Sender;
-use crate::client::{open, subscribe};
+use crate::client::{ClientState, open, subscribe};
+use crate::intake::publisher::Publishes;
 use crate::intake::{exact, unstorable};
-use crate::routing::live::stall;
 use crate::routing::messages::Tail;
 use crate::state::retained::Admission;
-use crate::{MqttService, now_ms};
 
 /// The first byte of a DISCONNECT, which has to follow postponed publishes and subscriptions.
 const DISCONNECT: u8 = 0xe0;
@@ -72,20 +67,7 @@ pub(crate) struct MqttConnection {
     /// Seconds that the session outlives the connection.
     pub(crate) expiry_seconds: Cell<u32>,
     deliveries: RefCell<Option<Rc<Deliveries>>>,
-    /// Steps of publishes with QoS 2 that are under way.
-    pub(crate) exact: UnderWay,
-    /// Orders the appends of publishes with QoS 2.
-    pub(crate) exact_turns: Turns,
-    /// Those of its session, from CONNACK to its end.
-    pub(crate) intents: RefCell<Intents>,
-    /// Other publishes whose outcome is not known yet.
-    pub(crate) appends: UnderWay,
-    /// Keeps its messages from overtaking one that the client has to send again.
-    pub(crate) sequence: Sequence,
-    /// A full disk has refused one of its messages, which could not be kept.
-    pub(crate) must_resend: Cell<bool>,
-    /// How long its writes may wait for others on flash.
-    pub(crate) cadence: WriteCadence,
+    pub(crate) publishes: Publishes,
     /// Of the writes that begin and end its session.
     pub(crate) session_urgency: Cell<storage::Urgency>,
     /// Bytes that were read and not taken yet.
@@ -122,8 +104,8 @@ impl MqttConnection {
         (session, framing): (access::Session, Framing),
         sender: Sender,
     ) -> Rc<Self> {
-        let service = shard.service::<MqttService>();
-        let (options, origins) = (service.options, service.origins.clone());
+        let clients = ClientState::of(shard);
+        let (options, origins) = (clients.options, clients.origins.clone());
         Rc::new(Self {
             id,
             session,
@@ -137,13 +119,7 @@ impl MqttConnection {
             will_topic: RefCell::default(),
             expiry_seconds: Cell::new(0),
             deliveries: RefCell::default(),
-            exact: UnderWay::default(),
-            exact_turns: Turns::default(),
-            intents: RefCell::default(),
-            appends: UnderWay::default(),
-            sequence: Sequence::default(),
-            must_resend: Cell::new(false),
-            cadence: WriteCadence::default(),
+            publishes: Publishes::default(),
             session_urgency: Cell::default(),
             pending: RefCell::default(),
             needed_bytes: Cell::new(0),
@@ -302,7 +278,7 @@ impl MqttConnection {
         self.needed_bytes.set(0);
         loop {
             self.carry_out(shard, &mut intake);
-            if self.waits.get() || self.is_closed() || intake.service.stopping.get() {
+            if self.waits.get() || self.is_closed() || intake.base.stopping.get() {
                 break;
             }
             // What the last publish did not use, if it was refused or a duplicate.
@@ -312,8 +288,7 @@ impl MqttConnection {
                 break;
             };
             let now_ms = *read_ms.get_or_insert_with(|| now_ms(shard));
-            let Some((taken @ 1.., accepted)) = self.take_frame(intake.service, now_ms, rest)
-            else {
+            let Some((taken @ 1.., accepted)) = self.take_frame(shard, now_ms, rest) else {
                 break;
             };
             used += taken;
@@ -333,7 +308,7 @@ impl MqttConnection {
     /// when there is none to give.
     fn take_frame<'a>(
         &self,
-        service: &MqttService,
+        shard: &Shard,
         now_ms: u64,
         rest: &'a [u8],
     ) -> Option<(usize, Option<Accepted<'a>>)> {
@@ -353,7 +328,7 @@ impl MqttConnection {
                 let frame = rest.get(..end)?;
                 let first_byte = *frame.first()?;
                 let can_take = core.can_take(first_byte)
-                    || (service.live.is_stalled() && core.can_take_while_stalled(first_byte));
+                    || (stall::is_stalled(shard) && core.can_take_while_stalled(first_byte));
                 if !can_take
                     || (first_byte == DISCONNECT
                         && (self.has_open_requests() || !self.postponed.is_empty()))
@@ -361,7 +336,7 @@ impl MqttConnection {
                     return None;
                 }
                 let accepted = core.accept_frame(now_ms, frame);
-                service.metrics.count_received_packet(end);
+                BaseState::of(shard).metrics.count_received_packet(end);
                 // The message keeps the memory of its packet, so that it never waits uncounted.
                 let memory = self.packet_memory.take();
                 *self.granted.borrow_mut() = memory.and_then(PacketMemory::into_grant);
@@ -399,11 +374,16 @@ impl MqttConnection {
                 Output::Dropped(dropped) => {
                     let (topic, fault) = (&dropped.topic, &dropped.fault);
                     refusals::report(self.peer(), &self.client_id(), fault);
-                    unstorable::report(shard, self, format_args!("topic {topic:?}: {fault}"));
+                    unstorable::report(shard, &**self, format_args!("topic {topic:?}: {fault}"));
                 }
                 Output::Open(connect) => open::start(shard, self, connect),
                 Output::Close(closing) => self.handle_close(shard, closing),
-                Output::Release(packet_id) => exact::release(shard, self, packet_id),
+                Output::Release(packet_id) if self.expiry_seconds.get() == 0 => {
+                    self.core.borrow_mut().handle_released(packet_id);
+                }
+                Output::Release(packet_id) => {
+                    exact::release(shard, Rc::<Self>::clone(self), packet_id)
+                }
                 Output::Subscribe(packet) => subscribe::subscribe(shard, self, packet),
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),
                 Output::Delivered(packet_id) => {
@@ -486,9 +466,10 @@ impl MqttConnection {
     fn enter(self: &Rc<Self>, shard: &Rc<Shard>, connect: &Connect, opened: open::Opened) {
         self.charge_early_packets(shard);
         *self.client_id.borrow_mut() = opened.client_id;
-        crate::service::activity::report(shard, self, None);
+        (ClientState::of(shard).report_activity)(shard, self, None);
         self.expiry_seconds.set(connect.session_expiry_seconds);
-        self.intents
+        self.publishes
+            .intents
             .replace(Intents::resumed(&opened.opened.received_ids));
         let session = opened.session;
         self.core
@@ -504,41 +485,6 @@ impl MqttConnection {
             });
         }
         self.watch_timeout(shard);
-    }
-
-    /// Publishes are committed, or refused.
-    pub(crate) fn handle_published(
-        self: &Rc<Self>,
-        shard: &Rc<Shard>,
-        tokens: impl IntoIterator<Item = PublishToken>,
-        mut outcome: ReasonCode,
-    ) {
-        // Other shards may have closed their logs. A client resends only what has no response.
-        if outcome.is_error() && shard.is_stopping() {
-            outcome = ReasonCode::ServerUnavailable;
-        }
-        let is_unkept = outcome == ReasonCode::ServerUnavailable
-            && (self.must_resend.get() || stall::is_disk_full(shard));
-        if is_unkept {
-            return self.end_when_disk_has_space(shard);
-        }
-        {
-            let mut core = self.core.borrow_mut();
-            for token in tokens {
-                core.handle_published(token, outcome);
-            }
-        }
-        if outcome == ReasonCode::ServerUnavailable && shard.is_clustered() {
-            self.give_up(shard);
-        } else if shard.service::<MqttService>().stopping.get() {
-            self.end_when_idle(shard);
-        } else if !outcome.is_error() && self.core.borrow().waiting_publishes() > 0 {
-            // The same commit may have more of its messages, in other batches.
-            let service = shard.service::<MqttService>();
-            service.responses.send_after_round(self);
-        } else {
-            self.resume(shard);
-        }
     }
 
     /// A client that waits for acknowledgements still gets answers to its PINGREQs, wherever they
@@ -561,7 +507,7 @@ impl MqttConnection {
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {
         debug!(peer = %self.peer(), client = %self.client_id(), reason = ?closing.reason, "MQTT connection closed");
         self.closing.set(Some(closing));
-        crate::service::activity::report(shard, self, Some(closing.reason));
+        (ClientState::of(shard).report_activity)(shard, self, Some(closing.reason));
         self.closed.take();
         self.flush(shard);
         if let Some(websocket) = &self.websocket {
@@ -603,7 +549,7 @@ impl MqttConnection {
     /// Ends the connection after a failure in a cluster, so that the client reconnects and sends
     /// again what is not acknowledged.
     pub(crate) fn give_up(self: &Rc<Self>, shard: &Rc<Shard>) {
-        self.sequence.abort();
+        self.publishes.sequence.abort();
         self.end(shard, ReasonCode::ServerUnavailable);
     }
 
@@ -655,10 +601,7 @@ impl MqttConnection {
         if bytes.is_empty() {
             return;
         }
-        shard
-            .service::<MqttService>()
-            .metrics
-            .count_sent_packets(&bytes);
+        BaseState::of(shard).metrics.count_sent_packets(&bytes);
         if let Some(websocket) = &self.websocket {
             bytes = websocket
                 .borrow()

@@ -11,10 +11,10 @@ use runtime::task;
 
 use super::MqttConnection;
 use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_READ_AHEAD_BYTES};
-use crate::base::refusals;
+use crate::base::stall::{self, Purpose};
+use crate::base::{now_ms, refusals};
+use crate::client::ClientState;
 use crate::client::timers::SLOW_PACKET_MS;
-use crate::routing::live::stall::{self, Purpose};
-use crate::{MqttService, now_ms};
 
 /// The memory of a large packet that is being read.
 pub(super) struct PacketMemory {
@@ -96,7 +96,7 @@ impl MqttConnection {
     pub(crate) fn watch_timeout(&self, shard: &Rc<Shard>) {
         let due_ms = self.core.borrow().poll_timeout();
         if let Some(due_ms) = due_ms.into_iter().chain(self.packet_due_ms()).min() {
-            shard.service::<MqttService>().timers.set(due_ms, self.id);
+            ClientState::of(shard).timers.set(due_ms, self.id);
         }
     }
 

@@ -22,7 +22,7 @@ use runtime::task;
 use super::MqttConnection;
 use crate::base::limits::{MQTT_COMMIT_WAIT, MQTT_UNKEPT_PUBLISHES_MAX};
 use crate::base::refusals;
-use crate::routing::live::stall::{self, Purpose};
+use crate::base::stall::{self, Purpose};
 
 #[derive(Default)]
 pub(super) struct Postponed {
@@ -59,7 +59,7 @@ impl MqttConnection {
         }
         // One client must not take all memory for appends.
         !queue.is_empty()
-            || !self.exact_turns.is_idle()
+            || !self.publishes.exact_turns.is_idle()
             || self.core.borrow().waiting_publishes() > RECEIVED_IDS_MAX
     }
 
@@ -100,11 +100,11 @@ impl MqttConnection {
     /// A message could not be kept, so the client has to reconnect and send it again. That is of no
     /// use while the disk is full, and would cost it its QoS 0 messages and its deliveries.
     pub(super) fn end_when_disk_has_space(self: &Rc<Self>, shard: &Rc<Shard>) {
-        self.sequence.abort();
+        self.publishes.sequence.abort();
         if self.core.borrow().waiting_publishes() > MQTT_UNKEPT_PUBLISHES_MAX {
             return self.end(shard, ReasonCode::ServerUnavailable);
         }
-        if self.must_resend.replace(true) {
+        if self.publishes.must_resend.replace(true) {
             return;
         }
         let shard = Rc::clone(shard);
@@ -115,7 +115,7 @@ impl MqttConnection {
                 .await;
             // Its earlier messages get their acknowledgements.
             let _elapsed: Result<(), _> =
-                task::timeout(MQTT_COMMIT_WAIT, connection.appends.ended()).await;
+                task::timeout(MQTT_COMMIT_WAIT, connection.publishes.appends.ended()).await;
             connection.end(&shard, ReasonCode::ServerUnavailable);
         });
     }

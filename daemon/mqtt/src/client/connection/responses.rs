@@ -11,7 +11,7 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 
 use super::MqttConnection;
-use crate::MqttService;
+use crate::client::ClientState;
 
 /// The connections of one shard that may have unsent acknowledgements, each at most once.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Responses {
 
 /// Sends the acknowledgements of each round, for ever.
 pub(crate) async fn run(shard: Rc<Shard>) {
-    let responses = &shard.service::<MqttService>().responses;
+    let responses = &ClientState::of(&shard).responses;
     loop {
         responses.added.wait().await;
         while let Some(connection) = responses.pop() {

@@ -12,13 +12,13 @@ use runtime::task;
 
 use super::{Deliveries, outbox, pending};
 use crate::base::limits::{MQTT_LIVE_CLOSING_WAIT, MQTT_STREAMED_PAYLOAD_BYTES};
+use crate::base::{role, stall};
 use crate::client::connection::MqttConnection;
 use crate::routing::live::{
-    self, Announcement, LiveSubscriber, Receiver, interest_within, stall, successors,
+    self, Announcement, LiveSubscriber, Receiver, interest_within, successors,
 };
 use crate::routing::messages::Deliverable;
 use crate::routing::router::Registration;
-use crate::service::home;
 
 impl Receiver for Deliveries {
     fn live(&self) -> &LiveSubscriber {
@@ -161,7 +161,7 @@ pub(crate) async fn settle(
                 .get(&name)
                 .is_some_and(|source| source.has_stopped.get())
     };
-    let is_unsettled = || home::is_loaded(shard) && !live.is_settled(is_passed);
+    let is_unsettled = || role::is_loaded(shard) && !live.is_settled(is_passed);
     if connection.expiry_seconds.get() > 0 && !deliveries.owed.is_pending() && is_unsettled() {
         deliveries.is_settling.set(true);
         let settled = live.wait_while(shard, is_unsettled);

@@ -51,8 +51,7 @@ use crate::log::rules::order::Gate;
 use crate::routing::live::LiveSubscriber;
 use crate::routing::live::cut::Offsets;
 use crate::routing::router::membership::Found;
-use crate::routing::router::{Registration, Subscriber, misses};
-use crate::service::clients::Backlog;
+use crate::routing::router::{Backlog, Registration, Subscriber, misses};
 
 /// What a connection with subscriptions keeps.
 pub(crate) struct Deliveries {

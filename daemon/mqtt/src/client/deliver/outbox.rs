@@ -15,9 +15,8 @@ use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, quota};
-use crate::MqttService;
 use crate::base::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
-use crate::base::refusals;
+use crate::base::{BaseState, refusals};
 use crate::client::connection::MqttConnection;
 use crate::routing::messages::Deliverable;
 use crate::state::sessions;
@@ -203,7 +202,7 @@ fn write(shard: &Rc<Shard>, connection: &MqttConnection, deliveries: &Deliveries
         // It counts as delivered [MQTT-3.1.2-25].
         return deliveries.handle_acknowledged(shard, delivery.packet_id);
     }
-    let metrics = &shard.service::<MqttService>().metrics;
+    let metrics = &BaseState::of(shard).metrics;
     metrics.count_delivered(content.payload.len() + tail_bytes);
     let coalesced = &deliveries.outbox.coalesced_bytes;
     let bytes = coalesced

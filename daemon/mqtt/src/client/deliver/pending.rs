@@ -21,12 +21,12 @@ use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_room};
+use crate::base::partitions::name_of;
 use crate::client::connection::MqttConnection;
 use crate::log::fetch::{Unreadable, wait_until_retry};
 use crate::routing::messages::{self, Deliverable, Messages, Read};
 use crate::routing::router::membership::Found;
 use crate::routing::router::{Subscriber, lagging};
-use crate::state::sessions::name_of;
 
 /// Why a message cannot be sent yet.
 #[derive(Clone, Copy)]

@@ -10,11 +10,10 @@ use runtime::task;
 use storage::Urgency;
 
 use super::Deliveries;
-use crate::MqttService;
 use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
+use crate::base::stall;
 use crate::client::connection::MqttConnection;
-use crate::client::open;
-use crate::routing::live::stall;
+use crate::client::{ClientState, open};
 
 /// The connections of one shard whose sessions have changed. A task runs while there are any.
 #[derive(Default)]
@@ -30,7 +29,7 @@ pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
         return;
     };
     deliveries.is_unsaved.set(true);
-    let mut unsaved = shard.service::<MqttService>().unsaved.0.borrow_mut();
+    let mut unsaved = ClientState::of(shard).unsaved.0.borrow_mut();
     unsaved.push(Rc::downgrade(&connection));
     if unsaved.len() == 1 {
         task::spawn(save_later(Rc::clone(shard)));
@@ -41,7 +40,7 @@ async fn save_later(shard: Rc<Shard>) {
     task::sleep(MQTT_CURSOR_SAVE_INTERVAL).await;
     // The writes would only pile up.
     stall::wait_for_end(&shard).await;
-    let unsaved = shard.service::<MqttService>().unsaved.0.take();
+    let unsaved = ClientState::of(&shard).unsaved.0.take();
     for connection in unsaved.iter().filter_map(Weak::upgrade) {
         let shard = Rc::clone(&shard);
         task::spawn(async move {

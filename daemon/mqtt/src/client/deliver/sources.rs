@@ -18,26 +18,25 @@ use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, Source, pending, quota};
-use crate::MqttService;
 use crate::base::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
-use crate::base::refusals;
+use crate::base::partitions::name_of;
+use crate::base::{refusals, role};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::log::fetch::{Unreadable, end_offset, high_watermark};
 use crate::log::rules::{self, order};
 use crate::routing::live::cut::{Cut, Offsets};
 use crate::routing::live::joining;
-use crate::routing::messages;
 use crate::routing::router::membership::{self, Found, Request};
 use crate::routing::router::offline;
-use crate::service::home;
-use crate::state::sessions::name_of;
+use crate::routing::{RoutingState, messages};
 
 /// The memory of a further partition for a subscriber that reads `count` others. Most of it belongs
 /// to the partition's feed, and is charged to its first subscriber.
 fn source_bytes(shard: &Shard, count: usize, name: PartitionName) -> u64 {
     if count < MQTT_OWN_SOURCES_MAX {
         0
-    } else if shard.service::<MqttService>().router.is_read(name) {
+    } else if RoutingState::of(shard).router.is_read(name) {
         MQTT_PARTITION_READER_BYTES
     } else {
         MQTT_SOURCE_BYTES
@@ -47,7 +46,7 @@ fn source_bytes(shard: &Shard, count: usize, name: PartitionName) -> u64 {
 /// A topic was made: subscribers whose messages it may hold read it from its beginning.
 pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
     offline::handle_topic_created(shard, topic);
-    for connection in shard.service::<MqttService>().connections() {
+    for connection in ClientState::of(shard).connections() {
         let Some(deliveries) = connection.deliveries_if_any() else {
             continue;
         };
@@ -62,7 +61,7 @@ pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
 
 /// Subscribers read the topics that new rules fill for them, from the change on.
 pub(crate) fn handle_rules_changed(shard: &Rc<Shard>, previous: &History, topics: &[Arc<Topic>]) {
-    for connection in shard.service::<MqttService>().connections() {
+    for connection in ClientState::of(shard).connections() {
         let Some(deliveries) = connection.deliveries_if_any() else {
             continue;
         };
@@ -152,7 +151,7 @@ fn request(connection: &MqttConnection, deliveries: &Deliveries) -> Request {
 fn give_up(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) {
     connection.end(
         shard,
-        home::failure_reason(shard, ReasonCode::QuotaExceeded),
+        role::failure_reason(shard, ReasonCode::QuotaExceeded),
     );
 }
 

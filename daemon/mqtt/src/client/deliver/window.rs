@@ -6,8 +6,9 @@ use std::rc::Rc;
 use mqtt::outbound::Outbound;
 use node::shard::Shard;
 
-use crate::MqttService;
 use crate::base::limits::MQTT_IN_FLIGHT_BYTES;
+use crate::client::ClientState;
+use crate::state::StoredState;
 
 /// The places beyond each subscriber's own.
 pub(crate) struct SharedWindow {
@@ -37,14 +38,16 @@ impl SharedWindow {
 /// An [`Outbound`] whose every change is counted in the shared window.
 pub(super) struct Window {
     outbound: RefCell<Outbound>,
-    service: Rc<MqttService>,
+    clients: Rc<ClientState>,
+    stored: Rc<StoredState>,
 }
 
 impl Window {
     pub(super) fn new(shard: &Shard, outbound: Outbound) -> Self {
         let window = Self {
             outbound: RefCell::default(),
-            service: Rc::clone(shard.service::<MqttService>()),
+            clients: Rc::clone(ClientState::of(shard)),
+            stored: Rc::clone(StoredState::of(shard)),
         };
         window.update(|empty| *empty = outbound);
         window
@@ -58,15 +61,15 @@ impl Window {
         let mut outbound = self.outbound.borrow_mut();
         let before = outbound.shared_count();
         let result = change(&mut outbound);
-        let count = &self.service.shared_window.connected_count;
+        let count = &self.clients.shared_window.connected_count;
         count.set(count.get() + outbound.shared_count() - before);
         result
     }
 
     /// Whether another message may be sent. Stored sessions keep their places while offline.
     pub(super) fn has_room(&self) -> bool {
-        let shared = &self.service.shared_window;
-        let stored_count = self.service.sessions.store.borrow().shared_window_count();
+        let shared = &self.clients.shared_window;
+        let stored_count = self.stored.sessions.store.borrow().shared_window_count();
         let used_count = shared.connected_count.get() + stored_count;
         self.borrow()
             .has_room_within(shared.capacity.saturating_sub(used_count))

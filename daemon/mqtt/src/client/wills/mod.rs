@@ -23,14 +23,14 @@ use runtime::task;
 use security::revocation;
 
 use crate::base::limits::{MQTT_WILL_SEARCHES_MAX, MQTT_WILLS_AT_ONCE};
-use crate::base::refusals;
+use crate::base::{live_setting, now_ms, refusals, stall};
+use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
-use crate::client::registry::owner_of;
 use crate::intake::batcher;
-use crate::routing::live::{self, stall};
+use crate::routing::live;
 use crate::state::host::ShardHost;
+use crate::state::owner::owner_of;
 use crate::state::sessions;
-use crate::{MqttService, now_ms};
 
 /// The wills of one owner shard.
 pub(crate) struct WillService {
@@ -68,7 +68,7 @@ impl WillService {
 }
 
 fn wills(shard: &Shard) -> &WillService {
-    &shard.service::<MqttService>().wills
+    &ClientState::of(shard).wills
 }
 
 fn update<T>(shard: &Shard, change: impl FnOnce(&mut Wills) -> T) -> T {
@@ -259,17 +259,17 @@ pub(crate) async fn follow_messages(
     connection: &MqttConnection,
     client_id: &str,
 ) {
-    if connection.appends.is_idle() {
+    if connection.publishes.appends.is_idle() {
         return;
     }
     let is_owner = owner_of(shard, client_id) == shard.id();
     // Between nodes each shard has its own pipelines, and after a failure batches are held back.
-    let keeps_order = live::is_enabled(shard)
+    let keeps_order = live_setting::is_enabled(shard)
         && (is_owner || !shard.is_clustered())
         && !stall::is_disk_full(shard)
         && !live::publisher::has_failing_batch(shard);
     if !keeps_order {
-        stall::unless_stalled(shard, connection.appends.ended()).await;
+        stall::unless_stalled(shard, connection.publishes.appends.ended()).await;
     } else if !is_owner {
         batcher::flush(shard);
         for id in 0..shard.shard_count() {

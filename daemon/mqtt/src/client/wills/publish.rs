@@ -24,17 +24,15 @@ use runtime::promise::Promise;
 use security::acl::Operation;
 use security::revocation;
 
-use crate::MqttService;
-use crate::base::refusals;
-use crate::client::publish::{
-    OwnRecord, RULES_POSTPONED, is_without_controller, outcome_of, place_of, report, retaining,
-};
+use crate::base::partitions::name_of;
+use crate::base::{BaseState, refusals, stall};
+use crate::client::ClientState;
 use crate::intake::direct::DirectBatch;
+use crate::intake::faults::{is_without_controller, outcome_of, report};
+use crate::intake::own_record::{OwnRecord, RULES_POSTPONED, place_of, retaining};
 use crate::log::rules;
-use crate::routing::live::stall;
 use crate::state::host::ShardHost;
 use crate::state::retained::{self, Retaining};
-use crate::state::sessions;
 
 /// Publishes the will, unless the `unsettled` attempt has done so or its user may no longer.
 pub(super) async fn attempt(
@@ -92,7 +90,7 @@ async fn is_allowed(shard: &Rc<Shard>, client_id: &str, will: &LastWill) -> bool
             current.is_some_and(|one| user.credentials.contains(&one)) && may_write()
         }
         LoginKind::PasswordFile => {
-            let login = &shard.service::<MqttService>().login;
+            let login = &ClientState::of(shard).login;
             login.has_user(&user.name).await
         }
     };
@@ -130,7 +128,7 @@ impl Publication for RoutedWill<'_> {
     type Refusal = Attempt;
 
     fn partition(&self) -> PartitionName {
-        sessions::name_of(self.place)
+        name_of(self.place)
     }
 
     fn append(&mut self, delivery: [u8; 16]) {
@@ -170,10 +168,7 @@ impl Publication for RoutedWill<'_> {
                 Ok(appended) => appended.base_offset,
                 Err(fault) => return failed(&shard, &client_id, place, &fault),
             };
-            shard
-                .service::<MqttService>()
-                .metrics
-                .count_publish(qos, rule);
+            BaseState::of(&shard).metrics.count_publish(qos, rule);
             let messages = Vec::from_iter(retained.map(|message| (offset, message)));
             match retained::retain(&shard, place, messages).await {
                 Ok(()) => Appended::At(offset),

@@ -13,11 +13,10 @@ use node::mqtt_partitions::may_store_mqtt_state;
 use node::shard::Shard;
 use node::{controller, ingest};
 
-use crate::base::refusals;
-use crate::client::publish::OwnRecord;
+use crate::base::{refusals, stall};
+use crate::intake::own_record::OwnRecord;
 use crate::log::fetch::for_each_record;
 use crate::log::{rules, topics};
-use crate::routing::live::stall;
 use crate::state::sessions;
 
 /// What is to be stored of a will, if anything. Makes sure that `__mqtt_sessions` is loaded.

@@ -18,17 +18,15 @@ use runtime::task;
 use super::{
     Batch, Member, State, handle_result, handle_withdrawn, key_of, release, state, withdraw_or_end,
 };
-use crate::MqttService;
+use crate::base::BaseState;
 use crate::base::limits::MQTT_FULL_DISK_RETRY_INTERVAL;
+use crate::base::stall::{self, Purpose};
 use crate::log::rules;
 use crate::routing::live::publisher as live;
-use crate::routing::live::stall::{self, Purpose};
 
 /// A stop and a change of rules wait for all batches.
 fn may_keep(shard: &Shard) -> bool {
-    stall::is_watched(shard)
-        && !shard.service::<MqttService>().stopping.get()
-        && !rules::is_changing(shard)
+    stall::is_watched(shard) && !BaseState::of(shard).stopping.get() && !rules::is_changing(shard)
 }
 
 /// A batch was refused. Returns whether it waits for space.

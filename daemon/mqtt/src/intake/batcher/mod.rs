@@ -11,6 +11,7 @@
 //!    The partition refuses the batches in flight, and the others wait for these results.
 
 mod full_disk;
+pub(crate) mod retaining;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -24,6 +25,7 @@ use kafka_lite::record_batch::{BatchBuilder, BatchOptions, BuildError};
 use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use mqtt::record::RecordParts;
+use mqtt::retained::{Table, Ticket};
 use node::append::{Location, own_request, verdict};
 use node::cadence::{WriterKind, WriterName};
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
@@ -36,24 +38,23 @@ use runtime::task;
 use storage::Urgency;
 
 pub(crate) use self::full_disk::withdraw_closed;
-use crate::MqttService;
 use crate::base::limits::{
     MQTT_LINGER_BATCHES_MIN, MQTT_LINGER_MAX, MQTT_SHARED_BATCH_BYTES, MQTT_SPARE_BATCHES,
-    MQTT_SPARE_BYTES,
 };
-use crate::base::notices;
-use crate::client::connection::MqttConnection;
-use crate::client::publish::report;
+use crate::base::spares::Spares;
+use crate::base::{BaseState, notices, stall};
+use crate::intake::IntakeState;
 use crate::intake::exact::Worker;
+use crate::intake::faults::report;
+use crate::intake::publisher::PublishingClient;
 use crate::intake::unstorable::is_dropped;
 use crate::log::appender::{Handler, LocalRoute, append_observed};
 use crate::log::fetch::for_each_record;
 use crate::log::rules::Appending;
-use crate::log::topics;
+use crate::log::{forward, topics};
+use crate::routing::live::checked;
 use crate::routing::live::publisher::{self as live, BatchId};
-use crate::routing::live::{checked, stall};
 use crate::routing::router::spread;
-use crate::service::home;
 use crate::state::retained::{self, Retaining};
 
 /// The batches of one shard.
@@ -80,6 +81,8 @@ struct State {
     released: VecDeque<(usize, Bytes)>,
     /// The partitions that refuse messages for lack of space.
     full_partitions: Vec<Location>,
+    /// The committed messages that wait for their write to `__mqtt_retained`.
+    retaining: Table<Ticket, Member>,
     spare_builders: Spares<BatchBuilder>,
     spare_members: Spares<Vec<Member>>,
     /// Reused when the log has copied the last batch.
@@ -115,7 +118,7 @@ struct Batch {
 
 /// A message in a batch.
 pub(crate) struct Member {
-    pub(crate) connection: Rc<MqttConnection>,
+    pub(crate) connection: Rc<dyn PublishingClient>,
     pub(crate) token: Option<PublishToken>,
     pub(crate) retained: Option<Retaining>,
     /// The task of a QoS 2 publish, which gets the outcome and holds the token.
@@ -137,56 +140,34 @@ impl Member {
         if self.is_kept {
             return connection.is_closed();
         }
-        connection.sequence.is_aborted()
-            && (self.is_acknowledged() || !connection.must_resend.get())
+        connection.publishes().sequence.is_aborted()
+            && (self.is_acknowledged() || !connection.publishes().must_resend.get())
     }
 
     /// Counts it as under way for its connection, until [`respond`].
     fn begin(&self, shard: &Shard) -> Urgency {
         let connection = &self.connection;
-        connection.appends.begin();
+        connection.publishes().appends.begin();
         if let Some(worker) = &self.worker {
-            return worker.urgency().max(connection.cadence.step());
+            return worker.urgency().max(connection.publishes().cadence.step());
         }
         match self.token {
             Some(_) => {
                 let address = connection.peer().ip();
                 let name =
                     || WriterName::of_client(WriterKind::Mqtt, &connection.client_id(), address);
-                connection.cadence.begin(shard, address, 1, &name)
+                connection
+                    .publishes()
+                    .cadence
+                    .begin(shard, address, 1, &name)
             }
-            None => connection.cadence.one_way(shard),
-        }
-    }
-}
-
-/// Empty buffers with their sizes, up to [`MQTT_SPARE_BYTES`] in all.
-pub(crate) struct Spares<T>(Vec<(T, usize)>, usize);
-
-impl<T> Default for Spares<T> {
-    fn default() -> Self {
-        Self(Vec::new(), 0)
-    }
-}
-
-impl<T> Spares<T> {
-    pub(crate) fn take(&mut self) -> Option<T> {
-        let (spare, bytes) = self.0.pop()?;
-        self.1 -= bytes;
-        Some(spare)
-    }
-
-    pub(crate) fn keep(&mut self, spare: T, heap_bytes: usize) {
-        let bytes = size_of::<T>() + heap_bytes;
-        if self.1 + bytes <= MQTT_SPARE_BYTES {
-            self.1 += bytes;
-            self.0.push((spare, bytes));
+            None => connection.publishes().cadence.one_way(shard),
         }
     }
 }
 
 fn state(shard: &Shard) -> &RefCell<State> {
-    &shard.service::<MqttService>().batcher.state
+    &IntakeState::of(shard).batcher.state
 }
 
 const fn key_of(place: Location) -> (TopicId, i32) {
@@ -194,11 +175,6 @@ const fn key_of(place: Location) -> (TopicId, i32) {
 }
 
 impl Batcher {
-    /// Has [`flush`] run after this round of tasks.
-    pub(crate) fn request_flush(&self) {
-        self.opened.notify();
-    }
-
     /// Adds a message after the others of its partition. Its connection gets the outcome later.
     pub(crate) fn add(
         &self,
@@ -321,7 +297,7 @@ impl State {
 /// Appends the batches of each round, for ever.
 pub(crate) async fn run(shard: Rc<Shard>) {
     loop {
-        shard.service::<MqttService>().batcher.opened.wait().await;
+        IntakeState::of(&shard).batcher.opened.wait().await;
         linger(&shard).await;
         flush(&shard);
         // Early writes share the flush of these batches.
@@ -332,7 +308,7 @@ pub(crate) async fn run(shard: Rc<Shard>) {
 /// Lets the batches grow while earlier ones are in flight, if many shards write to few partitions.
 /// Shards with spare time would send each message alone, and a partition's shard pays per batch.
 async fn linger(shard: &Shard) {
-    let batcher = &shard.service::<MqttService>().batcher;
+    let batcher = &IntakeState::of(shard).batcher;
     let may_send = || {
         let state = batcher.state.borrow();
         state.sent.len() - state.free_numbers.len() < MQTT_LINGER_BATCHES_MIN
@@ -341,6 +317,11 @@ async fn linger(shard: &Shard) {
         let completed = batcher.completed.until(may_send);
         let _elapsed: Result<(), _> = task::timeout(MQTT_LINGER_MAX, completed).await;
     }
+}
+
+/// Has [`flush`] run after this round of tasks.
+pub(crate) fn request_flush(shard: &Shard) {
+    IntakeState::of(shard).batcher.opened.notify();
 }
 
 /// Announces and appends all open batches now.
@@ -383,7 +364,7 @@ fn forward(shard: &Rc<Shard>, open: OpenBatch) {
     let order = Order::Shared(Box::new(move |bytes| withdraw(&own, number, bytes)));
     let then = move |result| handle_result(&back, number, result);
     let on_accepted = checked::on_accepted(shard, live_id);
-    home::forward(
+    forward::append(
         shard,
         place,
         (Author::MqttClient, order, on_accepted),
@@ -417,7 +398,7 @@ fn append_locally(shard: &Rc<Shard>, number: usize, bytes: Bytes) {
     if place.shard != shard.id() && checked::is_awaited(shard, live_id) {
         return append_observed(shard, place, request, (HANDLER, number));
     }
-    let route = &shard.service::<MqttService>().batcher.route;
+    let route = &IntakeState::of(shard).batcher.route;
     route.append(shard, place, request, (HANDLER, number));
 }
 
@@ -548,7 +529,7 @@ fn release(shard: &Shard, place: Location, released: Released<(usize, Bytes)>) {
     }
     for batch in batches.into_iter().rev() {
         state.released.push_front(batch);
-        shard.service::<MqttService>().batcher.opened.notify();
+        IntakeState::of(shard).batcher.opened.notify();
     }
 }
 
@@ -557,7 +538,7 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         return;
     };
     drop(batch.appending);
-    shard.service::<MqttService>().batcher.completed.notify();
+    IntakeState::of(shard).batcher.completed.notify();
     live::close(shard, batch.live_id, &result, batch.withdrawn_indexes);
     if result.as_ref().is_err_and(AppendFault::is_temporary) {
         count_not_stored(shard, &batch.members);
@@ -582,7 +563,7 @@ fn handle_withdrawn(shard: &Rc<Shard>, place: Location, mut members: Vec<Member>
     count_not_stored(shard, &members);
     for member in &members {
         if member.is_kept && member.is_acknowledged() {
-            member.connection.sequence.abort();
+            member.connection.publishes().sequence.abort();
             live::handle_refused(shard, place);
         }
         if let Some(worker) = &member.worker {
@@ -596,7 +577,7 @@ fn handle_withdrawn(shard: &Rc<Shard>, place: Location, mut members: Vec<Member>
 fn count_not_stored(shard: &Shard, members: &[Member]) {
     for member in members {
         if !member.is_acknowledged() {
-            shard.service::<MqttService>().metrics.count_not_stored();
+            BaseState::of(shard).metrics.count_not_stored();
         }
     }
 }
@@ -614,31 +595,10 @@ fn handle_committed(
         let Some(message) = member.retained.take() else {
             continue;
         };
-        if offset != DISCARDED_OFFSET && !is_transformed(shard, place.topic_id) {
-            retained::retain_member(shard, place, message, member);
-            continue;
-        }
-        let shard = Rc::clone(shard);
-        task::spawn(async move {
-            let result = retained::retain(&shard, place, vec![(message.offset, message)]).await;
-            handle_retained(&shard, &mut vec![member], result);
-        });
+        let is_unchanged = offset != DISCARDED_OFFSET && !is_transformed(shard, place.topic_id);
+        retaining::start(shard, place, message, member, is_unchanged);
     }
     respond(shard, members, ReasonCode::Success);
-}
-
-/// Committed messages are retained too, or that has failed. Empties `members`.
-pub(crate) fn handle_retained(
-    shard: &Rc<Shard>,
-    members: &mut Vec<Member>,
-    result: Result<(), ErrorCode>,
-) {
-    let outcome = match result {
-        Ok(()) => ReasonCode::Success,
-        // The messages are stored, so their clients must not hear of a refusal.
-        Err(_logged) => ReasonCode::ServerUnavailable,
-    };
-    respond(shard, members, outcome);
 }
 
 fn handle_failed(
@@ -650,13 +610,13 @@ fn handle_failed(
     for member in &*members {
         let is_resent = member.is_acknowledged() && fault.is_temporary();
         if is_resent || (fault.is_unknown && shard.is_clustered()) {
-            member.connection.sequence.abort();
+            member.connection.publishes().sequence.abort();
         }
     }
     // Any other fault may be that of another message.
     if members.len() == 1 || fault.error == ErrorCode::InvalidTopicException {
         let dropped =
-            members.extract_if(.., |one| is_dropped(shard, &one.connection, place, fault));
+            members.extract_if(.., |one| is_dropped(shard, &*one.connection, place, fault));
         respond(shard, &mut dropped.collect(), ReasonCode::Success);
     }
     if !members.is_empty() {
@@ -669,22 +629,22 @@ fn respond(shard: &Rc<Shard>, members: &mut Vec<Member>, outcome: ReasonCode) {
     // First, because the connections read on.
     for member in &mut *members {
         (member.memory, member.retained) = (None, None);
-        member.connection.appends.end();
+        member.connection.publishes().appends.end();
         if let Some(worker) = member.worker.take() {
             worker.handle_outcome(outcome);
         }
     }
     for run in members.chunk_by(|one, next| Rc::ptr_eq(&one.connection, &next.connection)) {
         if outcome.is_error() {
-            shard.service::<MqttService>().metrics.count_refused();
+            BaseState::of(shard).metrics.count_refused();
         }
-        let tokens = run.iter().filter_map(|member| member.token);
+        let mut tokens = run.iter().filter_map(|member| member.token);
         let count = tokens.clone().count();
         if let Some(Member { connection, .. }) = run.first()
-            && (count > 0 || connection.sequence.is_aborted())
+            && (count > 0 || connection.publishes().sequence.is_aborted())
         {
-            connection.cadence.end(shard, count);
-            connection.handle_published(shard, tokens, outcome);
+            connection.publishes().cadence.end(shard, count);
+            Rc::clone(connection).handle_outcome(shard, &mut tokens, outcome);
         }
     }
     members.clear();

@@ -16,9 +16,8 @@ use runtime::notify::Notify;
 
 use super::{Worker, state};
 use crate::base::limits::{MQTT_INTENTS_PER_BATCH_MAX, MQTT_SPARE_LISTS_MAX};
-use crate::base::refusals;
+use crate::base::{refusals, role};
 use crate::log::appender::{Appender, Handler};
-use crate::service::home;
 use crate::state::sessions;
 
 #[derive(Default)]
@@ -88,12 +87,12 @@ fn append(shard: &Rc<Shard>, writes: Vec<Write>) {
         .unwrap_or_default();
     let number = appender.begin(writes);
     let code = match (
-        sessions::place(shard).filter(|_| home::is_loaded(shard)),
+        sessions::place(shard).filter(|_| role::is_loaded(shard)),
         encoded,
     ) {
         (Some(place), Ok(batch)) => {
             let request = AppendRequest {
-                term: home::term(shard),
+                term: role::term(shard),
                 urgency,
                 ..own_request(shard, Author::Broker, batch)
             };
@@ -112,7 +111,7 @@ fn append(shard: &Rc<Shard>, writes: Vec<Write>) {
 
 fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
     // A node that is no longer the home has said so.
-    if let Some(fault) = result.as_ref().err().filter(|_| home::is_loaded(shard)) {
+    if let Some(fault) = result.as_ref().err().filter(|_| role::is_loaded(shard)) {
         let cause = fault.error.name();
         refusals::APPEND.reached(format_args!("topic {MQTT_SESSIONS_TOPIC}: {cause}"));
     }

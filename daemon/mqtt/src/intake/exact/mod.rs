@@ -4,7 +4,6 @@
 //! Intents and messages join the shard's shared batches. So no step allocates for a message.
 
 mod intents;
-mod offsets;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -29,17 +28,17 @@ use storage::Urgency;
 use tracing::warn;
 
 pub(crate) use self::intents::run;
-pub(crate) use self::offsets::recent_offset;
-use crate::MqttService;
 use crate::base::limits::MQTT_IDLE_WORKERS_MAX;
-use crate::client::connection::MqttConnection;
-use crate::client::publish::outcome_of;
+use crate::base::partitions::name_of;
+use crate::base::stall;
+use crate::intake::IntakeState;
 use crate::intake::batcher::Member;
+use crate::intake::faults::outcome_of;
+use crate::intake::publisher::PublishingClient;
+use crate::log::offsets;
 use crate::log::rules::Appending;
-use crate::routing::live::stall;
 use crate::state::host::ShardHost;
 use crate::state::retained::Retaining;
-use crate::state::sessions::name_of;
 
 /// What the QoS 2 publishes of one shard share.
 #[derive(Default)]
@@ -48,7 +47,6 @@ pub(crate) struct ExactState {
     started_count: Cell<u64>,
     ended_count: Cell<u64>,
     intents: intents::IntentWriter,
-    offsets: offsets::RecentOffsets,
 }
 
 /// A message that can be appended once it has an intent.
@@ -75,7 +73,7 @@ pub(crate) struct Worker {
 }
 
 struct Job {
-    connection: Rc<MqttConnection>,
+    connection: Rc<dyn PublishingClient>,
     packet_id: u16,
     /// `None` for a release.
     publish: Option<Publish>,
@@ -91,7 +89,7 @@ struct Publish {
 /// A connection during one publish or release.
 struct Client<'a> {
     shard: &'a Rc<Shard>,
-    connection: &'a Rc<MqttConnection>,
+    connection: &'a Rc<dyn PublishingClient>,
     worker: &'a Rc<Worker>,
 }
 
@@ -102,7 +100,7 @@ struct ExactMessage<'a> {
 }
 
 fn state(shard: &Shard) -> &ExactState {
-    &shard.service::<MqttService>().exact
+    &IntakeState::of(shard).exact
 }
 
 /// The number of jobs that have ended; `None` if all have.
@@ -114,14 +112,14 @@ pub(crate) fn progress(shard: &Shard) -> Option<u64> {
 /// Appends the message exactly once; the connection gets the outcome.
 pub(crate) fn start(
     shard: &Rc<Shard>,
-    connection: &Rc<MqttConnection>,
+    connection: Rc<dyn PublishingClient>,
     (token, packet_id): (PublishToken, u16),
     (ready, target): (Ready, &Target),
     memory: Reservation,
 ) {
     let (held, turn) = (
         (Appending::new(shard), memory),
-        connection.exact_turns.take(),
+        connection.publishes().exact_turns.take(),
     );
     let address = connection.peer().ip();
     let name = || {
@@ -131,7 +129,10 @@ pub(crate) fn start(
             address,
         )
     };
-    let urgency = connection.cadence.begin(shard, address, 1, &name);
+    let urgency = connection
+        .publishes()
+        .cadence
+        .begin(shard, address, 1, &name);
     let publish = Some(Publish {
         token,
         turn,
@@ -142,7 +143,7 @@ pub(crate) fn start(
         shard,
         urgency,
         Job {
-            connection: Rc::clone(connection),
+            connection,
             packet_id,
             publish,
         },
@@ -151,34 +152,19 @@ pub(crate) fn start(
 }
 
 /// Frees a packet identifier; the connection sends PUBCOMP, or closes.
-pub(crate) fn release(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, packet_id: u16) {
-    if connection.expiry_seconds.get() == 0 {
-        return connection.core.borrow_mut().handle_released(packet_id);
-    }
+pub(crate) fn release(shard: &Rc<Shard>, connection: Rc<dyn PublishingClient>, packet_id: u16) {
+    let urgency = connection.publishes().cadence.step();
     let job = Job {
-        connection: Rc::clone(connection),
+        connection,
         packet_id,
         publish: None,
     };
-    submit(shard, connection.cadence.step(), job);
-}
-
-/// Whether a publish has to wait because an earlier one with QoS 2 is not appended yet. The
-/// connection then continues by itself. In a stall, publishes are postponed instead.
-pub(crate) fn must_wait(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
-    if connection.exact_turns.is_idle() || stall::is_stalled(shard) {
-        return false;
-    }
-    let turn = connection.exact_turns.take();
-    connection.carry_out_later(shard, async move |shard, _| {
-        stall::defer(&shard, 0, async move { turn.wait().await }).await;
-    });
-    true
+    submit(shard, urgency, job);
 }
 
 /// The job starts after the present task.
 fn submit(shard: &Rc<Shard>, urgency: Urgency, job: Job) -> Rc<Worker> {
-    job.connection.exact.begin();
+    job.connection.publishes().exact.begin();
     state(shard).started_count.update(|count| count + 1);
     stall::handle_writing(shard);
     let worker = state(shard).idle.borrow_mut().pop().unwrap_or_else(|| {
@@ -226,20 +212,15 @@ async fn work(host: ShardHost, worker: Rc<Worker>) {
             drop((ready, held));
             // Otherwise it stays in the client's window until its release.
             if outcome.is_error() {
-                connection.cadence.end(shard, 1);
+                connection.publishes().cadence.end(shard, 1);
             }
-            connection.handle_published(shard, [token], outcome);
+            Rc::clone(&connection).handle_outcome(shard, &mut std::iter::once(token), outcome);
         } else {
             let released = exact::release(client, packet_id).await;
-            connection.cadence.end(shard, 1);
-            if let Err(reason) = released {
-                connection.end(shard, reason);
-            } else {
-                connection.core.borrow_mut().handle_released(packet_id);
-                connection.resume(shard);
-            }
+            connection.publishes().cadence.end(shard, 1);
+            Rc::clone(&connection).handle_released(shard, packet_id, released);
         }
-        connection.exact.end();
+        connection.publishes().exact.end();
         state(shard).ended_count.update(|count| count + 1);
         if state(shard).idle.borrow().len() >= MQTT_IDLE_WORKERS_MAX {
             return;
@@ -277,7 +258,7 @@ impl Worker {
 
 impl Publisher for Client<'_> {
     fn intents(&self) -> &RefCell<Intents> {
-        &self.connection.intents
+        &self.connection.publishes().intents
     }
 
     fn write(&self, packet_id: u16, intent: Option<Intent>) -> impl Future<Output = bool> {
@@ -298,7 +279,7 @@ impl Publisher for Client<'_> {
     }
 
     fn abort(&self) {
-        self.connection.sequence.abort();
+        self.connection.publishes().sequence.abort();
     }
 }
 
@@ -335,7 +316,7 @@ impl Publication for ExactMessage<'_> {
             worker: Some(Rc::clone(worker)),
             memory: None,
         };
-        let batcher = &shard.service::<MqttService>().batcher;
+        let batcher = &IntakeState::of(shard).batcher;
         if let Err(error) = batcher.add(shard, self.place, &record, member) {
             warn!(%error, "failed to encode an MQTT message as a record");
             worker.appended.set(Some(Err(Outcome::Absent)));

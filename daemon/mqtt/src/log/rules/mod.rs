@@ -1,16 +1,15 @@
 //! The MQTT rules in force on one shard: [`mqtt::history`], as the catalog has it.
 //!
-//! The settings only say which rules are wanted. The home commits them ([`switch`]), in the same
-//! way after a start, a failover or a reload.
+//! The settings only say which rules are wanted. The home commits them in the same way
+//! after a start, a failover or a reload.
 //!
 //! Invariants:
 //! 1. A message is counted as [`Appending`] from the choice of its partition to its outcome.
 //! 2. During a change no partition is chosen, and no record is decoded for delivery.
 
-mod bypass;
+pub(crate) mod bypass;
+pub(crate) mod commit;
 pub(crate) mod order;
-mod switch;
-mod upgrade;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -18,7 +17,6 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use config::Config;
-use kafka_lite::catalog::Topic;
 use mqtt::commands::published::PublishedTopics;
 use mqtt::history::{Bypassed, Decoder, History, Rules, SPACE};
 use mqtt::mapping::{Publisher, Target};
@@ -33,12 +31,10 @@ use security::kafka::publish::SubscribedTopic;
 pub use self::bypass::bypasses;
 pub use self::bypass::may_fall_back;
 pub use self::order::{check_cut, is_fed};
-use crate::MqttService;
 use crate::base::limits::MQTT_COMMIT_WAIT;
 use crate::base::turn::UnderWay;
-use crate::client::deliver;
-use crate::routing::shares;
-use crate::service::home;
+use crate::base::{BaseState, role};
+use crate::log::LogState;
 
 /// Shared by all shards. Only a site with a publish rule has it.
 static PUBLISHED: OnceLock<PublishedTopics> = OnceLock::new();
@@ -55,14 +51,14 @@ pub(crate) struct RuleState {
     /// Settings with other rules are about to be applied.
     is_prepared: Cell<bool>,
     /// The home is taking the end offsets.
-    is_held: Cell<bool>,
+    pub(crate) is_held: Cell<bool>,
     /// Why the change has failed. The old rules serve until a retry succeeds.
-    postponed: RefCell<Option<String>>,
+    pub(crate) postponed: RefCell<Option<String>>,
     /// Why the stored history is not used.
-    unreadable: RefCell<Option<String>>,
+    pub(crate) unreadable: RefCell<Option<String>>,
     /// As found at the last reload, when the previous transforms were still known.
     bypassed: RefCell<Vec<Bypassed>>,
-    appends: Rc<UnderWay>,
+    pub(crate) appends: Rc<UnderWay>,
     /// Partitions whose end was just compared with their last cut.
     checked: RefCell<BTreeSet<PartitionName>>,
     /// The catalog, the settings, the home or the pause has changed.
@@ -86,11 +82,11 @@ impl Drop for Appending {
     }
 }
 
-fn state(shard: &Shard) -> &RuleState {
-    &shard.service::<MqttService>().rules
+pub(crate) fn state(shard: &Shard) -> &RuleState {
+    &LogState::of(shard).rules
 }
 
-fn wanted(settings: &Config) -> Rules {
+pub(crate) fn wanted(settings: &Config) -> Rules {
     Rules {
         incoming: settings.mqtt_rules.clone(),
         outgoing: settings.mqtt_publish_rules.clone(),
@@ -128,13 +124,13 @@ fn refreshed(shard: &Shard) -> &RuleState {
     let differs = *history.rules() != wanted || (stored_at == 0 && wanted != Rules::default());
     let serves = shard.is_clustered() || settings.serves_mqtt();
     state.is_due.set(differs && is_used && serves);
-    let metrics = &shard.service::<MqttService>().metrics;
+    let metrics = &BaseState::of(shard).metrics;
     metrics.set_rules(&history.rules().incoming);
     state
 }
 
-fn is_due(shard: &Shard) -> bool {
-    refreshed(shard).is_due.get() && home::is_here(shard)
+pub(crate) fn is_due(shard: &Shard) -> bool {
+    refreshed(shard).is_due.get() && role::is_here(shard)
 }
 
 /// Whether the rules are being changed.
@@ -218,15 +214,12 @@ pub(crate) fn subscribed_topic<'a>(shard: &Shard, name: &'a str) -> Option<Subsc
     is_read.then(|| SubscribedTopic::new(name, rules.into()))
 }
 
-pub(crate) fn start(shard: &Rc<Shard>) {
+/// Returns the first rules in force.
+pub(crate) fn start(shard: &Shard) -> Arc<History> {
     state(shard).version.set(None);
     let first = history(shard);
     state(shard).is_started.set(true);
-    task::spawn(follow(Rc::clone(shard), first));
-    if shard.id() == 0 {
-        bypass::log(shard);
-        task::spawn(switch::run(Rc::clone(shard)));
-    }
+    first
 }
 
 /// Lets messages that the old rules have routed pass the old transforms.
@@ -252,27 +245,6 @@ impl RuleState {
         self.version.set(None);
         self.is_prepared.set(false);
         self.changed.notify();
-    }
-}
-
-/// Gives connected subscribers the topics that new rules fill for them.
-async fn follow(shard: Rc<Shard>, mut previous: Arc<History>) {
-    loop {
-        let has_changed = || !Arc::ptr_eq(&history(&shard), &previous);
-        state(&shard).changed.until(has_changed).await;
-        let present = history(&shard);
-        if present.version() != previous.version() {
-            let is_gaining = |topic: &&Arc<Topic>| {
-                previous.is_affected(present.rules(), &topic.name)
-                    || present.has_spans(&topic.topic_id)
-            };
-            let topics = Vec::from_iter(shard.catalog().topics().filter(is_gaining).cloned());
-            shard.service::<MqttService>().reads.clear();
-            crate::routing::router::scanner::handle_rules_changed(&shard, &previous, &topics);
-            deliver::handle_rules_changed(&shard, &previous, &topics);
-            shares::handle_rules_changed(&shard, &previous, &topics);
-        }
-        previous = present;
     }
 }
 

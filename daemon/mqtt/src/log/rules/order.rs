@@ -15,11 +15,11 @@ use runtime::notify::Notify;
 use runtime::task;
 use tracing::warn;
 
-use super::{history, state, switch};
+use super::commit::commit;
+use super::{history, state};
 use crate::base::limits::MQTT_UNREADABLE_PAUSE;
+use crate::base::partitions::{locate, name_of};
 use crate::log::fetch::start_offset;
-use crate::service::home;
-use crate::state::sessions::name_of;
 
 /// A partition that a subscriber is to read.
 pub(crate) struct Opening {
@@ -88,7 +88,7 @@ pub fn is_fed(history: &History, topic: &Topic, filters: &[&str]) -> bool {
 
 fn places(shard: &Shard, topic: &Topic) -> impl Iterator<Item = Location> {
     let indexes = (0..).take(topic.partitions.len());
-    indexes.filter_map(move |index| home::locate(shard, topic, index))
+    indexes.filter_map(move |index| locate(shard, topic, index))
 }
 
 /// Keeps one subscriber's partitions from overtaking older messages of the same MQTT topics.
@@ -156,11 +156,11 @@ pub fn check_cut(shard: &Rc<Shard>, name: PartitionName) {
     task::spawn(async move {
         let (old, catalog) = (history(&shard), shard.catalog());
         if let Some(topic) = catalog.topic_by_id(&name.topic_id)
-            && let Some(place) = home::locate(&shard, topic, name.partition)
+            && let Some(place) = locate(&shard, topic, name.partition)
             && let Ok(end) = start_offset(&shard, place).await
             && end < old.last_cut(name)
         {
-            let lowered = switch::commit(&shard, &old, move |history, _| {
+            let lowered = commit(&shard, &old, move |history, _| {
                 history.handle_truncated(name, end);
                 true
             });

@@ -18,13 +18,13 @@ use runtime::promise::Promise;
 use runtime::task;
 
 use super::publisher::{self, BatchId, Check, Publisher};
-use super::stall::{self, Purpose};
 use super::{Announcement, Receiver, state};
 use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
+use crate::base::now_ms;
+use crate::base::stall::{self, Purpose};
 use crate::log::topics;
-use crate::routing::messages;
+use crate::routing::{flush_batches, messages, request_flush};
 use crate::state::retained::{self, Retaining};
-use crate::{MqttService, now_ms};
 
 /// On the partition's shard, for one batch.
 struct Observer {
@@ -136,10 +136,10 @@ pub(super) fn dry_run(
     let shard = Rc::clone(shard);
     task::spawn(async move {
         // The earlier messages reach the transform first.
-        crate::intake::batcher::flush(&shard);
+        flush_batches(&shard);
         let request = own_request(&shard, Author::MqttClient, batch);
         let _refused: AppendResult = submit(&shard, place, id, request, true).await;
-        crate::intake::batcher::flush(&shard);
+        flush_batches(&shard);
         publisher::close_unstored(&shard, id);
         drop((memory, retaining));
     });
@@ -206,7 +206,7 @@ fn announce_renamed(shard: &Shard, publisher: &mut Publisher, id: BatchId, store
     }
     publisher.targets.clone_from(&announced.shards);
     publisher.queue(&Arc::new(message));
-    shard.service::<MqttService>().batcher.request_flush();
+    request_flush(shard);
 }
 
 /// Whether the report of an earlier batch is missing, which happens only between nodes. If that

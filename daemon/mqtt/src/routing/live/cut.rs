@@ -9,9 +9,10 @@ use mqtt::session::PartitionName;
 use node::shard::Shard;
 
 use super::joining::filter_set;
-use super::{Receiver, is_enabled, receive, stall, state, subscriber};
-use crate::base::notices;
-use crate::intake::batcher;
+use super::{Receiver, receive, state, subscriber};
+use crate::base::live_setting::is_enabled;
+use crate::base::{notices, stall};
+use crate::routing::flush_batches;
 use crate::routing::router::remote;
 use crate::state::retained;
 
@@ -125,7 +126,7 @@ impl Cut {
             let next = Arc::clone(&next);
             responses.push(self.shard.call_async(target, move |there| async move {
                 notices::follow(&there);
-                batcher::flush(&there);
+                flush_batches(&there);
                 let boundary = state(&there)
                     .publisher
                     .borrow_mut()

@@ -12,10 +12,10 @@ use node::partition::DownloadPause;
 use node::shard::Shard;
 use runtime::task;
 
-use super::{
-    LiveSubscriber, Receiver, is_enabled, publisher, receive, replay, stall, state, subscriber,
-};
+use super::{LiveSubscriber, Receiver, publisher, receive, replay, state, subscriber};
 use crate::base::limits::{MQTT_LIVE_BACKLOG_MAX, MQTT_LIVE_RETRY_PAUSE};
+use crate::base::live_setting::is_enabled;
+use crate::base::stall;
 use crate::log::fetch::{Unreadable, high_watermark};
 use crate::routing::router::{Registration, membership, remote, scanner};
 

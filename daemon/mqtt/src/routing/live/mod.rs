@@ -13,7 +13,6 @@ mod inbox;
 pub(crate) mod joining;
 pub(crate) mod publisher;
 pub(crate) mod replay;
-pub(crate) mod stall;
 mod subscriber;
 pub(crate) mod successors;
 
@@ -22,7 +21,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mqtt::live::{DEFAULT_KEY, Fingerprint, Interest, Mode, SPACE};
+use mqtt::live::{Fingerprint, Interest, Mode};
 use mqtt::record::StoredMessage;
 use mqtt::routing::SubscriberId;
 use node::shard::Shard;
@@ -33,11 +32,13 @@ use self::inbox::{Inbox, InboxReader};
 use self::publisher::Publisher;
 pub(crate) use self::subscriber::{LiveSubscriber, Receiver};
 use crate::base::limits::{
-    MQTT_LIVE_INBOX_BYTES_MAX, MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS, MQTT_LIVE_PLAN_DIVISOR,
+    MQTT_LIVE_INBOX_BYTES_MAX, MQTT_LIVE_OFFERS_MAX, MQTT_LIVE_OWN_OFFERS,
     MQTT_STREAMED_PAYLOAD_BYTES,
 };
+use crate::base::live_setting::{is_enabled, shared_bytes};
+use crate::base::{BaseState, now_ms};
+use crate::routing::RoutingState;
 use crate::routing::messages::Deliverable;
-use crate::{MqttService, now_ms};
 
 /// A message before its commit.
 pub(crate) type Announcement = mqtt::live::Announcement<Arc<Deliverable>>;
@@ -51,25 +52,13 @@ pub(crate) struct LiveState {
     receivers: RefCell<BTreeMap<SubscriberId, Rc<dyn Receiver>>>,
     /// Of their queues, claims and copies of large payloads.
     used_bytes: Cell<usize>,
-    stall: stall::StallState,
     successors: successors::Successors,
     /// A ticket has its outcome, or an announcement its content.
     resolved: Notify,
-    /// The catalog or the site settings have changed.
-    pub(crate) settings_changed: Notify,
 }
 
 fn state(shard: &Shard) -> &LiveState {
-    &shard.service::<MqttService>().live
-}
-
-/// Whether subscribers get messages before their commit.
-pub(crate) fn is_enabled(shard: &Shard) -> bool {
-    let by_default = || shard.catalog().entry(SPACE, DEFAULT_KEY).is_some();
-    shard
-        .settings()
-        .mqtt_live_delivery
-        .unwrap_or_else(by_default)
+    &RoutingState::of(shard).live
 }
 
 /// Applies changes of the setting to the connected subscribers, for ever.
@@ -80,7 +69,7 @@ pub(crate) async fn follow_setting(shard: Rc<Shard>) {
             was_enabled = !was_enabled;
             fall_back_all(&shard);
         }
-        state(&shard).settings_changed.wait().await;
+        BaseState::of(&shard).settings_changed.wait().await;
     }
 }
 
@@ -89,12 +78,6 @@ fn fall_back_all(shard: &Rc<Shard>) {
     for receiver in receivers {
         receiver.live().fall_back(shard);
     }
-}
-
-/// The memory that the live subscribers of a shard share.
-fn shared_bytes(shard: &Shard) -> usize {
-    let plan_bytes = shard.budgets().plan.mqtt_bytes;
-    usize::try_from(plan_bytes.div_euclid(MQTT_LIVE_PLAN_DIVISOR)).unwrap_or(usize::MAX)
 }
 
 /// A larger payload is streamed from the log.
@@ -160,7 +143,7 @@ fn is_wanted(shard: &Shard, topic: &str) -> bool {
             .is_some_and(|it| it.live().is_listening())
     };
     let mut is_wanted = false;
-    let router = &shard.service::<MqttService>().router;
+    let router = &RoutingState::of(shard).router;
     router.visit_subscribers(topic, &mut |ids| {
         is_wanted = is_wanted || ids.iter().copied().any(is_listening);
     });
@@ -207,7 +190,7 @@ fn match_subscribers<'a>(
     shard: &Rc<Shard>,
     messages: &'a [Arc<Announcement>],
 ) -> BTreeMap<SubscriberId, Offer<'a>> {
-    let router = &shard.service::<MqttService>().router;
+    let router = &RoutingState::of(shard).router;
     let receivers = state(shard).receivers.borrow();
     let mut offers = BTreeMap::new();
     let mut total_count = 0;

@@ -27,19 +27,19 @@ use node::partition::{AppendResult, Author};
 use node::shard::{Shard, ShardId};
 
 use super::{
-    Announcement, Inbox, checked, fingerprint, is_wanted, payload_bytes_max, receive, stall, state,
+    Announcement, Inbox, checked, fingerprint, is_wanted, payload_bytes_max, receive, state,
 };
 use crate::base::limits::{
     MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX, MQTT_SHARED_BATCH_BYTES,
 };
-use crate::base::notices;
-use crate::intake::batcher::{self, Spares};
+use crate::base::partitions::name_of;
+use crate::base::spares::Spares;
+use crate::base::{live_setting, notices, now_ms, stall};
 use crate::log::fetch::for_each_record;
 use crate::log::topics;
 use crate::routing::messages::Deliverable;
+use crate::routing::{RoutingState, flush_batches, request_flush};
 use crate::state::retained::{self, Retaining};
-use crate::state::sessions::name_of;
-use crate::{MqttService, now_ms};
 
 /// Ends each topic in [`Batch::topics`]. No topic name contains it.
 const SEPARATOR: char = '\0';
@@ -273,7 +273,7 @@ impl Publisher {
         if state(shard).inbox.shared.has_listeners() && is_wanted(shard, topic) {
             self.targets.push(shard.id());
         }
-        let router = &shard.service::<MqttService>().router;
+        let router = &RoutingState::of(shard).router;
         router.visit_other_shards(topic, &mut |other| {
             let is_listening = self
                 .inboxes
@@ -305,7 +305,7 @@ impl Publisher {
         // A transform may give it a topic that has subscribers.
         if batch.check == Check::Unobserved
             && self.has_had_listener
-            && super::is_enabled(shard)
+            && live_setting::is_enabled(shard)
             && batch.may_be_live(shard, candidate)
         {
             batch.check = Check::Awaited;
@@ -486,7 +486,7 @@ pub(crate) fn open(shard: &Rc<Shard>, place: Location, is_checked: bool) -> Batc
     id
 }
 
-pub(super) fn oldest_batch(shard: &Shard) -> Option<BatchId> {
+pub(crate) fn oldest_batch(shard: &Shard) -> Option<BatchId> {
     state(shard)
         .publisher
         .borrow()
@@ -567,7 +567,7 @@ pub(crate) fn add_retained(
     let Some(batch) = publisher.batches.get_mut(&id) else {
         return;
     };
-    let is_live = super::is_enabled(shard) && batch.fits(shard, batch_bytes);
+    let is_live = live_setting::is_enabled(shard) && batch.fits(shard, batch_bytes);
     if is_live && batch.check != Check::Passed {
         batch.check = Check::Awaited;
         batch.unchecked_retained = Some(ticket);
@@ -601,7 +601,7 @@ pub(crate) fn add_unstored(
         add_retained(shard, id, retaining.ticket(), record.message.payload.len());
     }
     close_unstored(shard, id);
-    shard.service::<MqttService>().batcher.request_flush();
+    request_flush(shard);
 }
 
 /// Ends a batch that was not meant for the log.
@@ -627,7 +627,7 @@ pub(crate) fn announce_batch(
         return None;
     }
     // Closes the open batches, whose announcements are released with these.
-    batcher::flush(shard);
+    flush_batches(shard);
     let id = open(shard, place, is_checked);
     for_each_record(vec![bytes.clone()], 0, |record| {
         let Some(stored) = StoredMessage::read(record) else {
@@ -740,7 +740,7 @@ pub(super) fn handle_listener(
         .publisher
         .borrow_mut()
         .add_inbox(listener, &inbox, true);
-    batcher::flush(shard);
+    flush_batches(shard);
     let mut tickets = Vec::new();
     for (id, batch) in &mut state(shard).publisher.borrow_mut().batches {
         if batch.matches(filters) {

@@ -13,11 +13,10 @@ use node::shard::{Shard, ShardId};
 
 use super::joining::filter_set;
 use super::publisher::{self, Batch};
-use super::{Announcement, LiveSubscriber, receive, stall, state, subscriber};
-use crate::base::refusals;
-use crate::intake::batcher;
+use super::{Announcement, LiveSubscriber, receive, state, subscriber};
+use crate::base::{now_ms, refusals, stall};
 use crate::log::fetch::for_each_record;
-use crate::now_ms;
+use crate::routing::flush_batches;
 
 #[derive(Default)]
 struct Replay {
@@ -97,7 +96,7 @@ fn merge<T>(first: Vec<(i64, T)>, second: Vec<(i64, T)>) -> Vec<(i64, T)> {
 
 /// Examines the batches of this shard, the newest first, and stops at the limit of memory.
 fn select(shard: &Rc<Shard>, listener: ShardId, filters: &FilterSet, since_ms: i64) -> Replay {
-    batcher::flush(shard);
+    flush_batches(shard);
     let mut replay = Replay::default();
     let mut publisher = state(shard).publisher.borrow_mut();
     for (id, batch) in publisher.batches.iter_mut().rev() {

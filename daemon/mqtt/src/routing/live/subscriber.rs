@@ -15,9 +15,10 @@ use runtime::task;
 
 use super::{Announcement, LiveState, fingerprint, has_memory, joining, state};
 use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES};
+use crate::base::now_ms;
+use crate::routing::RoutingState;
 use crate::routing::messages::{Deliverable, Read};
 use crate::routing::router::Registration;
-use crate::{MqttService, now_ms};
 
 /// A connection or a shared subscription.
 pub(crate) trait Receiver {
@@ -41,7 +42,7 @@ pub(crate) trait Receiver {
 pub(crate) struct LiveSubscriber {
     pub(super) queue: RefCell<LiveQueue<Arc<Deliverable>>>,
     /// While it is among the shard's receivers.
-    entry: RefCell<Option<(Rc<MqttService>, SubscriberId)>>,
+    entry: RefCell<Option<(Rc<RoutingState>, SubscriberId)>>,
     /// Its part of [`LiveState::used_bytes`].
     counted_bytes: Cell<usize>,
     is_listening: Cell<bool>,
@@ -85,13 +86,13 @@ impl Drop for Waiting<'_> {
 
 /// Adds a subscriber to the shard's receivers, until [`LiveSubscriber::end`].
 pub(super) fn enter(shard: &Shard, receiver: &Rc<dyn Receiver>, id: SubscriberId) {
-    let service = Rc::clone(shard.service::<MqttService>());
-    service
+    let routing = Rc::clone(RoutingState::of(shard));
+    routing
         .live
         .receivers
         .borrow_mut()
         .insert(id, Rc::clone(receiver));
-    receiver.live().entry.replace(Some((service, id)));
+    receiver.live().entry.replace(Some((routing, id)));
 }
 
 impl LiveSubscriber {
@@ -118,15 +119,15 @@ impl LiveSubscriber {
     /// `None` after [`Self::end`].
     pub(super) fn receiver(&self) -> Option<Rc<dyn Receiver>> {
         let entry = self.entry.borrow();
-        let (service, id) = entry.as_ref()?;
-        service.live.receivers.borrow().get(id).cloned()
+        let (routing, id) = entry.as_ref()?;
+        routing.live.receivers.borrow().get(id).cloned()
     }
 
     pub(super) fn set_listening(&self, is_listening: bool) {
-        if let Some((service, _)) = &*self.entry.borrow()
+        if let Some((routing, _)) = &*self.entry.borrow()
             && self.is_listening.replace(is_listening) != is_listening
         {
-            let count = &service.live.inbox.shared.listening_count;
+            let count = &routing.live.inbox.shared.listening_count;
             if is_listening {
                 count.fetch_add(1, Ordering::Relaxed);
             } else {
@@ -145,8 +146,8 @@ impl LiveSubscriber {
     pub(crate) fn end(&self) {
         self.stop_listening();
         self.count_memory(0);
-        if let Some((service, id)) = self.entry.take() {
-            let receiver = service.live.receivers.borrow_mut().remove(&id);
+        if let Some((routing, id)) = self.entry.take() {
+            let receiver = routing.live.receivers.borrow_mut().remove(&id);
             drop(receiver);
         }
     }
@@ -267,8 +268,8 @@ impl LiveSubscriber {
     }
 
     fn count_memory(&self, bytes: usize) {
-        if let Some((service, _)) = &*self.entry.borrow() {
-            let used = &service.live.used_bytes;
+        if let Some((routing, _)) = &*self.entry.borrow() {
+            let used = &routing.live.used_bytes;
             used.set(used.get() + bytes - self.counted_bytes.replace(bytes));
         }
     }

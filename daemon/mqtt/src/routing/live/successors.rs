@@ -13,13 +13,13 @@ use mqtt::session::PartitionName;
 use node::shard::Shard;
 use runtime::memory_budget::Reservation;
 
-use super::stall::{self, Purpose};
 use super::{LiveSubscriber, state};
-use crate::MqttService;
 use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::base::refusals;
-use crate::client::registry::owner_of;
+use crate::base::stall::{self, Purpose};
 use crate::routing::messages::Deliverable;
+use crate::state::StoredState;
+use crate::state::owner::owner_of;
 
 /// By client identifier, on the shard that owns it.
 pub(super) type Successors =
@@ -62,7 +62,7 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, live: &LiveSubs
 
 /// Frees the claims of sessions that have ended, or whose cursors have passed them.
 pub(crate) fn sweep(shard: &Shard) {
-    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let store = StoredState::of(shard).sessions.store.borrow();
     state(shard)
         .successors
         .borrow_mut()

@@ -24,10 +24,10 @@ use super::{feed, remote, router};
 use crate::base::limits::{
     MQTT_DISPATCHED_BYTES_MAX, MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_INTEREST_BYTES,
 };
+use crate::base::partitions::name_of;
 use crate::base::refusals;
 use crate::log::fetch::{Unreadable, wait_for_more, wait_until_retry};
 use crate::routing::messages::{self, Messages};
-use crate::state::sessions::name_of;
 
 /// The dispatchers of one shard.
 #[derive(Default)]

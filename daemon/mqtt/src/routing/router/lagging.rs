@@ -13,7 +13,7 @@ use runtime::task;
 
 use super::router;
 use crate::base::limits::MQTT_LAG_SAMPLE_INTERVAL;
-use crate::now_ms;
+use crate::base::now_ms;
 
 #[derive(Default)]
 pub(super) struct Lagging {

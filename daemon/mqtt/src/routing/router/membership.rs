@@ -22,14 +22,13 @@ use runtime::task;
 use serde::{Deserialize, Serialize};
 
 use super::{Registration, offline, router, scanner};
-use crate::MqttService;
 use crate::base::limits::{MQTT_LEADER_POLL_INTERVAL, MQTT_LOADING_WAIT, MQTT_STATUS_TIMEOUT};
-use crate::client::registry::owner_of;
+use crate::base::partitions::{self, name_of};
 use crate::log::rules;
 use crate::log::rules::order::{self, Opening};
 use crate::routing::shares;
-use crate::service::home;
-use crate::state::sessions;
+use crate::state::owner::owner_of;
+use crate::state::{StoredState, sessions};
 
 /// The first character of the name of a member that is a session.
 const SESSION: char = 'S';
@@ -184,7 +183,7 @@ pub(crate) fn group_name(group: &str) -> Arc<str> {
 
 pub(crate) fn locate(shard: &Shard, name: PartitionName) -> Option<Location> {
     let catalog = shard.catalog();
-    home::locate(shard, catalog.topic_by_id(&name.topic_id)?, name.partition)
+    partitions::locate(shard, catalog.topic_by_id(&name.topic_id)?, name.partition)
 }
 
 /// The filters of these members, as their owner shards have them; `None` if those are not loaded.
@@ -217,7 +216,7 @@ fn filters_of(shard: &Shard, name: &str) -> Vec<Arc<str>> {
     if let Some(group) = name.strip_prefix(GROUP) {
         return Vec::from_iter(shares::filter_of(shard, group));
     }
-    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let store = StoredState::of(shard).sessions.store.borrow();
     let session = name.strip_prefix(SESSION).and_then(|id| store.session(id));
     let filters = session.into_iter().flat_map(offline::own_filters);
     filters.map(Arc::from).collect()
@@ -255,7 +254,7 @@ impl Found {
 
     fn receive(self, shard: &Rc<Shard>, holder: Holder, version: u64) {
         let catalog = shard.catalog();
-        if catalog.version() < version && locate(shard, sessions::name_of(self.place)).is_none() {
+        if catalog.version() < version && locate(shard, name_of(self.place)).is_none() {
             let shard = Rc::clone(shard);
             return task::spawn(async move {
                 task::sleep(MQTT_LEADER_POLL_INTERVAL).await;
@@ -339,7 +338,7 @@ impl Registration {
             }
             let cursor = |name: PartitionName| own.get(&name).copied();
             let new = order::openings(shard, topic, (&filters, request.since), cursor);
-            reached.extend(new.iter().map(|it| sessions::name_of(it.place)));
+            reached.extend(new.iter().map(|it| name_of(it.place)));
             openings.extend(new);
             must_join = is_wide(shard, reached.len());
         }

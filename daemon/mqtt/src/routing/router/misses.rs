@@ -20,9 +20,9 @@ use runtime::task;
 use storage::LogKey;
 
 use super::router;
+use crate::base::partitions::name_of;
 use crate::log::fetch::{Fetched, end_offset, fetch, wait_until_retry};
 use crate::log::rules::order::{Opening, openings};
-use crate::state::sessions::name_of;
 
 /// The offsets that a read has found missing.
 #[derive(Clone)]

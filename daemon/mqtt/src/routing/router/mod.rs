@@ -39,11 +39,19 @@ use self::offline::OfflineSessions;
 use self::remote::Announcements;
 use self::scanner::Scanner;
 use self::spread::CachedSpread;
-use crate::MqttService;
 use crate::base::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
+use crate::base::partitions::name_of;
+use crate::routing::RoutingState;
 use crate::routing::messages::Messages;
-use crate::service::clients::Backlog;
-use crate::state::sessions::name_of;
+
+/// The records that wait in the log for a subscriber, apart from shared subscriptions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// Records in the ranges that match its filters. A range may include other records.
+    pub matched: i64,
+    /// Records that have not been compared with its filters yet.
+    pub unscanned: i64,
+}
 
 /// A connection or a shared subscription.
 pub(crate) trait Subscriber {
@@ -98,7 +106,7 @@ pub(crate) struct Router {
 }
 
 fn router(shard: &Shard) -> &Rc<Router> {
-    &shard.service::<MqttService>().router
+    &RoutingState::of(shard).router
 }
 
 impl Router {

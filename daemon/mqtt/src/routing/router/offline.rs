@@ -23,17 +23,16 @@ use runtime::task;
 use storage::Urgency;
 
 use super::membership::{self, Found, Request};
-use super::{Registration, misses, router, scanner};
-use crate::MqttService;
+use super::{Backlog, Registration, misses, router, scanner};
 use crate::base::limits::{
     MQTT_OFFLINE_ENTRY_BYTES, MQTT_OFFLINE_SCAN_DELAY, MQTT_PARTITION_READER_BYTES,
 };
-use crate::client::registry::owner_of;
+use crate::base::partitions::{locate, name_of};
+use crate::base::{BaseState, role};
 use crate::log::rules;
 use crate::routing::{messages, shares};
-use crate::service::clients::Backlog;
-use crate::service::home;
-use crate::state::sessions::{self, name_of};
+use crate::state::owner::owner_of;
+use crate::state::{StoredState, sessions};
 
 /// What is known of a session's records, by partition.
 pub(crate) type Known = BTreeMap<PartitionName, Progress>;
@@ -162,7 +161,7 @@ impl Entry {
 
 /// The request that lets the scan find partitions for a session, if it is offline.
 fn request(shard: &Shard, client_id: &str) -> Option<Request> {
-    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let store = StoredState::of(shard).sessions.store.borrow();
     let session = store.session(client_id)?;
     session.ended_at_ms.map(|_| Request {
         name: membership::session_name(client_id),
@@ -189,7 +188,7 @@ pub(super) fn own_filters(session: &Session) -> impl Iterator<Item = &str> {
 }
 
 fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
-    if shard.service::<MqttService>().stopping.get() {
+    if BaseState::of(shard).stopping.get() {
         // No client returns before the next start.
         return;
     }
@@ -215,7 +214,7 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
     }
     for Cursor { name, offset } in &session.cursors {
         let topic = catalog.topic_by_id(&name.topic_id);
-        if let Some(place) = topic.and_then(|topic| home::locate(shard, topic, name.partition)) {
+        if let Some(place) = topic.and_then(|topic| locate(shard, topic, name.partition)) {
             entry.attach(shard, place, *offset);
         }
     }
@@ -238,7 +237,7 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
 pub(crate) fn handle_disconnected(shard: &Rc<Shard>, client_id: Arc<str>) {
     shard.send(owner_of(shard, &client_id), move |there| {
         router(there).offline.remove(&client_id);
-        let store = there.service::<MqttService>().sessions.store.borrow();
+        let store = StoredState::of(there).sessions.store.borrow();
         if let Some(session) = store.session(&client_id) {
             add(there, &client_id, session);
         }
@@ -332,7 +331,7 @@ fn add_all(shard: &Rc<Shard>) {
     if offline.is_complete.replace(true) {
         return;
     }
-    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let store = StoredState::of(shard).sessions.store.borrow();
     for (client_id, session) in store.sessions() {
         if !offline.entries.borrow().contains_key(client_id) {
             add(shard, client_id, session);
@@ -342,12 +341,12 @@ fn add_all(shard: &Rc<Shard>) {
 
 /// Stores the cursors of the offline sessions that have moved.
 pub(crate) fn save_cursors(shard: &Rc<Shard>) {
-    if !home::is_loaded(shard) {
+    if !role::is_loaded(shard) {
         return;
     }
     let entries = router(shard).offline.entries.borrow();
     let mut changes = Vec::new();
-    let mut store = shard.service::<MqttService>().sessions.store.borrow_mut();
+    let mut store = StoredState::of(shard).sessions.store.borrow_mut();
     for (client_id, entry) in entries.iter() {
         let session = store.session(client_id);
         if let Some(session) = session.and_then(|it| entry.advanced(shard, it)) {
@@ -368,7 +367,7 @@ pub(crate) fn save_cursors(shard: &Rc<Shard>) {
 /// Removes the entries of sessions that have ended, or whose home is another node now.
 pub(crate) fn sweep(shard: &Shard) {
     let offline = &router(shard).offline;
-    let store = shard.service::<MqttService>().sessions.store.borrow();
+    let store = StoredState::of(shard).sessions.store.borrow();
     let entries = offline.entries.borrow();
     let ended = entries.keys().filter(|one| store.session(one).is_none());
     let ended: Vec<Arc<str>> = ended.cloned().collect();

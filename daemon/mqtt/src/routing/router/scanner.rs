@@ -25,12 +25,13 @@ use super::membership::{self, Claim, Found, Joined, Request};
 use super::remote::confirm_filters;
 use super::{Registration, Subscriber, router};
 use crate::base::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT};
-use crate::client::registry::owner_of;
+use crate::base::partitions::name_of;
+use crate::base::role;
 use crate::log::fetch::{Unreadable, high_watermark, stable_ends, wait_until_retry};
 use crate::log::rules::{self, order};
 use crate::routing::messages::{self, Messages};
-use crate::service::home;
-use crate::state::sessions::{self, name_of};
+use crate::state::owner::owner_of;
+use crate::state::sessions;
 
 /// The name in the loss list for records that were deleted before they were scanned.
 const ANY_SESSION: &str = "(any session)";
@@ -323,7 +324,7 @@ impl Scanner {
         let own_shard = Rc::clone(shard);
         let name = Arc::clone(name);
         let stored = async move { scanner.store(&own_shard, Some(&name)).await };
-        crate::routing::live::stall::defer(shard, 0, Box::pin(stored)).await
+        crate::base::stall::defer(shard, 0, Box::pin(stored)).await
     }
 
     /// Scans for further filters. Returns the offsets that the subscriber is owed, as one that had
@@ -408,7 +409,7 @@ impl Scanner {
         let version = self.version.get();
         let (members, positions) = self.core.borrow_mut().records(&positions, version);
         let batches = members.chunks(DISCOVERY_RECORDS_PER_BATCH);
-        let mut is_stored = home::is_loaded(shard);
+        let mut is_stored = role::is_loaded(shard);
         for batch in batches
             .chain([positions.as_slice()])
             .filter(|it| !it.is_empty())

@@ -16,18 +16,17 @@ use storage::Urgency;
 use tracing::warn;
 
 use super::{Group, Member, reading};
-use crate::MqttService;
 use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
-use crate::client::registry::owner_of;
+use crate::base::{role, stall};
 use crate::log::rules;
-use crate::routing::live::stall;
+use crate::routing::RoutingState;
 use crate::routing::router::{Registration, misses};
-use crate::service::home;
+use crate::state::owner::owner_of;
 use crate::state::sessions;
 
 /// Takes a group that was kept.
 pub(crate) fn receive(shard: &Rc<Shard>, name: &str, value: Option<&[u8]>) {
-    let shares = &shard.service::<MqttService>().shares;
+    let shares = &RoutingState::of(shard).shares;
     shares.groups.borrow_mut().remove(name);
     let Some(value) = value else { return };
     let kept = match KeptGroup::decode(value) {
@@ -49,7 +48,7 @@ pub(crate) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<str>, Arc<str>)])
     for (name, client_id) in members {
         let (name, client_id) = (Arc::clone(name), Arc::clone(client_id));
         shard.send(owner_of(shard, &name), move |there| {
-            let Some(group) = there.service::<MqttService>().shares.group(&name) else {
+            let Some(group) = RoutingState::of(there).shares.group(&name) else {
                 return;
             };
             let mut members = group.members.borrow_mut();
@@ -61,7 +60,7 @@ pub(crate) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<str>, Arc<str>)])
     }
     for owner in 0..shard.shard_count() {
         shard.send(owner, |there| {
-            let shares = &there.service::<MqttService>().shares;
+            let shares = &RoutingState::of(there).shares;
             shares.settled_shards.set(shares.settled_shards.get() + 1);
         });
     }
@@ -69,7 +68,7 @@ pub(crate) fn settle_loaded(shard: &Rc<Shard>, members: &[(Arc<str>, Arc<str>)])
 
 /// Ends all groups of this shard, and leaves what is stored of them.
 pub(crate) fn unload(shard: &Rc<Shard>) {
-    let shares = &shard.service::<MqttService>().shares;
+    let shares = &RoutingState::of(shard).shares;
     shares.settled_shards.set(0);
     for group in shares.all() {
         group.is_kept.set(false);
@@ -79,8 +78,8 @@ pub(crate) fn unload(shard: &Rc<Shard>) {
 
 /// Matches the backlogs of stored groups, so that a deletion is listed even if no member returns.
 pub(crate) async fn open_loaded(shard: &Rc<Shard>) {
-    for group in shard.service::<MqttService>().shares.all() {
-        let is_serving = home::is_here(shard)
+    for group in RoutingState::of(shard).shares.all() {
+        let is_serving = role::is_here(shard)
             && !rules::is_changing(shard)
             && (shard.is_clustered() || shard.settings().serves_mqtt());
         let is_due = is_serving && group.made_behind.get() < u64::MAX && !group.has_connections();
@@ -94,7 +93,7 @@ pub(crate) async fn open_loaded(shard: &Rc<Shard>) {
 /// The broker is about to end a member's session. If the group ends too, its backlog is lost.
 pub(crate) fn handle_member_removed(shard: &Rc<Shard>, name: String, cause: Cause) {
     shard.send(owner_of(shard, &name), move |there| {
-        let group = there.service::<MqttService>().shares.group(&name);
+        let group = RoutingState::of(there).shares.group(&name);
         if let Some(group) = group.filter(|one| !one.has_connections()) {
             group.removal.set(Some(cause));
         }
@@ -103,11 +102,11 @@ pub(crate) fn handle_member_removed(shard: &Rc<Shard>, name: String, cause: Caus
 
 /// Deletes groups that lost their last member in a crash.
 pub(crate) async fn sweep(shard: &Rc<Shard>) {
-    let service = Rc::clone(shard.service::<MqttService>());
-    if service.shares.settled_shards.get() < shard.shard_count() {
+    let routing = Rc::clone(RoutingState::of(shard));
+    if routing.shares.settled_shards.get() < shard.shard_count() {
         return;
     }
-    for group in service.shares.all() {
+    for group in routing.shares.all() {
         let is_empty = group.members.borrow().is_empty();
         if is_empty {
             settle(shard, &group).await;
@@ -130,7 +129,7 @@ pub(crate) async fn forget(shard: &Rc<Shard>, name: &Arc<str>, client_id: &Arc<s
 }
 
 async fn forget_here(shard: &Rc<Shard>, name: &str, client_id: &Arc<str>) {
-    let Some(group) = shard.service::<MqttService>().shares.group(name) else {
+    let Some(group) = RoutingState::of(shard).shares.group(name) else {
         return;
     };
     {
@@ -176,7 +175,7 @@ pub(super) async fn settle(shard: &Rc<Shard>, group: &Rc<Group>) {
 }
 
 fn end(shard: &Rc<Shard>, group: &Rc<Group>) {
-    let mut groups = shard.service::<MqttService>().shares.groups.borrow_mut();
+    let mut groups = RoutingState::of(shard).shares.groups.borrow_mut();
     if groups
         .get(&group.name)
         .is_some_and(|known| Rc::ptr_eq(known, group))

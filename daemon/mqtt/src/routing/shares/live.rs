@@ -12,10 +12,10 @@ use runtime::task;
 
 use super::{Given, Group};
 use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
+use crate::base::{role, stall};
 use crate::client::registry::Holder;
-use crate::routing::live::{Announcement, LiveSubscriber, Receiver, interest_within, stall};
+use crate::routing::live::{Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::routing::router::Registration;
-use crate::service::home;
 
 impl Receiver for Group {
     fn live(&self) -> &LiveSubscriber {
@@ -61,7 +61,7 @@ impl Group {
                 || sources.get(&name).is_some_and(|it| it.needs_member.get())
         };
         let is_unsettled = || {
-            home::is_loaded(shard) && !self.has_connections() && !self.live.is_settled(is_passed)
+            role::is_loaded(shard) && !self.has_connections() && !self.live.is_settled(is_passed)
         };
         if is_unsettled() {
             self.is_settling.set(true);

@@ -29,15 +29,14 @@ use mqtt::reason::ReasonCode;
 use mqtt::session::{Cursor, Group as KeptGroup, PartitionName};
 use mqtt::share::ShareGroup;
 
-use crate::MqttService;
 use crate::base::limits::MQTT_GROUPS_MAX;
-use crate::base::refusals;
+use crate::base::{refusals, role};
 use crate::client::registry::Holder;
 use crate::log::rules::order::Gate;
+use crate::routing::RoutingState;
 use crate::routing::live::LiveSubscriber;
 use crate::routing::messages::Deliverable;
 use crate::routing::router::Registration;
-use crate::service::home;
 use crate::state::sessions;
 
 pub(crate) use self::kept::{
@@ -297,8 +296,8 @@ impl Group {
 /// Errors: there are too many groups, or the group cannot be kept.
 pub(crate) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), ReasonCode> {
     sessions::wait_until_loaded(shard).await;
-    let service = Rc::clone(shard.service::<MqttService>());
-    let group = service.shares.enter(&joining.group, None);
+    let routing = Rc::clone(RoutingState::of(shard));
+    let group = routing.shares.enter(&joining.group, None);
     let group = group.ok_or(ReasonCode::QuotaExceeded)?;
     group.removal.set(None);
     group
@@ -319,7 +318,7 @@ pub(crate) async fn join(shard: &Rc<Shard>, joining: Joining) -> Result<(), Reas
     }
     if joining.is_kept && !group.is_stored.get() && !kept::save(shard, &group).await {
         leave(shard, &joining, true).await;
-        return Err(home::failure_reason(shard, ReasonCode::QuotaExceeded));
+        return Err(role::failure_reason(shard, ReasonCode::QuotaExceeded));
     }
     Ok(())
 }
@@ -332,7 +331,7 @@ pub(crate) fn take(
     (client_id, holder): (&str, Holder),
     answer: CallAnswer<Option<Given>>,
 ) {
-    let group = shard.service::<MqttService>().shares.group(group);
+    let group = RoutingState::of(shard).shares.group(group);
     let is_member = |group: &Rc<Group>| {
         let members = group.members.borrow();
         members
@@ -360,7 +359,7 @@ pub(crate) fn acknowledge(
     holder: Holder,
     place: (PartitionName, i64),
 ) {
-    let Some(group) = shard.service::<MqttService>().shares.group(group) else {
+    let Some(group) = RoutingState::of(shard).shares.group(group) else {
         return;
     };
     let Ok((name, offset)) = group.end_loan(holder, place) else {
@@ -382,7 +381,7 @@ pub(crate) fn give_back(
     holder: Holder,
     place: (PartitionName, i64),
 ) {
-    let Some(group) = shard.service::<MqttService>().shares.group(group) else {
+    let Some(group) = RoutingState::of(shard).shares.group(group) else {
         return;
     };
     let (name, offset) = match group.end_loan(holder, place) {
@@ -398,7 +397,7 @@ pub(crate) fn give_back(
 
 /// A member has no memory for a large live message. From the log, it gets the payload as a stream.
 pub(crate) fn fall_back(shard: &Rc<Shard>, group: &str) {
-    if let Some(group) = shard.service::<MqttService>().shares.group(group) {
+    if let Some(group) = RoutingState::of(shard).shares.group(group) {
         group.live.fall_back(shard);
     }
 }
@@ -406,7 +405,7 @@ pub(crate) fn fall_back(shard: &Rc<Shard>, group: &str) {
 /// A member unsubscribes, or its connection has ended (`is_lost`): then others get what it had. Who
 /// is away and has a session stays a member.
 pub(crate) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
-    let Some(group) = shard.service::<MqttService>().shares.group(&leaving.group) else {
+    let Some(group) = RoutingState::of(shard).shares.group(&leaving.group) else {
         return;
     };
     group.turn_away(shard, leaving.holder);
@@ -440,20 +439,20 @@ pub(crate) async fn leave(shard: &Rc<Shard>, leaving: &Joining, is_lost: bool) {
 
 /// The filter of a group, without `$share/GROUP/`, if the group exists.
 pub(crate) fn filter_of(shard: &Shard, name: &str) -> Option<Arc<str>> {
-    let group = shard.service::<MqttService>().shares.group(name)?;
+    let group = RoutingState::of(shard).shares.group(name)?;
     Some(Arc::clone(&group.filter))
 }
 
 /// A topic was made: groups whose messages it may hold read it from its beginning.
 pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    for group in shard.service::<MqttService>().shares.all() {
+    for group in RoutingState::of(shard).shares.all() {
         reading::open_new(shard, &group, topic);
     }
 }
 
 /// Groups read the topics that new rules fill for them, from the change on.
 pub(crate) fn handle_rules_changed(shard: &Rc<Shard>, previous: &History, topics: &[Arc<Topic>]) {
-    for group in shard.service::<MqttService>().shares.all() {
+    for group in RoutingState::of(shard).shares.all() {
         for topic in topics {
             reading::open_gained(shard, &group, (previous, topic));
         }

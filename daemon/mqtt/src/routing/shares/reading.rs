@@ -25,6 +25,7 @@ use runtime::task;
 
 use super::{Group, kept};
 use crate::base::limits::MQTT_UNREADABLE_PAUSE;
+use crate::base::partitions::name_of;
 use crate::log::fetch::{high_watermark, wait_until_retry};
 use crate::log::rules::order::{self, Opening};
 use crate::routing::live::cut::{Cut, Offsets};
@@ -32,7 +33,6 @@ use crate::routing::live::joining;
 use crate::routing::messages::{self, Deliverable, Messages};
 use crate::routing::router::membership::{self, Found, Request};
 use crate::routing::router::{Registration, Subscriber, lagging, misses};
-use crate::state::sessions::name_of;
 
 /// A partition that is read for a group.
 pub(super) struct Source {

@@ -13,9 +13,8 @@ use storage::disk::Clock as _;
 use storage::join_parts;
 
 use super::{SHARD, end_earlier_connections, exchange, scan, state, sweep, wait_until_loaded};
+use crate::base::partitions::{locate, name_of};
 use crate::log::{fetch, rules};
-use crate::service::home;
-use crate::state::sessions::name_of;
 
 /// Time for which a node reads new records before it answers.
 pub(super) const CATCH_UP_TIME: Duration = Duration::from_secs(1);
@@ -45,7 +44,7 @@ pub async fn refresh(shard: &Rc<Shard>) -> Freshness {
     let (catalog, history) = (shard.catalog(), rules::history(shard));
     let mut leaderless_partitions = 0;
     for topic in catalog.topics().filter(|_| shard.is_clustered()) {
-        let places = (0..).map_while(|index| home::locate(shard, topic, index));
+        let places = (0..).map_while(|index| locate(shard, topic, index));
         leaderless_partitions += places
             .filter(|place| route::leader(shard, topic, place.index).is_none())
             .filter(|place| rules::decoder(&history, &topic.name, name_of(*place)).has_messages())
@@ -96,7 +95,7 @@ pub async fn read_last_messages(
         let read = async {
             let topic = catalog.topic_by_id(&name.topic_id)?;
             route::leader(shard, topic, name.partition)?;
-            let place = home::locate(shard, topic, name.partition)?;
+            let place = locate(shard, topic, name.partition)?;
             // In a task of its own, so that the timeout cancels no disk read.
             let fetched = shard.call_async(SHARD, move |shard| async move {
                 fetch::fetch(&shard, place, offset, scan::READ_BYTES)

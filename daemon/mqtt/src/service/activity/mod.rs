@@ -24,9 +24,9 @@ use tracing::warn;
 
 pub(crate) use self::exchange::register;
 pub use self::list::{Freshness, inspect, inspect_topics, read_last_messages, refresh};
-use crate::MqttService;
+use crate::base::role;
 use crate::client::connection::MqttConnection;
-use crate::service::home;
+use crate::service::MqttService;
 
 /// The shard that has the tables. The public functions of this module run there.
 pub const SHARD: ShardId = 0;
@@ -204,7 +204,7 @@ pub(crate) fn handle_new_home(shard: &Rc<Shard>, term: u32) {
 
 /// A client has been accepted or, with a reason, has left.
 pub(crate) fn report(shard: &Rc<Shard>, connection: &MqttConnection, reason: Option<ReasonCode>) {
-    let (client_id, term) = (connection.client_id(), home::term(shard).unwrap_or(0));
+    let (client_id, term) = (connection.client_id(), role::term(shard).unwrap_or(0));
     if client_id.is_empty() {
         return;
     }

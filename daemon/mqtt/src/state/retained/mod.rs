@@ -7,7 +7,6 @@
 //! is nearly full. In a cluster it lives on shard 0 of the home node, wherever the partition is
 //! led.
 
-mod deletion;
 mod pages;
 mod publisher;
 mod reader;
@@ -36,25 +35,23 @@ use runtime::memory_budget::MemoryBudget;
 use runtime::notify::{Notify, Step};
 use runtime::task;
 
-pub use self::deletion::{Deletion, delete_retained};
 pub(crate) use self::pages::{LoadedPage, load_page};
 pub use self::publisher::{Admitted, Retaining, retain, write_ahead};
 pub(crate) use self::publisher::{
-    accept, accept_checked, confirm_reports, retain_member, write_accepted,
+    accept, accept_checked, confirm_reports, poll_result, start_retaining, write_accepted,
 };
-pub(crate) use self::reader::{StateAtCut, open_cut};
+pub(crate) use self::reader::{StateAtCut, current, open_cut};
 pub use self::reader::{list_retained, read};
 use self::writer::Report;
 pub(crate) use self::writer::write_unstored;
-use crate::MqttService;
 use crate::base::limits::{
     MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP,
 };
-use crate::base::refusals;
+use crate::base::partitions::locate;
+use crate::base::{refusals, role, stall};
 use crate::log::fetch::{CORRUPT_STATE, Unreadable, fetch, scan};
 use crate::log::leader_reads;
-use crate::routing::live::stall;
-use crate::service::home;
+use crate::state::StoredState;
 
 /// The index of one shard; empty unless the shard owns `__mqtt_retained`.
 pub(crate) struct RetainedIndex {
@@ -130,17 +127,10 @@ impl Admission {
     }
 }
 
-/// Passes on what each round of tasks has queued, for ever.
-pub(crate) async fn run(shard: Rc<Shard>) {
-    let mut members = Vec::new();
-    loop {
-        index(&shard)
-            .has_work
-            .wait_at_most(publisher::time_left(&shard))
-            .await;
-        flush(&shard);
-        publisher::respond(&shard, &mut members);
-    }
+/// Returns when [`flush`] or [`poll_result`] may have something to do.
+pub(crate) async fn wait_for_work(shard: &Rc<Shard>) {
+    let time_left = publisher::time_left(shard);
+    index(shard).has_work.wait_at_most(time_left).await;
 }
 
 /// Sends the reports that are due, and appends the queued writes now.
@@ -152,27 +142,25 @@ pub(crate) fn flush(shard: &Rc<Shard>) {
 }
 
 fn pack(shard: &Shard, stored: &StoredMessage) -> PackedMessage {
-    shard
-        .service::<MqttService>()
+    StoredState::of(shard)
         .packer
         .borrow_mut()
         .pack_stored(stored)
 }
 
 fn copy_topic(shard: &Shard, topic: &str) -> Bytes {
-    shard
-        .service::<MqttService>()
+    StoredState::of(shard)
         .packer
         .borrow_mut()
         .join(&[topic.as_bytes()])
 }
 
 fn index(shard: &Shard) -> &RetainedIndex {
-    &shard.service::<MqttService>().retained
+    &StoredState::of(shard).retained
 }
 
 fn place(shard: &Shard) -> Option<Location> {
-    home::locate(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
+    locate(shard, shard.catalog().topic(MQTT_RETAINED_TOPIC)?, 0)
 }
 
 /// Builds the index of a single node, on the partition's shard. If the log is corrupt the index
@@ -258,7 +246,7 @@ pub(crate) fn try_admit(shard: &Rc<Shard>, message: &MessageView<'_>) -> Option<
     let Some(place) = place(shard) else {
         return clears.then_some(Admission::Unneeded);
     };
-    if !home::is_loaded(shard) {
+    if !role::is_loaded(shard) {
         return Some(Admission::Refused);
     }
     let tickets = index(shard).tickets.get()?;
@@ -353,7 +341,7 @@ pub(crate) async fn restore(
         return Err(ErrorCode::KafkaStorageError);
     }
     let topic = Arc::clone(&message.message.topic);
-    if let Some(located) = reader::current(shard, Arc::clone(&topic)).await
+    if let Some(located) = current(shard, Arc::clone(&topic)).await
         && let Some(current) = read(shard, located).await
         && (current.stored.timestamp_ms > message.timestamp_ms
             || current.tail.is_none() && current.stored.message.payload == message.message.payload)

@@ -32,11 +32,9 @@ use crate::base::limits::{
     MQTT_ADMISSION_DELAY, MQTT_RETAINED_AHEAD_BYTES_MAX, MQTT_RETAINED_AHEAD_SPACE_BYTES,
     MQTT_SPARE_BATCHES,
 };
-use crate::base::notices;
-use crate::intake::batcher::{self, Member};
+use crate::base::partitions::name_of;
+use crate::base::{notices, role};
 use crate::log::fetch::{Unreadable, for_each_record, scan};
-use crate::service::home;
-use crate::state::sessions::name_of;
 
 /// Whether a message is retained.
 pub(super) type Written = Result<(), ErrorCode>;
@@ -51,7 +49,8 @@ pub(super) struct Publishes {
     reports: RefCell<Vec<(Ticket, Report)>>,
     /// When these have to be sent.
     due: Cell<Option<Duration>>,
-    waiters: RefCell<Table<Ticket, Waiter>>,
+    /// The calls of [`retain`].
+    waiters: RefCell<Table<Ticket, Fulfil<Written>>>,
     results: RefCell<VecDeque<(Ticket, Written)>>,
 }
 
@@ -62,11 +61,6 @@ struct Publish {
     is_written_ahead: bool,
     /// The last cut before its batch, once it has joined one.
     last_cut: Option<CutId>,
-}
-
-enum Waiter {
-    Member(Member),
-    Task(Fulfil<Written>),
 }
 
 /// A ticket of the index. Dropping it abandons the publish.
@@ -95,7 +89,7 @@ impl Admitted {
         Self {
             shard: Some(Rc::clone(shard)),
             ticket,
-            term: home::term(shard),
+            term: role::term(shard),
         }
     }
 
@@ -272,14 +266,9 @@ fn report_ahead(shard: &Rc<Shard>, ticket: Ticket, publish: &mut Publish) {
     }
 }
 
-/// Retains a committed message of a topic without a transform. The batcher gets the result.
-pub(crate) fn retain_member(
-    shard: &Rc<Shard>,
-    partition: Location,
-    message: Retaining,
-    member: Member,
-) {
-    commit(shard, partition, (message, None), Waiter::Member(member));
+/// Retains a committed message of a topic without a transform. [`poll_result`] gives the result.
+pub(crate) fn start_retaining(shard: &Rc<Shard>, partition: Location, message: Retaining) {
+    commit(shard, partition, message, None);
 }
 
 /// Retains messages that are committed at these offsets of a partition.
@@ -304,12 +293,11 @@ pub async fn retain(
         notices::follow(shard);
         accept(shard, message.ticket(), false);
         let (fulfil, written) = promise();
-        commit(
-            shard,
-            partition,
-            (message, transformed),
-            Waiter::Task(fulfil),
-        );
+        publishes(shard)
+            .waiters
+            .borrow_mut()
+            .insert(message.ticket(), fulfil);
+        commit(shard, partition, message, transformed);
         written.await?;
     }
     Ok(())
@@ -340,11 +328,10 @@ async fn as_stored(
 fn commit(
     shard: &Rc<Shard>,
     partition: Location,
-    (mut retaining, transformed): (Retaining, Option<PackedMessage>),
-    waiter: Waiter,
+    mut retaining: Retaining,
+    transformed: Option<PackedMessage>,
 ) {
     let (publishes, ticket) = (publishes(shard), retaining.admitted.ticket);
-    publishes.waiters.borrow_mut().insert(ticket, waiter);
     let Some(published) = publishes.messages.borrow_mut().remove(&ticket) else {
         debug_assert!(false, "a message is kept until its ticket is dropped");
         return handle_results(shard, [ticket], Err(ErrorCode::KafkaStorageError));
@@ -362,7 +349,7 @@ fn commit(
     report(shard, ticket, Report::Committed(commit));
 }
 
-/// The index has finished these tickets. Their connections go on later, in [`respond`].
+/// The index has finished these tickets. Their connections go on later, after [`poll_result`].
 pub(super) fn handle_results(
     shard: &Shard,
     tickets: impl IntoIterator<Item = Ticket>,
@@ -373,24 +360,15 @@ pub(super) fn handle_results(
     index(shard).has_work.notify();
 }
 
-/// Passes the results on. `members` is an empty buffer.
-pub(super) fn respond(shard: &Rc<Shard>, members: &mut Vec<Member>) {
+/// The next result of [`start_retaining`]. Those of [`retain`] are passed on meanwhile.
+pub(crate) fn poll_result(shard: &Shard) -> Option<(Ticket, Written)> {
     let publishes = publishes(shard);
-    let next = || publishes.results.borrow_mut().pop_front();
-    while let Some((ticket, result)) = next() {
+    loop {
+        let (ticket, result) = publishes.results.borrow_mut().pop_front()?;
         let waiter = publishes.waiters.borrow_mut().remove(&ticket);
         match waiter {
-            Some(Waiter::Member(member)) => members.push(member),
-            Some(Waiter::Task(fulfil)) => fulfil.fulfil(result),
-            None => debug_assert!(false, "a commit has one result"),
-        }
-        let is_last = publishes
-            .results
-            .borrow()
-            .front()
-            .is_none_or(|next| next.1 != result);
-        if is_last || members.len() >= MQTT_SPARE_BATCHES {
-            batcher::handle_retained(shard, members, result);
+            Some(fulfil) => fulfil.fulfil(result),
+            None => return Some((ticket, result)),
         }
     }
 }

@@ -13,8 +13,7 @@ use crate::base::limits::{
     MQTT_FILTERS_PER_TURN, MQTT_RETAINED_FIRST_STEP, MQTT_RETAINED_PAGE_BYTES,
     MQTT_RETAINED_PER_STEP,
 };
-use crate::base::{notices, refusals};
-use crate::routing::live::stall;
+use crate::base::{notices, refusals, stall};
 use crate::routing::messages::{self, Deliverable};
 
 /// This shard has learned of a cut whose subscriber wants the retained messages of these filters.
@@ -91,7 +90,7 @@ pub(super) async fn page(
 }
 
 /// The retained message of a topic.
-pub(super) async fn current(shard: &Rc<Shard>, topic: Arc<str>) -> Option<Located> {
+pub(crate) async fn current(shard: &Rc<Shard>, topic: Arc<str>) -> Option<Located> {
     ask(shard, move |core| core.get(&topic)).await
 }
 

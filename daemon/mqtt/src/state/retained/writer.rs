@@ -34,11 +34,10 @@ use crate::base::limits::{
     MQTT_FULL_DISK_RETRY_INTERVAL, MQTT_RETAINED_BATCH_BYTES, MQTT_SPARE_BATCHES,
     MQTT_SPARE_LISTS_MAX, MQTT_UNSTORED_WRITE_BYTES,
 };
-use crate::base::refusals;
+use crate::base::{refusals, role, stall};
 use crate::log::appender::{Appender, Handler};
 use crate::log::fetch::scan;
-use crate::routing::live::stall;
-use crate::service::home;
+use crate::log::forward;
 
 /// A step of a publish.
 pub(super) enum Report {
@@ -138,7 +137,7 @@ pub(super) fn handle_report(shard: &Rc<Shard>, from: ShardId, ticket: Ticket, re
                 add(shard, message, urgency, (ticket, Purpose::Ahead));
             }
         }
-        Report::Committed(commit) if commit.term != home::term(shard) => {
+        Report::Committed(commit) if commit.term != role::term(shard) => {
             complete(shard, (from, ticket), Err(ErrorCode::NotLeaderOrFollower));
         }
         Report::Committed(commit) => {
@@ -195,7 +194,7 @@ pub(crate) fn write_unstored(shard: &Shard, bytes_max: usize) {
 
 /// Queues a write, in a batch that is small enough to read for one of its messages.
 fn add(shard: &Shard, message: PackedMessage, urgency: Urgency, purpose: (Ticket, Purpose)) {
-    let (mut open, term) = (writer(shard).open.borrow_mut(), home::term(shard));
+    let (mut open, term) = (writer(shard).open.borrow_mut(), role::term(shard));
     let (digest, size_bytes) = (message.topic().digest(), message.size_bytes());
     let fits = |last: &Batch| {
         last.term == term && last.size_bytes + size_bytes <= MQTT_RETAINED_BATCH_BYTES
@@ -245,7 +244,7 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
             .iter()
             .try_for_each(|(_, one)| one.retained_record().append_to(builder))
     });
-    let place = place(shard).filter(|_| batch.term == home::term(shard));
+    let place = place(shard).filter(|_| batch.term == role::term(shard));
     let may_fail =
         |(_, purpose): &(Ticket, Purpose)| matches!(purpose, Purpose::Ahead | Purpose::Unstored);
     let author = match batch.purposes.iter().all(may_fail) {
@@ -259,7 +258,7 @@ fn append(shard: &Rc<Shard>, batch: Batch) {
             let own = Rc::clone(shard);
             let then = move |result| handle_result(&own, number, result);
             let order = Order::Sequence(Sequence::default());
-            home::forward(
+            forward::append(
                 shard,
                 place,
                 (Author::MqttClient, order, None),
@@ -290,7 +289,7 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
     if let Some(appended) = result
         .as_ref()
         .ok()
-        .filter(|_| batch.term == home::term(shard))
+        .filter(|_| batch.term == role::term(shard))
     {
         let mut core = index(shard).core();
         for (offset, (_, message)) in (appended.base_offset..).zip(&batch.messages) {
@@ -376,7 +375,7 @@ async fn undo(shard: Rc<Shard>, ticket: Ticket) {
 }
 
 fn finish_undo(shard: &Shard, ticket: Ticket, has_succeeded: bool) {
-    if !has_succeeded && home::is_loaded(shard) {
+    if !has_succeeded && role::is_loaded(shard) {
         refusals::APPEND.reached("a failed publish may have replaced a retained message");
     }
     finish(shard, ticket);

@@ -6,25 +6,58 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use kafka_lite::catalog::{CatalogSnapshot, Command, Planner, Topic};
-use mqtt::history::{History, SPACE, TopicEnds};
-use node::controller;
+use kafka_lite::catalog::Topic;
+use mqtt::history::{History, TopicEnds};
 use node::shard::Shard;
 use runtime::task;
 use tracing::{info, warn};
 
-use super::{bypass, history, is_due, state, upgrade, wanted};
 use crate::base::limits::{
     MQTT_RULE_CHANGE_TIMEOUT, MQTT_RULE_ENDS_AT_ONCE, MQTT_RULE_HISTORY_BYTES,
     MQTT_UNREADABLE_PAUSE,
 };
+use crate::base::partitions::locate;
+use crate::base::role;
+use crate::client::deliver;
 use crate::log::fetch::{Unreadable, start_offset};
 use crate::log::leader_reads;
-use crate::service::home;
+use crate::log::rules::commit::commit;
+use crate::log::rules::{self, bypass, history, is_due, state, wanted};
+use crate::routing::{RoutingState, shares};
+use crate::service::rule_upgrade;
 use crate::state::sessions;
 
+pub(super) fn start(shard: &Rc<Shard>) {
+    task::spawn(follow(Rc::clone(shard), rules::start(shard)));
+    if shard.id() == 0 {
+        bypass::log(shard);
+        task::spawn(run(Rc::clone(shard)));
+    }
+}
+
+/// Gives connected subscribers the topics that new rules fill for them.
+async fn follow(shard: Rc<Shard>, mut previous: Arc<History>) {
+    loop {
+        let has_changed = || !Arc::ptr_eq(&history(&shard), &previous);
+        state(&shard).changed.until(has_changed).await;
+        let present = history(&shard);
+        if present.version() != previous.version() {
+            let is_gaining = |topic: &&Arc<Topic>| {
+                previous.is_affected(present.rules(), &topic.name)
+                    || present.has_spans(&topic.topic_id)
+            };
+            let topics = Vec::from_iter(shard.catalog().topics().filter(is_gaining).cloned());
+            RoutingState::of(&shard).reads.clear();
+            crate::routing::router::scanner::handle_rules_changed(&shard, &previous, &topics);
+            deliver::handle_rules_changed(&shard, &previous, &topics);
+            shares::handle_rules_changed(&shard, &previous, &topics);
+        }
+        previous = present;
+    }
+}
+
 /// Runs on shard 0.
-pub(super) async fn run(shard: Rc<Shard>) {
+async fn run(shard: Rc<Shard>) {
     let own = state(&shard);
     loop {
         let is_postponed = own.postponed.borrow().is_some();
@@ -68,7 +101,7 @@ async fn attempt(shard: &Rc<Shard>, is_retry: bool) -> Result<(), String> {
             "this release cannot read the stored rules: {reason}"
         ));
     }
-    let (old, next, term) = (history(shard), wanted(&shard.settings()), home::term(shard));
+    let (old, next, term) = (history(shard), wanted(&shard.settings()), role::term(shard));
     let affected = || {
         let is_cut = |one: &&Arc<Topic>| !one.is_internal() && old.is_affected(&next, &one.name);
         Vec::from_iter(shard.catalog().topics().filter(is_cut).cloned())
@@ -90,10 +123,10 @@ async fn attempt(shard: &Rc<Shard>, is_retry: bool) -> Result<(), String> {
     }
     let mut topics = ends_of(shard, &affected()).await?;
     if old.version() == 0 {
-        let abandoned = upgrade::abandoned_topics(shard, &topics).await;
+        let abandoned = rule_upgrade::abandoned_topics(shard, &topics).await;
         topics.extend(ends_of(shard, &abandoned).await?);
     }
-    if !sessions::confirm(shard).await || home::term(shard) != term {
+    if !sessions::confirm(shard).await || role::term(shard) != term {
         return Err("no majority confirms this node as the MQTT home".to_owned());
     }
     let bypassed = bypass::remaining(shard, &old, &shard.settings());
@@ -140,7 +173,7 @@ async fn ends_of(shard: &Rc<Shard>, topics: &[Arc<Topic>]) -> Result<Vec<TopicEn
 
 /// The offset below which all messages lie that any home has sent to a partition.
 async fn end_of(shard: &Rc<Shard>, topic: &Topic, index: i32) -> Result<i64, Unreadable> {
-    let place = home::locate(shard, topic, index).ok_or(Unreadable)?;
+    let place = locate(shard, topic, index).ok_or(Unreadable)?;
     leader_reads::fence_if_clustered(shard, place).await?;
     let end = start_offset(shard, place).await;
     if end.is_ok() || shard.is_clustered() {
@@ -152,38 +185,4 @@ async fn end_of(shard: &Rc<Shard>, topic: &Topic, index: i32) -> Result<i64, Unr
         partition.map_or(0, |one| one.high_watermark())
     });
     Ok(end.await)
-}
-
-/// Stores what `edit` makes of the history, if it returns true and `old` is still the stored one.
-pub(super) async fn commit(
-    shard: &Rc<Shard>,
-    old: &Arc<History>,
-    edit: impl Fn(&mut History, &CatalogSnapshot) -> bool + Send + 'static,
-) -> Result<(), String> {
-    let old = Arc::clone(old);
-    let changed = controller::change(shard, move |catalog, context| {
-        let (view, mut history) = (catalog.view(), History::clone(&old));
-        if view.entries_changed_at(SPACE) != old.version() {
-            return (Vec::new(), Err("another change came first".to_owned()));
-        }
-        if !edit(&mut history, view) {
-            return (Vec::new(), Ok(()));
-        }
-        let layers = view.layers(context.node_id, &context.static_configs);
-        let (mut planner, entries) = (Planner::new(catalog, layers), history.encode());
-        let removed = view.entries(SPACE).map(|(key, _)| (key, None));
-        let removed = removed.filter(|(key, _)| !entries.contains_key(*key));
-        let set = entries.iter().map(|(key, value)| (&**key, Some(&**value)));
-        let set = set.filter(|(key, value)| view.entry(SPACE, key) != *value);
-        let commands: Result<Vec<Command>, _> = removed
-            .chain(set)
-            .map(|(key, value)| planner.set_entry(SPACE, key, value.map(<[u8]>::to_vec)))
-            .collect();
-        match commands {
-            Ok(commands) => (commands, Ok(())),
-            Err(fault) => (Vec::new(), Err(fault.message)),
-        }
-    });
-    let changed = changed.await;
-    changed.map_err(|code| format!("the controller failed to store them: {}", code.name()))?
 }

@@ -16,12 +16,11 @@ use node::shard::Shard;
 use serde::{Deserialize, Serialize};
 use storage::Urgency;
 
-use super::reader::current;
-use super::{admit, retain, wait_until_loaded};
-use crate::client::publish::{OwnRecord, place_of, retaining};
+use crate::base::role;
 use crate::intake::direct::DirectBatch;
+use crate::intake::own_record::{OwnRecord, place_of, retaining};
 use crate::log::rules;
-use crate::service::home;
+use crate::state::retained::{admit, current, retain, wait_until_loaded};
 
 /// The client identifier in the record, and `{client}` in the rules.
 const CLIENT_ID: &str = "sluice-page";
@@ -42,7 +41,7 @@ pub enum Deletion {
 /// Deletes the retained message of a topic, on the home node. The caller has checked the rights of
 /// `user`.
 pub async fn delete_retained(shard: &Rc<Shard>, topic: Arc<str>, user: Option<&str>) -> Deletion {
-    if !home::is_here(shard) || !wait_until_loaded(shard).await {
+    if !role::is_here(shard) || !wait_until_loaded(shard).await {
         return Deletion::Failed(ErrorCode::NotLeaderOrFollower.name().to_owned());
     }
     if current(shard, Arc::clone(&topic)).await.is_none() {

@@ -14,13 +14,13 @@ use node::shard::Shard;
 use runtime::notify::Notify;
 use storage::disk::Clock;
 
-use super::state;
 use crate::base::limits::MQTT_INTENT_OFFSET_AGE_MAX;
+use crate::base::partitions::name_of;
+use crate::log::LogState;
 use crate::log::fetch::end_offset;
-use crate::state::sessions::name_of;
 
 #[derive(Default)]
-pub(super) struct RecentOffsets(RefCell<BTreeMap<PartitionName, Rc<Recent>>>);
+pub(crate) struct RecentOffsets(RefCell<BTreeMap<PartitionName, Rc<Recent>>>);
 
 #[derive(Default)]
 struct Recent {
@@ -61,7 +61,7 @@ impl RecentOffsets {
 
 /// An offset at or below that of any later append; `None` if the partition cannot be read.
 pub(crate) async fn recent_offset(shard: &Rc<Shard>, place: Location) -> Option<i64> {
-    let recent = state(shard).offsets.of(shard, name_of(place));
+    let recent = LogState::of(shard).offsets.of(shard, name_of(place));
     if recent.is_reading.get() {
         recent.read.after(recent.read.seen()).await;
     } else if !recent.is_fresh(shard.clock().now()) {
@@ -75,9 +75,9 @@ pub(crate) async fn recent_offset(shard: &Rc<Shard>, place: Location) -> Option<
 }
 
 /// A batch is committed at this offset, which is negative if a transform has dropped it.
-pub(super) fn handle_committed(shard: &Shard, place: Location, offset: i64) {
+pub(crate) fn handle_committed(shard: &Shard, place: Location, offset: i64) {
     if offset >= 0 {
-        let recent = state(shard).offsets.of(shard, name_of(place));
+        let recent = LogState::of(shard).offsets.of(shard, name_of(place));
         recent.offset.set(Some((offset, shard.clock().now())));
     }
 }

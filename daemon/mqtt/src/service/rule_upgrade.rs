@@ -10,19 +10,20 @@ use mqtt::record::CLIENT;
 use mqtt::session::{Cursor, PartitionName};
 use node::shard::Shard;
 
-use crate::MqttService;
+use crate::base::partitions::locate;
 use crate::log::fetch::{fetch, for_each_record};
-use crate::service::home;
-use crate::state::sessions;
+use crate::routing::RoutingState;
+use crate::service::MqttService;
+use crate::state::{StoredState, sessions};
 
 /// The topics beside `known` in which a client's message waits for a session or a bridge.
-pub(super) async fn abandoned_topics(shard: &Rc<Shard>, known: &[TopicEnds]) -> Vec<Arc<Topic>> {
+pub(crate) async fn abandoned_topics(shard: &Rc<Shard>, known: &[TopicEnds]) -> Vec<Arc<Topic>> {
     let (catalog, mut found) = (shard.catalog(), BTreeMap::new());
     for id in 0..shard.shard_count() {
         for (name, offset) in shard.call_async(id, lowest_cursors).await {
             if known.iter().all(|one| one.topic_id != name.topic_id)
                 && let Some(topic) = catalog.topic_by_id(&name.topic_id)
-                && let Some(place) = home::locate(shard, topic, name.partition)
+                && let Some(place) = locate(shard, topic, name.partition)
                 && let Ok(fetched) = fetch(shard, place, offset, 1).await
             {
                 for_each_record(fetched.pieces, offset, |record| {
@@ -40,9 +41,16 @@ pub(super) async fn abandoned_topics(shard: &Rc<Shard>, known: &[TopicEnds]) -> 
 async fn lowest_cursors(shard: Rc<Shard>) -> BTreeMap<PartitionName, i64> {
     sessions::wait_until_loaded(&shard).await;
     let service = shard.service::<MqttService>();
-    let (store, mut lowest) = (service.sessions.store.borrow(), BTreeMap::new());
+    let (store, mut lowest) = (
+        StoredState::of(&shard).sessions.store.borrow(),
+        BTreeMap::new(),
+    );
     let of_sessions = store.sessions().flat_map(|(_, one)| &one.cursors).copied();
-    let others = [service.shares.cursors(), service.bridge_cursors.cursors()].concat();
+    let others = [
+        RoutingState::of(&shard).shares.cursors(),
+        service.bridge_cursors.cursors(),
+    ]
+    .concat();
     for Cursor { name, offset } in of_sessions.chain(others) {
         let known = lowest.entry(name).or_insert(offset);
         *known = offset.min(*known);

@@ -1,4 +1,4 @@
-//! Detects that the disk of a single node stalls or is full, and ends the waits of clients for it.
+//! Ends the waits of clients while the disk of a single node stalls or is full.
 //!
 //! A disk that is only slow completes commits, and everything waits for them as usual. In a cluster
 //! the home moves instead. Without live delivery, the disk never counts as stalled.
@@ -8,32 +8,26 @@
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 
-use node::health::journal_progress;
-use node::shard::{Shard, ShardId};
+use node::shard::Shard;
 use runtime::memory_budget::{MemoryBudget, Reservation};
 use runtime::notify::Notify;
 use runtime::task;
-use storage::disk::Clock as _;
 
-use super::{is_enabled, publisher, shared_bytes};
-use crate::MqttService;
-use crate::base::limits::{
-    MQTT_DEFERRED_WRITE_BYTES, MQTT_STALL_POLL_INTERVAL, MQTT_STALL_SUSPICION_TIME, MQTT_STALL_TIME,
-};
-use crate::base::refusals;
-use crate::intake::exact;
+use crate::base::limits::{MQTT_DEFERRED_WRITE_BYTES, MQTT_STALL_SUSPICION_TIME};
+use crate::base::live_setting::{is_enabled, shared_bytes};
+use crate::base::{BaseState, refusals};
 
 /// What one shard knows of a stall.
 #[derive(Default)]
-pub(super) struct StallState {
+pub(crate) struct StallState {
     is_stalled: Cell<bool>,
     /// A partition refuses the messages of this shard for lack of space.
     is_disk_full: Cell<bool>,
     changed: Notify,
-    /// On shard 0: [`examine`] is running.
-    is_examining: Cell<bool>,
+    /// On shard 0: see [`suspect`].
+    suspected: Notify,
     /// See [`handle_writing`].
-    writing: Notify,
+    pub(crate) writing: Notify,
     budgets: OnceCell<[Rc<MemoryBudget>; 6]>,
 }
 
@@ -56,13 +50,7 @@ pub(crate) enum Purpose {
 }
 
 fn state(shard: &Shard) -> &StallState {
-    &super::state(shard).stall
-}
-
-impl super::LiveState {
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.stall.is_stalled.get()
-    }
+    &BaseState::of(shard).stall
 }
 
 pub(crate) fn is_stalled(shard: &Shard) -> bool {
@@ -100,7 +88,7 @@ pub(crate) async fn wait_for_space(shard: &Shard) {
 }
 
 /// The most memory that one purpose may take.
-pub(super) fn bytes_max(shard: &Shard) -> usize {
+pub(crate) fn bytes_max(shard: &Shard) -> usize {
     shared_bytes(shard) >> 1
 }
 
@@ -180,82 +168,19 @@ pub(crate) fn handle_writing(shard: &Shard) {
     state(shard).writing.notify();
 }
 
-/// Watches the progress of this shard's publishes, for ever.
-pub(crate) async fn watch(shard: Rc<Shard>) {
-    loop {
-        wait_for_end(&shard).await;
-        let settings_changed = &super::state(&shard).settings_changed;
-        settings_changed.until(|| is_watched(&shard)).await;
-        let progress = || (publisher::oldest_batch(&shard), exact::progress(&shard));
-        state(&shard)
-            .writing
-            .until(|| progress() != (None, None))
-            .await;
-        let earlier = progress();
-        task::sleep(MQTT_STALL_SUSPICION_TIME).await;
-        let (batch, steps) = progress();
-        if (batch.is_some() && batch == earlier.0) || (steps.is_some() && steps == earlier.1) {
-            suspect(&shard);
-        }
-    }
+/// Has the detector examine the disk, unless it is doing so.
+pub(crate) fn suspect(shard: &Rc<Shard>) {
+    shard.send(0, |first| state(first).suspected.notify());
 }
 
-fn suspect(shard: &Rc<Shard>) {
-    shard.send(0, |first| {
-        if !state(first).is_examining.replace(true) {
-            task::spawn(examine(Rc::clone(first)));
-        }
-    });
+/// Returns at the next [`suspect`] of any shard, on shard 0.
+pub(crate) async fn wait_for_suspicion(shard: &Shard) {
+    let suspected = &state(shard).suspected;
+    suspected.after(suspected.seen()).await;
 }
 
-/// Follows the journals that have a commit due, until each has completed one.
-async fn examine(shard: Rc<Shard>) {
-    let mut waiting = due_journals(&shard, Vec::from_iter(0..shard.shard_count())).await;
-    let deadline = shard.clock().now() + MQTT_STALL_TIME;
-    while !waiting.is_empty() && is_watched(&shard) {
-        // Read before the pause, in which a process that was suspended gets its completions.
-        let is_overdue = shard.clock().now() >= deadline;
-        task::sleep(MQTT_STALL_POLL_INTERVAL).await;
-        let due = due_journals(&shard, waiting.iter().map(|(id, _)| *id).collect()).await;
-        waiting.retain(|journal| due.contains(journal));
-        if is_stalled(&shard) {
-            continue;
-        }
-        if waiting.iter().any(|(_, commits)| commits.is_none()) {
-            broadcast(&shard, true);
-        } else if is_overdue && let Some((id, _)) = waiting.first() {
-            refusals::DISK_STALL.reached(format_args!("shard {id} completes no flush"));
-            broadcast(&shard, true);
-        }
-    }
-    if is_stalled(&shard) {
-        broadcast(&shard, false);
-    }
-    state(&shard).is_examining.set(false);
-}
-
-/// Those of these shards that wait for the disk, each with the number of its completed commits, or
-/// with `None` if it waits for space.
-async fn due_journals(shard: &Rc<Shard>, ids: Vec<ShardId>) -> Vec<(ShardId, Option<u64>)> {
-    let mut due = Vec::new();
-    for id in ids {
-        let progress = shard.call(id, |there| (journal_progress(there), is_disk_full(there)));
-        let ((commits, is_due), is_full) = progress.await;
-        if is_due || is_full {
-            due.push((id, (!is_full).then_some(commits)));
-        }
-    }
-    due
-}
-
-fn broadcast(shard: &Rc<Shard>, is_stalled: bool) {
-    for id in 0..shard.shard_count() {
-        shard.send(id, move |there| {
-            state(there).is_stalled.set(is_stalled);
-            state(there).changed.notify();
-            for connection in there.service::<MqttService>().connections() {
-                connection.resume(there);
-            }
-        });
-    }
+/// Takes the detector's decision.
+pub(crate) fn set_stalled(shard: &Shard, is_stalled: bool) {
+    state(shard).is_stalled.set(is_stalled);
+    state(shard).changed.notify();
 }

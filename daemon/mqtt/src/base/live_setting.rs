@@ -1,0 +1,21 @@
+//! Whether live delivery is on, and how much memory it has.
+
+use mqtt::live::{DEFAULT_KEY, SPACE};
+use node::shard::Shard;
+
+use crate::base::limits::MQTT_LIVE_PLAN_DIVISOR;
+
+/// Whether subscribers get messages before their commit.
+pub(crate) fn is_enabled(shard: &Shard) -> bool {
+    let by_default = || shard.catalog().entry(SPACE, DEFAULT_KEY).is_some();
+    shard
+        .settings()
+        .mqtt_live_delivery
+        .unwrap_or_else(by_default)
+}
+
+/// The memory that the live subscribers of a shard share.
+pub(crate) fn shared_bytes(shard: &Shard) -> usize {
+    let plan_bytes = shard.budgets().plan.mqtt_bytes;
+    usize::try_from(plan_bytes.div_euclid(MQTT_LIVE_PLAN_DIVISOR)).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,125 @@
+//! The partition and the record of a message that comes from no connection, such as a will.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kafka_lite::error_code::ErrorCode;
+use kafka_lite::record_batch::{BatchBuilder, BuildError};
+use mqtt::mapping::{Publisher, Target};
+use mqtt::message::Message;
+use mqtt::record::RecordParts;
+use node::append::Location;
+use node::shard::Shard;
+
+use crate::intake::faults::is_without_controller;
+use crate::log::rules;
+use crate::log::topics::{self, Found};
+use crate::state::StoredState;
+use crate::state::retained::{Admission, Retaining};
+
+/// The error of [`place_of`] for a message that has to wait for a change of rules.
+pub(crate) const RULES_POSTPONED: ErrorCode = ErrorCode::ReassignmentInProgress;
+
+/// Finds where a message goes; makes its topic, or takes the catch-all if that cannot be.
+/// The caller holds the result of [`rules::enter`].
+///
+/// # Errors
+/// Why not even the catch-all can be made.
+pub async fn place_of(
+    shard: &Rc<Shard>,
+    publisher: Publisher<'_>,
+    message: &Message,
+) -> Result<(Location, Target), ErrorCode> {
+    let mut target = rules::target(shard, &message.topic, publisher).ok_or(RULES_POSTPONED)?;
+    let mut refused = ErrorCode::InvalidTopicException;
+    for is_last in [false, false, true] {
+        match topics::find(shard, &target) {
+            Found::Place(place) => {
+                if topics::is_limit_too_low(shard, place, &message.payload) {
+                    topics::raise_limit(shard, place).await;
+                }
+                return Ok((place, target));
+            }
+            Found::Missing => match topics::make(shard, target.topic.clone()).await {
+                Ok(()) => continue,
+                Err(code) if is_without_controller(shard, code) => return Err(code),
+                Err(code) => refused = code,
+            },
+            Found::Refused => {}
+        }
+        if !rules::may_fall_back(shard, &target.topic) {
+            break;
+        }
+        if !is_last {
+            target = target.fall_back();
+        }
+    }
+    Err(refused)
+}
+
+/// What is kept of an admitted message until its batch is committed.
+pub fn retaining(
+    shard: &Shard,
+    admission: Admission,
+    message: &Message,
+    client_id: &Arc<str>,
+) -> Option<Retaining> {
+    let admitted = admission.into_admitted()?;
+    let mut packer = StoredState::of(shard).packer.borrow_mut();
+    Some(admitted.with_message(packer.pack(
+        &message.view(),
+        Some(client_id),
+        shard.wall_clock_ms(),
+    )))
+}
+
+/// A message in the form of a record.
+pub struct OwnRecord {
+    message: Message,
+    target: Target,
+    client_id: String,
+    is_tombstone: bool,
+    pub(crate) delivery: Option<[u8; 16]>,
+}
+
+impl OwnRecord {
+    /// The record of a message that goes to this partition.
+    pub fn new(
+        shard: &Rc<Shard>,
+        place: Location,
+        message: &Message,
+        target: &Target,
+        client_id: &str,
+    ) -> Self {
+        let deletes = message.payload.is_empty()
+            && topics::is_tombstone(shard, place.topic_id, message.retain);
+        Self::of(message, target, client_id, deletes)
+    }
+
+    /// With `deletes` it is a tombstone.
+    pub(crate) fn of(message: &Message, target: &Target, client_id: &str, deletes: bool) -> Self {
+        Self {
+            message: message.clone(),
+            target: target.clone(),
+            client_id: client_id.to_owned(),
+            is_tombstone: deletes,
+            delivery: None,
+        }
+    }
+
+    /// Adds the record to a batch.
+    ///
+    /// # Errors
+    /// The batch cannot take it.
+    pub fn append_to(&self, builder: &mut BatchBuilder, now_ms: i64) -> Result<(), BuildError> {
+        let parts = RecordParts {
+            message: self.message.view(),
+            client_id: &self.client_id,
+            target: Some(&self.target),
+            is_tombstone: self.is_tombstone,
+            delivery: self.delivery.as_ref(),
+            timestamp_ms: now_ms,
+        };
+        parts.append_to(builder)
+    }
+}

@@ -1,0 +1,71 @@
+//! Passes the records and the events of `__mqtt_sessions` to the modules that they concern.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures_util::future::LocalBoxFuture;
+use mqtt::session::{Session, SessionFormatError, SessionKey};
+use node::losses::Cause;
+use node::shard::Shard;
+use runtime::task;
+
+use crate::client::wills;
+use crate::routing::router::{membership, offline, scanner};
+use crate::routing::shares;
+use crate::service::MqttService;
+use crate::state::StoredState;
+use crate::state::sessions::SessionEvents;
+
+pub(super) struct Dispatcher;
+
+impl SessionEvents for Dispatcher {
+    fn load(
+        &self,
+        shard: &Rc<Shard>,
+        key: &SessionKey,
+        value: Option<&[u8]>,
+    ) -> Result<(), SessionFormatError> {
+        match key {
+            SessionKey::Group(name) => shares::receive(shard, name, value),
+            SessionKey::Forward(name, partition) => {
+                let cursors = &shard.service::<MqttService>().bridge_cursors;
+                cursors.receive(name, *partition, value);
+            }
+            SessionKey::Discovered(_) | SessionKey::Scanned(_) => {
+                scanner::current(shard).core.borrow_mut().load(key, value)?;
+            }
+            SessionKey::Will(client_id) => wills::load(shard, client_id, value)?,
+            SessionKey::Session(_) | SessionKey::Window(_) | SessionKey::Intent(..) => {
+                let store = &StoredState::of(shard).sessions.store;
+                store.borrow_mut().load(key, value)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_loaded(&self, shard: &Rc<Shard>, members: &[(Arc<str>, Arc<str>)]) {
+        shares::settle_loaded(shard, members);
+        task::spawn(membership::probe_nodes(Rc::clone(shard)));
+        task::spawn(offline::add_loaded(Rc::clone(shard)));
+    }
+
+    fn handle_unloaded(&self, shard: &Rc<Shard>) {
+        wills::unload(shard);
+        scanner::unload(shard);
+        shard.service::<MqttService>().bridge_cursors.unload();
+        shares::unload(shard);
+    }
+
+    fn handle_evicted(&self, shard: &Rc<Shard>, client_id: &str, session: &Session) {
+        offline::record_backlog(shard, client_id, session, Cause::SessionLimit);
+    }
+
+    fn leave_group<'a>(
+        &self,
+        shard: &'a Rc<Shard>,
+        group: &'a Arc<str>,
+        client_id: &'a Arc<str>,
+    ) -> LocalBoxFuture<'a, ()> {
+        Box::pin(shares::forget(shard, group, client_id))
+    }
+}
