@@ -12,13 +12,22 @@ use crate::filter_set::FilterSet;
 use crate::live::CutId;
 use crate::packed::PackedMessage;
 
+/// A retained value that takes effect before its commit.
+#[derive(Debug)]
+pub struct AcceptedValue {
+    /// Counts such values across all shards, so a reaction has a higher number than its cause.
+    pub number: u64,
+    /// The message.
+    pub message: PackedMessage,
+}
+
 /// How far an unfinished publish is.
 #[derive(Debug)]
 pub(super) enum Effect {
     /// It takes effect if it is committed.
     Pending,
     /// It has taken effect before its commit.
-    Accepted(PackedMessage),
+    Accepted(AcceptedValue),
     /// It is committed in its partition.
     Committed,
 }
@@ -45,17 +54,17 @@ impl OpenCut {
             Effect::Pending => {
                 self.pending.insert(ticket);
             }
-            Effect::Accepted(message) => {
+            Effect::Accepted(value) => {
                 self.pending.remove(&ticket);
-                self.add_value(Some(ticket), message);
+                self.add_value(Some(value.number), &value.message);
             }
             Effect::Committed => {}
         }
     }
 
-    fn add_value(&mut self, ticket: Option<Ticket>, message: &PackedMessage) {
+    fn add_value(&mut self, number: Option<u64>, message: &PackedMessage) {
         self.snapshot
-            .take_if(|snapshot| !snapshot.insert(ticket, message));
+            .take_if(|snapshot| !snapshot.insert(number, message));
     }
 }
 
@@ -75,33 +84,41 @@ impl Retained {
             if !cut.filters.matches(text(&publish.topic)) {
                 continue;
             }
-            let updates = self.updates.get(&publish.topic);
-            if let Some((newest, _, message)) = updates.and_then(|it| it.newest.as_ref()) {
-                cut.add_value(Some(*newest), message);
+            if let Some(updates) = self.updates.get(&publish.topic)
+                && let Some((.., message)) = &updates.newest
+            {
+                cut.add_value(updates.newest_number, message);
             }
             cut.add_publish(*ticket, effect);
         }
         self.cuts.insert(id, cut);
     }
 
-    /// An admitted publish has joined a batch that follows `last_cut`. With `message` it takes
+    /// An admitted publish has joined a batch that follows `last_cut`. With `value` it takes
     /// effect now. After a transform or a schema, a second call supplies that.
     pub fn handle_accepted(
         &mut self,
         ticket: Ticket,
         last_cut: CutId,
-        message: Option<PackedMessage>,
+        value: Option<AcceptedValue>,
     ) {
         let Some(publish) = self.tickets.get_mut(&ticket) else {
             return;
         };
         let effect = publish
             .effect
-            .insert(message.map_or(Effect::Pending, Effect::Accepted));
+            .insert(value.map_or(Effect::Pending, Effect::Accepted));
         for (_, cut) in self.cuts.range_mut(last_cut + 1..) {
             if cut.filters.matches(text(&publish.topic)) {
                 cut.add_publish(ticket, effect);
             }
+        }
+    }
+
+    pub(super) fn accepted_value(&self, ticket: Ticket) -> Option<&AcceptedValue> {
+        match self.tickets.get(&ticket)?.effect.as_ref()? {
+            Effect::Accepted(value) => Some(value),
+            Effect::Pending | Effect::Committed => None,
         }
     }
 

@@ -13,8 +13,9 @@
 //! On flash both commits share one flush: see `ahead.rs`.
 //!
 //! Invariants:
-//! 1. The retained value is the last in the order of the partition, in whatever order connections
-//!    report their commits. Between partitions the order of admission decides.
+//! 1. The retained value is the last that has taken effect, in whatever order connections report
+//!    their commits. Without live delivery that is the last in its partition, and between
+//!    partitions the order of admission decides.
 //! 2. An admitted message is never dropped for lack of memory, and a topic that has a retained
 //!    message can always be updated or cleared.
 //! 3. A subscription gets the values from before its cut, and none from after it (`cuts.rs`).
@@ -43,6 +44,7 @@ use bytes::Bytes;
 use kafka_lite::wall_clock::ExpiryClock;
 use smallvec::SmallVec;
 
+pub use self::cuts::AcceptedValue;
 use self::cuts::{Effect, OpenCuts};
 use self::entry::{Entry, EntryPool, NO_OFFSET};
 use self::snapshot::Replaced;
@@ -170,6 +172,8 @@ struct Updates {
     /// The highest offset that was reported for each partition. Usually there is one partition.
     highest: SmallVec<[(PartitionName, i64); 1]>,
     newest: Option<(Ticket, PartitionName, PackedMessage)>,
+    /// Its [`AcceptedValue::number`], if it had one.
+    newest_number: Option<u64>,
     /// The topic is in the index.
     has_entry: bool,
     ahead: ahead::Ahead,
@@ -337,6 +341,7 @@ impl Retained {
         (name, offset): (PartitionName, i64),
         message: PackedMessage,
     ) -> PackedMessage {
+        let number = self.accepted_value(ticket).map(|value| value.number);
         let Some(updates) = self.updates.get_mut(message.topic()) else {
             return message;
         };
@@ -346,14 +351,20 @@ impl Retained {
             Some((_, highest)) => *highest = offset,
             None => updates.highest.push((name, offset)),
         }
-        if let Some((newest_ticket, newest_name, newest)) = &updates.newest
-            && (is_overtaken || (name != *newest_name && ticket < *newest_ticket))
-        {
+        if let Some((newest_ticket, newest_name, _)) = &updates.newest {
+            is_overtaken |= name != *newest_name && ticket < *newest_ticket;
+        }
+        // Shards append independently, so the log may have a reaction before its cause.
+        if let Some((number, newest_number)) = number.zip(updates.newest_number) {
+            is_overtaken = number < newest_number;
+        }
+        if is_overtaken && let Some((.., newest)) = &updates.newest {
             let newest = newest.clone();
             self.commit_in_cuts(ticket, None);
             return newest;
         }
         updates.newest = Some((ticket, name, message.clone()));
+        updates.newest_number = number;
         updates.ahead.before = None;
         self.commit_in_cuts(ticket, Some(&message));
         if self.has_unstored() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::entry::{Entry, NO_OFFSET};
-use super::{Located, Page, Ticket, entry_bytes};
+use super::{Located, Page, entry_bytes};
 use crate::filter::matches;
 use crate::limits::{RETAINED_REPLACED_BYTES_MAX, RETAINED_UNINDEXED_BYTES_MAX};
 use crate::packed::PackedMessage;
@@ -21,7 +21,7 @@ pub struct Snapshot {
     /// It has the changes of the index below this version.
     pub(super) end: i64,
     /// The values that were not in the index yet. An empty payload clears its topic.
-    unindexed: BTreeMap<Arc<str>, (Option<Ticket>, StoredMessage)>,
+    unindexed: BTreeMap<Arc<str>, (Option<u64>, StoredMessage)>,
     unindexed_bytes: usize,
     /// The same for all snapshots.
     total_bytes: Arc<AtomicUsize>,
@@ -29,11 +29,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Sets the value of a topic, unless it has one with a later ticket. False without memory.
-    pub(super) fn insert(&mut self, ticket: Option<Ticket>, message: &PackedMessage) -> bool {
+    /// Sets the value of a topic, unless it has one with a higher number. False without memory.
+    pub(super) fn insert(&mut self, number: Option<u64>, message: &PackedMessage) -> bool {
         let view = message.view();
         let known = self.unindexed.get(view.topic);
-        if ticket.is_some() && known.is_some_and(|(known, _)| *known >= ticket) {
+        if number.is_some() && known.is_some_and(|(known, _)| *known >= number) {
             return true;
         }
         let stored = StoredMessage {
@@ -46,7 +46,7 @@ impl Snapshot {
             .size_bytes()
             .saturating_sub(known.map_or(0, |(_, known)| known.size_bytes()));
         self.unindexed
-            .insert(Arc::clone(&stored.message.topic), (ticket, stored));
+            .insert(Arc::clone(&stored.message.topic), (number, stored));
         self.unindexed_bytes += added_bytes;
         let earlier_bytes = self.total_bytes.fetch_add(added_bytes, Ordering::Relaxed);
         earlier_bytes + added_bytes <= RETAINED_UNINDEXED_BYTES_MAX

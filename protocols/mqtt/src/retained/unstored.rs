@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::cuts::Effect;
+use super::cuts::AcceptedValue;
 use super::entry::{NO_OFFSET, can_cache};
 use super::{Retained, Ticket};
 use crate::limits::RETAINED_UNSTORED_BYTES_MAX;
@@ -29,11 +29,11 @@ impl Retained {
     /// A publish has failed. Returns whether it had taken effect and stays, so that it needs no
     /// [`Retained::undo`]. It still has to be finished.
     pub fn handle_failed(&mut self, ticket: Ticket) -> bool {
-        let effect = self
-            .tickets
-            .get(&ticket)
-            .and_then(|publish| publish.effect.as_ref());
-        let Some(Effect::Accepted(message)) = effect else {
+        let Some(&AcceptedValue {
+            number,
+            ref message,
+        }) = self.accepted_value(ticket)
+        else {
             return false;
         };
         let topic: Box<str> = message.view().topic.into();
@@ -54,6 +54,7 @@ impl Retained {
             return true;
         }
         updates.newest = Some((ticket, PartitionName::LIVE, value.clone()));
+        updates.newest_number = Some(number);
         updates.ahead.handle_overwritten();
         self.apply(&topic, (!clears).then_some(&value), NO_OFFSET);
         if self.unstored.topics.insert(topic.clone(), ticket).is_none() {

@@ -10,6 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use kafka_lite::error_code::ErrorCode;
 use mqtt::live::CutId;
 use mqtt::packed::PackedMessage;
 use mqtt::record::StoredMessage;
-use mqtt::retained::{Table, Ticket};
+use mqtt::retained::{AcceptedValue, Table, Ticket};
 use node::append::Location;
 use node::health;
 use node::ingest::{DISCARDED_OFFSET, is_transformed, judges_records};
@@ -183,19 +184,27 @@ pub(crate) fn accept(shard: &Rc<Shard>, ticket: Ticket, takes_effect: bool) {
     let mut messages = publishes(shard).messages.borrow_mut();
     if let Some(publish) = messages.get_mut(&ticket).filter(|it| it.last_cut.is_none()) {
         let last_cut = *publish.last_cut.insert(notices::followed());
-        let message = takes_effect.then(|| publish.message.clone());
-        report(shard, ticket, Report::Accepted(last_cut, message));
+        let value = takes_effect.then(|| numbered(publish.message.clone()));
+        report(shard, ticket, Report::Accepted(last_cut, value));
     }
 }
 
-/// Such a publish has passed its transform and schema, and takes effect in this form.
+fn numbered(message: PackedMessage) -> AcceptedValue {
+    static ACCEPTED_COUNT: AtomicU64 = AtomicU64::new(0);
+    AcceptedValue {
+        number: ACCEPTED_COUNT.fetch_add(1, Ordering::Relaxed),
+        message,
+    }
+}
+
+/// An accepted publish has passed its transform and schema, and takes effect in this form.
 pub(crate) fn accept_checked(shard: &Rc<Shard>, ticket: Ticket, stored: &StoredMessage) {
     let messages = publishes(shard).messages.borrow();
     if let Some(last_cut) = messages.get(&ticket).and_then(|publish| publish.last_cut) {
         report(
             shard,
             ticket,
-            Report::Accepted(last_cut, Some(pack(shard, stored))),
+            Report::Accepted(last_cut, Some(numbered(pack(shard, stored)))),
         );
     }
 }

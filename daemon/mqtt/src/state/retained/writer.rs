@@ -18,7 +18,7 @@ use kafka_lite::error_code::ErrorCode;
 use mqtt::live::CutId;
 use mqtt::packed::PackedMessage;
 use mqtt::record::StoredMessage;
-use mqtt::retained::{Key, Table, Ticket, Undo};
+use mqtt::retained::{AcceptedValue, Key, Table, Ticket, Undo};
 use mqtt::session::PartitionName;
 use node::append::own_request;
 use node::health;
@@ -47,7 +47,7 @@ pub(super) enum Report {
         clears: bool,
     },
     /// See [`mqtt::retained::Retained::handle_accepted`].
-    Accepted(CutId, Option<PackedMessage>),
+    Accepted(CutId, Option<AcceptedValue>),
     /// It is being appended, and is to be written at the same time.
     Ahead(PackedMessage, Urgency),
     Committed(Commit),
@@ -127,9 +127,7 @@ pub(super) fn handle_report(shard: &Rc<Shard>, from: ShardId, ticket: Ticket, re
         Report::Reserved { topic, clears } => {
             index.core().handle_reserved(ticket, &topic, clears);
         }
-        Report::Accepted(last_cut, message) => {
-            index.core().handle_accepted(ticket, last_cut, message)
-        }
+        Report::Accepted(last_cut, value) => index.core().handle_accepted(ticket, last_cut, value),
         Report::Ahead(message, urgency) => {
             // The index of a later home does not know the ticket.
             if index.core().write_ahead(ticket, &message) {

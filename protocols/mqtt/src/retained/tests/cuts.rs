@@ -9,7 +9,7 @@ use crate::limits::RETAINED_UNSTORED_BYTES_MAX;
 use crate::live::CutId;
 use crate::packed::PackedMessage;
 use crate::record::StoredMessage;
-use crate::retained::{Retained, Snapshot, Ticket, entry_bytes};
+use crate::retained::{AcceptedValue, Retained, Snapshot, Ticket, entry_bytes};
 use crate::simulation::{Random, offset, partition, retained_message};
 
 type State = BTreeMap<Arc<str>, StoredMessage>;
@@ -36,6 +36,7 @@ struct World {
     /// In the order of acceptance; `None` once a publish has failed without an effect.
     published: Vec<Option<StoredMessage>>,
     appending: VecDeque<(Ticket, usize)>,
+    partition_end: i64,
     writing: VecDeque<Write>,
     log: Vec<StoredMessage>,
     last_cut: CutId,
@@ -54,6 +55,13 @@ fn state_after<'a>(messages: impl Iterator<Item = &'a StoredMessage>) -> State {
     state
 }
 
+fn accepted(number: usize, stored: &StoredMessage) -> AcceptedValue {
+    AcceptedValue {
+        number: number.try_into().unwrap(),
+        message: pack(stored),
+    }
+}
+
 impl World {
     fn accept(&mut self, random: &mut Random) {
         let number = self.published.len();
@@ -66,13 +74,21 @@ impl World {
         };
         let stored = retained_message(topic, &payload);
         let ticket = self.retained.admit(&topic.into(), clears, 0).unwrap();
-        self.retained
-            .handle_accepted(ticket, self.last_cut, self.is_live.then(|| pack(&stored)));
+        self.retained.handle_accepted(
+            ticket,
+            self.last_cut,
+            self.is_live.then(|| accepted(number, &stored)),
+        );
         self.published.push(Some(stored));
         self.appending.push_back((ticket, number));
     }
 
-    fn append(&mut self) {
+    fn append(&mut self, random: &mut Random) {
+        // With live delivery, a later publish of another shard may be appended first.
+        if self.is_live && self.appending.len() > 1 && random.one_in(4) {
+            self.appending.swap(0, 1);
+        }
+        self.partition_end += 1;
         let Some((ticket, number)) = self.appending.pop_front() else {
             return;
         };
@@ -80,7 +96,7 @@ impl World {
             let message = pack(self.published[number].as_ref().unwrap());
             let write =
                 self.retained
-                    .handle_appended(ticket, (partition(0), offset(number)), message);
+                    .handle_appended(ticket, (partition(0), self.partition_end), message);
             return self.writing.push_back(Write::Committed(ticket, write));
         }
         if !self.is_live {
@@ -183,6 +199,7 @@ fn run(seed: u64, is_live: bool, bug: Option<Bug>) -> Result<(), &'static str> {
         is_disk_full: false,
         published: Vec::new(),
         appending: VecDeque::new(),
+        partition_end: 0,
         writing: VecDeque::new(),
         log: Vec::new(),
         last_cut: 0,
@@ -192,7 +209,7 @@ fn run(seed: u64, is_live: bool, bug: Option<Bug>) -> Result<(), &'static str> {
     for _ in 0..400 {
         match random.below(20) {
             0..=3 => world.accept(random),
-            4..=8 => world.append(),
+            4..=8 => world.append(random),
             9..=12 => world.write(),
             13 => world.is_disk_full = random.one_in(3),
             14 => world.retry_unstored(),
@@ -203,7 +220,7 @@ fn run(seed: u64, is_live: bool, bug: Option<Bug>) -> Result<(), &'static str> {
     }
     world.is_disk_full = false;
     for _ in 0..200 {
-        world.append();
+        world.append(random);
         world.retry_unstored();
         world.write();
     }
@@ -252,7 +269,7 @@ fn a_refused_value_that_does_not_fit_in_memory_clears_its_topic() {
     publish(&mut retained, &retained_message("a/0", "old"), 0).unwrap();
     let large = retained_message("a/0", &"x".repeat(RETAINED_UNSTORED_BYTES_MAX));
     let ticket = retained.admit(&"a/0".into(), false, 0).unwrap();
-    retained.handle_accepted(ticket, 0, Some(pack(&large)));
+    retained.handle_accepted(ticket, 0, Some(accepted(0, &large)));
     assert!(retained.handle_failed(ticket));
     retained.finish(ticket);
     assert_eq!(retained.get("a/0"), None);
