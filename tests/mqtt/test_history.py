@@ -13,7 +13,6 @@ from support import Broker, fault_disk
 from support.cluster import Cluster
 from support.mqtt_history import targets
 from support.mqtt_history.checker import Kind, check
-from support.mqtt_history.expected import EXPECTED_VIOLATIONS
 from support.mqtt_history.faults import full_disk, planned_stop, stalled_disk
 from support.mqtt_history.workload import Workload
 from support.old_releases import old_binary
@@ -118,7 +117,7 @@ def scenarios():
 def test_sluice_passes(start_sluice, find_violations, rounds, scenario):
     rounds = max(1, rounds // 4) if scenario.faults else rounds
     found = find_violations(start_sluice(scenario), rounds, scenario.faults)
-    assert found - EXPECTED_VIOLATIONS == set()
+    assert found == set()
 
 
 FAULTS_OF_0_5_0 = {

@@ -7,7 +7,6 @@ import pytest
 from support import Broker
 from support.live import payloads, publisher, store
 from support.mqtt_client import PUBACK, Client, publish_packet
-from support.mqtt_history.expected import EXPECTED_VIOLATIONS
 from support.old_releases import old_binary
 
 RELEASE_0_5_0 = "beb1c876"
@@ -56,7 +55,7 @@ def bytes_read_for_next_command(broker, is_connected):
 @pytest.mark.parametrize("is_connected", [True, False], ids=["connected", "offline"])
 def test_the_next_command_needs_a_bounded_read(tmp_path, is_connected):
     count = bytes_read_for_next_command(Broker(tmp_path), is_connected)
-    assert count < READ_BYTES_MAX or "LONG_READ_AFTER_CRASH" in EXPECTED_VIOLATIONS
+    assert count < READ_BYTES_MAX
 
 
 def test_release_0_5_0_exceeds_the_bound(tmp_path):

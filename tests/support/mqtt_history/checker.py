@@ -101,7 +101,13 @@ def _check_commits(history: History, guarantees: Guarantees) -> Iterator[Violati
     for stall in history.faults:
         if stall.kind is not FaultKind.STALLED_DISK:
             continue
-        delivered = {one.payload for one in history.deliveries if one.received < stall.removed}
+        # With live delivery, a value of any QoS joins the retained state when it is accepted.
+        delivered = {
+            delivery.payload
+            for delivery in history.deliveries
+            if delivery.received < stall.removed
+            and not (delivery.is_retained and guarantees.live_delivery)
+        }
         for message in history.messages.values():
             if message.sent < stall.injected:
                 continue
