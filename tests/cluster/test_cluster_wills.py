@@ -1,6 +1,7 @@
 """Wills and takeovers on three nodes, while homes and leaders fail."""
 
 import socket
+import time
 
 from support import PATIENCE_SECONDS, free_port, wait_until
 from support.cluster_mqtt import connect, home, publish, stored
@@ -42,6 +43,28 @@ def test_a_deposed_home_writes_neither_wills_nor_old_messages(make_cluster):
     direct.ends(PATIENCE_SECONDS)
     cluster.wait_until_in_sync("events")
     assert list(stored(cluster).values()) == [[b"online"] * 2] * len(after)
+
+
+def test_the_home_stays_when_other_leaderships_return_to_a_node(make_cluster):
+    cluster, first, others = start(make_cluster)
+    assert cluster.partitions("__mqtt_sessions")[0].replicas[0] == first.node_id
+    cluster.create_topic("returning", 1, replicas=[node.node_id for node in (first, *others)])
+    first.kill()
+    client = online(others[0], "plug")
+    second = home(cluster)
+    cluster.start(first)
+    returned_count = 0
+
+    def has_returned_for_a_while():
+        nonlocal returned_count
+        client.publish("status/plug", "online", 1, 2)
+        client.expect(PUBACK, 2)
+        time.sleep(1)
+        returned_count += cluster.leader("returning") is first
+        return returned_count > 30
+
+    wait_until(has_returned_for_a_while, "the return after five minutes", 480)
+    assert home(cluster) is second
 
 
 def test_wills_survive_the_home(make_cluster):
