@@ -1,16 +1,20 @@
 //! The announcements that wait for a shard: one queue for all publishers, without a mutex.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use super::Announcement;
 use crate::base::limits::MQTT_LIVE_INBOX_BYTES_MAX;
 
 type Messages = Vec<Arc<Announcement>>;
 
+/// Set when all inboxes have the messages of one release. No shard takes them earlier, because a
+/// client's reaction could otherwise precede them in another inbox.
+pub(super) type Complete = Arc<OnceLock<()>>;
+
 /// What a shard with subscribers shares with all publishers.
 pub(super) struct Inbox {
-    sender: mpsc::Sender<Messages>,
+    sender: mpsc::Sender<(Messages, Option<Complete>)>,
     unread_bytes: AtomicUsize,
     /// Messages were left out.
     has_overflowed: AtomicBool,
@@ -23,13 +27,13 @@ pub(super) struct Inbox {
 
 impl Inbox {
     /// Takes the messages of whole batches. Returns whether its shard has to be woken.
-    pub(super) fn push(&self, messages: Messages) -> bool {
+    pub(super) fn push(&self, messages: Messages, complete: Option<Complete>) -> bool {
         if self.unread_bytes.load(Ordering::SeqCst) > MQTT_LIVE_INBOX_BYTES_MAX {
             self.has_overflowed.store(true, Ordering::SeqCst);
         } else {
             self.unread_bytes
                 .fetch_add(size_bytes(&messages), Ordering::SeqCst);
-            if self.sender.send(messages).is_err() {
+            if self.sender.send((messages, complete)).is_err() {
                 // The shard has stopped.
                 return false;
             }
@@ -45,7 +49,7 @@ impl Inbox {
 /// The end of an [`Inbox`] that its own shard reads.
 pub(super) struct InboxReader {
     pub(super) shared: Arc<Inbox>,
-    receiver: mpsc::Receiver<Messages>,
+    receiver: mpsc::Receiver<(Messages, Option<Complete>)>,
 }
 
 impl Default for InboxReader {
@@ -78,10 +82,16 @@ impl InboxReader {
 
     /// The bytes are released last, so publishers cannot keep the loop running.
     fn drain(&self) -> Messages {
-        let Ok(mut messages) = self.receiver.try_recv() else {
+        let mut releases = self.receiver.try_iter().map(|(messages, complete)| {
+            if let Some(complete) = complete {
+                complete.wait();
+            }
+            messages
+        });
+        let Some(mut messages) = releases.next() else {
             return Messages::new();
         };
-        for later in self.receiver.try_iter() {
+        for later in releases {
             messages.extend(later);
         }
         let unread_bytes = &self.shared.unread_bytes;

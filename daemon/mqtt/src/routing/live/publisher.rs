@@ -26,6 +26,7 @@ use node::ingest::{DISCARDED_OFFSET, judges_records};
 use node::partition::{AppendResult, Author};
 use node::shard::{Shard, ShardId};
 
+use super::inbox::Complete;
 use super::{
     Announcement, Inbox, checked, fingerprint, is_wanted, payload_bytes_max, receive, state,
 };
@@ -664,17 +665,23 @@ pub(crate) fn release(shard: &Rc<Shard>) -> bool {
     let mut has_own = false;
     let mut publisher = state(shard).publisher.borrow_mut();
     publisher.previous = None;
+    let complete = (publisher.unreleased.len() > 1).then(Complete::default);
+    let mut sleeping = Vec::new();
     while let Some((target, messages)) = publisher.unreleased.pop_first() {
         if target == shard.id() {
-            state(shard).inbox.shared.push(messages);
+            state(shard).inbox.shared.push(messages, None);
             has_own = true;
-        } else if publisher
-            .inboxes
-            .get(&target)
-            .is_some_and(|inbox| inbox.push(messages))
+        } else if let Some(inbox) = publisher.inboxes.get(&target)
+            && inbox.push(messages, complete.clone())
         {
-            shard.send(target, receive);
+            sleeping.push(target);
         }
+    }
+    if let Some(complete) = complete {
+        complete.get_or_init(|| ());
+    }
+    for target in sleeping {
+        shard.send(target, receive);
     }
     drop(publisher);
     if has_own {
