@@ -50,7 +50,7 @@ use runtime::failure::Failure;
 use runtime::io::disk::FileDriver;
 use runtime::limits::SAME_SIGNAL;
 use runtime::lock::lock;
-use runtime::mail::{MailReceiver, mailbox};
+use runtime::mail::{MailReceiver, Mailbox, mailbox};
 use runtime::sys::memory as system_memory;
 use runtime::sys::process::{self, StopSignals};
 use storage::disk_budget::DiskUse;
@@ -247,6 +247,20 @@ fn serve_all(
         .map_err(failure("failed to record the clean shutdown"))
 }
 
+type Mailboxes = Vec<Arc<Mailbox<Message>>>;
+
+fn make_mailboxes(shard_count: u16) -> Result<(Mailboxes, Vec<ShardEnds>), NotStarted> {
+    let mut mailboxes = Vec::new();
+    let mut ends = Vec::new();
+    for id in 0..shard_count {
+        let (receiver, bell) =
+            mailbox::<Message>().map_err(failure("failed to start the shards"))?;
+        mailboxes.push(receiver.mailbox());
+        ends.push(ShardEnds { id, receiver, bell });
+    }
+    Ok((mailboxes, ends))
+}
+
 fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), NotStarted> {
     let Prepared {
         config,
@@ -255,14 +269,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
         data,
         ..
     } = prepared;
-    let mut mailboxes = Vec::new();
-    let mut ends = Vec::new();
-    for id in 0..sizes.shards {
-        let (receiver, bell) =
-            mailbox::<Message>().map_err(failure("failed to start the shards"))?;
-        mailboxes.push(receiver.mailbox());
-        ends.push(ShardEnds { id, receiver, bell });
-    }
+    let (mailboxes, ends) = make_mailboxes(sizes.shards)?;
     let plan = ShardPlan::of(config, sizes.shards_memory_bytes, sizes.shards);
     let of_all = |fitting: u64| fitting.saturating_mul(u64::from(sizes.shards));
     let advertised = advertised(config, *kafka_address);
@@ -308,6 +315,7 @@ fn build_process(prepared: &Prepared) -> Result<(Arc<Process>, Vec<ShardEnds>), 
             .unwrap_or_else(|| of_all(plan.mqtt_connections_max())),
         transform_share: node::shard::share::CurrentShare::default(),
         mqtt_topics_full: AtomicBool::default(),
+        applied_catalog_version: 0.into(),
         address_counts: Mutex::default(),
         failure: Failure::default(),
         clock: node::clock::NodeClock::new(data.root()),

@@ -187,9 +187,8 @@ pub(crate) const MQTT_LOGINS_AT_ONCE: u64 = 2;
 /// How often `mqtt.password.file` is checked for changes while clients are connected.
 pub(crate) const MQTT_PASSWORD_FILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Topics that a shard remembers to take records of MQTT clients, 16 bytes each. Beyond it all are
-/// forgotten, and each costs one question to the controller again.
-pub(crate) const MQTT_READY_TOPICS_MAX: usize = 10_000;
+/// Partitions whose last append a shard remembers for live delivery. Beyond it all are forgotten.
+pub(crate) const MQTT_LIVE_PARTITIONS_MAX: usize = 10_000;
 
 /// Partitions that are read for each MQTT subscriber whatever the others have. Further ones come
 /// out of a budget.
@@ -348,3 +347,6 @@ pub(crate) const MQTT_REQUEST_BYTES: usize = 2 * 1024;
 
 /// Time in which a home that stops has to store the sessions, before it hands over.
 pub(crate) const MQTT_HAND_OVER_WAIT: Duration = Duration::from_secs(4);
+
+/// Bytes of a SUBSCRIBE that may pass waiting publishes. Each filter is compared with each of them.
+pub(crate) const MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX: usize = 1024;

@@ -21,6 +21,7 @@ use mqtt::packet::{FilterRequest, RetainHandling, Subscribe, Unsubscribe};
 use mqtt::reason::ReasonCode;
 use mqtt::session::{Session, Subscription};
 use node::shard::Shard;
+use runtime::memory_budget::Reservation;
 use runtime::task;
 
 use crate::base::limits::{MQTT_FILTERS_PER_TURN, MQTT_REQUEST_BYTES};
@@ -40,8 +41,7 @@ pub(crate) fn subscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pack
     let mut request = Request::new(shard, connection, &packet);
     if packet.filters.len() <= MQTT_FILTERS_PER_TURN {
         request.take_all(&packet.filters);
-        let filters = packet.filters.iter();
-        let bytes = filters.map(|it| Subscription::size_bytes(&it.filter)).sum();
+        let bytes = filter_bytes(&packet);
         return respond_later(shard, connection, Some(bytes), request.start());
     }
     respond_later(shard, connection, None, async move {
@@ -53,6 +53,22 @@ pub(crate) fn subscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pack
     });
 }
 
+/// Whether the connection would read on during this request.
+pub(crate) fn needs_no_pause(shard: &Shard, packet: &Subscribe) -> bool {
+    packet.filters.len() <= MQTT_FILTERS_PER_TURN && reserve(shard, filter_bytes(packet)).is_some()
+}
+
+fn filter_bytes(packet: &Subscribe) -> usize {
+    let requests = packet.filters.iter();
+    requests
+        .map(|request| Subscription::size_bytes(&request.filter))
+        .sum()
+}
+
+fn reserve(shard: &Shard, filter_bytes: usize) -> Option<Reservation> {
+    stall::try_reserve(shard, Purpose::Requests, filter_bytes + MQTT_REQUEST_BYTES)
+}
+
 /// Runs the rest of a request. The connection reads on meanwhile if there is memory for it.
 fn respond_later(
     shard: &Rc<Shard>,
@@ -60,9 +76,8 @@ fn respond_later(
     filter_bytes: Option<usize>,
     rest: impl Future<Output = ()> + 'static,
 ) {
-    let reserve = |bytes| stall::try_reserve(shard, Purpose::Requests, bytes + MQTT_REQUEST_BYTES);
     let rest = Box::pin(rest);
-    let Some(memory) = filter_bytes.and_then(reserve) else {
+    let Some(memory) = filter_bytes.and_then(|bytes| reserve(shard, bytes)) else {
         return connection.carry_out_later(shard, async |_, _| rest.await);
     };
     let shard = Rc::clone(shard);

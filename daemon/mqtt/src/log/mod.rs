@@ -10,7 +10,7 @@ pub mod rules;
 pub(crate) mod topics;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use kafka_lite::catalog::TopicId;
@@ -22,8 +22,6 @@ pub(crate) struct LogState {
     pub(crate) rules: rules::RuleState,
     /// The results of [`topics::accepted_bytes_max`] since the catalog last changed.
     pub(crate) batch_limits: RefCell<BTreeMap<TopicId, usize>>,
-    /// Topics that are known to take records.
-    ready_topics: RefCell<BTreeSet<TopicId>>,
     withheld: commands::Withheld,
     watches: leader_reads::Watches,
     offsets: offsets::RecentOffsets,

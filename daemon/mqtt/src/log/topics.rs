@@ -17,11 +17,10 @@ use node::shard_state::partitions_max;
 use tracing::{info, warn};
 
 use crate::base::limits::{
-    MQTT_ORDINARY_PAYLOAD_BYTES, MQTT_READY_TOPICS_MAX, MQTT_RECORD_OVERHEAD_BYTES,
-    MQTT_SHARED_BATCH_BYTES,
+    MQTT_ORDINARY_PAYLOAD_BYTES, MQTT_RECORD_OVERHEAD_BYTES, MQTT_SHARED_BATCH_BYTES,
 };
 use crate::base::partitions::locate;
-use crate::base::refusals;
+use crate::base::{refusals, stall};
 use crate::log::LogState;
 
 /// The topic config that must allow the largest packet.
@@ -50,17 +49,11 @@ pub fn find(shard: &Rc<Shard>, target: &Target) -> Found {
         };
     };
     // The catalog knows a topic before all of its partitions take records.
-    let is_ready = LogState::of(shard)
-        .ready_topics
-        .borrow()
-        .contains(&topic.topic_id);
+    let applied_version = &shard.process().applied_catalog_version;
+    let is_ready = topic.partitions_made_at <= applied_version.load(Ordering::Acquire);
     // In a cluster the append waits for a leader instead.
     // In a stall, the controller may not respond.
-    if !is_ready
-        && !topic.is_internal()
-        && !shard.is_clustered()
-        && !crate::base::stall::is_stalled(shard)
-    {
+    if !is_ready && !topic.is_internal() && !shard.is_clustered() && !stall::is_stalled(shard) {
         return Found::Missing;
     }
     let count = node::mqtt_partitions::count(shard, &catalog, topic);
@@ -104,14 +97,11 @@ fn has_room(shard: &Rc<Shard>) -> bool {
 /// # Errors
 /// Why the controller has refused.
 pub async fn make(shard: &Rc<Shard>, name: String) -> Result<(), ErrorCode> {
-    create(shard, name.clone()).await?;
-    if let Some(topic) = shard.catalog().topic(&name) {
-        let mut ready = LogState::of(shard).ready_topics.borrow_mut();
-        if ready.len() >= MQTT_READY_TOPICS_MAX {
-            ready.clear();
-        }
-        ready.insert(topic.topic_id);
-    }
+    let known_version = shard.catalog().version();
+    create(shard, name).await?;
+    // After a start, the controller has applied no change yet.
+    let applied_version = &shard.process().applied_catalog_version;
+    applied_version.fetch_max(known_version, Ordering::AcqRel);
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use cluster::control::MembershipRefusal;
 use kafka_lite::catalog::Applied;
@@ -62,6 +63,7 @@ impl Controller {
         }
         let (created, deleted) = (Arc::clone(&applied), Arc::clone(&applied));
         let catalog = Arc::clone(&snapshot);
+        let version = snapshot.version();
         on_every_shard(shard, async move |there| {
             there.state().open_created(there, &catalog, &created).await;
             Box::pin(crate::losses::record_deleted_topics(there, &created)).await;
@@ -75,6 +77,8 @@ impl Controller {
                 .await;
         })
         .await;
+        let applied_version = &shard.process().applied_catalog_version;
+        applied_version.fetch_max(version, Ordering::AcqRel);
         on_every_shard(shard, async move |there| {
             there.state().close_deleted(there, &deleted);
         })

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use config::{Config, HostPort};
@@ -140,6 +140,8 @@ pub struct Process {
     pub transform_share: share::CurrentShare,
     /// Whether `mqtt.topics.max` was reached when an MQTT client last wanted another topic.
     pub mqtt_topics_full: AtomicBool,
+    /// A version of the catalog that every shard is known to have applied; at first 0.
+    pub applied_catalog_version: AtomicU64,
     /// Open connections per client address, where that is limited.
     pub address_counts: AddressCounts,
     /// The history of the wall clock.

@@ -13,6 +13,7 @@
 
 mod end;
 mod open;
+mod overtaking;
 mod publish;
 #[cfg(test)]
 mod tests;

@@ -676,3 +676,21 @@ fn no_publish_is_taken_after_one_that_the_client_will_send_again() {
     assert_eq!(connection.poll_send(), [0x40, 2, 0, 1]);
     assert!(matches!(connection.poll_output(), Some(Output::Close(_))));
 }
+
+#[test]
+fn a_subscribe_passes_only_publishes_that_it_does_not_match() {
+    let connection = open(&connect3(), Vec::new());
+    let subscribe = |filter: u8| [0x82, 6, 0, 1, 0, 1, filter, 0];
+    let passes = |waiting_topic, earlier: &[u8], filter| {
+        connection
+            .overtaking_subscribe(waiting_topic, earlier, &subscribe(filter))
+            .is_some()
+    };
+    let publish_and_puback = [publish3(once(1), false), vec![0x40, 2, 0, 1]].concat();
+    assert!(passes(Some("c"), &publish_and_puback, b'b'));
+    assert!(!passes(Some("b"), &publish_and_puback, b'b'));
+    assert!(!passes(None, &publish_and_puback, b'a'));
+    assert!(!passes(None, &subscribe(b'a'), b'b'));
+    let unsubscribe = [0xa2, 5, 0, 1, 0, 1, b'b'];
+    assert!(!passes(None, &unsubscribe, b'b'));
+}

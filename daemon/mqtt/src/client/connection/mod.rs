@@ -7,6 +7,7 @@
 //!                   2. no borrow of the core lives while another room is called.
 
 mod outcomes;
+mod overtaking;
 mod pacing;
 mod postponed;
 mod quota;
@@ -261,7 +262,7 @@ impl MqttConnection {
                     bytes.drain(..used);
                 }
             }
-            self.answer_early_pings(shard, &mut bytes);
+            self.take_overtaking_frames(shard, &mut bytes);
             *self.pending.borrow_mut() = bytes;
         }
         self.is_busy.set(false);
@@ -485,23 +486,6 @@ impl MqttConnection {
             });
         }
         self.watch_timeout(shard);
-    }
-
-    /// A client that waits for acknowledgements still gets answers to its PINGREQs, wherever they
-    /// stand in what was read.
-    fn answer_early_pings(&self, shard: &Rc<Shard>, bytes: &mut Vec<u8>) {
-        let mut core = self.core.borrow_mut();
-        let mut start = 0;
-        while let Some(rest) = bytes.get(start..)
-            && let Ok(FrameStatus::Complete { end }) = core.poll_frame(rest)
-        {
-            if rest.first() == Some(&0xc0) && end == 2 && core.is_open() {
-                core.handle_early_pingreq(now_ms(shard));
-                bytes.drain(start..start + end);
-            } else {
-                start += end;
-            }
-        }
     }
 
     fn handle_close(&self, shard: &Rc<Shard>, closing: Closing) {

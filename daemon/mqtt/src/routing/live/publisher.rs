@@ -31,7 +31,7 @@ use super::{
     Announcement, Inbox, checked, fingerprint, is_wanted, payload_bytes_max, receive, state,
 };
 use crate::base::limits::{
-    MQTT_LIVE_MESSAGE_BYTES, MQTT_READY_TOPICS_MAX, MQTT_SHARED_BATCH_BYTES,
+    MQTT_LIVE_MESSAGE_BYTES, MQTT_LIVE_PARTITIONS_MAX, MQTT_SHARED_BATCH_BYTES,
 };
 use crate::base::partitions::name_of;
 use crate::base::spares::Spares;
@@ -701,7 +701,7 @@ pub(crate) fn close(shard: &Rc<Shard>, id: BatchId, result: &AppendResult, withd
     let Some(batch) = publisher.remove(id) else {
         return;
     };
-    if publisher.partitions.len() >= MQTT_READY_TOPICS_MAX {
+    if publisher.partitions.len() >= MQTT_LIVE_PARTITIONS_MAX {
         publisher.partitions.clear();
     }
     let last = publisher

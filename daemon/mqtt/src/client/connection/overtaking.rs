@@ -1,0 +1,77 @@
+//! The packets that do not wait for the publishes before them: PINGREQ, and most SUBSCRIBEs.
+
+use std::rc::Rc;
+
+use mqtt::connection::Output;
+use mqtt::framing::FrameStatus;
+use node::shard::Shard;
+
+use super::MqttConnection;
+use crate::base::limits::MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX;
+use crate::base::{BaseState, live_setting, now_ms};
+use crate::client::subscribe;
+
+const PINGREQ: [u8; 2] = [0xc0, 0];
+
+/// The first byte of a SUBSCRIBE.
+const SUBSCRIBE: u8 = 0x82;
+
+impl MqttConnection {
+    /// Takes such packets out of the bytes that are read and have to wait.
+    pub(super) fn take_overtaking_frames(self: &Rc<Self>, shard: &Rc<Shard>, bytes: &mut Vec<u8>) {
+        let mut start = 0;
+        let mut may_subscribe = true;
+        while let Some((earlier, rest)) = bytes.split_at_checked(start)
+            && let Some(frame) = self.first_frame(rest)
+        {
+            let mut is_taken = false;
+            if frame == PINGREQ && self.core.borrow().is_open() {
+                self.core.borrow_mut().handle_early_pingreq(now_ms(shard));
+                is_taken = true;
+            } else if frame.first() == Some(&SUBSCRIBE) && may_subscribe {
+                is_taken = self.try_subscribe(shard, earlier, frame);
+                may_subscribe = is_taken;
+            }
+            let end = start + frame.len();
+            if is_taken {
+                bytes.drain(start..end);
+            } else {
+                start = end;
+            }
+        }
+    }
+
+    fn first_frame<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
+        match self.core.borrow().poll_frame(bytes).ok()? {
+            FrameStatus::Complete { end } => bytes.get(..end),
+            FrameStatus::HeaderMissing | FrameStatus::BodyMissing { .. } => None,
+        }
+    }
+
+    fn try_subscribe(self: &Rc<Self>, shard: &Rc<Shard>, earlier: &[u8], frame: &[u8]) -> bool {
+        let base = BaseState::of(shard);
+        if frame.len() > MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX
+            || base.stopping.get()
+            || !live_setting::is_enabled(shard)
+        {
+            return false;
+        }
+        let held = self.held.borrow();
+        let waiting_topic = match &*held {
+            Some(Output::Publish { message, .. }) => Some(&*message.topic),
+            None if !self.waits.get() => None,
+            Some(_) | None => return false,
+        };
+        let packet = self
+            .core
+            .borrow()
+            .overtaking_subscribe(waiting_topic, earlier, frame);
+        drop(held);
+        let Some(packet) = packet.filter(|packet| subscribe::needs_no_pause(shard, packet)) else {
+            return false;
+        };
+        base.metrics.count_received_packet(frame.len());
+        subscribe::subscribe(shard, self, packet);
+        true
+    }
+}
