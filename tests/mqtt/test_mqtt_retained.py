@@ -36,7 +36,7 @@ def peak_bytes(broker):
 
 
 @pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.default)])
-def test_the_retained_value_is_the_last_one_in_the_log(tmp_path, shards):
+def test_the_retained_value_is_the_last_one_that_was_delivered(tmp_path, shards):
     with Broker(tmp_path, {"shards": shards}) as broker:
         watcher = Client(broker.mqtt_port, "watcher", timeout=60)
         watcher.subscribe(1, ("+/status", 0))
@@ -56,6 +56,8 @@ def test_the_retained_value_is_the_last_one_in_the_log(tmp_path, shards):
             assert retained_value(broker, topic) == seen[-1]
             other.disconnect()
         wait_until(lambda: retained_count(broker) == 8 * 21, "all to be retained")
+        # Subscribers see values before their commit. This acknowledgement follows all commits.
+        assert retain_all(Client5(broker.mqtt_port, "last"), [("last", "x")]) == [0]
         broker.kill()
         broker.start()
         assert {topic: retained_value(broker, topic) for topic in expected} == expected

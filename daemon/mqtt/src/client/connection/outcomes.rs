@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mqtt::inbound::PublishToken;
 use mqtt::reason::ReasonCode;
 use node::shard::Shard;
+use runtime::task;
 
 use super::MqttConnection;
 use crate::base::{BaseState, stall};
@@ -16,6 +17,27 @@ use crate::intake::publisher::{Publishes, PublishingClient};
 impl MqttConnection {
     /// Publishes are committed, or refused.
     pub(crate) fn handle_published(
+        self: &Rc<Self>,
+        shard: &Rc<Shard>,
+        tokens: impl IntoIterator<Item = PublishToken>,
+        outcome: ReasonCode,
+    ) {
+        if outcome == ReasonCode::ServerUnavailable || !self.has_open_requests() {
+            return self.respond(shard, tokens, outcome);
+        }
+        // As with Mosquitto, no acknowledgement precedes the response to an earlier request.
+        let turn = self.deliveries(shard).response_turns.take();
+        let tokens = Vec::from_iter(tokens);
+        let shard = Rc::clone(shard);
+        let connection = Rc::clone(self);
+        task::spawn(async move {
+            turn.wait().await;
+            drop(turn);
+            connection.respond(&shard, tokens, outcome);
+        });
+    }
+
+    fn respond(
         self: &Rc<Self>,
         shard: &Rc<Shard>,
         tokens: impl IntoIterator<Item = PublishToken>,
