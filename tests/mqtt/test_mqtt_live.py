@@ -25,7 +25,7 @@ from support.live import (
     subscriber,
 )
 from support.mqtt5_client import Client5
-from support.mqtt_client import PUBACK, PUBREC, Client, publish_packet
+from support.mqtt_client import PINGRESP, PUBACK, PUBREC, Client, publish_packet
 from support.transforms import deploy
 
 
@@ -283,9 +283,34 @@ def test_a_full_disk_delivers_qos_0_and_does_not_repeat_qos_1(tmp_path, loop_dis
         for _ in range(3):
             retrying = Client(broker.mqtt_port, "retrying")
             retrying.publish("lamp", "toggle", 1, 1)
-            assert retrying.ends(60) == []
-        switch.publish("lamp", "off", retain=True)
+            retrying.ping()
+            assert retrying.receive()[0] == PINGRESP
+        switch.publish("lamp", "off")
         assert payloads(lamp, 1) == ["off"]
+
+        (disk.mount / "ballast").unlink()
+        retrying.expect(PUBACK, 1)
+        store(switch, "lamp", "end")
+        assert payloads(lamp, 2) == ["toggle", "end"]
+
+
+def test_a_client_is_disconnected_if_its_message_cannot_wait_for_space(tmp_path, loop_disk):
+    disk = loop_disk(megabytes=300)
+    with Broker(tmp_path, {"data.dir": str(disk.mount / "data"), "memory": "130M"}) as broker:
+        camera = publisher(broker, "first")
+        lamp = subscriber(broker, "lamp")
+        full_disk.fill(disk.mount / "ballast", 0)
+        wait_until(lambda: camera.publish("probe", "x") or not_stored(broker), "a full disk")
+        for number in range(1, 21):
+            camera.publish("camera", "x" * 200_000, 1, number)
+        camera.publish("lamp", "on")
+        assert payloads(lamp, 1) == ["on"]
+
+        (disk.mount / "ballast").unlink()
+        acknowledged = [struct.unpack(">H", body)[0] for _, _, body in camera.ends(60)]
+        assert 0 < len(acknowledged) < 20
+        assert acknowledged == list(range(1, len(acknowledged) + 1))
+        store(publisher(broker), "camera", "resent")
 
 
 def test_a_failover_repeats_no_message(make_cluster):

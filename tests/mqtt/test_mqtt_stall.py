@@ -115,16 +115,18 @@ def test_a_subscription_gets_the_present_retained_values(tmp_path, on_faulty_dis
             ]:
                 hub.publish(topic, payload, retain=True)
             hub.publish("plant/private/x", '{"operator": "Ann"}', retain=True)
-            hub.publish("exact", "committed", 2, 1, retain=True)
+            hub.publish("exact", "accepted", 2, 1, retain=True)
             ping(hub)
             panel = subscriber(broker, "#")
             *plain, redacted = (panel.message() for _ in range(5))
-            expected = [("changed", b"2"), ("exact", b"old"), ("kept", b"old"), ("new", b"3")]
+            expected = [("changed", b"2"), ("exact", b"accepted"), ("kept", b"old"), ("new", b"3")]
             assert [it[:2] for it in plain if it.retain] == expected
             assert redacted.topic == "plant/private/x" and b"Ann" not in redacted.payload
             hub.publish("changed", "4", retain=True)
             assert payloads(panel, 1) == ["4"]
-        assert payloads(panel, 1) == ["committed"] and panel.is_quiet()
+        hub.expect(PUBREC, 1)
+        store(hub, "exact", "later")
+        assert payloads(panel, 1) == ["later"] and panel.is_quiet()
 
 
 @pytest.mark.parametrize(
