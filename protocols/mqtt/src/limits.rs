@@ -236,3 +236,7 @@ pub const RETAINED_UNINDEXED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Size of a retained message that stays in memory if the log refuses it. A larger one clears its
 /// topic.
 pub const RETAINED_UNSTORED_BYTES_MAX: usize = 64 * 1024;
+
+/// Removed filters whose waiting messages a client still gets through a newer filter. Those of
+/// further ones are discarded, as MQTT allows.
+pub const REPLACED_FILTERS_MAX: usize = 16;

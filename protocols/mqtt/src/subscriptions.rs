@@ -7,8 +7,8 @@
 
 use std::cell::OnceCell;
 
-use crate::filter::matches;
-use crate::limits::{BEGINS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
+use crate::filter::{matches, overlap};
+use crate::limits::{BEGINS_MAX, REPLACED_FILTERS_MAX, UNINDEXED_SUBSCRIPTIONS_MAX};
 use crate::live::CutId;
 use crate::message::Qos;
 use crate::routing::FilterIndex;
@@ -35,6 +35,9 @@ pub struct Subscriptions {
     /// The cuts of the following ones, as far as they have one.
     cuts: Vec<CutId>,
     begins: Vec<Begin>,
+    /// Filters that were removed since the last one was added. A client that subscribes to `a/+`
+    /// and then drops `a/x` has always wanted `a/x`, so these topics need no start of `a/+`.
+    replaced: Vec<String>,
     /// Positions in a long `list`; built when a message needs it.
     index: OnceCell<Box<FilterIndex<usize>>>,
 }
@@ -48,6 +51,7 @@ impl Subscriptions {
             active: session.subscriptions.len(),
             cuts: Vec::new(),
             begins: session.begins.clone(),
+            replaced: Vec::new(),
             index: OnceCell::new(),
         }
     }
@@ -105,6 +109,7 @@ impl Subscriptions {
                 index.insert(&subscription.filter.as_str().into(), self.list.len());
             }
             self.list.push(subscription);
+            self.replaced = Vec::new();
         } else {
             return false;
         }
@@ -116,7 +121,13 @@ impl Subscriptions {
         let Some(index) = self.list.iter().position(|one| one.filter == filter) else {
             return false;
         };
-        self.list.remove(index);
+        let removed = self.list.remove(index);
+        let mut newer = self.list.iter().skip(index);
+        if self.replaced.len() < REPLACED_FILTERS_MAX
+            && newer.any(|other| overlap(&other.filter, filter))
+        {
+            self.replaced.push(removed.filter);
+        }
         self.index.take();
         if (self.active..self.active + self.cuts.len()).contains(&index) {
             self.cuts.remove(index - self.active);
@@ -172,7 +183,10 @@ impl Subscriptions {
         self.matching_first(self.count_by(last_cut), topic, is_own)
     }
 
-    fn matching_first(&self, count: usize, topic: &str, is_own: bool) -> Option<Match> {
+    fn matching_first(&self, mut count: usize, topic: &str, is_own: bool) -> Option<Match> {
+        if count < self.list.len() && self.replaced.iter().any(|filter| matches(filter, topic)) {
+            count = self.list.len();
+        }
         let mut found: Option<Match> = None;
         let mut add = |one: &Subscription| {
             if !one.is_shared() && matches(&one.filter, topic) && !(one.no_local && is_own) {

@@ -41,8 +41,7 @@ pub(crate) fn subscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pack
     let mut request = Request::new(shard, connection, &packet);
     if packet.filters.len() <= MQTT_FILTERS_PER_TURN {
         request.take_all(&packet.filters);
-        let bytes = filter_bytes(&packet);
-        return respond_later(shard, connection, Some(bytes), request.start());
+        return respond_later(shard, connection, filter_bytes(&packet), request.start());
     }
     respond_later(shard, connection, None, async move {
         for filters in packet.filters.chunks(MQTT_FILTERS_PER_TURN) {
@@ -55,18 +54,27 @@ pub(crate) fn subscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pack
 
 /// Whether the connection would read on during this request.
 pub(crate) fn needs_no_pause(shard: &Shard, packet: &Subscribe) -> bool {
-    packet.filters.len() <= MQTT_FILTERS_PER_TURN && reserve(shard, filter_bytes(packet)).is_some()
+    packet.filters.len() <= MQTT_FILTERS_PER_TURN
+        && filter_bytes(packet).is_some_and(|bytes| reserve(shard, bytes).is_some())
 }
 
-fn filter_bytes(packet: &Subscribe) -> usize {
-    let requests = packet.filters.iter();
-    requests
-        .map(|request| Subscription::size_bytes(&request.filter))
+/// `None` with a shared subscription. That starts on its group's shard, so the next packet waits.
+fn filter_bytes(packet: &Subscribe) -> Option<usize> {
+    let filters = packet.filters.iter().map(|request| &request.filter);
+    filters
+        .map(|filter| (!is_shared(filter)).then(|| Subscription::size_bytes(filter)))
         .sum()
 }
 
+/// When all devices return after an outage, their requests also take memory that appends leave.
 fn reserve(shard: &Shard, filter_bytes: usize) -> Option<Reservation> {
-    stall::try_reserve(shard, Purpose::Requests, filter_bytes + MQTT_REQUEST_BYTES)
+    let bytes = filter_bytes + MQTT_REQUEST_BYTES;
+    stall::try_reserve(shard, Purpose::Requests, bytes).or_else(|| {
+        shard
+            .budgets()
+            .requests
+            .try_reserve_leaving_half(bytes as u64)
+    })
 }
 
 /// Runs the rest of a request. The connection reads on meanwhile if there is memory for it.
