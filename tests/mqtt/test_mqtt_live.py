@@ -286,12 +286,32 @@ def test_a_full_disk_delivers_qos_0_and_does_not_repeat_qos_1(tmp_path, loop_dis
             retrying.ping()
             assert retrying.receive()[0] == PINGRESP
         switch.publish("lamp", "off")
-        assert payloads(lamp, 1) == ["off"]
+        assert payloads(lamp, 2) == ["toggle", "off"]
+        fan = subscriber(broker, "fan", 1)
+        switch.publish("fan", "on", 1, 2)
+        assert payloads(fan, 1) == ["on"]
 
         (disk.mount / "ballast").unlink()
         retrying.expect(PUBACK, 1)
+        switch.expect(PUBACK, 2)
         store(switch, "lamp", "end")
         assert payloads(lamp, 2) == ["toggle", "end"]
+
+
+def test_a_stop_on_a_full_disk_keeps_the_last_retained_value(tmp_path, loop_disk):
+    disk = loop_disk(megabytes=300)
+    with Broker(tmp_path, {"data.dir": str(disk.mount / "data")}) as broker:
+        door = publisher(broker)
+        door.publish("door", "closed", 1, 1, retain=True)
+        door.expect(PUBACK, 1)
+        full_disk.fill(disk.mount / "ballast", 0)
+        wait_until(lambda: door.publish("probe", "x") or not_stored(broker), "a full disk")
+        panel = subscriber(broker, "door")
+        door.publish("door", "open", retain=True)
+        assert payloads(panel, 2) == ["closed", "open"]
+        broker.stop()
+        broker.start()
+        assert payloads(subscriber(broker, "door"), 1) == ["open"]
 
 
 def test_a_client_is_disconnected_if_its_message_cannot_wait_for_space(tmp_path, loop_disk):

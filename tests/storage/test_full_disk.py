@@ -190,8 +190,9 @@ def test_bulk_producers_are_answered_while_the_disk_is_full(start_broker, loop_d
 
 
 def test_on_a_full_disk_mqtt_publishers_are_disconnected_and_subscribers_served(start_broker, loop_disk):
+    """Without live delivery, which would keep their messages until there is space."""
     disk = loop_disk(megabytes=256)
-    broker = start_broker(data=disk.mount / "data", flags=GATEWAY)
+    broker = start_broker(data=disk.mount / "data", flags=[*GATEWAY, "--mqtt-live-delivery=false"])
     port = broker.mqtt_port
     publisher = Client5(port, "publisher")
     publisher.publish("plant/1", "x", 1, 1, retain=True)
@@ -233,7 +234,7 @@ def publish_until_one_waits(broker, publisher, topic, packet_ids):
 def test_a_message_waits_for_room_in_each_shortage(start_broker, loop_disk):
     """Also when messages had waited in vain in an earlier one, and none came to their topic since."""
     disk = loop_disk(megabytes=256)
-    flags = [*GATEWAY, "--mqtt-rules", "quiet/# -> quiet",
+    flags = [*GATEWAY, "--mqtt-rules", "quiet/# -> quiet", "--mqtt-live-delivery=false",
              # The disk is measured as often.
              "--log-retention-check-interval-ms", "1000"]
     broker = start_broker(data=disk.mount / "data", flags=flags)

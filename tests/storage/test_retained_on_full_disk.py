@@ -1,4 +1,7 @@
-"""A full disk loses no acknowledged retained message, and retains no message that is not stored."""
+"""A full disk loses no acknowledged retained message.
+
+Without live delivery, it also retains no message that is not stored.
+"""
 
 import contextlib
 import itertools
@@ -15,13 +18,15 @@ from support.mqtt_publishers import values_by_topic
 PATIENCE_SECONDS = 7
 
 
+@pytest.mark.parametrize("live", ["true", "false"])
 @pytest.mark.parametrize("flash", ["on", "off"])
 @pytest.mark.parametrize(("size", "window"), [(30_000, 40), (50_000, 60), (900_000, 1)])
 def test_the_retained_messages_are_the_newest_stored_ones(
-    start_broker, loop_disk, size, window, flash
+    start_broker, loop_disk, size, window, flash, live
 ):
     disk = loop_disk(megabytes=256)
-    broker = start_broker(data=disk.mount / "data", flags=[*GATEWAY, "--storage-flash", flash])
+    flags = [*GATEWAY, "--storage-flash", flash, f"--mqtt-live-delivery={live}"]
+    broker = start_broker(data=disk.mount / "data", flags=flags)
     publisher, ballast = Client5(broker.mqtt_port, "publisher"), disk.mount / "ballast"
     accepted = []
     with contextlib.suppress(Closed, ConnectionError):
@@ -51,5 +56,8 @@ def test_the_retained_messages_are_the_newest_stored_ones(
     assert stored[: len(accepted)] == accepted and len(set(stored)) == len(stored)
     subscriber = Client5(broker.mqtt_port, "subscriber")
     subscriber.subscribe(1, ("plant/#", 0))
-    newest = {number % window: number for number in stored}.values()
-    assert {number_of(subscriber.message()[1]) for _ in newest} == set(newest)
+    newest = {number % window: number for number in stored}
+    retained = [number_of(subscriber.message()[1]) for _ in newest]
+    assert {number % window for number in retained} == set(newest)
+    assert all(number >= newest[number % window] for number in retained)
+    assert live == "true" or set(retained) == set(newest.values())

@@ -240,3 +240,7 @@ pub const RETAINED_UNSTORED_BYTES_MAX: usize = 64 * 1024;
 /// Removed filters whose waiting messages a client still gets through a newer filter. Those of
 /// further ones are discarded, as MQTT allows.
 pub const REPLACED_FILTERS_MAX: usize = 16;
+
+/// MQTT topics with refused messages that a shard remembers. Beyond it, QoS 1 waits for its commit
+/// on all topics of a failing partition.
+pub const LIVE_REFUSED_TOPICS_MAX: usize = 20_000;

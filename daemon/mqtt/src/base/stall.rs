@@ -20,7 +20,7 @@ use crate::base::{BaseState, refusals};
 /// What one shard knows of a stall.
 #[derive(Default)]
 pub(crate) struct StallState {
-    is_stalled: Cell<bool>,
+    cause: Cell<Option<Cause>>,
     /// A partition refuses the messages of this shard for lack of space.
     is_disk_full: Cell<bool>,
     changed: Notify,
@@ -29,6 +29,13 @@ pub(crate) struct StallState {
     /// See [`handle_writing`].
     pub(crate) writing: Notify,
     budgets: OnceCell<[Rc<MemoryBudget>; 6]>,
+}
+
+/// Why a stall has begun.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    NoFlush,
+    NoSpace,
 }
 
 /// What needs memory when the appends have used up theirs. Each has its own, so that no flood of
@@ -54,7 +61,11 @@ fn state(shard: &Shard) -> &StallState {
 }
 
 pub(crate) fn is_stalled(shard: &Shard) -> bool {
-    state(shard).is_stalled.get()
+    cause(shard).is_some()
+}
+
+pub(crate) fn cause(shard: &Shard) -> Option<Cause> {
+    state(shard).cause.get()
 }
 
 /// Whether this shard keeps its batches until the disk has space.
@@ -180,7 +191,7 @@ pub(crate) async fn wait_for_suspicion(shard: &Shard) {
 }
 
 /// Takes the detector's decision.
-pub(crate) fn set_stalled(shard: &Shard, is_stalled: bool) {
-    state(shard).is_stalled.set(is_stalled);
+pub(crate) fn set_stalled(shard: &Shard, cause: Option<Cause>) {
+    state(shard).cause.set(cause);
     state(shard).changed.notify();
 }

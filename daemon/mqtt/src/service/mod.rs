@@ -94,7 +94,7 @@ impl MqttService {
         self.base.stopping.set(true);
         wills::delete_published(shard);
         router::offline::save_cursors(shard);
-        retained::write_unstored(shard, usize::MAX);
+        retained::write_before_stop(shard);
         task::spawn(router::scanner::save(Rc::clone(shard)));
         for connection in self.clients.connections() {
             connection.end_when_idle(shard);
@@ -116,6 +116,8 @@ impl MqttService {
         for connection in self.clients.connections() {
             connection.end(shard, ReasonCode::ServerShuttingDown);
         }
+        // The batches that waited for space have been given up since the stop began.
+        retained::write_before_stop(shard);
     }
 
     /// Whether no client is connected to this shard, and no will is being written.

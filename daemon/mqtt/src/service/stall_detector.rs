@@ -8,7 +8,9 @@ use runtime::task;
 use storage::disk::Clock as _;
 
 use crate::base::limits::{MQTT_STALL_POLL_INTERVAL, MQTT_STALL_SUSPICION_TIME, MQTT_STALL_TIME};
-use crate::base::stall::{self, is_disk_full, is_stalled, is_watched, suspect, wait_for_end};
+use crate::base::stall::{
+    self, Cause, is_disk_full, is_stalled, is_watched, suspect, wait_for_end,
+};
 use crate::base::{BaseState, refusals};
 use crate::client::ClientState;
 use crate::intake::exact;
@@ -62,14 +64,14 @@ async fn examine(shard: Rc<Shard>) {
             continue;
         }
         if waiting.iter().any(|(_, commits)| commits.is_none()) {
-            broadcast(&shard, true);
+            broadcast(&shard, Some(Cause::NoSpace));
         } else if is_overdue && let Some((id, _)) = waiting.first() {
             refusals::DISK_STALL.reached(format_args!("shard {id} completes no flush"));
-            broadcast(&shard, true);
+            broadcast(&shard, Some(Cause::NoFlush));
         }
     }
     if is_stalled(&shard) {
-        broadcast(&shard, false);
+        broadcast(&shard, None);
     }
 }
 
@@ -87,10 +89,10 @@ async fn due_journals(shard: &Rc<Shard>, ids: Vec<ShardId>) -> Vec<(ShardId, Opt
     due
 }
 
-fn broadcast(shard: &Rc<Shard>, is_stalled: bool) {
+fn broadcast(shard: &Rc<Shard>, cause: Option<Cause>) {
     for id in 0..shard.shard_count() {
         shard.send(id, move |there| {
-            stall::set_stalled(there, is_stalled);
+            stall::set_stalled(there, cause);
             for connection in ClientState::of(there).connections() {
                 connection.resume(there);
             }

@@ -183,6 +183,12 @@ impl Partition {
             || is_message && self.stays_full()
     }
 
+    /// Lets the last few batches before a stop use the reserve of a full disk.
+    #[inline(never)]
+    pub fn open_reserve_for_stop(&self) {
+        self.log().expect_term_start();
+    }
+
     /// Whether the disk has been full for so long that messages no longer wait for space here.
     #[inline(never)]
     pub fn stays_full(&self) -> bool {

@@ -15,6 +15,7 @@ mod claims;
 mod cut;
 mod late;
 mod loans;
+mod refused;
 #[cfg(test)]
 mod tests;
 mod ticket;
@@ -26,6 +27,7 @@ use self::claims::{Claim, Claims};
 pub use self::cut::{Boundary, CutId, EarlierBatch, OpenCuts};
 use self::late::UnclaimedReads;
 pub use self::loans::Loans;
+pub use self::refused::RefusedTopics;
 use self::ticket::Fate;
 pub use self::ticket::{Announcement, Fingerprint, MessageId, Outcome, Ticket};
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_LAG_MS_MAX, LIVE_ORDER_WAIT_MS, LIVE_RUN_MAX};

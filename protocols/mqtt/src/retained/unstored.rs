@@ -1,7 +1,7 @@
 //! Retained values that have taken effect, and that the log has refused, as on a full disk.
 //!
-//! The index holds them in its cache, and writes them when it can. If it cannot hold one, it clears
-//! the topic: MQTT allows a missing value, but not an outdated one [MQTT-3.3.1-7].
+//! The index holds them in its cache, and writes them when it can. If it cannot hold one with QoS
+//! 0, it clears the topic: MQTT allows a missing value, but not an outdated one [MQTT-3.3.1-7].
 //!
 //! Invariant: no write of an earlier publish replaces such a value.
 
@@ -40,7 +40,9 @@ impl Retained {
         let fits = message.size_bytes() <= RETAINED_UNSTORED_BYTES_MAX && self.may_cache(&topic);
         let value = match fits && can_cache(message) {
             true => message.clone(),
-            false => message.cleared(),
+            false if message.view().qos == Qos::AtMostOnce => message.cleared(),
+            // Its client sends it again.
+            false => return false,
         };
         let Some(updates) = self.updates.get_mut(topic.as_bytes()) else {
             return false;

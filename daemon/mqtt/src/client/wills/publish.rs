@@ -175,6 +175,10 @@ impl Publication for RoutedWill<'_> {
                 Err(_logged) => Appended::Unknown,
             }
         };
+        // A full disk responds with a refusal, after which the will is tried again.
+        if stall::cause(self.shard) == Some(stall::Cause::NoSpace) {
+            return completed.await;
+        }
         // Its client may return while the disk stalls, so there can be no further attempt.
         let bytes = self.will.message.payload.len();
         let completed = stall::defer(self.shard, bytes, Box::pin(completed)).await;

@@ -110,10 +110,11 @@ pub(crate) fn withdraw_closed(shard: &Rc<Shard>) {
         let mut state = state(shard).borrow_mut();
         let withdrawn = state
             .batch(number)
-            .map(|batch| (batch.place, std::mem::take(&mut batch.withdrawn)));
+            .map(|batch| (batch.live_id, std::mem::take(&mut batch.withdrawn)));
         drop(state);
-        if let Some((place, members)) = withdrawn {
-            handle_withdrawn(shard, place, members);
+        if let Some((live_id, members)) = withdrawn {
+            live::handle_refused(shard, live_id);
+            handle_withdrawn(shard, members);
         }
     }
 }

@@ -551,7 +551,7 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         Ok(appended) => handle_committed(shard, (batch.place, appended.base_offset), members),
         Err(fault) => handle_failed(shard, batch.place, &fault, members),
     }
-    handle_withdrawn(shard, batch.place, batch.withdrawn);
+    handle_withdrawn(shard, batch.withdrawn);
     let heap_bytes = members.capacity() * size_of::<Member>();
     state(shard)
         .borrow_mut()
@@ -559,12 +559,11 @@ fn handle_result(shard: &Rc<Shard>, number: usize, result: AppendResult) {
         .keep(batch.members, heap_bytes);
 }
 
-fn handle_withdrawn(shard: &Rc<Shard>, place: Location, mut members: Vec<Member>) {
+fn handle_withdrawn(shard: &Rc<Shard>, mut members: Vec<Member>) {
     count_not_stored(shard, &members);
     for member in &members {
         if member.is_kept && member.is_acknowledged() {
             member.connection.publishes().sequence.abort();
-            live::handle_refused(shard, place);
         }
         if let Some(worker) = &member.worker {
             worker.handle_withdrawn();

@@ -17,13 +17,13 @@ use bytes::Bytes;
 use kafka_lite::primitive::Uuid;
 use kafka_lite::record_batch::{BatchBuilder, BatchHeader, BatchOptions};
 use mqtt::filter_set::FilterSet;
-use mqtt::live::{Boundary, CutId, Fingerprint, OpenCuts, Outcome, Ticket};
+use mqtt::live::{Boundary, CutId, Fingerprint, OpenCuts, Outcome, RefusedTopics, Ticket};
 use mqtt::message::{Message, Qos};
 use mqtt::record::{Provenance, RecordParts, StoredMessage};
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::ingest::{DISCARDED_OFFSET, judges_records};
-use node::partition::{AppendResult, Author};
+use node::partition::{AppendFault, AppendResult, Author};
 use node::shard::{Shard, ShardId};
 
 use super::inbox::Complete;
@@ -61,7 +61,9 @@ pub(crate) struct BatchId(i64);
 pub(super) struct Publisher {
     pub(super) batches: BTreeMap<BatchId, Batch>,
     opened_count: i64,
-    partitions: BTreeMap<PartitionName, LastResult>,
+    /// After the last batch that each partition has stored.
+    end_offsets: BTreeMap<PartitionName, i64>,
+    refused: RefusedTopics,
     /// Of the shards that have had a subscriber.
     inboxes: BTreeMap<ShardId, Arc<Inbox>>,
     /// One of those has taken announcements.
@@ -76,13 +78,6 @@ pub(super) struct Publisher {
     pub(super) targets: Vec<ShardId>,
     /// The unreleased announcement for which these were found. A burst shares its names.
     previous: Option<Arc<Announcement>>,
-}
-
-/// What the earlier batches say about a partition.
-#[derive(Clone, Copy, Default)]
-struct LastResult {
-    end_offset: i64,
-    is_failing: bool,
 }
 
 /// How far a batch is with its transform and its schema. If it has either, it has one message.
@@ -105,7 +100,8 @@ enum Records {
 
 pub(super) struct Batch {
     pub(super) place: Location,
-    earlier: LastResult,
+    /// It cannot be stored below this offset.
+    offset_min: i64,
     pub(super) check: Check,
     last_cut: CutId,
     /// The retained publish that takes effect when the batch has passed.
@@ -173,12 +169,7 @@ impl Batch {
     /// These shards get to know it.
     pub(super) fn announce(&mut self, id: BatchId, shards: &[ShardId]) -> &mut Announced {
         let announced = self.announced.get_or_insert_with(|| {
-            let ticket = Ticket::new(
-                id.0,
-                name_of(self.place),
-                self.earlier.end_offset,
-                self.last_cut,
-            );
+            let ticket = Ticket::new(id.0, name_of(self.place), self.offset_min, self.last_cut);
             Box::new(Announced {
                 ticket: Arc::new(ticket),
                 shards: Vec::new(),
@@ -197,10 +188,7 @@ impl Batch {
     /// Whether a message may be sent before its commit, given that its batch is accepted.
     fn may_be_live(&self, shard: &Shard, candidate: &Candidate<'_>) -> bool {
         let message = &candidate.record.message;
-        // Each retry would deliver it again.
-        let would_repeat = candidate.is_retried && self.earlier.is_failing;
-        !would_repeat
-            && message.qos != Qos::ExactlyOnce
+        message.qos != Qos::ExactlyOnce
             && message.payload.len() <= payload_bytes_max(shard)
             && self.fits(shard, candidate.batch_bytes)
     }
@@ -303,10 +291,15 @@ impl Publisher {
         batch.count += 1;
         batch.add_topic(record.message.topic);
         batch.has_retried |= candidate.is_retried;
+        let may_repeat = candidate.is_retried
+            && self
+                .refused
+                .contains(name_of(batch.place), record.message.topic);
         // A transform may give it a topic that has subscribers.
         if batch.check == Check::Unobserved
             && self.has_had_listener
             && live_setting::is_enabled(shard)
+            && !may_repeat
             && batch.may_be_live(shard, candidate)
         {
             batch.check = Check::Awaited;
@@ -315,8 +308,7 @@ impl Publisher {
             return;
         }
         let is_checked = batch.check != Check::Passed;
-        let content = batch
-            .may_be_live(shard, candidate)
+        let content = (!may_repeat && batch.may_be_live(shard, candidate))
             .then(|| as_stored(record, previous.as_deref()))
             .flatten();
         let announced = batch.announce(id, &self.targets);
@@ -461,8 +453,8 @@ pub(crate) fn open(shard: &Rc<Shard>, place: Location, is_checked: bool) -> Batc
         BatchId(publisher.opened_count * i64::from(shard.shard_count()) + i64::from(shard.id()));
     let batch = Batch {
         place,
-        earlier: publisher
-            .partitions
+        offset_min: publisher
+            .end_offsets
             .get(&name_of(place))
             .copied()
             .unwrap_or_default(),
@@ -500,21 +492,18 @@ pub(crate) fn oldest_batch(shard: &Shard) -> Option<BatchId> {
 /// Whether a batch is in flight for a partition whose last append has failed.
 pub(crate) fn has_failing_batch(shard: &Shard) -> bool {
     let publisher = state(shard).publisher.borrow();
-    let is_failing = |batch: &Batch| {
-        let last = publisher.partitions.get(&name_of(batch.place));
-        last.is_some_and(|last| last.is_failing)
-    };
+    let is_failing = |batch: &Batch| publisher.refused.is_failing(name_of(batch.place));
     publisher.batches.values().any(is_failing)
 }
 
-/// Messages for a partition were refused, and their publishers will send them again.
-pub(crate) fn handle_refused(shard: &Shard, place: Location) {
-    let mut publisher = state(shard).publisher.borrow_mut();
-    publisher
-        .partitions
-        .entry(name_of(place))
-        .or_default()
-        .is_failing = true;
+/// Messages were taken out of a refused batch, and their publishers will send them again.
+pub(crate) fn handle_refused(shard: &Shard, id: BatchId) {
+    let publisher = &mut *state(shard).publisher.borrow_mut();
+    if let Some(batch) = publisher.batches.get(&id) {
+        publisher
+            .refused
+            .insert(name_of(batch.place), batch.topics());
+    }
 }
 
 /// What [`handle_encoded`] has kept.
@@ -694,34 +683,33 @@ pub(crate) fn release(shard: &Rc<Shard>) -> bool {
 pub(crate) fn close(shard: &Rc<Shard>, id: BatchId, result: &AppendResult, withdrawn: Vec<u32>) {
     notices::follow(shard);
     let publisher = &mut *state(shard).publisher.borrow_mut();
-    let preceding_cuts = match publisher.batches.get(&id) {
-        Some(batch) => publisher.cuts.preceding(batch.last_cut, batch.topics()),
-        None => Vec::new(),
+    let Some(batch) = publisher.batches.get(&id) else {
+        return;
     };
+    let name = name_of(batch.place);
+    let preceding_cuts = publisher.cuts.preceding(batch.last_cut, batch.topics());
+    let is_resent = |fault: &AppendFault| fault.is_temporary() || !withdrawn.is_empty();
+    if batch.has_retried && result.as_ref().is_err_and(is_resent) {
+        publisher.refused.insert(name, batch.topics());
+    }
     let Some(batch) = publisher.remove(id) else {
         return;
     };
-    if publisher.partitions.len() >= MQTT_LIVE_PARTITIONS_MAX {
-        publisher.partitions.clear();
+    if publisher.end_offsets.len() >= MQTT_LIVE_PARTITIONS_MAX {
+        publisher.end_offsets.clear();
     }
-    let last = publisher
-        .partitions
-        .entry(name_of(batch.place))
-        .or_default();
     let count = i64::from(batch.count) - i64::try_from(withdrawn.len()).unwrap_or(0);
     let mut outcome = Outcome::Absent;
-    match result {
-        Ok(appended) if appended.base_offset == DISCARDED_OFFSET => {}
-        Ok(appended) => {
-            let offsets = appended.base_offset..appended.base_offset + count;
-            last.end_offset = offsets.end;
-            last.is_failing = false;
-            publisher
-                .cuts
-                .handle_stored(&preceding_cuts, name_of(batch.place), offsets.start);
-            outcome = Outcome::Stored { offsets, withdrawn };
-        }
-        Err(fault) => last.is_failing |= fault.is_temporary() && batch.has_retried,
+    if let Ok(appended) = result
+        && appended.base_offset != DISCARDED_OFFSET
+    {
+        let offsets = appended.base_offset..appended.base_offset + count;
+        publisher.end_offsets.insert(name, offsets.end);
+        publisher.refused.handle_stored(name);
+        publisher
+            .cuts
+            .handle_stored(&preceding_cuts, name, offsets.start);
+        outcome = Outcome::Stored { offsets, withdrawn };
     }
     if batch.check == Check::Awaited && outcome != Outcome::Absent {
         publisher.unreported_ms = Some(now_ms(shard));

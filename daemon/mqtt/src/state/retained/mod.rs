@@ -43,7 +43,7 @@ pub(crate) use self::publisher::{
 pub(crate) use self::reader::{StateAtCut, current, open_cut};
 pub use self::reader::{list_retained, read};
 use self::writer::Report;
-pub(crate) use self::writer::write_unstored;
+pub(crate) use self::writer::write_before_stop;
 use crate::base::limits::{
     MQTT_RETAINED_LOAD_WAIT, MQTT_RETAINED_PAGES_MAX, MQTT_RETAINED_PER_STEP,
 };

@@ -180,8 +180,24 @@ async fn write_when_possible(shard: Rc<Shard>) {
     writer(&shard).is_retrying.set(false);
 }
 
+/// Writes those values now, even into the reserve: the next start would serve outdated ones.
+pub(crate) fn write_before_stop(shard: &Rc<Shard>) {
+    let Some(place) = place(shard).filter(|_| index(shard).core().has_unstored()) else {
+        return;
+    };
+    if let Some(partition) = shard.state().partitions().get(place.topic_id, place.index) {
+        partition.open_reserve_for_stop();
+    }
+    let bytes_max = match health::has_space(shard, 0) {
+        true => usize::MAX,
+        false => MQTT_UNSTORED_WRITE_BYTES,
+    };
+    write_unstored(shard, bytes_max);
+    flush(shard);
+}
+
 /// Queues the writes of about this many bytes of those values.
-pub(crate) fn write_unstored(shard: &Shard, bytes_max: usize) {
+fn write_unstored(shard: &Shard, bytes_max: usize) {
     let values = index(shard)
         .core()
         .poll_unstored(shard.wall_clock_ms(), bytes_max);

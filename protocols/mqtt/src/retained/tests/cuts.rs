@@ -7,6 +7,7 @@ use super::{SMALL_PAGE, TOPICS, index, pack, publish, unpack};
 use crate::filter_set::FilterSet;
 use crate::limits::RETAINED_UNSTORED_BYTES_MAX;
 use crate::live::CutId;
+use crate::message::Qos;
 use crate::packed::PackedMessage;
 use crate::record::StoredMessage;
 use crate::retained::{AcceptedValue, Retained, Snapshot, Ticket, entry_bytes};
@@ -264,14 +265,17 @@ fn the_simulator_finds_each_planted_bug() {
 }
 
 #[test]
-fn a_refused_value_that_does_not_fit_in_memory_clears_its_topic() {
+fn a_refused_value_that_does_not_fit_in_memory_clears_its_topic_unless_it_is_resent() {
     let mut retained = index(4, 10_000);
     publish(&mut retained, &retained_message("a/0", "old"), 0).unwrap();
-    let large = retained_message("a/0", &"x".repeat(RETAINED_UNSTORED_BYTES_MAX));
-    let ticket = retained.admit(&"a/0".into(), false, 0).unwrap();
-    retained.handle_accepted(ticket, 0, Some(accepted(0, &large)));
-    assert!(retained.handle_failed(ticket));
-    retained.finish(ticket);
-    assert_eq!(retained.get("a/0"), None);
+    let mut large = retained_message("a/0", &"x".repeat(RETAINED_UNSTORED_BYTES_MAX));
+    for (qos, clears) in [(Qos::AtLeastOnce, false), (Qos::AtMostOnce, true)] {
+        large.message.qos = qos;
+        let ticket = retained.admit(&"a/0".into(), false, 0).unwrap();
+        retained.handle_accepted(ticket, 0, Some(accepted(0, &large)));
+        assert_eq!(retained.handle_failed(ticket), clears);
+        retained.finish(ticket);
+        assert_eq!(retained.get("a/0").is_none(), clears);
+    }
     assert_eq!(retained.poll_unstored(0, 1000)[0].1.view().payload, b"");
 }
