@@ -239,7 +239,7 @@ impl Context<'_> {
             }
             let goes_on = served.is_ok()
                 || task::select! {
-                    exists = wait_until_retry(self.shard, self.source.place) => exists,
+                    exists = Box::pin(wait_until_retry(self.shard, self.source.place)) => exists,
                     () = self.deliveries.wait_for_end() => false,
                 };
             if !goes_on {
@@ -261,8 +261,14 @@ impl Context<'_> {
             && pending.offsets.start < turn_end
             && !self.follows_retained(pending.offsets.start)
         {
-            let read = messages::read(self.shard, self.source.place, &pending, is_wanted).await?;
-            let Some(read) = read else {
+            // Boxed, so that its state takes no memory while the client is slow.
+            let read = Box::pin(messages::read(
+                self.shard,
+                self.source.place,
+                &pending,
+                is_wanted,
+            ));
+            let Some(read) = read.await? else {
                 return Ok(TurnEnd::Downloading);
             };
             turn_end = turn_end.min(read.decoded_end);
