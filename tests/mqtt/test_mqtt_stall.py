@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from support import Broker, registry
+from support import Broker, registry, wait_until
 from support.kafka import Connection
 from support.live import (
     REDACTION,
@@ -127,6 +127,28 @@ def test_a_subscription_gets_the_present_retained_values(tmp_path, on_faulty_dis
         hub.expect(PUBREC, 1)
         store(hub, "exact", "later")
         assert payloads(panel, 1) == ["later"] and panel.is_quiet()
+
+
+def test_a_restart_repeats_nothing_that_an_offline_session_got_in_a_stall(tmp_path, on_faulty_disk):
+    with on_faulty_disk(Broker(tmp_path)) as broker:
+        switch = publisher(broker, "first")
+        watcher = subscriber(broker, "done")
+        lamp = Client(broker.mqtt_port, "lamp", clean=False)
+        lamp.subscribe(1, ("lamp", 1))
+        with stalled(broker):
+            switch.publish("lamp", "toggle", 1, 1)
+            assert payloads(lamp, 1) == ["toggle"]
+            lamp.disconnect()
+            wait_until(lambda: broker.admin_json("/mqtt")["connections"] == 2, "the disconnect")
+        switch.expect(PUBACK, 1)
+        # QoS 2 comes from the log, so the command has been read too.
+        switch.publish("done", "-", 2, 2)
+        assert payloads(watcher, 1) == ["-"]
+        broker.stop()
+        broker.start()
+        lamp = Client(broker.mqtt_port, "lamp", clean=False)
+        store(publisher(broker), "lamp", "next")
+        assert payloads(lamp, 1) == ["next"]
 
 
 @pytest.mark.parametrize(

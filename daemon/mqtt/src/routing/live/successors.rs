@@ -60,6 +60,18 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, live: &LiveSubs
     }
 }
 
+/// See [`LiveQueue::skipped_end`], for an offline session.
+pub(crate) fn skipped_end(
+    shard: &Shard,
+    client_id: &str,
+    name: PartitionName,
+    offset: i64,
+) -> Option<i64> {
+    let mut successors = state(shard).successors.borrow_mut();
+    let (queue, _) = successors.get_mut(client_id)?;
+    queue.skipped_end(name, offset)
+}
+
 /// Frees the claims of sessions that have ended, or whose cursors have passed them.
 pub(crate) fn sweep(shard: &Shard) {
     let store = StoredState::of(shard).sessions.store.borrow();

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
 use kafka_lite::order::CollectByInsert;
-use mqtt::routing::{Progress, SubscriberId};
+use mqtt::routing::{Pending, Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
 use node::losses::Cause;
@@ -30,6 +30,7 @@ use crate::base::limits::{
 use crate::base::partitions::{locate, name_of};
 use crate::base::{BaseState, role};
 use crate::log::rules;
+use crate::routing::live::successors;
 use crate::routing::{messages, shares};
 use crate::state::owner::owner_of;
 use crate::state::{StoredState, sessions};
@@ -102,7 +103,18 @@ impl Entry {
         self.registration.filters()
     }
 
-    /// The offline session with its cursors at its first matches, if one moves by `distance_min`.
+    /// Passes the messages that the client got live, and that were committed after it had left.
+    fn skip_delivered(&self, shard: &Rc<Shard>, client_id: &str) {
+        for &Cursor { name, .. } in &self.starts {
+            while let Some(Pending { offsets, .. }) = self.registration.pending(name)
+                && let Some(end) = successors::skipped_end(shard, client_id, name, offsets.start)
+            {
+                self.registration.consume(shard, name, end.min(offsets.end));
+            }
+        }
+    }
+
+    /// The offline session with its cursors at its first matches, if one of them moves.
     fn advanced(&self, shard: &Shard, session: &Session) -> Option<Session> {
         let is_current = self
             .filters()
@@ -348,6 +360,7 @@ pub(crate) fn save_cursors(shard: &Rc<Shard>) {
     let mut changes = Vec::new();
     let mut store = StoredState::of(shard).sessions.store.borrow_mut();
     for (client_id, entry) in entries.iter() {
+        entry.skip_delivered(shard, client_id);
         let session = store.session(client_id);
         if let Some(session) = session.and_then(|it| entry.advanced(shard, it)) {
             changes.push(store.save(client_id, session));
