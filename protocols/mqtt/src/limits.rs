@@ -79,7 +79,7 @@ pub const SUBSCRIPTION_BYTES: usize = 170;
 
 /// Bytes of the log after which the cursors of sessions are stored although nothing matched. It
 /// bounds what is read for them after a crash: about a second on an SD card.
-pub const CHECKPOINT_BYTES: u64 = 8 * 1024 * 1024;
+pub const CHECKPOINT_BYTES: u64 = 1 << 20;
 
 /// The same for each session, if that is more. Their records then add a few percent to the writes.
 pub const CHECKPOINT_BYTES_PER_SESSION: u64 = 4 * 1024;

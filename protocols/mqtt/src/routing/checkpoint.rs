@@ -3,7 +3,7 @@
 use crate::limits::{CHECKPOINT_BYTES, CHECKPOINT_BYTES_PER_SESSION};
 
 /// Bytes that a shard reads before it reports them to all shards.
-const REPORTED_BYTES: u64 = CHECKPOINT_BYTES >> 3;
+const REPORTED_BYTES: u64 = CHECKPOINT_BYTES >> 1;
 
 /// The bytes that the sessions of one shard would have to read again after a crash.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn checkpoints_follow_the_bytes_and_are_rarer_for_many_sessions() {
-        assert_eq!([count(256, 1), count(1 << 20, 1)], [8, 8]);
+        assert_eq!([count(256, 1), count(1 << 20, 1)], [64, 64]);
         assert_eq!([count(4096, 2048), count(4096, 8192)], [8, 2]);
     }
 }
