@@ -78,7 +78,7 @@ pub const UNINDEXED_SUBSCRIPTIONS_MAX: usize = 100;
 pub const SUBSCRIPTION_BYTES: usize = 170;
 
 /// Bytes of the log after which the cursors of sessions are stored although nothing matched. It
-/// bounds what is read for them after a crash: about a second on an SD card.
+/// bounds what is read for them after a crash.
 pub const CHECKPOINT_BYTES: u64 = 1 << 20;
 
 /// The same for each session, if that is more. Their records then add a few percent to the writes.

@@ -1,8 +1,8 @@
 //! Publishes of one connection on their way into the log.
 //!
 //! What it is        rights, routing and memory for each publish, which then goes to
-//!                   [`crate::intake::batcher`]. A publish whose topic has to be made, or whose memory is
-//!                   not there, waits, and everything behind it does.
+//!                   [`crate::intake::batcher`]. A publish whose topic has to be made, or whose
+//!                   memory is not there, waits, and everything behind it does.
 //! Invariants        1. messages of one connection to one partition keep their order.
 //!                   2. memory is reserved from the requests budget before a batch is built, and
 //!                      goes back when its outcome is known.

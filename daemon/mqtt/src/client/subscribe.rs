@@ -288,7 +288,8 @@ impl Request {
     fn join(&self, group: Arc<str>) -> impl Future<Output = Result<(), ReasonCode>> + use<> {
         let shard = Rc::clone(&self.shard);
         let connection = Rc::clone(&self.connection);
-        async move { member::join(&shard, &connection, &connection.deliveries(&shard), &group).await }
+        let deliveries = Rc::clone(&self.deliveries);
+        async move { member::join(&shard, &connection, &deliveries, &group).await }
     }
 
     /// Takes a new subscription back. It has not got a message yet.

@@ -67,8 +67,8 @@ pub(crate) fn resign(shard: &Rc<Shard>) {
     task::spawn(ordering::home::resign(ShardHost::new(shard), turn));
 }
 
-/// The node is about to stop. If it is the home of a cluster, this shard disconnects its clients and
-/// stores their sessions, which it could not do after the leadership has moved.
+/// The node is about to stop. If it is the home of a cluster, this shard disconnects its clients
+/// and stores their sessions, which it could not do after the leadership has moved.
 pub async fn prepare_hand_over(shard: Rc<Shard>) {
     let Role::Serving(term) = role::current(&shard) else {
         return;

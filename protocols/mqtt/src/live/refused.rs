@@ -1,7 +1,7 @@
 //! The MQTT topics of messages that a partition has refused, and that will be sent again.
 //!
-//! Each retry would repeat a live delivery. So on these topics QoS 1 waits for its commit, until the
-//! partition has stored a batch. Other topics go on: one sensor must not stop all commands.
+//! Each retry would repeat a live delivery. So on these topics QoS 1 waits for its commit, until
+//! the partition has stored a batch. Other topics go on: one sensor must not stop all commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 

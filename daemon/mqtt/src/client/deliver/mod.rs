@@ -1,12 +1,13 @@
 //! Messages to a subscriber, read from the log.
 //!
 //! What it is        the state of a subscriber: its subscriptions, its send window and the
-//!                   partitions for which it is in the [`crate::routing::router`]. A subscriber that is slow
-//!                   reads later. One that has caught up may get its messages [`live`].
+//!                   partitions for which it is in the [`crate::routing::router`]. A subscriber
+//!                   that is slow reads later. One that has caught up may get its messages
+//!                   [`live`].
 //! Invariants        1. a message of a partition is sent after all earlier ones. 2. messages
 //!                      that are not acknowledged fit the window of the client. 3. the cursor that
 //!                      is kept never passes a message that was not acknowledged.
-//! Reading order     [`crate::client::subscribe`], [`sources`], [`pending`], [`crate::client::owed`].
+//! Reading order     [`super::subscribe`], [`sources`], [`pending`], [`super::owed`].
 
 mod live;
 mod outbox;
