@@ -26,9 +26,8 @@ use crate::base::limits::MQTT_ACKNOWLEDGEMENT_DELAY;
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, send, wait_for_room};
-use crate::client::registry::Holder;
 use crate::routing::shares::{self, Given, Joining};
-use crate::state::owner::owner_of;
+use crate::state::owner::{Holder, owner_of};
 
 /// Acknowledgements for the groups of other shards, by owner. They only move a cursor that is
 /// stored later, so they are sent together: after a short time, or before a member leaves.

@@ -31,10 +31,10 @@ use node::shard::{CallAnswer, ConnectionId, Shard};
 use self::connection::MqttConnection;
 use self::connection::responses::Responses;
 use self::deliver::{Deliveries, SharedWindow, Unsaved};
-use self::registry::Holder;
 use crate::base::limits::{
     MQTT_FURTHER_SUBSCRIPTION_BYTES, MQTT_FURTHER_SUBSCRIPTIONS_MAX, MQTT_SUBSCRIPTIONS_MAX,
 };
+use crate::state::owner::Holder;
 
 /// Records that a client has connected, or with a reason that its connection has ended.
 type ReportActivity = fn(&Rc<Shard>, &MqttConnection, Option<ReasonCode>);

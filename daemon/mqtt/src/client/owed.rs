@@ -28,9 +28,9 @@ use crate::base::limits::{
 };
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, coalesce, schedule_save, send, wait_for_room};
+use crate::log::messages::Deliverable;
 use crate::routing::live::Receiver as _;
 use crate::routing::live::cut::Offsets;
-use crate::routing::messages::Deliverable;
 use crate::state::retained::{self, LoadedPage, StateAtCut};
 
 /// The retained messages that a connection still has to send.

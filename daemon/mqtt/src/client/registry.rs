@@ -8,23 +8,14 @@ use std::sync::{Arc, LazyLock};
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
 use mqtt::store::Granted;
-use node::shard::{CallAnswer, ConnectionId, Shard, ShardId};
+use node::shard::{CallAnswer, Shard};
 use runtime::task;
 use security::acl::ANONYMOUS;
 use storage::disk::Clock;
 
 use crate::client::ClientState;
-use crate::state::owner::owner_of;
+use crate::state::owner::{Holder, owner_of};
 use crate::state::{StoredState, sessions};
-
-/// A connection, wherever it lives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Holder {
-    pub(crate) shard: ShardId,
-    pub(crate) connection: ConnectionId,
-    /// The [`user_key`] of its user, if it has logged in.
-    pub(crate) user: Option<u64>,
-}
 
 /// Stands for a user in a [`Holder`]. The hash has a secret key, so no name can be chosen to match.
 pub(crate) fn user_key(user: &str) -> u64 {

@@ -20,7 +20,7 @@ use runtime::task;
 
 use crate::base::limits::{MQTT_SEND_BYTES_MAX, MQTT_STREAMED_CHUNK_BYTES};
 use crate::base::refusals;
-use crate::routing::messages::{Tail, read_tail};
+use crate::log::messages::{Tail, read_tail};
 
 /// Bytes on their way to one client.
 pub(crate) struct Sender {

@@ -22,7 +22,7 @@ use crate::base::{BaseState, now_ms};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, send, wait_for_room};
-use crate::routing::messages::Deliverable;
+use crate::log::messages::Deliverable;
 use crate::state::StoredState;
 
 /// The state of one subscriber's task.

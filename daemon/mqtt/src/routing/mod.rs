@@ -1,7 +1,6 @@
 //! Finds the subscribers of a message, in the log or before its commit.
 
 pub(crate) mod live;
-pub(crate) mod messages;
 pub(crate) mod router;
 pub mod shares;
 
@@ -21,7 +20,6 @@ pub(crate) struct BatcherCalls {
 pub(crate) struct RoutingState {
     pub(crate) router: Rc<router::Router>,
     pub(crate) shares: shares::Shares,
-    pub(crate) reads: messages::SharedReads,
     live: live::LiveState,
     batcher: BatcherCalls,
 }
@@ -31,7 +29,6 @@ impl RoutingState {
         Self {
             router: Rc::default(),
             shares: shares::Shares::default(),
-            reads: messages::SharedReads::default(),
             live: live::LiveState::default(),
             batcher,
         }

@@ -8,7 +8,7 @@ pub use crate::intake::direct::DirectBatch;
 pub use crate::intake::faults::is_rejected;
 pub use crate::intake::own_record::{OwnRecord, place_of, retaining};
 pub use crate::log::commands::withhold_restored;
-pub use crate::routing::messages::{Deliverable, Tail};
+pub use crate::log::messages::{Deliverable, Tail};
 pub use crate::state::owner::owner_of;
 
 /// The index of retained messages.

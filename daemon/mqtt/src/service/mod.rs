@@ -63,7 +63,7 @@ impl MqttService {
     ) -> Services {
         let service = Rc::new(Self {
             base: Rc::default(),
-            log: Rc::default(),
+            log: Rc::new(LogState::new(router::misses::handle_read)),
             clients: Rc::new(ClientState::new(shard, activity::report)),
             activity: activity::ActivityState::new(shard),
             bridge_cursors,
@@ -274,6 +274,7 @@ async fn expire_sessions(shard: Rc<Shard>) {
 
 fn register_metrics(shard: &Shard) {
     let base = Rc::clone(BaseState::of(shard));
+    let log = Rc::clone(LogState::of(shard));
     let stored = Rc::clone(StoredState::of(shard));
     let routing = Rc::clone(RoutingState::of(shard));
     shard.register_collector(move |collector| {
@@ -282,7 +283,7 @@ fn register_metrics(shard: &Shard) {
             retained_messages: stored.retained.count(),
             retained_usage: stored.retained.usage(),
             shared_subscriptions: routing.shares.count(),
-            subscriber_reads: routing.reads.count(),
+            subscriber_reads: log.reads.count(),
         };
         base.metrics.collect(collector, &gauges);
     });

@@ -20,10 +20,10 @@ use crate::base::partitions::locate;
 use crate::base::role;
 use crate::client::deliver;
 use crate::log::fetch::{Unreadable, start_offset};
-use crate::log::leader_reads;
 use crate::log::rules::commit::commit;
 use crate::log::rules::{self, bypass, history, is_due, state, wanted};
-use crate::routing::{RoutingState, shares};
+use crate::log::{LogState, leader_reads};
+use crate::routing::shares;
 use crate::service::rule_upgrade;
 use crate::state::sessions;
 
@@ -47,7 +47,7 @@ async fn follow(shard: Rc<Shard>, mut previous: Arc<History>) {
                     || present.has_spans(&topic.topic_id)
             };
             let topics = Vec::from_iter(shard.catalog().topics().filter(is_gaining).cloned());
-            RoutingState::of(&shard).reads.clear();
+            LogState::of(&shard).reads.clear();
             crate::routing::router::scanner::handle_rules_changed(&shard, &previous, &topics);
             deliver::handle_rules_changed(&shard, &previous, &topics);
             shares::handle_rules_changed(&shard, &previous, &topics);

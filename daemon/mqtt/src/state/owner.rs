@@ -1,10 +1,19 @@
 //! Which shard keeps a session, a will or a shared subscription.
 
-use node::shard::{Shard, ShardId};
+use node::shard::{ConnectionId, Shard, ShardId};
 
 /// The shard that owns a client identifier.
 pub fn owner_of(shard: &Shard, client_id: &str) -> ShardId {
     let hash = crc32c::crc32c(client_id.as_bytes());
     let count = u32::from(shard.shard_count()).max(1);
     ShardId::try_from(hash.rem_euclid(count)).unwrap_or(0)
+}
+
+/// A connection, wherever it lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Holder {
+    pub(crate) shard: ShardId,
+    pub(crate) connection: ConnectionId,
+    /// A hash of its user, if it has logged in.
+    pub(crate) user: Option<u64>,
 }

@@ -39,12 +39,13 @@ use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
 use crate::client::publish::{Intake, Taken};
 use crate::client::reader::Framing;
-use crate::client::registry::{Holder, user_key};
+use crate::client::registry::user_key;
 use crate::client::sender::Sender;
 use crate::client::{ClientState, open, subscribe};
 use crate::intake::publisher::Publishes;
 use crate::intake::{exact, unstorable};
-use crate::routing::messages::Tail;
+use crate::log::messages::Tail;
+use crate::state::owner::Holder;
 use crate::state::retained::Admission;
 
 /// The first byte of a DISCONNECT, which has to follow postponed publishes and subscriptions.

@@ -14,10 +14,10 @@ use super::{Deliveries, outbox, pending};
 use crate::base::limits::{MQTT_LIVE_CLOSING_WAIT, MQTT_STREAMED_PAYLOAD_BYTES};
 use crate::base::{role, stall};
 use crate::client::connection::MqttConnection;
+use crate::log::messages::Deliverable;
 use crate::routing::live::{
     self, Announcement, LiveSubscriber, Receiver, interest_within, successors,
 };
-use crate::routing::messages::Deliverable;
 use crate::routing::router::Registration;
 
 impl Receiver for Deliveries {

@@ -18,7 +18,7 @@ use super::{Deliveries, quota};
 use crate::base::limits::{MQTT_COALESCED_BYTES_MAX, MQTT_HELD_BYTES_MAX};
 use crate::base::{BaseState, refusals};
 use crate::client::connection::MqttConnection;
-use crate::routing::messages::Deliverable;
+use crate::log::messages::Deliverable;
 use crate::state::sessions;
 
 /// Packets that wait for a commit.

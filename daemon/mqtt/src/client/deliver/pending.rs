@@ -24,9 +24,9 @@ use super::{Deliveries, Source, outbox, release, schedule_save, send, wait_for_r
 use crate::base::partitions::name_of;
 use crate::client::connection::MqttConnection;
 use crate::log::fetch::{Unreadable, wait_until_retry};
-use crate::routing::messages::{self, Deliverable, Messages, Read};
+use crate::log::messages::{Deliverable, Messages, Read};
 use crate::routing::router::membership::Found;
-use crate::routing::router::{Subscriber, lagging};
+use crate::routing::router::{Subscriber, lagging, read_pending};
 
 /// Why a message cannot be sent yet.
 #[derive(Clone, Copy)]
@@ -262,7 +262,7 @@ impl Context<'_> {
             && !self.follows_retained(pending.offsets.start)
         {
             // Boxed, so that its state takes no memory while the client is slow.
-            let read = Box::pin(messages::read(
+            let read = Box::pin(read_pending(
                 self.shard,
                 self.source.place,
                 &pending,

@@ -24,12 +24,13 @@ use crate::base::{refusals, role};
 use crate::client::ClientState;
 use crate::client::connection::MqttConnection;
 use crate::log::fetch::{Unreadable, end_offset, high_watermark};
+use crate::log::messages;
 use crate::log::rules::{self, order};
+use crate::routing::RoutingState;
 use crate::routing::live::cut::{Cut, Offsets};
 use crate::routing::live::joining;
 use crate::routing::router::membership::{self, Found, Request};
 use crate::routing::router::offline;
-use crate::routing::{RoutingState, messages};
 
 /// The memory of a further partition for a subscriber that reads `count` others. Most of it belongs
 /// to the partition's feed, and is charged to its first subscriber.

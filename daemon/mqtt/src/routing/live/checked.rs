@@ -22,8 +22,8 @@ use super::{Announcement, Receiver, state};
 use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::base::now_ms;
 use crate::base::stall::{self, Purpose};
-use crate::log::topics;
-use crate::routing::{flush_batches, messages, request_flush};
+use crate::log::{messages, topics};
+use crate::routing::{flush_batches, request_flush};
 use crate::state::retained::{self, Retaining};
 
 /// On the partition's shard, for one batch.

@@ -37,8 +37,8 @@ use crate::base::limits::{
 };
 use crate::base::live_setting::{is_enabled, shared_bytes};
 use crate::base::{BaseState, now_ms};
+use crate::log::messages::Deliverable;
 use crate::routing::RoutingState;
-use crate::routing::messages::Deliverable;
 
 /// A message before its commit.
 pub(crate) type Announcement = mqtt::live::Announcement<Arc<Deliverable>>;

@@ -37,8 +37,8 @@ use crate::base::partitions::name_of;
 use crate::base::spares::Spares;
 use crate::base::{live_setting, notices, now_ms, stall};
 use crate::log::fetch::for_each_record;
+use crate::log::messages::Deliverable;
 use crate::log::topics;
-use crate::routing::messages::Deliverable;
 use crate::routing::{RoutingState, flush_batches, request_flush};
 use crate::state::retained::{self, Retaining};
 

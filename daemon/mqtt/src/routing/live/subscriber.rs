@@ -16,8 +16,8 @@ use runtime::task;
 use super::{Announcement, LiveState, fingerprint, has_memory, joining, state};
 use crate::base::limits::{MQTT_LIVE_CHECK_INTERVAL, MQTT_LIVE_OWN_BYTES};
 use crate::base::now_ms;
+use crate::log::messages::{Deliverable, Read};
 use crate::routing::RoutingState;
-use crate::routing::messages::{Deliverable, Read};
 use crate::routing::router::Registration;
 
 /// A connection or a shared subscription.

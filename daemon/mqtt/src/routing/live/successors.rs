@@ -17,7 +17,7 @@ use super::{LiveSubscriber, state};
 use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::base::refusals;
 use crate::base::stall::{self, Purpose};
-use crate::routing::messages::Deliverable;
+use crate::log::messages::Deliverable;
 use crate::state::StoredState;
 use crate::state::owner::owner_of;
 

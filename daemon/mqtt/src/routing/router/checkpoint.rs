@@ -9,7 +9,7 @@ use runtime::task;
 
 use super::{offline, router, scanner};
 use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
-use crate::routing::messages::Messages;
+use crate::log::messages::Messages;
 
 #[derive(Default)]
 pub(super) struct CheckpointState {

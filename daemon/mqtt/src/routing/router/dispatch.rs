@@ -27,7 +27,7 @@ use crate::base::limits::{
 use crate::base::partitions::name_of;
 use crate::base::refusals;
 use crate::log::fetch::{Unreadable, wait_for_more, wait_until_retry};
-use crate::routing::messages::{self, Messages};
+use crate::log::messages::{self, Messages};
 
 /// The dispatchers of one shard.
 #[derive(Default)]

@@ -23,7 +23,7 @@ use super::{Router, dispatch, router};
 use crate::base::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_FEED_BYTES, MQTT_LEADER_POLL_INTERVAL};
 use crate::base::partitions::name_of;
 use crate::log::fetch::{Unreadable, end_offset, wait_for_more, wait_until_retry};
-use crate::routing::messages::{self, Reserved};
+use crate::log::messages::{self, Reserved};
 
 pub(super) struct Feed {
     pub(super) place: Location,

@@ -8,8 +8,6 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_lite::producer::batch_headers;
-use kafka_lite::record_batch::BatchHeader;
 use mqtt::limits::SESSION_LOSSES_PER_TURN;
 use mqtt::message::Qos;
 use mqtt::routing::SubscriberId;
@@ -21,26 +19,9 @@ use storage::LogKey;
 
 use super::router;
 use crate::base::partitions::name_of;
-use crate::log::fetch::{Fetched, end_offset, fetch, wait_until_retry};
+use crate::log::fetch::{end_offset, fetch, wait_until_retry};
+use crate::log::messages::Gone;
 use crate::log::rules::order::{Opening, openings};
-
-/// The offsets that a read has found missing.
-#[derive(Clone)]
-pub(crate) struct Gone {
-    pub(super) log_start_offset: i64,
-    /// To corruption.
-    pub(super) lost: Vec<Range<i64>>,
-}
-
-impl Gone {
-    pub(crate) fn of(fetched: &Fetched) -> Self {
-        let lost = batch_headers(&fetched.pieces).filter(BatchHeader::is_placeholder);
-        Self {
-            log_start_offset: fetched.log_start_offset,
-            lost: lost.map(|one| one.base_offset..one.next_offset()).collect(),
-        }
-    }
-}
 
 /// Offsets that the session of this name has missed.
 type Miss = (Arc<str>, (Certainty, Range<i64>));

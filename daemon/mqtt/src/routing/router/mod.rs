@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mqtt::record::StoredMessage;
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName};
 use node::append::Location;
@@ -41,8 +42,9 @@ use self::scanner::Scanner;
 use self::spread::CachedSpread;
 use crate::base::limits::{MQTT_FEED_WORK_PER_TURN, MQTT_PUBLISHER_PAUSE_MAX};
 use crate::base::partitions::name_of;
+use crate::log::fetch::Unreadable;
+use crate::log::messages::{Messages, Wanted, read_wanted};
 use crate::routing::RoutingState;
-use crate::routing::messages::Messages;
 
 /// The records that wait in the log for a subscriber, apart from shared subscriptions.
 #[derive(Clone, Copy, Debug, Default)]
@@ -319,4 +321,18 @@ impl Registration {
         self.membership.handle_ended();
         progress
     }
+}
+
+/// As [`read_wanted`]. The read counts towards the backpressure on publishers.
+pub(crate) async fn read_pending(
+    shard: &Rc<Shard>,
+    place: Location,
+    pending: &Pending,
+    is_wanted: impl Fn(i64, &StoredMessage) -> bool,
+) -> Result<Option<Wanted>, Unreadable> {
+    let router = router(shard);
+    router.report(Backpressure::begin_subscriber_read);
+    let wanted = read_wanted(shard, place, pending, is_wanted).await;
+    router.report(Backpressure::end_subscriber_read);
+    wanted
 }

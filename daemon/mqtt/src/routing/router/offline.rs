@@ -29,9 +29,9 @@ use crate::base::limits::{
 };
 use crate::base::partitions::{locate, name_of};
 use crate::base::{BaseState, role};
-use crate::log::rules;
+use crate::log::{messages, rules};
 use crate::routing::live::successors;
-use crate::routing::{messages, shares};
+use crate::routing::shares;
 use crate::state::owner::owner_of;
 use crate::state::{StoredState, sessions};
 

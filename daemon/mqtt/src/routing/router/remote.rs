@@ -22,9 +22,8 @@ use super::{Router, misses, router};
 use crate::base::limits::MQTT_LEADER_POLL_INTERVAL;
 use crate::base::notices;
 use crate::base::partitions::name_of;
-use crate::log::rules;
-use crate::routing::RoutingState;
-use crate::routing::messages::{Messages, Reserved};
+use crate::log::messages::{Messages, Reserved};
+use crate::log::{LogState, rules};
 
 /// The shards that know the filters of this one.
 #[derive(Default)]
@@ -62,7 +61,7 @@ impl Remote {
             joining.retain(|id| core.cursor(*id, name).is_some());
         }
         joining.push(id);
-        RoutingState::of(shard).reads.forget_selections(name);
+        LogState::of(shard).reads.forget_selections(name);
         self.changed.notify();
     }
 
@@ -247,7 +246,7 @@ async fn route(shard: &Rc<Shard>, feed: &Feed, read: Messages, is_complete: bool
     misses::handle_read(shard, name, &read.gone);
     let read = Rc::new(Reserved::selection(read));
     if is_complete {
-        RoutingState::of(shard).reads.keep_selection(name, &read);
+        LogState::of(shard).reads.keep_selection(name, &read);
     }
     feed::route(shard, feed, Rc::clone(&read), from, ReadKind::Live).await;
 }

@@ -23,13 +23,13 @@ use runtime::task;
 
 use super::membership::{self, Claim, Found, Joined, Request};
 use super::remote::confirm_filters;
-use super::{Registration, Subscriber, router};
+use super::{Registration, Subscriber, read_pending, router};
 use crate::base::limits::{MQTT_EMPTY_READ_PAUSE, MQTT_LEADER_POLL_INTERVAL, MQTT_LEADER_WAIT};
 use crate::base::partitions::name_of;
 use crate::base::role;
 use crate::log::fetch::{Unreadable, high_watermark, stable_ends, wait_until_retry};
+use crate::log::messages::{self, Messages};
 use crate::log::rules::{self, order};
-use crate::routing::messages::{self, Messages};
 use crate::state::owner::owner_of;
 use crate::state::sessions;
 
@@ -455,7 +455,7 @@ impl Scanner {
                 }
                 false
             };
-            match messages::read(shard, place, &pending, examine).await {
+            match read_pending(shard, place, &pending, examine).await {
                 Ok(Some(read)) => {
                     pause = DownloadPause::default();
                     registration.consume(shard, name, read.end);

@@ -13,9 +13,9 @@ use runtime::task;
 use super::{Given, Group};
 use crate::base::limits::MQTT_LIVE_CLOSING_WAIT;
 use crate::base::{role, stall};
-use crate::client::registry::Holder;
 use crate::routing::live::{Announcement, LiveSubscriber, Receiver, interest_within};
 use crate::routing::router::Registration;
+use crate::state::owner::Holder;
 
 impl Receiver for Group {
     fn live(&self) -> &LiveSubscriber {

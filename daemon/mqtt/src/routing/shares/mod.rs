@@ -31,12 +31,12 @@ use mqtt::share::ShareGroup;
 
 use crate::base::limits::MQTT_GROUPS_MAX;
 use crate::base::{refusals, role};
-use crate::client::registry::Holder;
+use crate::log::messages::Deliverable;
 use crate::log::rules::order::Gate;
 use crate::routing::RoutingState;
 use crate::routing::live::LiveSubscriber;
-use crate::routing::messages::Deliverable;
 use crate::routing::router::Registration;
+use crate::state::owner::Holder;
 use crate::state::sessions;
 
 pub(crate) use self::kept::{

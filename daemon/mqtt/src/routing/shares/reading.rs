@@ -27,12 +27,12 @@ use super::{Group, kept};
 use crate::base::limits::MQTT_UNREADABLE_PAUSE;
 use crate::base::partitions::name_of;
 use crate::log::fetch::{high_watermark, wait_until_retry};
+use crate::log::messages::{self, Deliverable, Messages};
 use crate::log::rules::order::{self, Opening};
 use crate::routing::live::cut::{Cut, Offsets};
 use crate::routing::live::joining;
-use crate::routing::messages::{self, Deliverable, Messages};
 use crate::routing::router::membership::{self, Found, Request};
-use crate::routing::router::{Registration, Subscriber, lagging, misses};
+use crate::routing::router::{Registration, Subscriber, lagging, misses, read_pending};
 
 /// A partition that is read for a group.
 pub(super) struct Source {
@@ -340,7 +340,7 @@ async fn run_source(shard: &Rc<Shard>, group: &Rc<Group>, source: &Rc<Source>) {
             }
         };
         let is_wanted = |_, stored: &StoredMessage| matches(&group.filter, &stored.message.topic);
-        let Ok(read) = messages::read(shard, source.place, &pending, is_wanted).await else {
+        let Ok(read) = read_pending(shard, source.place, &pending, is_wanted).await else {
             match group.wait_until_retry(shard, source.place).await {
                 true => continue,
                 false => return,

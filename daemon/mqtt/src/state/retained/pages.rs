@@ -18,7 +18,7 @@ use crate::base::limits::{
     MQTT_RETAINED_AT_ONCE, MQTT_RETAINED_BATCH_BYTES, MQTT_RETAINED_PAGE_BYTES,
     MQTT_RETAINED_PER_STEP, MQTT_RETAINED_REMOTE_PAGES, MQTT_STREAMED_PAYLOAD_BYTES,
 };
-use crate::routing::messages::{self, Deliverable};
+use crate::log::messages::{self, Deliverable};
 
 /// A [`Page`] with the content of its messages.
 pub(crate) struct LoadedPage {

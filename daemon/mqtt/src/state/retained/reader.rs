@@ -14,7 +14,7 @@ use crate::base::limits::{
     MQTT_RETAINED_PER_STEP,
 };
 use crate::base::{notices, refusals, stall};
-use crate::routing::messages::{self, Deliverable};
+use crate::log::messages::{self, Deliverable};
 
 /// This shard has learned of a cut whose subscriber wants the retained messages of these filters.
 pub(crate) fn open_cut(shard: &Shard, cut: CutId, filters: &Arc<FilterSet>) {

@@ -16,9 +16,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_lite::catalog::Topic;
+use kafka_lite::producer::batch_headers;
 use kafka_lite::record_batch::{BatchHeader, Record};
 use mqtt::record::StoredMessage;
-use mqtt::routing::{Backpressure, Pending};
+use mqtt::routing::Pending;
 use mqtt::session::PartitionName;
 use node::append::Location;
 use node::limits::{MQTT_FETCH_BYTES, MQTT_SHARED_READS_MAX};
@@ -35,10 +36,8 @@ use crate::base::limits::{
 };
 use crate::base::partitions::{locate, name_of};
 use crate::base::refusals;
-use crate::log::fetch::{DOWNLOADING, Unreadable, fetch, for_each_record_of};
-use crate::log::rules;
-use crate::routing::RoutingState;
-use crate::routing::router::misses::{self, Gone};
+use crate::log::fetch::{DOWNLOADING, Fetched, Unreadable, fetch, for_each_record_of};
+use crate::log::{LogState, rules};
 
 /// A message as it is held for subscribers.
 #[derive(Clone)]
@@ -56,6 +55,24 @@ pub struct Tail {
     offset: i64,
     /// Bytes that are still to be sent.
     pub bytes: usize,
+}
+
+/// The offsets that a read has found missing.
+#[derive(Clone)]
+pub(crate) struct Gone {
+    pub(crate) log_start_offset: i64,
+    /// To corruption.
+    pub(crate) lost: Vec<Range<i64>>,
+}
+
+impl Gone {
+    pub(crate) fn of(fetched: &Fetched) -> Self {
+        let lost = batch_headers(&fetched.pieces).filter(BatchHeader::is_placeholder);
+        Self {
+            log_start_offset: fetched.log_start_offset,
+            lost: lost.map(|one| one.base_offset..one.next_offset()).collect(),
+        }
+    }
 }
 
 /// A message and its offset.
@@ -246,20 +263,7 @@ impl SharedReads {
 
 /// The first pending messages of a subscriber that `is_wanted` accepts, as many as it may hold.
 /// `None` while they are being downloaded.
-pub(crate) async fn read(
-    shard: &Rc<Shard>,
-    place: Location,
-    pending: &Pending,
-    is_wanted: impl Fn(i64, &StoredMessage) -> bool,
-) -> Result<Option<Wanted>, Unreadable> {
-    let router = &RoutingState::of(shard).router;
-    router.report(Backpressure::begin_subscriber_read);
-    let wanted = read_wanted(shard, place, pending, is_wanted).await;
-    router.report(Backpressure::end_subscriber_read);
-    wanted
-}
-
-async fn read_wanted(
+pub(crate) async fn read_wanted(
     shard: &Rc<Shard>,
     place: Location,
     pending: &Pending,
@@ -270,7 +274,7 @@ async fn read_wanted(
         false => MQTT_SPARSE_READ_BYTES,
     };
     let from = pending.offsets.start;
-    let all = match RoutingState::of(shard)
+    let all = match LogState::of(shard)
         .reads
         .find_selection(name_of(place), from)
     {
@@ -314,8 +318,8 @@ pub(crate) async fn read_all(
     from: i64,
     bytes_max: usize,
 ) -> Result<Rc<Reserved>, Unreadable> {
-    let routing = Rc::clone(RoutingState::of(shard));
-    let known = routing.reads.find(place, from);
+    let log = Rc::clone(LogState::of(shard));
+    let known = log.reads.find(place, from);
     if let Some(read) = known {
         return read.wait().await;
     }
@@ -325,16 +329,15 @@ pub(crate) async fn read_all(
         found: OnceCell::new(),
         done: Notify::default(),
     });
-    routing.reads.add(&read);
+    log.reads.add(&read);
     let found = fetch_all(shard, place, from, bytes_max).await;
     // What is empty or unreadable now may be different when the next one comes.
     let is_kept = found.as_ref().is_ok_and(|found| found.end > from);
     if !is_kept {
-        routing.reads.remove(&read);
+        log.reads.remove(&read);
     }
     let _first: Result<(), _> = read.found.set(found.clone());
-    routing
-        .reads
+    log.reads
         .evict_payloads(shard.budgets().plan.responses_bytes);
     read.done.notify();
     found
@@ -375,8 +378,8 @@ async fn fetch_all(
     let fetched = fetch(shard, place, from, bytes_max).await?;
     rules::settled(shard).await;
     let gone = Gone::of(&fetched);
-    misses::handle_read(shard, name_of(place), &gone);
-    let routing = RoutingState::of(shard);
+    (LogState::of(shard).report_gone)(shard, name_of(place), &gone);
+    let log = LogState::of(shard);
     // A new topic may not have reached this shard's catalog, and its records must not be skipped.
     let topic = topic_of(shard, place).ok_or(Unreadable)?;
     let name = &*topic.name;
@@ -415,7 +418,7 @@ async fn fetch_all(
     };
     let log_bytes = fetched.pieces.iter().map(Bytes::len).sum();
     let behind = for_each_record_of(fetched.pieces, first_offset, |_| true, decode);
-    routing.reads.count.set(routing.reads.count.get() + 1);
+    log.reads.count.set(log.reads.count.get() + 1);
     let read = Messages {
         messages,
         payloads,
