@@ -231,12 +231,12 @@ impl Outbound {
         if let Some(sent) = all.find(|sent| sent.offset == id && sent.name == PartitionName::LIVE) {
             sent.name = name;
             sent.offset = offset;
-        } else {
-            self.handle_delivered(name, offset);
         }
+        // Also if it is unacknowledged: it may be first in the window, and yet not hold the cursor.
+        self.handle_delivered(name, offset);
     }
 
-    /// The client has a message. If an earlier one keeps the cursor below it, it must not repeat.
+    /// If an earlier message keeps the cursor below this one, it repeats only while unacknowledged.
     fn handle_delivered(&mut self, name: PartitionName, offset: i64) {
         if name.is_partition() && self.oldest(name).is_some_and(|oldest| oldest < offset) {
             let end = self.sent.entry(name).or_default();
@@ -440,6 +440,22 @@ mod tests {
         let resumed = Outbound::resume(ReceiveLimits::stated(10), &session);
         let delivered = [4, 5, 6, 7].map(|offset| resumed.was_delivered(NAME, offset));
         assert_eq!(delivered, [false, true, false, false]);
+    }
+
+    #[test]
+    fn a_live_message_that_has_overtaken_another_does_not_repeat() {
+        let mut outbound = Outbound::new(10, []);
+        let (packet_id, _) = outbound.handle_delivery(PartitionName::LIVE, 77);
+        outbound.handle_delivery(NAME, 4);
+        outbound.handle_located(77, (NAME, 5));
+        for is_acknowledged in [false, true] {
+            let mut session = Session::default();
+            session.set_window(outbound.window());
+            let resumed = Outbound::resume(ReceiveLimits::stated(10), &session);
+            assert_eq!(resumed.was_delivered(NAME, 5), is_acknowledged);
+            assert!(!resumed.was_delivered(NAME, 4));
+            outbound.handle_acknowledged(packet_id);
+        }
     }
 
     #[test]

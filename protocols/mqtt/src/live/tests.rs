@@ -412,7 +412,8 @@ impl World {
             0 if !is_ending => self.publish(random),
             1 if !is_ending && random.one_in(3) => self.produce(key.1),
             2 if !is_ending && self.scenario.falls_back && random.one_in(6) => {
-                match random.one_in(2) {
+                // After an unknown outcome, a reconnect may repeat messages.
+                match self.scenario.has_faults || random.one_in(2) {
                     true => self.queue.set_mode(Mode::Log),
                     false => self.reconnect(),
                 }
