@@ -55,6 +55,8 @@ struct Stage {
     snapshot: Option<Arc<Snapshot>>,
     /// Its SUBACK has left.
     is_acknowledged: bool,
+    /// It continues the SUBSCRIBE of an earlier connection, so no message precedes it.
+    is_resumed: bool,
 }
 
 impl Owed {
@@ -90,6 +92,11 @@ impl Owed {
                 self.backlog.borrow_mut().set(filter, missing);
             }
         }
+    }
+
+    /// A session resumes with this cut, before it reads any partition.
+    pub(crate) fn precede_backlog(&self, cut: CutId) {
+        self.update(cut, |stage| stage.is_resumed = true);
     }
 
     /// The records of a partition below `end` precede a cut.
@@ -154,6 +161,7 @@ pub(crate) fn hold_later_messages(deliveries: &Deliveries, cut: CutId) {
         earlier_ends: deliveries.backlog_ends(),
         snapshot: None,
         is_acknowledged: false,
+        is_resumed: false,
     };
     deliveries.owed.stages.borrow_mut().push_back(stage);
     advance(deliveries);
@@ -199,7 +207,9 @@ pub(crate) fn start(
                 page_count: MQTT_RETAINED_AT_ONCE,
                 needs_window: false,
             };
-            transfer.wait_for_earlier_messages().await;
+            if deliveries.owed.update(cut, |stage| stage.is_resumed) == Some(false) {
+                transfer.wait_for_earlier_messages().await;
+            }
             transfer.send_all().await;
         }
         schedule_save(&shard, &deliveries);

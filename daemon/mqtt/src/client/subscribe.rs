@@ -442,10 +442,17 @@ pub(crate) fn unsubscribe(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, pa
 pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, session: &Session) {
     let deliveries = connection.deliveries(shard);
     successors::take(shard, connection.client_id(), deliveries.live()).await;
+    let saved = session.retained.iter();
+    let wanted = Vec::from_iter(saved.map(|(filter, from)| (Arc::from(&**filter), &**from)));
+    let state = resume_retained(shard, &deliveries, &wanted);
     deliver::resume_sources(shard, connection, &deliveries, session).await;
     sys::start(shard, connection, &deliveries, &[]);
-    if !session.retained.is_empty() {
-        Box::pin(resume_retained(shard, connection, session)).await;
+    if let Some(cut) = state.as_ref().map(|state| state.cut) {
+        let confirmed = sessions::confirm(shard);
+        if !Box::pin(look_up(shard, connection, confirmed, state, wanted)).await {
+            return;
+        }
+        owed::start(shard, connection, &deliveries, cut);
     }
     for one in session.subscriptions.iter().filter(|one| one.is_shared()) {
         if !connection.may_subscribe(shard, &one.filter) {
@@ -461,16 +468,18 @@ pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     member::start(shard, connection, &deliveries);
 }
 
-/// Sends the present values of the retained messages that a session has not got, after its backlog.
-async fn resume_retained(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, session: &Session) {
-    let deliveries = connection.deliveries(shard);
-    let saved = session.retained.iter();
-    let wanted = Vec::from_iter(saved.map(|(filter, from)| (Arc::from(&**filter), &**from)));
-    let filters = Vec::from_iter(wanted.iter().map(|(filter, _)| Arc::clone(filter)));
-    let (cut, state) = make_cut(shard, &deliveries, Vec::new(), &filters);
-    let cut_id = cut.id;
-    deliver::start_filters(shard, connection, cut, false).await;
-    if look_up(shard, connection, sessions::confirm(shard), state, wanted).await {
-        owed::start(shard, connection, &deliveries, cut_id);
+/// The present state of the retained messages that a session has not got. Its backlog was published
+/// after the subscription, and so waits for them.
+fn resume_retained(
+    shard: &Rc<Shard>,
+    deliveries: &Rc<Deliveries>,
+    wanted: &[(Arc<str>, &str)],
+) -> Option<StateAtCut> {
+    if wanted.is_empty() {
+        return None;
     }
+    let filters = Vec::from_iter(wanted.iter().map(|(filter, _)| Arc::clone(filter)));
+    let (cut, state) = make_cut(shard, deliveries, Vec::new(), &filters);
+    deliveries.owed.precede_backlog(cut.id);
+    state
 }
