@@ -350,3 +350,7 @@ pub(crate) const MQTT_HAND_OVER_WAIT: Duration = Duration::from_secs(4);
 
 /// Bytes of a SUBSCRIBE that may pass waiting publishes. Each filter is compared with each of them.
 pub(crate) const MQTT_OVERTAKING_SUBSCRIBE_BYTES_MAX: usize = 1024;
+
+/// Bytes of the topics that a connection remembers while their QoS 2 publishes wait for an intent.
+/// Beyond it, every SUBSCRIBE waits for these publishes.
+pub(crate) const MQTT_EXACT_TOPICS_BYTES_MAX: usize = 256;

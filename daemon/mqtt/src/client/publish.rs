@@ -347,9 +347,9 @@ impl<'a> Intake<'a> {
     }
 }
 
-/// Whether a publish has to wait because an earlier one with QoS 2 is not appended yet. The
+/// Whether a packet has to wait because an earlier publish with QoS 2 is not appended yet. The
 /// connection then continues by itself. In a stall, publishes are postponed instead.
-fn must_wait_for_qos2(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
+pub(crate) fn must_wait_for_qos2(shard: &Rc<Shard>, connection: &Rc<MqttConnection>) -> bool {
     if connection.publishes.exact_turns.is_idle() || stall::is_stalled(shard) {
         return false;
     }

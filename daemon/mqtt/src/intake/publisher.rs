@@ -5,14 +5,17 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mqtt::filter::{matches, split_shared};
 use mqtt::inbound::PublishToken;
-use mqtt::ordering::Turns;
+use mqtt::ordering::{Turn, Turns};
+use mqtt::packet::Subscribe;
 use mqtt::reason::ReasonCode;
 use mqtt::store::Intents;
 use node::cadence::WriteCadence;
 use node::peers::Sequence;
 use node::shard::Shard;
 
+use crate::base::limits::MQTT_EXACT_TOPICS_BYTES_MAX;
 use crate::base::turn::UnderWay;
 
 /// The unfinished publishes of one connection.
@@ -22,6 +25,8 @@ pub(crate) struct Publishes {
     pub(crate) exact: UnderWay,
     /// Orders the appends of publishes with QoS 2.
     pub(crate) exact_turns: Turns,
+    /// The MQTT topics of these turns, each followed by a line feed. Empty if they are too many.
+    exact_topics: RefCell<String>,
     /// Those of its session, from CONNACK to its end.
     pub(crate) intents: RefCell<Intents>,
     /// Other publishes whose outcome is not known yet.
@@ -32,6 +37,34 @@ pub(crate) struct Publishes {
     pub(crate) must_resend: Cell<bool>,
     /// How long its writes may wait for others on flash.
     pub(crate) cadence: WriteCadence,
+}
+
+impl Publishes {
+    /// A publish with QoS 2 waits for its intent, and takes effect in this turn.
+    pub(super) fn take_exact_turn(&self, topic: &str) -> Turn {
+        let mut topics = self.exact_topics.borrow_mut();
+        let is_first = self.exact_turns.is_idle();
+        if is_first || topics.len() > MQTT_EXACT_TOPICS_BYTES_MAX {
+            topics.clear();
+        }
+        if is_first || !topics.is_empty() {
+            topics.push_str(topic);
+            topics.push('\n');
+        }
+        self.exact_turns.take()
+    }
+
+    /// Whether a subscription that starts now might get such an earlier publish.
+    pub(crate) fn may_match_exact(&self, packet: &Subscribe) -> bool {
+        let topics = self.exact_topics.borrow();
+        let may_match =
+            |filter: &str| topics.is_empty() || topics.lines().any(|topic| matches(filter, topic));
+        let mut filters = packet
+            .filters
+            .iter()
+            .flat_map(|request| split_shared(&request.filter));
+        !self.exact_turns.is_idle() && filters.any(|(_, filter)| may_match(filter))
+    }
 }
 
 /// Receives the outcomes of its publishes.

@@ -37,7 +37,7 @@ use self::postponed::Postponed;
 use crate::base::limits::MQTT_READ_AHEAD_BYTES;
 use crate::base::{BaseState, now_ms, refusals, stall};
 use crate::client::deliver::{self, Deliveries};
-use crate::client::publish::{Intake, Taken};
+use crate::client::publish::{Intake, Taken, must_wait_for_qos2};
 use crate::client::reader::Framing;
 use crate::client::registry::user_key;
 use crate::client::sender::Sender;
@@ -385,6 +385,12 @@ impl MqttConnection {
                 }
                 Output::Release(packet_id) => {
                     exact::release(shard, Rc::<Self>::clone(self), packet_id)
+                }
+                Output::Subscribe(ref packet)
+                    if self.publishes.may_match_exact(packet)
+                        && must_wait_for_qos2(shard, self) =>
+                {
+                    *self.held.borrow_mut() = Some(output);
                 }
                 Output::Subscribe(packet) => subscribe::subscribe(shard, self, packet),
                 Output::Unsubscribe(packet) => subscribe::unsubscribe(shard, self, packet),

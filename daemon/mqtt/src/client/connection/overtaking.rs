@@ -67,6 +67,7 @@ impl MqttConnection {
             .borrow()
             .overtaking_subscribe(waiting_topic, earlier, frame);
         drop(held);
+        let packet = packet.filter(|packet| !self.publishes.may_match_exact(packet));
         let Some(packet) = packet.filter(|packet| subscribe::needs_no_pause(shard, packet)) else {
             return false;
         };

@@ -119,7 +119,9 @@ pub(crate) fn start(
 ) {
     let (held, turn) = (
         (Appending::new(shard), memory),
-        connection.publishes().exact_turns.take(),
+        connection
+            .publishes()
+            .take_exact_turn(ready.message.view().topic),
     );
     let address = connection.peer().ip();
     let name = || {
