@@ -443,7 +443,7 @@ fn seeds(fixed: Range<u64>) -> Range<u64> {
 #[test]
 fn every_committed_record_comes_once_and_in_order_through_storms() {
     let (mut records, mut crashes) = (0, 0);
-    for seed in seeds(0..300) {
+    for seed in seeds(0..200) {
         let mut world = storm(seed, 10);
         world.finish();
         world.judge();

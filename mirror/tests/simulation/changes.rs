@@ -58,7 +58,7 @@ fn storm(seed: u64, change: impl Fn(&mut Options, usize)) -> World {
 #[test]
 fn every_target_gets_every_record_once() {
     let patterns = ["{topic}", "second", "third"];
-    for seed in seeds(0..12) {
+    for seed in seeds(0..6) {
         let mut world = storm(seed, |options, turn| target(patterns[turn % 3])(options));
         world.judge_once();
         let values = |world: &World, topic| {

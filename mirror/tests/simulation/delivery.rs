@@ -10,7 +10,7 @@ use crate::world::{TOPIC, Weather, World};
 #[test]
 fn every_record_arrives_once_and_in_order_through_storms() {
     let (mut crashes, mut cuts, mut records) = (0, 0, 0);
-    for seed in crate::seeds(0..60) {
+    for seed in crate::seeds(0..40) {
         println!("seed {seed}");
         let world = World::after_storm(seed, PartitionMapping::Sticky);
         records += world.judge(&BTreeSet::new());

@@ -328,7 +328,7 @@ fn mistakes_in_the_wiring_of_the_mirror_are_found() {
         (Mistake::IgnoresIntents, "[mirror duplicate]", 0),
         (Mistake::HoldsOnlyAfterClaim, "[mirror loss]", 2),
         (Mistake::CompactsCopies, "[mirror loss]", 42),
-        (Mistake::StoresRefusedWrites, "[fence]", 73),
+        (Mistake::StoresRefusedWrites, "[fence]", 96),
     ] {
         let run = |seed| simulate(seed, Some(mistake), false);
         let found = crate::cluster::planted::search(mistake, check, first, run);
