@@ -87,10 +87,8 @@ fn cut_after_a_restore() {
     world.run_until(10_000);
     world.centre.lose_end(TOPIC, 0, usize::MAX);
     request(&mut world, 0);
-    while world.centre.seen(TOPIC).is_empty() {
-        world.run_until(world.now_ms + 1);
-    }
-    world.cut_once(1_000);
+    world.run_while(u64::MAX, |world| world.centre.seen(TOPIC).is_empty());
+    world.cut_for(1_000);
     world.centre.append_foreign(TOPIC, 0, 5, 10);
     world.centre.forget_producers();
     world.run_until(100_000);

@@ -57,14 +57,16 @@ fn after_an_outage(partitions: i32, batches_before: u64, month_bytes_max: Option
         world.append(partition, 1);
     }
     world.finish(10_000);
-    let arrived = world.centre.produced_requests;
     for partition in 0..partitions {
         world
             .centre
             .append_foreign(TOPIC, partition, batches_before, 100_000);
         world.append(partition, 1);
     }
-    world.run_while(u64::MAX, |world| world.centre.produced_requests == arrived);
+    world.run_while(u64::MAX, |world| {
+        let seen = world.centre.seen(TOPIC);
+        seen.iter().filter(|record| record.partition == 0).count() < 2
+    });
     world.cut_for(60_000);
     world.run_until(world.now_ms + 5_000);
     world.centre.forget_producers();
