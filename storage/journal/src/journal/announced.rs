@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{Journal, State};
 use crate::disk::{Clock, Disk};
-use crate::flush::Urgency;
+use crate::flush::{STEADY_INTERVAL, Urgency};
 use crate::limits::FLUSH_EQUIVALENT_BYTES;
 use crate::notify::run_first;
 
@@ -55,6 +55,24 @@ impl<F> State<F> {
     pub(super) fn due_at(&self) -> Option<Duration> {
         let times = [self.open.due_at, self.announced.due_at];
         times.into_iter().flatten().min()
+    }
+
+    /// When a cluster member collects next; `None` if nothing is announced.
+    ///
+    /// While its own disk delays the commit, the pauses grow with that delay, up to the interval at
+    /// which the followers flush. Otherwise each reading would be a batch of its own.
+    fn collection_at(&self, now: Duration) -> Option<Duration> {
+        self.announced.due_at?;
+        let due_at = if self.open.is_urgent {
+            now
+        } else {
+            self.due_at()?
+        };
+        let earliest = self.open.collections.as_ref().map_or(now, |times| {
+            let delay = times.end.saturating_sub(times.start + COLLECTION_LEAD);
+            times.end + delay.min(STEADY_INTERVAL)
+        });
+        Some(due_at.saturating_sub(COLLECTION_LEAD).max(earliest))
     }
 
     /// The records that somebody waits for in the open commit.
@@ -128,6 +146,7 @@ impl<D: Disk, C: Clock> Journal<D, C> {
             state.announced.due_at = Some(now);
         }
         state.open.due_at = state.due_at();
+        state.open.collections.get_or_insert(now..now).end = now;
         let deadline = std::mem::take(&mut state.announced).deadline(now);
         let collector = state.collector.clone();
         drop(state);
@@ -141,16 +160,8 @@ impl<D: Disk, C: Clock> Journal<D, C> {
     pub async fn run_collector(&self) {
         while !self.is_stopping() {
             let (seen, now) = (self.work.seen(), self.clock.now());
-            let due_at = {
-                let state = self.state.borrow();
-                let due_at = if state.open.is_urgent {
-                    Some(now)
-                } else {
-                    state.due_at()
-                };
-                state.announced.due_at.and(due_at)
-            };
-            match due_at.map(|due_at| due_at.saturating_sub(now + COLLECTION_LEAD)) {
+            let collection_at = self.state.borrow().collection_at(now);
+            match collection_at.map(|time| time.saturating_sub(now)) {
                 None => self.work.after(seen).await,
                 Some(Duration::ZERO) => self.collect_announced(),
                 Some(pause) => run_first(self.clock.sleep(pause), self.work.after(seen)).await,

@@ -34,6 +34,8 @@ pub(super) struct Commit {
     pub(super) due_at: Option<Duration>,
     /// It has an append of a client that waits for each acknowledgement.
     pub(super) is_awaited: bool,
+    /// The times at which announced records were first and last collected for it.
+    pub(super) collections: Option<std::ops::Range<Duration>>,
     /// Its length before compression, once that has been tried.
     pub(super) plain_bytes: Option<usize>,
     /// It carries record batches, not only what the broker notes for itself.
@@ -173,6 +175,7 @@ impl Commit {
             due_at: None,
             plain_bytes: None,
             is_awaited: false,
+            collections: None,
             has_batches: false,
             last_append: None,
         }

@@ -139,3 +139,23 @@ fn records_that_are_refused_after_all_leave_no_commit_due() {
     assert!(!site.harness.engine.has_due_commits());
     assert_eq!(site.harness.engine.stats().journal.commits, commits);
 }
+
+#[test]
+fn readings_still_share_batches_while_the_disk_of_a_leader_is_slow() {
+    let mut site = Site::new(true, true);
+    // Only the collector runs, as when all writers wait for the disk.
+    let collector = site.harness.workers.pop();
+    let _writers = std::mem::replace(&mut site.harness.workers, Vec::from_iter(collector));
+    for time in (0..600).step_by(3) {
+        site.run_until(MS * time);
+        site.announce(100);
+    }
+    let times = Vec::from_iter(site.collections.take().into_iter().map(|(time, _)| time));
+    assert!((6..16).contains(&times.len()), "{times:?}");
+    assert!(
+        times
+            .windows(2)
+            .all(|pair| pair[1] <= pair[0] + STEADY_INTERVAL),
+        "{times:?}"
+    );
+}
