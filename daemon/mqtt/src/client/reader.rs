@@ -8,6 +8,7 @@
 //!                   2. a packet larger than the read buffer is read only after its memory is
 //!                      reserved.
 
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -96,10 +97,12 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         }
         let result;
         (result, buffer) = half.read(buffer).await;
-        let Ok(count @ 1..) = result else { break };
+        let Ok(1..) = result else { break };
+        let rest = read_rest(&mut half, &mut buffer);
+        let count = buffer.len();
         shard.metrics().count_received(count);
         let publishes = metrics.received.get().publishes;
-        if !connection.handle_bytes(shard, &buffer) {
+        if !connection.handle_bytes(shard, &buffer) || rest.is_err() {
             break;
         }
         if connection.publishes.cadence.take_held() {
@@ -117,6 +120,16 @@ async fn read_all(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, mut half: 
         connection.throttle(shard, count).await;
     }
     half
+}
+
+/// Extends a full buffer by what has arrived, so that the packets of one write take effect before
+/// another client can react to the first of them.
+pub(crate) fn read_rest(half: &mut Reader, buffer: &mut Vec<u8>) -> io::Result<()> {
+    while buffer.len() == buffer.capacity() && buffer.len() < MQTT_READ_AHEAD_BYTES {
+        buffer.reserve_exact((4 * buffer.len()).min(MQTT_READ_AHEAD_BYTES) - buffer.len());
+        half.read_arrived(buffer)?;
+    }
+    Ok(())
 }
 
 /// A busy connection gets a larger buffer, a quiet one a small one.

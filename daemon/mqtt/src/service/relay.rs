@@ -194,7 +194,9 @@ async fn copy(
     loop {
         let result;
         (result, buffer) = reader.read(buffer).await;
-        let Ok(count @ 1..) = result else { return };
+        let Ok(1..) = result else { return };
+        let rest = reader::read_rest(reader, &mut buffer);
+        let count = buffer.len();
         let is_full = buffer.capacity() == count;
         while !buffer.is_empty() {
             let mut result = writer.try_send(&[IoSlice::new(&buffer)]);
@@ -206,6 +208,9 @@ async fn copy(
             }
             let Ok(written @ 1..) = result else { return };
             buffer.drain(..written.min(buffer.len()));
+        }
+        if rest.is_err() {
+            return;
         }
         if let Some(descriptor) = acknowledged {
             socket::acknowledge_now(descriptor);

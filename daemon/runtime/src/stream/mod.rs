@@ -46,6 +46,7 @@ pub struct Stream {
 /// The receiving half of a [`Stream`].
 pub struct Reader {
     half: OwnedReadHalf<TcpStream>,
+    descriptor: RawFd,
     tls: Option<Box<Receiving>>,
 }
 
@@ -64,6 +65,7 @@ impl Stream {
         Self {
             reader: Reader {
                 half: read_half,
+                descriptor,
                 tls: None,
             },
             writer: Writer {
@@ -192,6 +194,21 @@ impl Reader {
                 let result = Box::pin(tls.read(&mut self.half, &mut buffer)).await;
                 (result, buffer)
             }
+        }
+    }
+
+    /// Appends what has arrived to the buffer, up to its capacity, without waiting.
+    ///
+    /// # Errors
+    /// An error of the socket or of TLS. The buffer has the bytes before it.
+    pub fn read_arrived(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let result = match &mut self.tls {
+            None => socket::try_receive(self.descriptor, buffer).map(drop),
+            Some(tls) => tls.read_arrived(buffer),
+        };
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
+            other => other,
         }
     }
 

@@ -187,6 +187,33 @@ impl Receiving {
         if self.start == self.input.len() && !self.fetch(half, wanted_bytes).await? {
             return Ok(false);
         }
+        self.decrypt()
+    }
+
+    /// Appends to the buffer until it is full, the stream ends or the socket says `WouldBlock`.
+    pub(super) fn read_arrived(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let mut part = Vec::with_capacity(buffer.capacity() - buffer.len());
+        let result = self.fill_without_waiting(&mut Filler::new(&mut part));
+        buffer.append(&mut part);
+        result
+    }
+
+    fn fill_without_waiting(&mut self, filler: &mut Filler<'_, Vec<u8>>) -> io::Result<()> {
+        while self.session.take_plaintext(filler)? && filler.remaining() > 0 {
+            if self.start == self.input.len() {
+                self.start = 0;
+                self.input.clear();
+                socket::try_receive(self.session.descriptor, &mut self.input)?;
+            }
+            if self.input.is_empty() || !self.decrypt()? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the session the input that was fetched. Returns false if it takes no more.
+    fn decrypt(&mut self) -> io::Result<bool> {
         let mut rest = self.input.get(self.start..).unwrap_or_default();
         let mut connection = self.session.connection.borrow_mut();
         let count = connection.read_tls(&mut rest)?;
