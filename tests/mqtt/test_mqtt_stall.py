@@ -136,11 +136,15 @@ def test_a_restart_repeats_nothing_that_an_offline_session_got_in_a_stall(tmp_pa
         lamp = Client(broker.mqtt_port, "lamp", clean=False)
         lamp.subscribe(1, ("lamp", 1))
         with stalled(broker):
-            switch.publish("lamp", "toggle", 1, 1)
-            assert payloads(lamp, 1) == ["toggle"]
+            for number in (1, 2, 3):
+                switch.publish("lamp", "toggle", 1, number)
+                assert payloads(lamp, 1) == ["toggle"]
+                switch.publish("done", "for another client")
+                watcher.message()
             lamp.disconnect()
             wait_until(lambda: broker.admin_json("/mqtt")["connections"] == 2, "the disconnect")
-        switch.expect(PUBACK, 1)
+        for number in (1, 2, 3):
+            switch.expect(PUBACK, number)
         # QoS 2 comes from the log, so the command has been read too.
         switch.publish("done", "-", 2, 2)
         assert payloads(watcher, 1) == ["-"]

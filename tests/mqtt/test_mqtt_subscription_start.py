@@ -2,9 +2,9 @@
 
 import pytest
 
-from support import Broker
+from support import Broker, wait_until
 from support.live import RULES, payloads, publisher, store, subscriber
-from support.mqtt_client import PINGRESP, PUBLISH, SUBACK, Client, packet, publish_packet, string
+from support.mqtt_client import PINGRESP, PUBACK, PUBLISH, SUBACK, Client, packet, publish_packet, string
 
 WAITING = {
     "new topic": [publish_packet("plant/new/state", "on")],
@@ -68,3 +68,47 @@ def test_a_shared_subscription_precedes_the_next_publish(tmp_path):
         assert client.receive()[0] == SUBACK
         client.publish("jobs", "second")
         assert first_message(client).endswith(b"first")
+
+
+@pytest.mark.default
+def test_the_packets_of_a_large_write_precede_the_reaction_to_its_first(tmp_path):
+    with Broker(tmp_path, {"shards": 1}) as broker:
+        publisher(broker, "first")
+        automation = subscriber(broker, "status")
+        for number in range(20):
+            plug = Client(broker.mqtt_port, f"plug-{number}")
+            discovery = publish_packet("config", "x" * 500) * 20
+            plug.send(publish_packet("status", "online") + discovery + subscribe("set"))
+            automation.receive()
+            automation.publish("set", "command")
+            assert plug.receive()[0] == SUBACK
+            automation.publish("set", "end")
+            assert payloads(plug, 1) == ["command"] and payloads(plug, 1) == ["end"]
+            plug.disconnect()
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("is_live", [True, False])
+@pytest.mark.parametrize("last_qos", [0, 1])
+def test_retained_values_of_a_resumed_session_do_not_run_backwards(tmp_path, is_live, last_qos):
+    with Broker(tmp_path, {"mqtt.live.delivery": is_live}) as broker:
+        hub = publisher(broker, "first")
+        hub.publish("counter", "0", 1, 1, retain=True)
+        hub.expect(PUBACK, 1)
+        panel = Client(broker.mqtt_port, "panel", clean=False)
+        assert panel.subscribe(1, ("counter", 1)) == [1]
+        panel.message(acknowledge=False)
+        panel.disconnect()
+        wait_until(lambda: broker.admin_json("/mqtt")["connections"] == 1, "the disconnect")
+        for number in (1, 2):
+            hub.publish("counter", str(number), 1, 1, retain=True)
+            hub.expect(PUBACK, 1)
+        hub.publish("counter", "3", last_qos, 1, retain=True)
+        if last_qos:
+            hub.expect(PUBACK, 1)
+        store(hub, "first", "-")
+
+        panel = Client(broker.mqtt_port, "panel", clean=False)
+        assert payloads(panel, 3 + last_qos) == ["1", "2", "3", "3"][: 3 + last_qos]
+        store(hub, "counter", "4")
+        assert payloads(panel, 1) == ["4"]

@@ -29,7 +29,7 @@ def store_readings(sensors):
             sensors.expect(PUBACK, packet_id)
 
 
-def bytes_read_for_next_command(broker, is_connected):
+def bytes_read_for_next_command(broker, is_connected, waiting=()):
     broker.environment["MONOIO_FORCE_LEGACY_DRIVER"] = "1"
     with broker:
         sensors = publisher(broker, "first")
@@ -37,6 +37,8 @@ def bytes_read_for_next_command(broker, is_connected):
         assert valve.subscribe(1, ("cmd/valve", 1)) == [1]
         if not is_connected:
             valve.disconnect()
+        for command in waiting:
+            store(sensors, "cmd/valve", command)
         store_readings(sensors)
         # The broker saves positions in the background.
         assert sensors.is_quiet(5)
@@ -46,15 +48,16 @@ def bytes_read_for_next_command(broker, is_connected):
         before = bytes_read(broker)
         valve = Client(broker.mqtt_port, "valve", clean=False)
         store(publisher(broker), "cmd/valve", "open")
-        assert payloads(valve, 1) == ["open"]
+        assert payloads(valve, len(waiting) + 1) == [*waiting, "open"]
         count = bytes_read(broker) - before
     print(f"the broker read {count / 1e6:.1f} MB")
     return count
 
 
 @pytest.mark.parametrize("is_connected", [True, False], ids=["connected", "offline"])
-def test_the_next_command_needs_a_bounded_read(tmp_path, is_connected):
-    count = bytes_read_for_next_command(Broker(tmp_path), is_connected)
+@pytest.mark.parametrize("waiting", [[], ["close"]], ids=["idle", "unacknowledged"])
+def test_the_next_command_needs_a_bounded_read(tmp_path, is_connected, waiting):
+    count = bytes_read_for_next_command(Broker(tmp_path), is_connected, waiting)
     assert count < READ_BYTES_MAX
 
 

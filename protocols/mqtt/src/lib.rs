@@ -40,6 +40,7 @@ pub mod filter;
 pub mod filter_set;
 pub mod forward;
 pub mod framing;
+pub mod gaps;
 pub mod history;
 pub mod inbound;
 pub mod limits;

@@ -244,3 +244,12 @@ pub const REPLACED_FILTERS_MAX: usize = 16;
 /// MQTT topics with refused messages that a shard remembers. Beyond it, QoS 1 waits for its commit
 /// on all topics of a failing partition.
 pub const LIVE_REFUSED_TOPICS_MAX: usize = 20_000;
+
+/// Other clients' records between the messages of a session from which its gaps are stored.
+pub const SESSION_GAP_RECORDS_MIN: i64 = 64;
+
+/// Gaps of one session, 40 bytes each. The records in further ones are read again after a restart.
+pub const SESSION_GAPS_MAX: usize = 1024;
+
+/// The same for all sessions of a shard.
+pub const SHARD_GAPS_MAX: usize = 32 * 1024;

@@ -41,6 +41,9 @@ const DISCOVERED: u8 = b'D';
 /// First byte of the key of a position of the scan that finds them.
 const SCANNED: u8 = b'P';
 
+/// First byte of the key of a session's gaps.
+const GAPS: u8 = b'X';
+
 /// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -250,6 +253,8 @@ pub enum SessionKey {
     Group(String),
     /// Of a send window: the client identifier.
     Window(String),
+    /// Of [`crate::gaps::Gaps`]: the client identifier.
+    Gaps(String),
     /// Of a last will: the client identifier.
     Will(String),
     /// Of how far a bridge has forwarded a partition: its name.
@@ -283,6 +288,7 @@ impl SessionKey {
             | Self::Intent(name, _)
             | Self::Group(name)
             | Self::Window(name)
+            | Self::Gaps(name)
             | Self::Forward(name, _)
             | Self::Will(name) => name,
             Self::Discovered(_) | Self::Scanned(_) => "",
@@ -299,6 +305,7 @@ impl SessionKey {
                 [&[INTENT][..], &packet_id, client_id.as_bytes()].concat()
             }
             Self::Window(client_id) => [&[WINDOW], client_id.as_bytes()].concat(),
+            Self::Gaps(client_id) => [&[GAPS], client_id.as_bytes()].concat(),
             Self::Will(client_id) => [&[WILL], client_id.as_bytes()].concat(),
             Self::Forward(bridge, name) => {
                 let partition = name.partition.to_be_bytes();
@@ -335,6 +342,7 @@ impl SessionKey {
                 Ok(Self::Intent(text(client_id)?, packet_id))
             }
             [WINDOW, client_id @ ..] => Ok(Self::Window(text(client_id)?)),
+            [GAPS, client_id @ ..] => Ok(Self::Gaps(text(client_id)?)),
             [WILL, client_id @ ..] => Ok(Self::Will(text(client_id)?)),
             [kind @ (FORWARD | SCANNED), rest @ ..] => {
                 let (topic_id, rest) = rest.split_first_chunk().ok_or(SessionFormatError::Key)?;
@@ -609,6 +617,7 @@ mod tests {
             SessionKey::Session(String::new()),
             SessionKey::Window("c".to_owned()),
             SessionKey::Discovered("Sc".to_owned()),
+            SessionKey::Gaps("c".to_owned()),
             SessionKey::Scanned(NAME),
             SessionKey::Intent("c".to_owned(), 0x5349),
         ] {
@@ -707,7 +716,7 @@ mod tests {
         assert_eq!(Session::decode(&bytes), Err(SessionFormatError::Version(2)));
         assert_eq!(Session::decode(&[]), Err(SessionFormatError::Value));
         assert_eq!(Session::decode(&[1, 0xff]), Err(SessionFormatError::Value));
-        for bad in [&b""[..], b"X", b"I", b"I\x01", b"S\xff"] {
+        for bad in [&b""[..], b"Z", b"I", b"I\x01", b"S\xff"] {
             assert_eq!(
                 SessionKey::decode(bad),
                 Err(SessionFormatError::Key),

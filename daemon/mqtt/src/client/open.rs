@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use mqtt::connection::OpenedSession;
+use mqtt::gaps::Gaps;
 use mqtt::ordering::closing::{self, Closed};
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
@@ -34,6 +35,7 @@ pub(crate) struct Opened {
     pub(crate) client_id: Arc<str>,
     pub(crate) opened: OpenedSession,
     pub(crate) session: Session,
+    pub(crate) gaps: Gaps,
 }
 
 /// Opens the session of a CONNECT; the connection hears of it.
@@ -174,6 +176,7 @@ async fn open(
             assigned_client_id: is_assigned.then(|| Arc::clone(&client_id)),
         },
         session: resumed.session,
+        gaps: resumed.gaps,
         client_id,
     })
 }

@@ -28,6 +28,7 @@ use crate::base::limits::{
 };
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{Deliveries, coalesce, schedule_save, send, wait_for_room};
+use crate::client::subscribe;
 use crate::log::messages::Deliverable;
 use crate::routing::live::Receiver as _;
 use crate::routing::live::cut::Offsets;
@@ -55,8 +56,20 @@ struct Stage {
     snapshot: Option<Arc<Snapshot>>,
     /// Its SUBACK has left.
     is_acknowledged: bool,
-    /// It continues the SUBSCRIBE of an earlier connection, so no message precedes it.
-    is_resumed: bool,
+    values: Values,
+}
+
+/// The retained values that a stage sends.
+///
+/// A session that resumes before it has had them needs two stages, because the state at its
+/// subscription is gone. The time that divides them is the start of its waiting messages.
+#[derive(Clone, Copy)]
+pub(crate) enum Values {
+    All,
+    /// These precede the waiting messages.
+    Before(i64),
+    /// These follow them, since the waiting messages may include their earlier values.
+    Since(i64),
 }
 
 impl Owed {
@@ -94,9 +107,9 @@ impl Owed {
         }
     }
 
-    /// A session resumes with this cut, before it reads any partition.
-    pub(crate) fn precede_backlog(&self, cut: CutId) {
-        self.update(cut, |stage| stage.is_resumed = true);
+    /// Restricts a cut that has not started.
+    pub(crate) fn select(&self, cut: CutId, values: Values) {
+        self.update(cut, |stage| stage.values = values);
     }
 
     /// The records of a partition below `end` precede a cut.
@@ -161,7 +174,7 @@ pub(crate) fn hold_later_messages(deliveries: &Deliveries, cut: CutId) {
         earlier_ends: deliveries.backlog_ends(),
         snapshot: None,
         is_acknowledged: false,
-        is_resumed: false,
+        values: Values::All,
     };
     deliveries.owed.stages.borrow_mut().push_back(stage);
     advance(deliveries);
@@ -207,10 +220,13 @@ pub(crate) fn start(
                 page_count: MQTT_RETAINED_AT_ONCE,
                 needs_window: false,
             };
-            if deliveries.owed.update(cut, |stage| stage.is_resumed) == Some(false) {
+            if let Some(Values::Before(time_ms)) = transfer.values() {
+                transfer.send_all().await;
+                subscribe::send_deferred(&shard, &connection, time_ms);
+            } else {
                 transfer.wait_for_earlier_messages().await;
+                transfer.send_all().await;
             }
-            transfer.send_all().await;
         }
         schedule_save(&shard, &deliveries);
         deliveries.owed.is_sending.set(false);
@@ -230,6 +246,10 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
+    fn values(&self) -> Option<Values> {
+        self.deliveries.owed.update(self.cut, |stage| stage.values)
+    }
+
     /// Gives up if they stall although the client could take them, as in an unreadable partition.
     async fn wait_for_earlier_messages(&self) {
         let deliveries = self.deliveries;
@@ -310,6 +330,18 @@ impl Transfer<'_> {
         let deliveries = self.deliveries;
         for (sent_count, message) in page.messages.into_iter().enumerate() {
             let content = &message.stored.message;
+            match self.values() {
+                Some(Values::Before(time_ms)) if message.stored.timestamp_ms >= time_ms => {
+                    deliveries
+                        .owed
+                        .backlog
+                        .borrow_mut()
+                        .defer(filter, &content.topic);
+                    continue;
+                }
+                Some(Values::Since(time_ms)) if message.stored.timestamp_ms < time_ms => continue,
+                Some(_) | None => {}
+            }
             self.needs_window = subscription.quality().min(content.qos) != Qos::AtMostOnce;
             if !deliveries.has_room(connection, self.needs_window) {
                 self.page_count = sent_count.max(1);

@@ -29,6 +29,7 @@ use crate::base::stall::{self, Purpose};
 use crate::base::{refusals, role};
 use crate::client::connection::MqttConnection;
 use crate::client::deliver::{self, Deliveries};
+use crate::client::owed::Values;
 use crate::client::{ClientState, member, open, owed, sys};
 use crate::routing::RoutingState;
 use crate::routing::live::cut::Cut;
@@ -448,6 +449,8 @@ pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     deliver::resume_sources(shard, connection, &deliveries, session).await;
     sys::start(shard, connection, &deliveries, &[]);
     if let Some(cut) = state.as_ref().map(|state| state.cut) {
+        let start_ms = Box::pin(deliver::backlog_start_ms(shard, &deliveries)).await;
+        deliveries.owed.select(cut, Values::Before(start_ms));
         let confirmed = sessions::confirm(shard);
         if !Box::pin(look_up(shard, connection, confirmed, state, wanted)).await {
             return;
@@ -468,8 +471,7 @@ pub(crate) async fn start(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, se
     member::start(shard, connection, &deliveries);
 }
 
-/// The present state of the retained messages that a session has not got. Its backlog was published
-/// after the subscription, and so waits for them.
+/// The present state of the retained messages that a session has not got. See [`Values`].
 fn resume_retained(
     shard: &Rc<Shard>,
     deliveries: &Rc<Deliveries>,
@@ -479,7 +481,39 @@ fn resume_retained(
         return None;
     }
     let filters = Vec::from_iter(wanted.iter().map(|(filter, _)| Arc::clone(filter)));
-    let (cut, state) = make_cut(shard, deliveries, Vec::new(), &filters);
-    deliveries.owed.precede_backlog(cut.id);
+    let (_cut, state) = make_cut(shard, deliveries, Vec::new(), &filters);
     state
+}
+
+/// Sends a resumed session the retained values from this time on, as if it had subscribed again.
+pub(crate) fn send_deferred(shard: &Rc<Shard>, connection: &Rc<MqttConnection>, since_ms: i64) {
+    let deliveries = connection.deliveries(shard);
+    let filters = Vec::from_iter(deliveries.owed.backlog.borrow().deferred().into_keys());
+    if filters.is_empty() || deliveries.has_ended() {
+        return;
+    }
+    let (cut, state) = make_cut(shard, &deliveries, Vec::new(), &filters);
+    let cut_id = cut.id;
+    deliveries.owed.select(cut_id, Values::Since(since_ms));
+    let opening_turn = deliveries.opening_turns.take();
+    let response_turn = deliveries.response_turns.take();
+    let shard = Rc::clone(shard);
+    let connection = Rc::clone(connection);
+    task::spawn(async move {
+        opening_turn.wait().await;
+        deliver::start_filters(&shard, &connection, cut, false).await;
+        drop(opening_turn);
+        response_turn.wait().await;
+        // A SUBSCRIBE in an earlier turn may have taken some over.
+        let deferred = deliveries.owed.backlog.borrow().deferred();
+        let wanted = deferred
+            .iter()
+            .map(|(filter, from)| (Arc::clone(filter), &**from));
+        let confirmed = sessions::confirm(&shard);
+        if look_up(&shard, &connection, confirmed, state, wanted.collect()).await {
+            owed::start(&shard, &connection, &deliveries, cut_id);
+        }
+        drop(response_turn);
+        connection.resume(&shard);
+    });
 }

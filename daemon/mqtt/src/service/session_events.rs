@@ -35,7 +35,10 @@ impl SessionEvents for Dispatcher {
                 scanner::current(shard).core.borrow_mut().load(key, value)?;
             }
             SessionKey::Will(client_id) => wills::load(shard, client_id, value)?,
-            SessionKey::Session(_) | SessionKey::Window(_) | SessionKey::Intent(..) => {
+            SessionKey::Session(_)
+            | SessionKey::Window(_)
+            | SessionKey::Gaps(_)
+            | SessionKey::Intent(..) => {
                 let store = &StoredState::of(shard).sessions.store;
                 store.borrow_mut().load(key, value)?;
             }

@@ -19,6 +19,7 @@ use futures_util::future::LocalBoxFuture;
 use kafka_lite::catalog::MQTT_SESSIONS_TOPIC;
 use kafka_lite::error_code::ErrorCode;
 use kafka_lite::record_batch::{BatchBuilder, BatchOptions};
+use mqtt::gaps::Gap;
 use mqtt::limits::SESSIONS_MAX;
 use mqtt::ordering::recovery;
 use mqtt::session::{Session, SessionFormatError, SessionKey};
@@ -444,4 +445,21 @@ pub fn write_with(
         Err(_too_large) => fulfil.fulfil(Err(ErrorCode::RecordListTooLarge)),
     }
     result
+}
+
+/// Stores further gaps of a session that this shard owns. After a failure, they are read again.
+pub(crate) fn save_gaps(shard: &Rc<Shard>, client_id: &str, gaps: Vec<Gap>) {
+    if !role::is_loaded(shard) {
+        return;
+    }
+    let change = sessions(shard)
+        .store
+        .borrow_mut()
+        .save_gaps(client_id, gaps);
+    if let Some(change) = change {
+        let committed = commit(shard, change, Urgency::POSITION);
+        task::spawn(async move {
+            let _reported: Result<(), _> = committed.await;
+        });
+    }
 }

@@ -525,6 +525,14 @@ pub static FEATURES: &[Feature] = &[
         fixtures: &["renewal.tar.xz"],
     },
     Feature {
+        version: "1.52",
+        change: "The [gaps](mqtt-sessions.md#gaps) of MQTT sessions",
+        compatibility: Compatibility::Ignorable,
+        rollback: "0.5.0 ignores them. A session reads from its cursors, and can get a live \
+            message again",
+        fixtures: &["mqtt-gaps.tar.xz"],
+    },
+    Feature {
         version: "2",
         change: "A member of a cluster: `founder`, `sluice.progress`, catalog commands 8 to 10, \
             voter sets in logs",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kafka_lite::order::CollectByInsert;
 
 use super::ticket::{Fingerprint, MessageId, Outcome, Ticket, first_id};
+use crate::gaps::Gap;
 use crate::limits::{LIVE_IDLE_CAPACITY, LIVE_UNKNOWN_BATCHES_MAX};
 use crate::session::PartitionName;
 
@@ -125,6 +126,31 @@ impl Claims {
             .next()
             .is_none()
             .then_some(end)
+    }
+
+    /// The records that get [`Claim::Done`].
+    pub(super) fn finished(&mut self) -> Vec<Gap> {
+        self.examine_all();
+        let mut gaps: Vec<Gap> = Vec::new();
+        for (&(name, _), ticket) in &self.stored {
+            let Some(Outcome::Stored { offsets, .. }) = ticket.outcome() else {
+                continue;
+            };
+            let is_done =
+                |offset: &i64| ticket.id_at(*offset).is_some_and(|id| !self.is_unsent(id));
+            for offset in offsets.clone().filter(is_done) {
+                match gaps.last_mut() {
+                    Some(last) if last.name == name && last.offsets.end == offset => {
+                        last.offsets.end += 1
+                    }
+                    Some(_) | None => gaps.push(Gap {
+                        name,
+                        offsets: offset..offset + 1,
+                    }),
+                }
+            }
+        }
+        gaps
     }
 
     /// Whether a record is a message of a claimed batch with an unknown outcome.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kafka_lite::order::CollectByInsert;
 
 use super::{Announcement, Fate, Interest, LiveQueue, MessageId, Mode, Ticket};
+use crate::gaps::Gap;
 use crate::session::PartitionName;
 
 /// The highest offset that a subscriber has read without a claim, sorted by partition.
@@ -91,6 +92,11 @@ impl<M> LiveQueue<M> {
         for ticket in tickets.iter().filter(|it| !is_claimed(it)) {
             self.claims.add(ticket, None);
         }
+    }
+
+    /// The committed records that a [successor](Self::successor) will skip.
+    pub fn gaps(&mut self) -> Vec<Gap> {
+        self.claims.finished()
     }
 
     /// The queue for the session's next connection, which skips the messages that the client has

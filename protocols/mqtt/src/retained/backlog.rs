@@ -22,6 +22,8 @@ pub struct Backlog {
     missing: VecDeque<(Arc<str>, Missing)>,
     /// Filter and topic of unacknowledged messages, by packet identifier.
     in_flight: BTreeMap<u16, (Arc<str>, Arc<str>)>,
+    /// By filter, the first topic whose value has to follow the session's waiting messages.
+    deferred: BTreeMap<Arc<str>, Arc<str>>,
 }
 
 impl Backlog {
@@ -34,7 +36,7 @@ impl Backlog {
         });
         Self {
             missing: missing.collect(),
-            in_flight: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -45,7 +47,11 @@ impl Backlog {
         let mut saved: BTreeMap<&str, &str> = missing
             .map(|(filter, one)| (&**filter, &*one.from))
             .collect_by_insert();
-        for (filter, topic) in self.in_flight.values() {
+        let in_flight = self
+            .in_flight
+            .values()
+            .map(|(filter, topic)| (filter, topic));
+        for (filter, topic) in in_flight.chain(&self.deferred) {
             let from = saved.entry(filter).or_insert(topic);
             *from = (*from).min(topic);
         }
@@ -56,6 +62,7 @@ impl Backlog {
     /// Sets what is missing for a filter; `None` when nothing is.
     pub fn set(&mut self, filter: &Arc<str>, missing: Option<Missing>) {
         self.missing.retain(|(other, _)| other != filter);
+        self.deferred.remove(filter);
         if let Some(missing) = missing {
             self.missing.push_back((Arc::clone(filter), missing));
         }
@@ -91,6 +98,19 @@ impl Backlog {
         self.in_flight.insert(packet_id, sent);
     }
 
+    /// A topic's message was left out, and is missing until its filter is [set](Self::set) again.
+    pub fn defer(&mut self, filter: &Arc<str>, topic: &Arc<str>) {
+        self.deferred
+            .entry(Arc::clone(filter))
+            .or_insert_with(|| Arc::clone(topic));
+    }
+
+    /// The filters with such messages, each with the first topic.
+    #[must_use]
+    pub fn deferred(&self) -> BTreeMap<Arc<str>, Arc<str>> {
+        self.deferred.clone()
+    }
+
     /// The client acknowledged a message, which may be a retained one.
     pub fn handle_acknowledged(&mut self, packet_id: u16) {
         self.in_flight.remove(&packet_id);
@@ -99,6 +119,7 @@ impl Backlog {
     /// The client unsubscribed from a filter.
     pub fn handle_unsubscribed(&mut self, filter: &str) {
         self.missing.retain(|(other, _)| **other != *filter);
+        self.deferred.remove(filter);
         self.in_flight.retain(|_, (other, _)| **other != *filter);
     }
 }

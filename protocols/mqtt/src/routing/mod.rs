@@ -16,8 +16,6 @@
 //! 1. Every record between a subscriber's cursor and its scan that one of its filters matched is in
 //!    one of its ranges. A range may hold other records too, so the caller matches again.
 //! 2. The work for a record does not depend on the subscribers that it does not match.
-//!
-//! [`MATCHED_RANGES_MAX`]: crate::limits::MATCHED_RANGES_MAX
 
 mod backpressure;
 mod checkpoint;
@@ -42,7 +40,8 @@ pub(crate) use self::index::FilterIndex;
 pub use self::lag::Lag;
 use self::partition::Partition;
 pub use self::spread::Spread;
-use crate::limits::{MATCHED_DENSE_RECORDS, SUBSCRIPTION_BYTES};
+use crate::gaps::Gaps;
+use crate::limits::{MATCHED_DENSE_RECORDS, MATCHED_RANGES_MAX, SUBSCRIPTION_BYTES};
 use crate::session::PartitionName;
 
 /// A client, a shared subscription or an offline session.
@@ -74,6 +73,19 @@ impl Progress {
             matched: VecDeque::new(),
             scanned: cursor,
         }
+    }
+
+    /// What a stored session knows from its cursor on.
+    #[must_use]
+    pub fn restored(gaps: &Gaps, name: PartitionName, cursor: i64) -> Self {
+        let mut progress = Self::at(cursor);
+        for gap in gaps.above(name, cursor).take(MATCHED_RANGES_MAX) {
+            if gap.start > progress.scanned {
+                progress.matched.push_back(progress.scanned..gap.start);
+            }
+            progress.scanned = gap.end;
+        }
+        progress
     }
 
     /// The same without the records below `cursor`.

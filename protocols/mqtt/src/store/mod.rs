@@ -33,8 +33,11 @@ pub use self::registry::{Granted, Registry};
 pub use self::wills::{Attempt, WillTask, Wills};
 use kafka_lite::wall_clock::ExpiryClock;
 
+use crate::gaps::Gaps;
 use crate::limits::{SESSION_ABANDONED_MS, SESSION_BYTES_MAX, SESSIONS_MAX};
-use crate::session::{Intent, PartitionName, SendWindow, Session, SessionFormatError, SessionKey};
+use crate::session::{
+    Intent, PartitionName, SendWindow, Session, SessionFormatError, SessionKey, decode,
+};
 
 /// What the caller has to do after a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +56,8 @@ pub struct Resumed {
     pub is_present: bool,
     /// Its state; empty for a new session.
     pub session: Session,
+    /// What it need not read above its cursors.
+    pub gaps: Gaps,
     /// Identifiers of QoS 2 publishes that are stored and wait for PUBREL.
     pub received_ids: Vec<u16>,
     /// The abandoned session that was deleted for this one, and its client.
@@ -82,11 +87,14 @@ pub struct SessionStore {
     count: usize,
     list_bytes: usize,
     shared_window_count: usize,
+    gap_count: usize,
 }
 
 #[derive(Debug, Default)]
 struct Client {
     session: Option<Session>,
+    /// The log has a record for them unless there are none.
+    gaps: Gaps,
     /// The log has a [`SendWindow`] record, which needs a tombstone of its own.
     has_window: bool,
     /// The partitions whose cursors have moved since the session record. See [`progress`].
@@ -190,6 +198,10 @@ impl SessionStore {
                     client.load_edits(value.unwrap_or_default());
                 });
             }
+            SessionKey::Gaps(name) => {
+                let gaps = value.map(decode).transpose()?;
+                self.update(name, |client| client.gaps = gaps.unwrap_or_default());
+            }
             SessionKey::Intent(name, packet_id) => {
                 let intent = value.map(Intent::decode).transpose()?;
                 self.update(name, |client| match intent {
@@ -255,6 +267,7 @@ impl SessionStore {
         if let (Some(client), Some(session)) = (client, live) {
             resumed.is_present = true;
             resumed.session = session.clone();
+            resumed.gaps = client.gaps.clone();
             resumed.received_ids = client.intents.keys().copied().collect();
         }
         let mut change = match resumed.is_present && expiry_seconds > 0 {
@@ -372,7 +385,8 @@ impl SessionStore {
         let window = client.has_window.then(|| SessionKey::Window(name()));
         let intents = client.intents.keys().chain(&client.undeleted);
         let intents = intents.map(|packet_id| SessionKey::Intent(name(), *packet_id));
-        let keys = session.into_iter().chain(window).chain(intents);
+        let gaps = (client.gaps.count() > 0).then(|| SessionKey::Gaps(name()));
+        let keys = session.into_iter().chain(window).chain(gaps).chain(intents);
         let groups = client
             .session
             .map(|one| memberships(&client_id.into(), &one));
@@ -389,12 +403,14 @@ impl SessionStore {
         self.count -= usize::from(client.session.is_some());
         self.list_bytes -= client.session.as_ref().map_or(0, Session::list_bytes);
         self.shared_window_count -= client.shared_window_count();
+        self.gap_count -= client.gaps.count();
         let result = change(&mut client);
+        self.gap_count += client.gaps.count();
         self.shared_window_count += client.shared_window_count();
         self.count += usize::from(client.session.is_some());
         self.list_bytes += client.session.as_ref().map_or(0, Session::list_bytes);
         let has_intents = !client.intents.is_empty() || !client.undeleted.is_empty();
-        if client.session.is_some() || client.has_window || has_intents {
+        if client.session.is_some() || client.has_window || has_intents || client.gaps.count() > 0 {
             self.clients.insert(name, client);
         }
         result

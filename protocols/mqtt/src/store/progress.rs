@@ -1,7 +1,7 @@
-//! Stores the moved cursors of a large session without its subscriptions.
+//! Stores the moved cursors of a large session without its subscriptions, and the gaps of any.
 //!
-//! They go into the `sent` offsets of the send window's record. Below such an offset only messages
-//! in flight are sent again, so every release reads it correctly.
+//! Cursors go into the `sent` offsets of the send window's record. Below such an offset only
+//! messages in flight are sent again, so every release reads it correctly.
 //!
 //! Invariant: each window record has all cursors that have moved since the session record, because
 //! compaction keeps only the last one.
@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use kafka_lite::order::CollectByInsert;
 
 use super::{Change, Client, SessionStore};
-use crate::limits::SESSION_REWRITTEN_BYTES_MAX;
-use crate::session::{Cursor, PartitionName, SendWindow, Session, SessionKey};
+use crate::gaps::{Gap, Gaps};
+use crate::limits::{SESSION_REWRITTEN_BYTES_MAX, SHARD_GAPS_MAX};
+use crate::session::{Cursor, PartitionName, SendWindow, Session, SessionKey, encode};
 
 impl Change {
     /// The clients whose session records it writes.
@@ -27,6 +28,26 @@ impl Change {
 }
 
 impl SessionStore {
+    /// The stored gaps of a session.
+    #[must_use]
+    pub fn gaps(&self, client_id: &str) -> Option<&Gaps> {
+        self.clients.get(client_id).map(|client| &client.gaps)
+    }
+
+    /// Stores further gaps, and drops those that the stored cursors have passed. `None` if that
+    /// changes nothing, or exceeds [`SHARD_GAPS_MAX`].
+    pub fn save_gaps(&mut self, client_id: &str, found: Vec<Gap>) -> Option<Change> {
+        let client = self.clients.get(client_id)?;
+        let gaps = client.gaps.merged(found, &client.session.as_ref()?.cursors);
+        let count_max = client.gaps.count() + SHARD_GAPS_MAX.saturating_sub(self.gap_count);
+        if gaps == client.gaps || gaps.count() > count_max {
+            return None;
+        }
+        let value = (gaps.count() > 0).then(|| encode(&gaps));
+        self.update(client_id, |client| client.gaps = gaps);
+        Some(Change::of(SessionKey::Gaps(client_id.to_owned()), value))
+    }
+
     /// The commit of these [`Change::saved_sessions`] failed, so their next save writes them whole.
     pub fn save_failed(&mut self, client_ids: &[String]) {
         for client_id in client_ids {

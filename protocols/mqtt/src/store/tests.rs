@@ -665,3 +665,20 @@ fn a_failed_clean_start_leaves_no_intent_to_the_next_session() {
         assert!(broker.open(CLIENT, false, 60, 0).received_ids.is_empty());
     }
 }
+
+#[test]
+fn gaps_survive_a_crash_and_end_with_their_session() {
+    let name = partition(0);
+    let gaps = crate::gaps::between(name, vec![0..1, 900..901]);
+    let mut broker = Broker::default();
+    assert_eq!(broker.store.save_gaps(CLIENT, gaps.clone()), None);
+    broker.open(CLIENT, false, 60, 0);
+    broker.append(|store| store.save_gaps(CLIENT, gaps.clone()).unwrap());
+    broker.commit();
+    assert_eq!(broker.store.save_gaps(CLIENT, gaps), None);
+    broker.crash(&mut Random(1), 0);
+    assert!(broker.open(CLIENT, false, 60, 0).gaps.contains(name, 5));
+    broker.open(CLIENT, true, 60, 0);
+    broker.crash(&mut Random(1), 0);
+    assert_eq!(broker.open(CLIENT, false, 60, 0).gaps.count(), 0);
+}

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use access::limits::EOF_GRACE;
 use mqtt::connection::{Accepted, Closing, Connection, Output};
 use mqtt::framing::FrameStatus;
+use mqtt::gaps::Gaps;
 use mqtt::packet::Connect;
 use mqtt::reason::ReasonCode;
 use mqtt::session::Session;
@@ -426,7 +427,7 @@ impl MqttConnection {
     pub(crate) fn deliveries(&self, shard: &Shard) -> Rc<Deliveries> {
         let limits = self.core.borrow().receive_limits();
         let mut deliveries = self.deliveries.borrow_mut();
-        let made = || Deliveries::new(shard, limits, &Session::default());
+        let made = || Deliveries::new(shard, limits, &Session::default(), Gaps::default());
         Rc::clone(deliveries.get_or_insert_with(made))
     }
 
@@ -485,7 +486,7 @@ impl MqttConnection {
             .handle_opened(now_ms(shard), connect, opened.opened);
         if session.has_deliveries() {
             let limits = self.core.borrow().receive_limits();
-            let deliveries = Deliveries::new(shard, limits, &session);
+            let deliveries = Deliveries::new(shard, limits, &session, opened.gaps);
             deliver::release(shard, self, &deliveries, &deliveries.awaiting_pubcomp());
             *self.deliveries.borrow_mut() = Some(deliveries);
             self.carry_out_later(shard, async move |shard, this| {

@@ -21,7 +21,7 @@ pub(crate) use self::live::settle;
 pub(crate) use self::outbox::{coalesce, release, send};
 pub(crate) use self::saving::{Unsaved, schedule_save};
 pub(crate) use self::sources::{
-    handle_rules_changed, handle_topic_created, resume_sources, start_filters,
+    backlog_start_ms, handle_rules_changed, handle_topic_created, resume_sources, start_filters,
 };
 pub(crate) use self::window::SharedWindow;
 
@@ -30,6 +30,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use mqtt::encode::Delivery;
+use mqtt::gaps::Gaps;
 use mqtt::message::Qos;
 use mqtt::ordering::Turns;
 use mqtt::outbound::{Outbound, ReceiveLimits};
@@ -82,6 +83,8 @@ pub(crate) struct Deliveries {
     is_settling: Cell<bool>,
     /// Where the session goes on in partitions that are not read yet, or not any more.
     cursors: RefCell<Vec<Cursor>>,
+    /// Those with which the session has resumed.
+    gaps: Gaps,
     /// What was made behind this version of the catalog, while the client was away, has no cursor
     /// and is read from its beginning; `u64::MAX` when that is done.
     made_behind: Cell<u64>,
@@ -107,7 +110,12 @@ struct Source {
 }
 
 impl Deliveries {
-    pub(crate) fn new(shard: &Shard, limits: ReceiveLimits, session: &Session) -> Rc<Self> {
+    pub(crate) fn new(
+        shard: &Shard,
+        limits: ReceiveLimits,
+        session: &Session,
+        gaps: Gaps,
+    ) -> Rc<Self> {
         let is_new = session.subscriptions.is_empty();
         Rc::new(Self {
             subscriptions: RefCell::new(Subscriptions::resume(session)),
@@ -127,6 +135,7 @@ impl Deliveries {
             awaits_socket: Cell::new(false),
             is_settling: Cell::new(false),
             cursors: RefCell::new(session.cursors.clone()),
+            gaps,
             made_behind: Cell::new(if is_new {
                 u64::MAX
             } else {

@@ -91,7 +91,7 @@ impl Subscriber for MqttConnection {
     }
 
     fn handle_checkpoint(self: Rc<Self>, shard: &Rc<Shard>) {
-        schedule_save(shard, &self.deliveries(shard));
+        super::saving::checkpoint(shard, &self);
     }
 }
 
@@ -363,7 +363,10 @@ impl Context<'_> {
         let qos = found.qos.min(stored.message.qos);
         let needs_window = qos != Qos::AtMostOnce;
         let was_missed = !needs_window && !self.is_live(offset);
-        if was_missed || deliveries.outbound.borrow().was_delivered(name, offset) {
+        if was_missed
+            || deliveries.gaps.contains(name, offset)
+            || deliveries.outbound.borrow().was_delivered(name, offset)
+        {
             return Ok(());
         }
         let Ok(expiry_seconds) = crate::log::commands::admit(shard, (name, offset), stored) else {

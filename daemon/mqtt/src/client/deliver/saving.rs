@@ -14,6 +14,8 @@ use crate::base::limits::MQTT_CURSOR_SAVE_INTERVAL;
 use crate::base::stall;
 use crate::client::connection::MqttConnection;
 use crate::client::{ClientState, open};
+use crate::state::owner::owner_of;
+use crate::state::sessions;
 
 /// The connections of one shard whose sessions have changed. A task runs while there are any.
 #[derive(Default)]
@@ -33,6 +35,22 @@ pub(crate) fn schedule_save(shard: &Rc<Shard>, deliveries: &Deliveries) {
     unsaved.push(Rc::downgrade(&connection));
     if unsaved.len() == 1 {
         task::spawn(save_later(Rc::clone(shard)));
+    }
+}
+
+/// The log has grown. If a message holds a cursor back, the gaps after it are stored too.
+pub(super) fn checkpoint(shard: &Rc<Shard>, connection: &MqttConnection) {
+    let deliveries = connection.deliveries(shard);
+    schedule_save(shard, &deliveries);
+    if let Some(registration) = deliveries.registration.get()
+        && connection.expiry_seconds.get() > 0
+        && deliveries.subscriptions.borrow().open_cuts().is_empty()
+    {
+        let gaps = registration.gaps(&deliveries.outbound.borrow().unacknowledged());
+        let client_id = connection.client_id();
+        shard.send(owner_of(shard, &client_id), move |there| {
+            sessions::save_gaps(there, &client_id, gaps)
+        });
     }
 }
 

@@ -18,7 +18,9 @@ use node::shard::Shard;
 use runtime::task;
 
 use super::{Deliveries, Source, pending, quota};
-use crate::base::limits::{MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES};
+use crate::base::limits::{
+    MQTT_OWN_SOURCES_MAX, MQTT_PARTITION_READER_BYTES, MQTT_SPARSE_READ_BYTES,
+};
 use crate::base::partitions::name_of;
 use crate::base::{refusals, role};
 use crate::client::ClientState;
@@ -226,6 +228,28 @@ pub(crate) async fn resume_sources(
     }
 }
 
+/// A time that no message in the backlog of a resumed session precedes.
+pub(crate) async fn backlog_start_ms(shard: &Rc<Shard>, deliveries: &Deliveries) -> i64 {
+    let mut start_ms = i64::MAX;
+    for (name, end) in deliveries.backlog_ends() {
+        let Some((place, from)) = membership::locate(shard, name).zip(deliveries.oldest(name))
+        else {
+            continue;
+        };
+        if from < end {
+            let read = messages::read_all(shard, place, from, MQTT_SPARSE_READ_BYTES).await;
+            let first = read
+                .as_ref()
+                .ok()
+                .and_then(|read| read.range(from..end).first());
+            start_ms = first.map_or(i64::MIN, |(_, message)| {
+                message.stored.timestamp_ms.min(start_ms)
+            });
+        }
+    }
+    start_ms
+}
+
 /// The filters that are not shared.
 fn own_filters(subscriptions: &[Subscription]) -> Vec<Arc<str>> {
     let own = subscriptions.iter().filter(|it| !it.is_shared());
@@ -352,7 +376,10 @@ fn add_source(
         return;
     };
     let registration = deliveries.register(shard, connection);
-    let progress = known.map_or_else(|| Progress::at(next), |known| known.skip_to(next));
+    let progress = known.map_or_else(
+        || Progress::restored(&deliveries.gaps, name, next),
+        |known| known.skip_to(next),
+    );
     registration.attach(shard, place, progress);
     let source = Rc::new(Source {
         place,

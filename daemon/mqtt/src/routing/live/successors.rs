@@ -1,13 +1,15 @@
 //! Passes the claims of a persistent session from one connection to the next.
 //!
 //! The session's cursors cannot pass a message that it got live while that is not committed, or
-//! follows one that it has not got. Without the claims it would get such a message again.
+//! follows one that it has not got. Without the claims it would get such a message again. For a
+//! restart, they are stored as [gaps](mqtt::gaps).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mqtt::gaps::Gap;
 use mqtt::live::LiveQueue;
 use mqtt::session::PartitionName;
 use node::shard::Shard;
@@ -18,8 +20,8 @@ use crate::base::limits::MQTT_DEFERRED_WRITE_BYTES;
 use crate::base::refusals;
 use crate::base::stall::{self, Purpose};
 use crate::log::messages::Deliverable;
-use crate::state::StoredState;
 use crate::state::owner::owner_of;
+use crate::state::{StoredState, sessions};
 
 /// By client identifier, on the shard that owns it.
 pub(super) type Successors =
@@ -32,11 +34,12 @@ pub(crate) fn leave(
     live: &LiveSubscriber,
     unacknowledged: &[(PartitionName, i64)],
 ) {
-    let queue = live.queue.borrow().successor(unacknowledged);
+    let mut queue = live.queue.borrow().successor(unacknowledged);
     if queue.size_bytes() == 0 {
         return;
     }
     shard.send(owner_of(shard, &client_id), move |there| {
+        sessions::save_gaps(there, &client_id, queue.gaps());
         let bytes = queue.size_bytes() + MQTT_DEFERRED_WRITE_BYTES;
         if let Some(memory) = stall::try_reserve(there, Purpose::Claims, bytes) {
             state(there)
@@ -60,16 +63,12 @@ pub(crate) async fn take(shard: &Rc<Shard>, client_id: Arc<str>, live: &LiveSubs
     }
 }
 
-/// See [`LiveQueue::skipped_end`], for an offline session.
-pub(crate) fn skipped_end(
-    shard: &Shard,
-    client_id: &str,
-    name: PartitionName,
-    offset: i64,
-) -> Option<i64> {
+/// What an offline session has got live. Some of it was committed after the client had left.
+pub(crate) fn gaps(shard: &Shard, client_id: &str) -> Vec<Gap> {
     let mut successors = state(shard).successors.borrow_mut();
-    let (queue, _) = successors.get_mut(client_id)?;
-    queue.skipped_end(name, offset)
+    successors
+        .get_mut(client_id)
+        .map_or_else(Vec::new, |(queue, _)| queue.gaps())
 }
 
 /// Frees the claims of sessions that have ended, or whose cursors have passed them.

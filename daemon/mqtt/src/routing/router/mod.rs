@@ -24,9 +24,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mqtt::gaps::{self, Gap};
 use mqtt::record::StoredMessage;
 use mqtt::routing::{Backpressure, Pending, Progress, SubscriberId};
-use mqtt::session::{Cursor, PartitionName};
+use mqtt::session::{Cursor, InFlight, PartitionName};
 use node::append::Location;
 use node::shard::{Shard, ShardId};
 use runtime::notify::Notify;
@@ -282,6 +283,27 @@ impl Registration {
             backlog.unscanned += (waiting.unscanned.end - waiting.unscanned.start).max(0);
         }
         backlog
+    }
+
+    /// The records between those that the subscriber has not got or not acknowledged.
+    pub(crate) fn gaps(&self, unacknowledged: &[InFlight]) -> Vec<Gap> {
+        let mut found = Vec::new();
+        for name in self.partitions() {
+            self.router.refresh(name);
+            if let Some(missed) = self
+                .router
+                .core
+                .borrow()
+                .missed(self.id, name, &(0..i64::MAX))
+            {
+                let in_flight = unacknowledged.iter().filter(|message| message.name == name);
+                let mut needed = missed.matched;
+                needed.push(missed.unscanned);
+                needed.extend(in_flight.map(|message| message.offset..message.offset + 1));
+                found.extend(gaps::between(name, needed));
+            }
+        }
+        found
     }
 
     /// The pending records below `end` are sent or skipped.

@@ -4,7 +4,8 @@
 //! This is a cache. An entry says which records match its filters from a cursor on, and that stays
 //! true whatever becomes of the session. It is checked against the session when it is taken. A
 //! session without an entry catches up from its cursors. Those are moved to the first match now
-//! and then, so that a client which returns after a restart does not wait for a long scan.
+//! and then, and stored with the [gaps](mqtt::gaps) above them, so that a client which returns
+//! after a restart does not wait for a long scan.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +15,8 @@ use std::sync::Arc;
 use config::plan::MQTT_SOURCE_BYTES;
 use kafka_lite::catalog::Topic;
 use kafka_lite::order::CollectByInsert;
-use mqtt::routing::{Pending, Progress, SubscriberId};
+use mqtt::gaps::Gap;
+use mqtt::routing::{Progress, SubscriberId};
 use mqtt::session::{Cursor, PartitionName, Session};
 use node::append::Location;
 use node::losses::Cause;
@@ -49,6 +51,7 @@ pub(super) struct OfflineSessions {
 }
 
 struct Entry {
+    client_id: Arc<str>,
     registration: Registration,
     /// Where matching began in each partition.
     starts: Vec<Cursor>,
@@ -95,7 +98,16 @@ impl Entry {
         if self.registration.cursor(name).is_none() && router.offline.reserve(shard, bytes) {
             self.bytes += bytes;
             self.starts.push(Cursor { name, offset });
-            self.registration.attach(shard, place, Progress::at(offset));
+            let progress = match StoredState::of(shard)
+                .sessions
+                .store
+                .borrow()
+                .gaps(&self.client_id)
+            {
+                Some(gaps) => Progress::restored(gaps, name, offset),
+                None => Progress::at(offset),
+            };
+            self.registration.attach(shard, place, progress);
         }
     }
 
@@ -103,27 +115,18 @@ impl Entry {
         self.registration.filters()
     }
 
-    /// Passes the messages that the client got live, and that were committed after it had left.
-    fn skip_delivered(&self, shard: &Rc<Shard>, client_id: &str) {
-        for &Cursor { name, .. } in &self.starts {
-            while let Some(Pending { offsets, .. }) = self.registration.pending(name)
-                && let Some(end) = successors::skipped_end(shard, client_id, name, offsets.start)
-            {
-                self.registration.consume(shard, name, end.min(offsets.end));
-            }
-        }
+    /// Whether the session is still offline, with the same filters.
+    fn is_current(&self, session: &Session) -> bool {
+        session.ended_at_ms.is_some()
+            && self
+                .filters()
+                .iter()
+                .map(|it| &**it)
+                .eq(own_filters(session))
     }
 
     /// The offline session with its cursors at its first matches, if one of them moves.
     fn advanced(&self, shard: &Shard, session: &Session) -> Option<Session> {
-        let is_current = self
-            .filters()
-            .iter()
-            .map(|it| &**it)
-            .eq(own_filters(session));
-        if !is_current || session.ended_at_ms.is_none() {
-            return None;
-        }
         let cursors = session.cursors.iter().map(|it| (it.name, it.offset));
         let mut cursors: BTreeMap<_, _> = cursors.collect_by_insert();
         let history = rules::history(shard);
@@ -153,7 +156,7 @@ impl Entry {
         })
     }
 
-    fn attach_new_topic(&mut self, shard: &Rc<Shard>, client_id: &str, topic: &Arc<Topic>) {
+    fn attach_new_topic(&mut self, shard: &Rc<Shard>, topic: &Arc<Topic>) {
         if self.registration.is_member() {
             return;
         }
@@ -164,7 +167,7 @@ impl Entry {
             for (place, _) in places {
                 self.attach(shard, place, 0);
             }
-        } else if let Some(request) = request(shard, client_id) {
+        } else if let Some(request) = request(shard, &self.client_id) {
             // If this fails, the client asks again when it returns.
             drop(self.registration.join(shard, request));
         }
@@ -212,6 +215,7 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
         return;
     }
     let mut entry = Entry {
+        client_id: Arc::clone(client_id),
         registration: Registration::new(shard, None),
         starts: Vec::new(),
         reached_count: session.cursors.len(),
@@ -232,7 +236,7 @@ fn add(shard: &Rc<Shard>, client_id: &Arc<str>, session: &Session) {
     }
     for topic in catalog.topics() {
         if topic.partitions_made_at > session.catalog_version {
-            entry.attach_new_topic(shard, client_id, topic);
+            entry.attach_new_topic(shard, topic);
         }
     }
     if membership::is_used(shard)
@@ -290,8 +294,8 @@ pub(crate) fn waiting_records(shard: &Shard, client_id: &str) -> Option<Backlog>
 
 /// A topic was created, or has more partitions.
 pub(crate) fn handle_topic_created(shard: &Rc<Shard>, topic: &Arc<Topic>) {
-    for (client_id, entry) in router(shard).offline.entries.borrow_mut().iter_mut() {
-        entry.attach_new_topic(shard, client_id, topic);
+    for entry in router(shard).offline.entries.borrow_mut().values_mut() {
+        entry.attach_new_topic(shard, topic);
     }
 }
 
@@ -351,7 +355,7 @@ fn add_all(shard: &Rc<Shard>) {
     }
 }
 
-/// Stores the cursors of the offline sessions that have moved.
+/// Stores the cursors and gaps of the offline sessions, where they have changed.
 pub(crate) fn save_cursors(shard: &Rc<Shard>) {
     if !role::is_loaded(shard) {
         return;
@@ -360,11 +364,20 @@ pub(crate) fn save_cursors(shard: &Rc<Shard>) {
     let mut changes = Vec::new();
     let mut store = StoredState::of(shard).sessions.store.borrow_mut();
     for (client_id, entry) in entries.iter() {
-        entry.skip_delivered(shard, client_id);
-        let session = store.session(client_id);
-        if let Some(session) = session.and_then(|it| entry.advanced(shard, it)) {
+        let Some(session) = store.session(client_id).filter(|it| entry.is_current(it)) else {
+            continue;
+        };
+        let mut gaps = successors::gaps(shard, client_id);
+        for Gap { name, offsets } in &gaps {
+            if entry.registration.cursor(*name) >= Some(offsets.start) {
+                entry.registration.consume(shard, *name, offsets.end);
+            }
+        }
+        gaps.extend(entry.registration.gaps(&session.in_flight));
+        if let Some(session) = entry.advanced(shard, session) {
             changes.push(store.save(client_id, session));
         }
+        changes.extend(store.save_gaps(client_id, gaps));
     }
     drop((store, entries));
     let commit = |change| sessions::commit(shard, change, Urgency::POSITION);
