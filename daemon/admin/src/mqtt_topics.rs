@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use health::mqtt::Sensors;
 use kafka_lite::order::CollectByInsert;
-use mqtt::activity::{Activity, Client, Departure, Listed, Part, Topic};
+use mqtt::activity::{Activity, Client, Connections, Departure, Listed, Part, Topic};
 use mqtt::filter::{is_topic_filter, matches};
 use mqtt_server::activity::{self, age_ms};
 use node::shard::Shard;
@@ -236,9 +236,16 @@ impl Listing {
         is_wanted: &(dyn Fn(&str) -> bool + Sync),
     ) -> Option<Vec<Summary>> {
         let (mut selected, mut next) = (Vec::new(), Some(Box::<str>::from(after)));
+        let task = |shard: Rc<Shard>| async move {
+            activity::inspect_topics(&shard, Activity::connections).await
+        };
+        let connections = Arc::new(self.admin.control.run(activity::SHARD, task).await.ok()?);
         while selected.len() < count_max {
+            let connections = Arc::clone(&connections);
             let Some(after) = next.take() else { break };
-            let task = move |shard: Rc<Shard>| async move { summaries(&shard, &after).await };
+            let task = move |shard: Rc<Shard>| async move {
+                summaries(&shard, &connections, &after).await
+            };
             let mut slice = self.admin.control.run(activity::SHARD, task).await.ok()?;
             next = slice.last().map(|last| last.name.clone());
             slice.retain(|topic| is_wanted(&topic.name) && self.readable.contains(&topic.name));
@@ -267,13 +274,13 @@ impl Listing {
 }
 
 /// The next slice of the table.
-async fn summaries(shard: &Rc<Shard>, after: &str) -> Vec<Summary> {
+async fn summaries(shard: &Rc<Shard>, connections: &Connections, after: &str) -> Vec<Summary> {
     let summarize = |(name, topic): (&str, &Topic)| {
         let age_ms = age_ms(shard, topic.time_ms);
         Summary {
             name: name.into(),
             age_ms,
-            is_quiet: topic.cadence.is_quiet(age_ms),
+            is_quiet: connections.is_quiet(topic, age_ms),
         }
     };
     let slice = |tables: &Activity| {
@@ -289,7 +296,8 @@ async fn read_rows(shard: &Rc<Shard>, names: &[Box<str>]) -> Vec<TopicRow> {
         Vec::from_iter(names.iter().filter_map(|name| tables.listed(name, &age)))
     };
     let listed = activity::inspect_topics(shard, look_up).await;
-    let mut topics = Vec::from_iter(listed.iter().map(|topic| row(shard, topic)));
+    let connections = activity::inspect_topics(shard, Activity::connections).await;
+    let mut topics = Vec::from_iter(listed.iter().map(|topic| row(shard, &connections, topic)));
     activity::read_last_messages(shard, &listed, &mut |index, record| match (
         topics.get_mut(index),
         record,
@@ -328,7 +336,7 @@ fn add_clients(shard: &Shard, tables: &Activity, report: &mut Report, offline: O
     report.unread_records = tables.unread_records();
 }
 
-fn row(shard: &Shard, listed: &Listed) -> TopicRow {
+fn row(shard: &Shard, connections: &Connections, listed: &Listed) -> TopicRow {
     let (topic, catalog) = (&listed.topic, shard.catalog());
     let stored_in = catalog.topic_by_id(&topic.partition.topic_id);
     let missing = match topic.offset < listed.extent.local_start {
@@ -342,7 +350,7 @@ fn row(shard: &Shard, listed: &Listed) -> TopicRow {
         age_ms: listed.age_ms,
         messages_per_minute: topic.cadence.rate(listed.age_ms),
         interval_ms: topic.cadence.interval_ms(),
-        quiet: topic.cadence.is_quiet(listed.age_ms),
+        quiet: connections.is_quiet(topic, listed.age_ms),
         kafka_topic: stored_in
             .map(|one| one.name.to_string())
             .unwrap_or_default(),

@@ -8,12 +8,15 @@ use std::net::SocketAddr;
 use kafka_lite::order::StableSort;
 use serde::{Deserialize, Serialize};
 
-use super::Activity;
 use super::table::{Value, Version};
+use super::{Activity, Topic};
 use crate::reason::ReasonCode;
 
 /// How the ids begin that the broker assigns. Such a client never returns under its id.
 const ASSIGNED_PREFIX: &str = "auto-";
+
+/// How soon after its CONNECT a device announces itself.
+const ANNOUNCEMENT_DELAY_MS_MAX: i64 = 2000;
 
 /// The last connection of a client id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +116,44 @@ impl Value for Client {
     }
 }
 
+/// When the present connections began, ascending.
+#[derive(Debug)]
+pub struct Connections(Vec<i64>);
+
+impl Connections {
+    /// Whether several messages of a topic are overdue. None is if the last one announced a
+    /// connection that still lasts, as "online" does.
+    #[must_use]
+    pub fn is_quiet(&self, topic: &Topic, age_ms: Option<i64>) -> bool {
+        let earlier_count = self
+            .0
+            .partition_point(|began_ms| *began_ms <= topic.time_ms);
+        let began_ms = earlier_count
+            .checked_sub(1)
+            .and_then(|index| self.0.get(index));
+        // After a longer time, it would not have been the first message of that connection.
+        let delay_ms_max = topic
+            .cadence
+            .interval_ms()
+            .unwrap_or(0)
+            .min(ANNOUNCEMENT_DELAY_MS_MAX);
+        let is_announcement =
+            began_ms.is_some_and(|began_ms| topic.time_ms.saturating_sub(*began_ms) < delay_ms_max);
+        topic.cadence.is_quiet(age_ms) && !is_announcement
+    }
+}
+
 impl Activity {
+    /// The connections that still last.
+    #[must_use]
+    pub fn connections(&self) -> Connections {
+        let clients = self.clients.entries.values().map(|entry| &entry.value);
+        let connected = clients.filter(|client| client.departure.is_none());
+        let mut times = Vec::from_iter(connected.map(|client| client.time_ms));
+        times.stable_sort();
+        Connections(times)
+    }
+
     /// A client has connected to the home of this term, or has left it.
     pub fn handle_client(&mut self, client_id: &str, mut client: Client, mut term: u32) {
         let is_routine = client

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::cadence::Cadence;
-pub use self::clients::{Client, Departure};
+pub use self::clients::{Client, Connections, Departure};
 use self::cursor::Cursor;
 pub use self::cursor::Extent;
 pub use self::stored::Saver;
