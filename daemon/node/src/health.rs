@@ -60,13 +60,14 @@ fn node_facts(shard: &Shard, readers: crate::readers::Report) -> ShardFacts {
         storage: storage_facts(shard),
         damage: damage_facts(shard),
         is_memory_tight: shard.budgets().requests.is_tight(),
+        is_time_confirmed: shard.clock_status().is_confirmed,
         clock_problem: shard.clock_problem(),
         ahead_of_centre_ms: shard.clock_status().disagreement_ms(),
         is_clock_corrected: shard.clock_status().shift_ms != 0,
         marked: crate::clock::marked(shard),
         kafka_connections: shard.metrics().open_connections(),
         repair: report.as_ref().map(|one| repair_facts(&one.repair)),
-        cluster: report.map(cluster_facts),
+        cluster: report.map(|report| cluster_facts(shard, report)),
         readers,
         ..ShardFacts::default()
     };
@@ -136,7 +137,8 @@ fn repair_facts(report: &RepairReport) -> Repair {
     }
 }
 
-fn cluster_facts(report: ClusterReport) -> Cluster {
+fn cluster_facts(shard: &Shard, report: ClusterReport) -> Cluster {
+    let clock = shard.clock_status();
     let (node_id, members, health) = (report.node_id, report.members.iter(), report.health);
     Cluster {
         node_id,
@@ -153,6 +155,9 @@ fn cluster_facts(report: ClusterReport) -> Cluster {
         problems: health.problems,
         seeds_missing: health.seeds_missing,
         is_time_agreed: health.time_agreed,
+        is_timed_by_centre: clock.is_in_doubt
+            && clock.is_confirmed
+            && clock.ahead_of_centre_ms.is_some(),
         clocks_skewed: health.clocks_skewed,
         clocks_unreported: health.clocks_unreported,
     }

@@ -11,7 +11,7 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, Once};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use health::incidents::LimitFacts;
 use runtime::event_rate::EventRate;
@@ -132,7 +132,11 @@ pub fn collect(collector: &mut Collector) {
 pub fn describe(name: &str) -> Option<LimitFacts> {
     let limit = registered().into_iter().find(|one| one.name == name)?;
     let example = lock(&limit.example).clone();
+    let last_ms = limit.next_example_ms.load(Ordering::Relaxed);
     Some(LimitFacts {
+        age: EPOCH
+            .elapsed()
+            .saturating_sub(Duration::from_millis(last_ms)),
         effect: limit.effect,
         remedy: limit.remedy,
         example,

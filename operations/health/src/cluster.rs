@@ -21,6 +21,8 @@ pub enum Problem {
     Removing(Vec<i32>),
     /// The node reaches no majority. The sentence is also that of the check `broker`.
     NoQuorum(String),
+    /// Clocks differ, as a sentence.
+    Clocks(String),
     /// Any other problem, as a sentence.
     Other(String),
 }
@@ -36,7 +38,7 @@ impl Problem {
             Self::Moving(count) => format!("the cluster is moving {count} of the partitions"),
             Self::Removing(nodes) => format!("the cluster is removing {}", list_nodes(nodes)),
             Self::NoQuorum(_) => "this node has no quorum".to_owned(),
-            Self::Other(sentence) => sentence.clone(),
+            Self::Clocks(sentence) | Self::Other(sentence) => sentence.clone(),
         }
     }
 }
@@ -51,7 +53,9 @@ impl fmt::Display for Problem {
             }
             Self::Moving(count) => write!(formatter, "partitions that are moving: {count}"),
             Self::Removing(nodes) => write!(formatter, "being removed: {}", list_nodes(nodes)),
-            Self::NoQuorum(sentence) | Self::Other(sentence) => formatter.write_str(sentence),
+            Self::NoQuorum(sentence) | Self::Clocks(sentence) | Self::Other(sentence) => {
+                formatter.write_str(sentence)
+            }
         }
     }
 }
@@ -91,6 +95,8 @@ pub struct Cluster {
     pub seeds_missing: Vec<String>,
     /// A majority of the clocks agrees.
     pub is_time_agreed: bool,
+    /// The node has the true time from the centre, so a minority of wrong clocks is usual.
+    pub is_timed_by_centre: bool,
     /// Members whose clocks differ from the cluster time.
     pub clocks_skewed: Vec<i32>,
     /// Members of an older release, which sends no clock.
@@ -133,12 +139,14 @@ fn judge(cluster: &Cluster) -> Finding {
     let seeds = cluster.seeds_missing.iter();
     let seeds = seeds.map(|seed| format!("the seed {seed} has not joined the cluster"));
     // Without a quorum, the state of the partitions is only a consequence.
-    let is_cause = |problem: &&Problem| {
-        cluster.has_quorum
-            || !matches!(
-                problem,
-                Problem::Leaderless(_) | Problem::UnderReplicated(_)
-            )
+    let is_cause = |problem: &&Problem| match problem {
+        Problem::Leaderless(_) | Problem::UnderReplicated(_) => cluster.has_quorum,
+        Problem::Clocks(_) => !(cluster.is_time_agreed && cluster.is_timed_by_centre),
+        Problem::NodesDown(_)
+        | Problem::Moving(_)
+        | Problem::Removing(_)
+        | Problem::NoQuorum(_)
+        | Problem::Other(_) => true,
     };
     let problems = cluster
         .problems

@@ -92,6 +92,8 @@ pub struct ShardFacts {
     pub losses: Vec<storage::losses::Row>,
     /// Requests are throttled for lack of memory.
     pub is_memory_tight: bool,
+    /// A time service or the centre shows the true time, and nothing contradicts it.
+    pub is_time_confirmed: bool,
     /// Why it does not trust the clock.
     pub clock_problem: Option<String>,
     /// How far the clock is ahead of the centre's, if the two disagree; negative if it is behind.

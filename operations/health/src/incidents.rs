@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::limits::{
-    LASTING_LOGINS_MIN, LASTING_TIME, LOGIN_FLOOD_MIN, LOSS_WARNING_TIME, REFUSAL_PERIOD_MAX,
-    REFUSAL_WARNING_TIME, REPEATED_REFUSALS_MIN,
+    LASTING_LOGINS_MIN, LASTING_TIME, LOGIN_FLOOD_MIN, LOSS_WARNING_TIME, REFUSAL_END_TIME,
+    REFUSAL_PERIOD_MAX, REFUSAL_WARNING_TIME, REPEATED_REFUSALS_MIN,
 };
 use crate::{Finding, text};
 
@@ -40,6 +40,24 @@ const REJECTION_CAUSES: &[&str] = &[
 /// The limits whose events are in the list of refused logins.
 const LISTED_LOGINS: [&str; 3] = ["login_failed", "mqtt_login", "tls_handshake"];
 
+/// The limits and counters at which something is lost, because nobody sends it again.
+const LOSSY: &[&str] = &[
+    "group_evicted",
+    "mirror_append_time",
+    "mirror_schema_lost",
+    "mqtt_backpressure",
+    "mqtt_command_expired",
+    MQTT_REJECTED,
+    "mqtt_retained_unserved",
+    "mqtt_undeliverable",
+    "mqtt_will_lost",
+    "schema_record_skipped",
+    "sluice_mqtt_publishes_dropped_total",
+    "sluice_mqtt_publishes_not_stored_total",
+    MIRROR_LIMIT_METRIC,
+    TRANSFORM_REJECTED_METRIC,
+];
+
 /// What a limit says about itself.
 #[derive(Clone, Debug)]
 pub struct LimitFacts {
@@ -49,6 +67,8 @@ pub struct LimitFacts {
     pub remedy: &'static str,
     /// The client, user or topic of a recent event; empty if that is unknown.
     pub example: String,
+    /// The time since its last event, which a sample shows up to a minute late.
+    pub age: Duration,
 }
 
 /// The causes that another finding already reports with the client's name.
@@ -206,6 +226,8 @@ struct Series {
     pause: Duration,
     /// The pause before that one was as long: a client fails on a schedule.
     is_periodic: bool,
+    /// The last pause after which it was shown as past, and yet increased again.
+    relapse: Duration,
 }
 
 impl Series {
@@ -221,8 +243,16 @@ impl Series {
         }
         if self.count == 0 {
             self.started_at = now;
+            self.relapse = Duration::ZERO;
+        } else if pause > LASTING_TIME {
+            self.relapse = pause;
         }
         (self.count, self.increased_at) = (self.count + increase, now);
+    }
+
+    /// Whether its cause has ended, if the last event is this old.
+    fn has_ended(&self, age: Duration) -> bool {
+        age >= self.relapse + REFUSAL_END_TIME
     }
 
     fn is_warning(&self, now: Duration, kind: Kind) -> bool {
@@ -344,18 +374,47 @@ impl Incidents {
             if let Some(limit) = limit.as_ref().filter(|limit| !limit.example.is_empty()) {
                 detail = format!("{detail}; for example, {}", limit.example);
             }
+            if self.is_past(
+                now,
+                (LIMIT_METRIC, name),
+                limit.as_ref().map(|limit| limit.age),
+            ) {
+                findings.push(past(&detail));
+                continue;
+            }
             let remedy = limit.map_or("see the broker's log", |limit| limit.remedy);
             findings.push(Finding::warning("refusals", detail).advise(remedy));
         }
         for total in TOTALS {
             let is_reported = (has_hidden_refusal && total.kind != Kind::Loss)
                 || (reported.logins && total.metric == LOGINS_METRIC)
-                || (findings.iter()).any(|finding| finding.name == total.kind.check_name());
+                || (findings.iter()).any(|finding| {
+                    finding.name == total.kind.check_name()
+                        && (finding.needs_attention() || !LOSSY.contains(&total.metric))
+                });
             if !is_reported {
                 findings.extend(self.of_counter(now, total, reported));
             }
         }
         findings
+    }
+
+    /// Whether a cause has ended without a loss. `age` is that of its last event, if it is known.
+    fn is_past(
+        &self,
+        now: Duration,
+        (metric, name): (&'static str, &str),
+        age: Option<Duration>,
+    ) -> bool {
+        let cause = if metric == LIMIT_METRIC { name } else { metric };
+        let is_loss = Kind::of(metric, name) == Some(Kind::Loss) || LOSSY.contains(&cause);
+        !is_loss
+            && self
+                .0
+                .get(&(metric, name.to_owned()))
+                .is_some_and(|series| {
+                    series.has_ended(age.unwrap_or_else(|| now.saturating_sub(series.increased_at)))
+                })
     }
 
     /// Whether so many logins or TLS handshakes have failed that they are a warning.
@@ -380,6 +439,9 @@ impl Incidents {
                 .detail
                 .replace("{count}", &count)
                 .replace("{name}", name);
+            if self.is_past(now, (counter.metric, name), None) {
+                return past(&format!("{detail}, {age}"));
+            }
             Finding::warning(counter.kind.check_name(), format!("{detail}, {age}"))
                 .advise(counter.advice)
         };
@@ -411,6 +473,10 @@ impl Incidents {
                 .then_some((name.as_str(), series.count, text))
         })
     }
+}
+
+fn past(detail: &str) -> Finding {
+    Finding::ok("refusals", format!("past: {detail}"))
 }
 
 #[cfg(test)]
@@ -449,10 +515,25 @@ mod tests {
         at(200, 3);
         assert_eq!(
             at(499, 3),
-            ["requests failed 3 times, most recently 4 min ago (new)"]
+            ["past: requests failed 3 times, most recently 4 min ago (new)"]
         );
         assert!(at(500, 3).is_empty());
         assert!(at(510, 4)[0].contains("1 time,"));
+    }
+
+    #[test]
+    fn a_cause_is_past_half_a_minute_after_its_end_unless_it_has_lost_a_message_or_recurs() {
+        for (limit, expected) in [
+            ("mqtt_append", [false, true, false, false, true]),
+            ("mqtt_command_expired", [false; 5]),
+        ] {
+            let mut incidents = Incidents::default();
+            let past = [(0, 1), (30, 1), (120, 2), (260, 2), (270, 2)].map(|(seconds, total)| {
+                sample(&mut incidents, seconds, &[(LIMIT_METRIC, limit, total)])[0]
+                    .starts_with("past")
+            });
+            assert_eq!(past, expected, "{limit}");
+        }
     }
 
     /// The seconds with a warning within a day, if a limit is reached `times` with this period.

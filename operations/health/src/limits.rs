@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Time without a further refusal after which its warning ends.
 pub(crate) const REFUSAL_WARNING_TIME: Duration = Duration::from_secs(300);
 
+/// The same if nothing was lost. Until [`REFUSAL_WARNING_TIME`] it is then shown as past.
+pub(crate) const REFUSAL_END_TIME: Duration = Duration::from_secs(30);
+
 /// Time without a further loss after which its warning ends.
 pub(crate) const LOSS_WARNING_TIME: Duration = Duration::from_secs(86_400);
 

@@ -162,7 +162,14 @@ pub(crate) fn clock(facts: &Facts) -> Option<Finding> {
     if let Some(finding) = facts.shards.first().and_then(clock_against_centre) {
         return Some(finding);
     }
-    let problem = facts.shards.first()?.clock_problem.as_ref()?;
+    let shard = facts.shards.first()?;
+    let problem = shard.clock_problem.as_ref()?;
+    if shard.is_time_confirmed {
+        return Some(Finding::ok(
+            "clock",
+            "past: the clock has jumped; its new time is confirmed",
+        ));
+    }
     let advice = "check `timedatectl`; if the time is right, this warning ends within an hour";
     Some(Finding::warning("clock", problem).advise(advice))
 }
@@ -208,5 +215,8 @@ fn clock_against_centre(shard: &ShardFacts) -> Option<Finding> {
         ),
     };
     let detail = format!("the clock is {span} {direction} the centre's; {effect}");
+    if shard.is_time_confirmed {
+        return Some(Finding::ok("clock", detail).advise(advice));
+    }
     Some(Finding::warning("clock", detail).advise(advice))
 }

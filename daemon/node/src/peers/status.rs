@@ -209,7 +209,9 @@ pub fn report(shard: &Shard) -> ClusterReport {
     for (node, member) in &mut members {
         member.clock_skew_ms = clocks.skews_ms.get(node).copied();
     }
-    health.problems.extend(sentences(clocks.problem()));
+    health
+        .problems
+        .extend(clocks.problem().map(Problem::Clocks));
     health.time_agreed = shard.is_time_agreed();
     (health.clocks_skewed, health.clocks_unreported) = (clocks.skewed, clocks.unreported);
     health.survival = survival::survival(shard, &catalog);
